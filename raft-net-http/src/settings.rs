@@ -42,7 +42,9 @@ use std::{
 
 use raft_actor::{
     config::Config,
+    groups::Groups,
     node::NodeBuilder,
+    runtime::Runtime,
     state_machine::BatchStateMachine,
     types::{ClusterId, NodeId},
 };
@@ -192,6 +194,9 @@ impl Settings {
     /// Passes the settings to the builder of the node: the members, the configuration, the transport, and the
     /// trace. The storage is missing, because it depends on the program.
     ///
+    /// A builder from [`Groups::node`] keeps its members and its shared connections. Each group has its own
+    /// files: group 7 restores `<restore>.7`, and writes its trace to `<trace>.7`.
+    ///
     /// # Errors
     ///
     /// The trace file can't be written.
@@ -199,14 +204,22 @@ impl Settings {
         &self,
         mut builder: NodeBuilder<S>,
     ) -> Result<NodeBuilder<S>, Box<dyn Error>> {
+        let group = builder.id_in_groups();
+        let own_file = |file: &PathBuf| match group {
+            Some(group) => file.with_added_extension(group.to_string()),
+            None => file.clone(),
+        };
+        if group.is_none() {
+            builder = builder.members(self.members.clone()).transport(self.transport());
+        }
         if self.join {
             builder = builder.join();
         }
-        if let Some(file) = &self.restore {
+        if let Some(file) = self.restore.as_ref().map(own_file) {
             builder = builder.restore(file);
         }
-        if let Some(file) = &self.trace {
-            let trace = trace_file::open(file);
+        if let Some(file) = self.trace.as_ref().map(own_file) {
+            let trace = trace_file::open(&file);
             builder = builder.observer(trace.map_err(|error| {
                 format!(
                     "cannot write the trace to {}: {error}; use another file, or no trace",
@@ -215,17 +228,18 @@ impl Settings {
             })?);
         }
         Ok(builder
-            .members(self.members.clone())
             .witnesses(self.witnesses.clone())
             .priorities(self.priorities.clone())
-            .transport(self.transport())
             .config(self.raft.clone()))
     }
 
-    /// Returns the transport that [`Settings::configure`] uses. Pass it to [`Groups::new`] if the program has
-    /// several Raft groups.
-    ///
-    /// [`Groups::new`]: raft_actor::Groups::new
+    /// Prepares several Raft groups, which run on the threads of `runtime`. Pass the builder of each group to
+    /// [`Settings::configure`].
+    pub fn groups(&self, runtime: impl Runtime) -> Groups {
+        Groups::new(self.node_id, self.members.clone(), self.transport(), runtime)
+    }
+
+    /// Returns the transport that [`Settings::configure`] and [`Settings::groups`] use.
     pub fn transport(&self) -> HttpTransport {
         let transport = HttpTransport::new(self.cluster_id, self.node_id);
         match &self.tls {

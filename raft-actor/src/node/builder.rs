@@ -131,6 +131,11 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         self
     }
 
+    /// Returns the id of the group if this builder comes from [`Groups::node`](crate::groups::Groups::node).
+    pub fn id_in_groups(&self) -> Option<GroupId> {
+        self.groups.as_ref().map(|_| self.group)
+    }
+
     /// Sets the initial members of a new cluster, with their addresses. Use the same members on every node.
     ///
     /// If the storage is not empty, the node reads the members from its log instead. Until the members are
