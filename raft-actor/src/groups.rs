@@ -14,7 +14,7 @@ use self::{
     transport::{GroupTransport, SharedTransport},
 };
 use crate::{
-    node::{Node, NodeBuilder, ShutdownOutcome, running_groups::RunningGroups},
+    node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::RunningGroups},
     runtime::{Runtime, SharedRuntime},
     state_machine::BatchStateMachine,
     status::{PeerState, Status},
@@ -133,6 +133,11 @@ impl Groups {
         self.running.accepts_peer(peer)
     }
 
+    /// Returns the node of each group that was started, even if it has stopped since.
+    pub fn nodes(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
+        self.running.all()
+    }
+
     /// Returns the status of each group that was started.
     pub async fn status(&self) -> BTreeMap<GroupId, Status> {
         let mut statuses = BTreeMap::new();
@@ -151,7 +156,7 @@ impl Groups {
         let mut transferred = 0;
         for (group, node) in self.running.all() {
             if let Some(to) = preferred_leader(group, &node.status().await)
-                && node.transfer_leadership(to).await.is_ok()
+                && node.transfer_leadership(Some(to)).await.is_ok()
             {
                 transferred += 1;
             }
@@ -169,7 +174,7 @@ impl Groups {
                 first = first.or_else(|| Some(format!("group {group}: {}", reason?)));
             }
             // Other groups may have started in the meantime.
-            if self.running.all().iter().all(|(_, node)| node.has_stopped()) {
+            if self.running.all().values().all(|node| node.has_stopped()) {
                 return first;
             }
         }
@@ -179,7 +184,7 @@ impl Groups {
     /// outcome at once.
     pub async fn shutdown(&self) -> ShutdownOutcome {
         let groups = self.running.all();
-        groups.iter().for_each(|(_, node)| node.start_shutdown());
+        groups.values().for_each(|node| node.start_shutdown());
         let mut outcome = ShutdownOutcome::Clean;
         for (_, node) in groups {
             outcome = node.shutdown().await;

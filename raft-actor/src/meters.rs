@@ -65,6 +65,12 @@ impl Histogram {
         self.sum = self.sum.saturating_add(duration);
     }
 
+    /// Adds all measurements of another histogram.
+    pub fn merge(&mut self, other: &Histogram) {
+        self.counts.iter_mut().zip(other.counts).for_each(|(count, more)| *count += more);
+        self.sum = self.sum.saturating_add(other.sum);
+    }
+
     /// Returns the upper bound of each bucket, and the number of measurements in it. The last bucket has no
     /// bound.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<Duration>, u64)> {

@@ -44,6 +44,7 @@ use crate::{
     types::{GroupId, LogId, NodeId},
 };
 
+mod any;
 mod builder;
 mod leading;
 pub mod recovery;
@@ -51,6 +52,7 @@ mod restore;
 pub(crate) mod running_groups;
 
 pub use crate::actors::reads::Consistency;
+pub use any::AnyNode;
 pub use builder::NodeBuilder;
 pub use leading::Leading;
 

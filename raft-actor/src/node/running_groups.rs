@@ -8,61 +8,14 @@ use std::{
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-use super::{Node, ShutdownOutcome};
+use super::{AnyNode, Node};
 use crate::{
-    actors::messages::ToConsensus,
     error::StartError,
-    membership::TransferError,
     message::Envelope,
     state_machine::BatchStateMachine,
-    status::Status,
     transport::Inbox,
     types::{GroupId, NodeId},
 };
-
-/// The methods of a [`Node`] that do not depend on its state machine.
-#[async_trait]
-pub(crate) trait AnyNode: Send + Sync {
-    fn accepts_peer(&self, peer: NodeId) -> bool;
-    fn has_stopped(&self) -> bool;
-    /// Starts a clean shutdown, without waiting for its end.
-    fn start_shutdown(&self);
-    async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError>;
-    async fn shutdown(&self) -> ShutdownOutcome;
-    async fn stopped(&self) -> Option<String>;
-    async fn status(&self) -> Status;
-}
-
-#[async_trait]
-impl<S: BatchStateMachine> AnyNode for Node<S> {
-    fn accepts_peer(&self, peer: NodeId) -> bool {
-        Node::accepts_peer(self, peer)
-    }
-
-    fn has_stopped(&self) -> bool {
-        self.0.consensus.is_closed()
-    }
-
-    fn start_shutdown(&self) {
-        self.0.consensus.send(ToConsensus::Shutdown);
-    }
-
-    async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
-        Node::transfer_leadership(self, Some(to)).await
-    }
-
-    async fn shutdown(&self) -> ShutdownOutcome {
-        Node::shutdown(self).await
-    }
-
-    async fn stopped(&self) -> Option<String> {
-        Node::stopped(self).await
-    }
-
-    async fn status(&self) -> Status {
-        Node::status(self).await
-    }
-}
 
 /// A running group, with the inbox for its messages.
 type Running = (Arc<dyn AnyNode>, Arc<dyn Inbox>);
@@ -93,7 +46,7 @@ impl RunningGroups {
     }
 
     /// Returns all groups that have started, including those that have stopped since.
-    pub(crate) fn all(&self) -> Vec<(GroupId, Arc<dyn AnyNode>)> {
+    pub(crate) fn all(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
         groups.iter().filter_map(|(group, running)| Some((*group, running.as_ref()?.0.clone()))).collect()
     }

@@ -9,14 +9,14 @@ use std::{
 
 use actix_web::{HttpResponse, web};
 use futures_util::stream::unfold;
-use raft_actor::{node::Consistency, state_machine::BatchStateMachine};
+use raft_actor::node::Consistency;
 use raft_actor_client::{ApiError, error::ErrorKind};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
 use crate::{
-    Shared,
     answer::{Failure, snapshot_error},
+    target::Target,
 };
 
 /// The maximum number of backups that a node sends at the same time.
@@ -33,18 +33,18 @@ pub(crate) struct Wanted {
     stale: bool,
 }
 
-pub(crate) async fn save<S: BatchStateMachine>(
-    shared: web::Data<Shared<S>>,
+pub(crate) async fn save(
+    target: Target,
     wanted: Result<web::Query<Wanted>, actix_web::Error>,
 ) -> Result<HttpResponse, Failure> {
     let invalid = |error: actix_web::Error| ApiError::new(ErrorKind::Invalid, error.to_string());
     let consistency =
         if wanted.map_err(invalid)?.stale { Consistency::Local } else { Consistency::Linearizable };
+    let (node, shared) = (target.local()?.node, target.shared);
     let permit = shared.backups.clone().try_acquire_owned().map_err(|_| {
         let message = format!("this node already sends {BACKUPS_MAX} backups; try again later");
         ApiError::new(ErrorKind::Unavailable, message)
     })?;
-    let node = &shared.local.node;
     if node.membership().await.is_witness(node.id()) {
         let message = format!("node {} is a witness and has no state; use another node", node.id());
         return Err(ApiError::new(ErrorKind::Unavailable, message).into());
@@ -53,7 +53,7 @@ pub(crate) async fn save<S: BatchStateMachine>(
     let (pieces, body) = mpsc::channel(PIECES_MAX);
     let write = move || {
         let _permit = permit;
-        match backup.write_to(shared.local.cluster_id, &mut Pieces(&pieces)) {
+        match backup.write_to(shared.process.cluster_id, &mut Pieces(&pieces)) {
             Ok(()) => shared.last_backup.set_to_now(),
             Err(error) => {
                 tracing::warn!(%error, "a backup was not completed");

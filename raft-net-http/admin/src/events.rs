@@ -23,7 +23,6 @@ use actix_web::{
 };
 use raft_actor::{
     events::{Event, EventKind},
-    state_machine::BatchStateMachine,
     types::{NodeId, Time},
 };
 use raft_actor_client::{
@@ -31,7 +30,6 @@ use raft_actor_client::{
     error::ErrorKind,
     events::{ChangeEvent, StatusEvent},
 };
-use raft_net_http::Endpoint;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,
@@ -40,10 +38,10 @@ use tokio::{
 };
 
 use crate::{
-    Shared,
     answer::{Failure, json},
     local::LocalNode,
     peers::{self, Question},
+    target::Target,
     words::{Unreachable, Writes, narrate},
 };
 
@@ -74,13 +72,18 @@ fn yes() -> bool {
     true
 }
 
-pub(crate) async fn listen<S: BatchStateMachine>(
-    shared: web::Data<Shared<S>>,
+pub(crate) async fn listen(
+    mut target: Target,
     wanted: Result<web::Query<Wanted>, actix_web::Error>,
 ) -> Result<HttpResponse, Failure> {
     let invalid = |error: actix_web::Error| ApiError::new(ErrorKind::Invalid, error.to_string());
     let Wanted { status, words } = wanted.map_err(invalid)?.into_inner();
-    let permit = shared.listeners.clone().try_acquire_owned().map_err(|_| {
+    if words && target.group.is_none() {
+        // The dashboard begins with the first group.
+        target.group = target.shared.process.running_groups().first().copied();
+    }
+    let local = target.local()?;
+    let permit = target.shared.listeners.clone().try_acquire_owned().map_err(|_| {
         let message = format!("{LISTENERS_MAX} clients already receive events; try again later");
         ApiError::new(ErrorKind::Unavailable, message)
     })?;
@@ -88,12 +91,12 @@ pub(crate) async fn listen<S: BatchStateMachine>(
     rt::spawn(async move {
         let _permit = permit;
         if !words {
-            return collect(&shared, Selection { statuses: status, details: false }, &pieces).await;
+            return collect(&target, &local, Selection { statuses: status, details: false }, &pieces).await;
         }
         let (collected, events) = mpsc::channel(PIECES_MAX);
         tokio::select! {
-            () = collect(&shared, Selection { statuses: true, details: true }, &collected) => {}
-            () = narrate(&shared, events, &pieces) => {}
+            () = collect(&target, &local, Selection { statuses: true, details: true }, &collected) => {}
+            () = narrate(&target.shared.process, events, &pieces) => {}
         }
     });
     let mut response = HttpResponse::Ok();
@@ -115,21 +118,17 @@ pub(crate) struct Selection {
 }
 
 /// Sends the events of all nodes.
-async fn collect<S: BatchStateMachine>(
-    shared: &Shared<S>,
-    selection: Selection,
-    pieces: &mpsc::Sender<String>,
-) {
+async fn collect(target: &Target, local: &LocalNode, selection: Selection, pieces: &mpsc::Sender<String>) {
     tokio::select! {
-        () = send_own(&shared.local, selection, pieces, PATIENCE) => {}
-        () = forward_others(shared, selection, pieces) => {}
+        () = send_own(local, selection, pieces, PATIENCE) => {}
+        () = forward_others(target, local, selection, pieces) => {}
     }
 }
 
 /// Sends the events of this node until it stops, until the client closes the connection, or until the client
 /// reads nothing for `patience`.
-pub(crate) async fn send_own<S: BatchStateMachine>(
-    local: &LocalNode<S>,
+pub(crate) async fn send_own(
+    local: &LocalNode,
     Selection { statuses, details }: Selection,
     pieces: &mpsc::Sender<String>,
     patience: Duration,
@@ -167,12 +166,13 @@ pub(crate) async fn send_own<S: BatchStateMachine>(
 
 /// Forwards the events of all other members until the client closes the connection. If the connection to a
 /// member breaks, opens a new one.
-async fn forward_others<S: BatchStateMachine>(
-    shared: &Shared<S>,
+async fn forward_others(
+    target: &Target,
+    local: &LocalNode,
     selection: Selection,
     pieces: &mpsc::Sender<String>,
 ) {
-    let node = &shared.local.node;
+    let node = &local.node;
     let mut tasks = JoinSet::new();
     let mut forwarded: BTreeMap<(NodeId, String), AbortHandle> = BTreeMap::new();
     while !pieces.is_closed() {
@@ -186,8 +186,8 @@ async fn forward_others<S: BatchStateMachine>(
         });
         for (peer, address) in members.into_iter().filter(|(peer, _)| *peer != node.id()) {
             if let Entry::Vacant(entry) = forwarded.entry((peer, address.clone())) {
-                let (endpoint, pieces) = (shared.endpoint.clone(), pieces.clone());
-                entry.insert(tasks.spawn(forward(endpoint, peer, address, selection, pieces)));
+                let (target, pieces) = (target.clone(), pieces.clone());
+                entry.insert(tasks.spawn(forward(target, peer, address, selection, pieces)));
             }
         }
         while tasks.try_join_next().is_some() {}
@@ -197,13 +197,14 @@ async fn forward_others<S: BatchStateMachine>(
 
 /// Forwards the events of one member until a connection breaks.
 async fn forward(
-    endpoint: Endpoint,
+    target: Target,
     peer: NodeId,
     address: String,
     selection: Selection,
     pieces: mpsc::Sender<String>,
 ) {
-    let mut answers = match peers::open(&endpoint, peer, &address, Question::Events(selection)).await {
+    let question = Question::Events(selection).about(target.group);
+    let mut answers = match peers::open(&target.shared, peer, &address, question).await {
         Ok(answers) => answers,
         Err(error) if selection.details => {
             let unreachable = Unreachable { node: peer, error: error.to_string() };
@@ -222,14 +223,14 @@ async fn forward(
 }
 
 /// Writes the events of one node as server-sent events.
-struct Format<'a, S: BatchStateMachine> {
-    local: &'a LocalNode<S>,
+struct Format<'a> {
+    local: &'a LocalNode,
     clock: Clock,
     /// The sequence number of the last event.
     sequence: u64,
 }
 
-impl<S: BatchStateMachine> Format<'_, S> {
+impl Format<'_> {
     fn event(&mut self, event: Event) -> String {
         let Event { sequence, time, node, change, .. } = event;
         let unix = self.clock.unix(time);

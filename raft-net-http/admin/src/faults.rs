@@ -4,7 +4,6 @@
 use std::{env, process::Command, thread, time::Duration};
 
 use actix_web::web::{self, Bytes};
-use raft_actor::state_machine::BatchStateMachine;
 use raft_actor_client::{
     ApiError,
     changes::{Fault, FaultKind},
@@ -12,9 +11,9 @@ use raft_actor_client::{
 };
 
 use crate::{
-    Shared,
     answer::{Answer, parse},
-    peers::{self, Question},
+    peers::Question,
+    target::Target,
 };
 
 /// How long another node may take to answer.
@@ -25,18 +24,12 @@ pub(crate) fn are_allowed() -> bool {
     env::var_os("RAFT_DEVELOPMENT").is_some()
 }
 
-pub(crate) async fn cause<S: BatchStateMachine>(shared: web::Data<Shared<S>>, body: Bytes) -> Answer<()> {
+pub(crate) async fn cause(target: Target, body: Bytes) -> Answer<()> {
     let Fault { node, kind } = parse(&body)?;
-    let membership = shared.local.node.membership().await;
-    match membership.address(node) {
-        _ if node == shared.local.node.id() => stop_this_process(kind)?,
-        Some(address) => {
-            peers::ask::<()>(&shared.endpoint, node, address, Question::Fault(kind), TIMEOUT).await?;
-        }
-        None => {
-            let message = format!("node {node} is not a member of the cluster");
-            return Err(ApiError::new(ErrorKind::Invalid, message).into());
-        }
+    if node == target.shared.process.id() {
+        stop_this_process(kind)?;
+    } else {
+        target.ask::<()>(node, &target.member().await?.members, Question::Fault(kind), TIMEOUT).await?;
     }
     Ok(web::Json(()))
 }

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
-use raft_actor::{node::Node, state_machine::BatchStateMachine};
+use futures_util::future::try_join_all;
+use raft_actor::node::AnyNode;
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout},
 };
 
-use crate::Shared;
+use crate::{Shared, process::Process};
 
 /// How long a linearizable read may take.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,16 +19,17 @@ const SHARED_FOR: Duration = Duration::from_millis(500);
 
 /// Reports whether the process works. If not, a restart can help. So this does not depend on the leader, the
 /// disk or the other nodes.
-pub(crate) async fn livez<S: BatchStateMachine>(shared: web::Data<Shared<S>>) -> HttpResponse {
-    match shared.local.node.status().await.failure {
+pub(crate) async fn livez(shared: web::Data<Shared>) -> HttpResponse {
+    let mut statuses = shared.process.statuses().await.into_iter();
+    match statuses.find_map(|(node, status)| Some(with_group(&shared.process, &*node, status.failure?))) {
         None => HttpResponse::Ok().body("ok\n"),
         Some(reason) => HttpResponse::ServiceUnavailable().body(format!("failed: {reason}\n")),
     }
 }
 
 /// Reports whether this node can serve clients.
-pub(crate) async fn readyz<S: BatchStateMachine>(shared: web::Data<Shared<S>>) -> HttpResponse {
-    match shared.readiness.check(&shared.local.node).await {
+pub(crate) async fn readyz(shared: web::Data<Shared>) -> HttpResponse {
+    match shared.readiness.check(&shared.process).await {
         Ok(()) => HttpResponse::Ok().body("ok\n"),
         Err(reason) => HttpResponse::ServiceUnavailable().body(format!("not ready: {reason}\n")),
     }
@@ -38,8 +40,8 @@ pub(crate) async fn readyz<S: BatchStateMachine>(shared: web::Data<Shared<S>>) -
 pub(crate) struct Readiness(Mutex<Option<(Instant, Result<(), String>)>>);
 
 impl Readiness {
-    /// Returns an error if the node can't serve a linearizable read.
-    async fn check<S: BatchStateMachine>(&self, node: &Node<S>) -> Result<(), String> {
+    /// Returns a recent result of [`read_all`].
+    async fn check(&self, process: &Process) -> Result<(), String> {
         let mut last = self.0.lock().await;
         if let Some((began, result)) = &*last
             && began.elapsed() < SHARED_FOR
@@ -47,15 +49,40 @@ impl Readiness {
             return result.clone();
         }
         let began = Instant::now();
-        let result = if node.membership().await.is_witness(node.id()) {
-            Err("this node is a witness: it votes, but serves no clients".to_owned())
-        } else {
-            match timeout(READ_TIMEOUT, node.read(|_| ())).await {
-                Ok(read) => read.map_err(|error| error.to_string()),
-                Err(_) => Err(format!("a read has no answer after {READ_TIMEOUT:?}")),
-            }
-        };
+        let result = read_all(process).await;
         *last = Some((began, result.clone()));
         result
+    }
+}
+
+/// Returns an error unless this node can serve a linearizable read in each of its groups.
+async fn read_all(process: &Process) -> Result<(), String> {
+    let mut nodes = process.statuses().await;
+    // A node can serve its other groups while it waits to join one, or after it has left one.
+    nodes.retain(|(_, status)| {
+        process.groups().is_none() || status.failure.is_some() || status.membership.contains(status.id)
+    });
+    if nodes.is_empty() {
+        return Err("this node is not a member of any group".to_owned());
+    }
+    nodes.retain(|(_, status)| !status.membership.is_witness(status.id));
+    if nodes.is_empty() {
+        return Err("this node is a witness: it votes, but serves no clients".to_owned());
+    }
+    let reads = nodes.iter().map(async |(node, _)| {
+        let read = match timeout(READ_TIMEOUT, node.catch_up()).await {
+            Ok(read) => read.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("a read has no answer after {READ_TIMEOUT:?}")),
+        };
+        read.map_err(|reason| with_group(process, &**node, reason))
+    });
+    try_join_all(reads).await.map(drop)
+}
+
+/// Adds the group to a reason, if the program has several groups.
+fn with_group(process: &Process, node: &dyn AnyNode, reason: String) -> String {
+    match process.groups() {
+        Some(_) => format!("group {}: {reason}", node.group()),
+        None => reason,
     }
 }

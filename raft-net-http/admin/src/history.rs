@@ -3,13 +3,13 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use actix_web::rt;
-use raft_actor::{events::EventKind, node::Node, state_machine::BatchStateMachine};
+use raft_actor::{events::EventKind, node::AnyNode};
 use raft_actor_client::{events::ChangeEvent, story::is_notable};
 
 use crate::events::Clock;
@@ -25,12 +25,12 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Starts to record the events of a node, until the node stops. Only the first call has an effect.
-    pub(crate) fn record<S: BatchStateMachine>(self: &std::sync::Arc<Self>, node: &Node<S>) {
+    /// Starts to record the events of a node, until the node stops. Until then, further calls do nothing.
+    pub(crate) fn record(self: &Arc<Self>, node: Arc<dyn AnyNode>) {
         if self.is_recording.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (history, node) = (self.clone(), node.clone());
+        let history = self.clone();
         rt::spawn(async move {
             let mut events = node.events(EVENTS_MAX);
             let mut clock = Clock::default();
@@ -49,6 +49,8 @@ impl History {
                     history.push(ChangeEvent { sequence: event.sequence, time, node: event.node, change });
                 }
             }
+            // The program can start the group again.
+            history.is_recording.store(false, Ordering::Relaxed);
         });
     }
 

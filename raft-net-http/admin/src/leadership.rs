@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use actix_web::web::{self, Bytes};
-use raft_actor::{state_machine::BatchStateMachine, types::NodeId};
+use raft_actor::types::NodeId;
 use raft_actor_client::changes::{LeaderChange, LeaderChanged};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Shared,
     answer::{Answer, parse},
-    peers::{self, Question},
+    peers::Question,
+    target::Target,
 };
 
 /// How long the leader may take. It gives up a transfer after `election_timeout_max`.
@@ -18,30 +18,27 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait until this node knows the new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) async fn transfer<S: BatchStateMachine>(
-    shared: web::Data<Shared<S>>,
-    body: Bytes,
-) -> Answer<LeaderChanged> {
+pub(crate) async fn transfer(target: Target, body: Bytes) -> Answer<LeaderChanged> {
     let LeaderChange { to } = parse(&body)?;
-    let status = shared.local.node.status().await;
-    let other = status.leader.filter(|leader| *leader != status.id);
-    match other.and_then(|leader| Some((leader, status.membership.address(leader)?))) {
-        Some((leader, address)) => {
+    let status = target.member().await?;
+    let leader = status.leader.filter(|leader| status.members.addresses.contains_key(leader));
+    match leader.unwrap_or(status.id) {
+        node if node == target.shared.process.id() => target.local()?.transfer_leadership(to).await?,
+        node => {
             let question = Question::TransferLeadership { to };
-            peers::ask::<()>(&shared.endpoint, leader, address, question, TRANSFER_TIMEOUT).await?;
+            target.ask::<()>(node, &status.members, question, TRANSFER_TIMEOUT).await?;
         }
-        None => shared.local.transfer_leadership(to).await?,
     }
-    let leader = shared.leader_after(status.leader).await;
+    let leader = target.leader_after(status.leader).await;
     Ok(web::Json(LeaderChanged { leader }))
 }
 
-impl<S: BatchStateMachine> Shared<S> {
+impl Target {
     /// Waits until this node knows another leader than `previous`.
     async fn leader_after(&self, previous: Option<NodeId>) -> Option<NodeId> {
         let until = Instant::now() + ELECTION_TIMEOUT;
         loop {
-            let leader = self.local.node.status().await.leader;
+            let leader = self.member().await.ok()?.leader;
             if leader.is_some() && leader != previous {
                 return leader;
             }

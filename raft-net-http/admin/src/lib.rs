@@ -5,6 +5,7 @@ mod backup;
 mod cluster;
 mod events;
 mod faults;
+mod groups;
 mod health;
 mod history;
 mod leadership;
@@ -13,13 +14,15 @@ mod members;
 pub mod metrics;
 mod page;
 mod peers;
+mod process;
 mod snapshots;
+mod target;
 mod words;
 
 use std::sync::Arc;
 
 use actix_web::{Resource, web};
-use raft_actor::{node::Node, state_machine::BatchStateMachine};
+use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine};
 use raft_net_http::{Endpoint, RequestGuard};
 use tokio::sync::Semaphore;
 
@@ -27,18 +30,19 @@ use self::{
     backup::{BACKUPS_MAX, LastBackup},
     events::LISTENERS_MAX,
     health::Readiness,
-    local::LocalNode,
+    process::{Nodes, Process},
 };
 
 /// The routes that observe and control a node and its cluster. See the [first page](crate) for a list.
-pub struct Admin<S: BatchStateMachine> {
-    shared: web::Data<Shared<S>>,
+#[derive(Clone)]
+pub struct Admin {
+    shared: web::Data<Shared>,
     guard: RequestGuard,
 }
 
 /// The data that all routes share.
-struct Shared<S: BatchStateMachine> {
-    local: LocalNode<S>,
+struct Shared {
+    process: Arc<Process>,
     endpoint: Endpoint,
     /// Limits the number of clients that receive events.
     listeners: Arc<Semaphore>,
@@ -48,16 +52,28 @@ struct Shared<S: BatchStateMachine> {
     last_backup: LastBackup,
 }
 
-impl<S: BatchStateMachine> Admin<S> {
+impl Admin {
     /// Creates the routes of a node. The other nodes can ask this one for its status through `endpoint`.
     ///
     /// With TLS, the routes check the role in the certificate of each caller. Without TLS, most of them
     /// answer only requests from this machine. See [`Admin::with_guard`].
-    pub fn new(node: &Node<S>, endpoint: &Endpoint) -> Admin<S> {
-        let local = LocalNode::new(node.clone(), endpoint.cluster_id());
-        endpoint.respond_with(peers::responder(local.clone()));
+    pub fn new<S: BatchStateMachine>(node: &Node<S>, endpoint: &Endpoint) -> Admin {
+        Admin::for_nodes(Nodes::Single(Arc::new(node.clone())), endpoint)
+    }
+
+    /// Creates the routes of a process with several Raft groups, including groups that start later.
+    ///
+    /// The health checks, the metrics and `/raft/v1/groups` cover all groups. Every other request must name
+    /// its group in the header `raft-group`.
+    pub fn for_groups(groups: &Groups, endpoint: &Endpoint) -> Admin {
+        Admin::for_nodes(Nodes::Groups(groups.clone()), endpoint)
+    }
+
+    fn for_nodes(nodes: Nodes, endpoint: &Endpoint) -> Admin {
+        let process = Arc::new(Process::new(nodes, endpoint.cluster_id()));
+        endpoint.respond_with(peers::responder(process.clone()));
         let shared = Shared {
-            local,
+            process,
             endpoint: endpoint.clone(),
             listeners: Arc::new(Semaphore::new(LISTENERS_MAX)),
             readiness: Readiness::default(),
@@ -71,16 +87,16 @@ impl<S: BatchStateMachine> Admin<S> {
     ///
     /// With [`RequestGuard::new`], these routes also answer other machines without TLS. Everyone who can
     /// reach the port can then remove nodes, so do this only in a private network.
-    pub fn with_guard(mut self, guard: RequestGuard) -> Admin<S> {
+    pub fn with_guard(mut self, guard: RequestGuard) -> Admin {
         self.guard = guard;
         self
     }
 
     /// Returns the routes for an actix-web application: `App::new().configure(admin.routes())`.
-    pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
+    pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<> {
         let Admin { shared, guard } = self.clone();
         move |config| {
-            shared.local.history.record(&shared.local.node);
+            shared.process.record_histories();
             let public = |path: &str| web::resource(path).app_data(shared.clone());
             let guarded =
                 |path: &str, resource: fn(Resource) -> Resource| resource(public(path)).wrap(guard.clone());
@@ -89,25 +105,20 @@ impl<S: BatchStateMachine> Admin<S> {
             };
             config
                 .configure(page::routes)
-                .service(public("/livez").get(health::livez::<S>))
-                .service(public("/readyz").get(health::readyz::<S>))
-                .service(guarded("/raft/v1/cluster", |route| route.get(cluster::cluster::<S>)))
-                .service(guarded("/raft/v1/status", |route| route.get(cluster::status::<S>)))
-                .service(guarded("/metrics", |route| route.get(metrics::metrics::<S>)))
-                .service(guarded("/raft/v1/events", |route| route.get(events::listen::<S>)))
-                .service(for_operators("/raft/v1/members", |route| route.post(members::change::<S>)))
-                .service(for_operators("/raft/v1/leader", |route| route.post(leadership::transfer::<S>)))
-                .service(for_operators("/raft/v1/snapshot", |route| route.post(snapshots::take::<S>)))
-                .service(for_operators("/raft/v1/backup", |route| route.get(backup::save::<S>)));
+                .service(public("/livez").get(health::livez))
+                .service(public("/readyz").get(health::readyz))
+                .service(guarded("/raft/v1/cluster", |route| route.get(cluster::cluster)))
+                .service(guarded("/raft/v1/groups", |route| route.get(groups::overview)))
+                .service(guarded("/raft/v1/status", |route| route.get(cluster::status)))
+                .service(guarded("/metrics", |route| route.get(metrics::metrics)))
+                .service(guarded("/raft/v1/events", |route| route.get(events::listen)))
+                .service(for_operators("/raft/v1/members", |route| route.post(members::change)))
+                .service(for_operators("/raft/v1/leader", |route| route.post(leadership::transfer)))
+                .service(for_operators("/raft/v1/snapshot", |route| route.post(snapshots::take)))
+                .service(for_operators("/raft/v1/backup", |route| route.get(backup::save)));
             if faults::are_allowed() {
-                config.service(for_operators("/raft/v1/fault", |route| route.post(faults::cause::<S>)));
+                config.service(for_operators("/raft/v1/fault", |route| route.post(faults::cause)));
             }
         }
-    }
-}
-
-impl<S: BatchStateMachine> Clone for Admin<S> {
-    fn clone(&self) -> Admin<S> {
-        Admin { shared: self.shared.clone(), guard: self.guard.clone() }
     }
 }

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use raft_actor::{
-    node::Node,
-    state_machine::BatchStateMachine,
+    node::AnyNode,
     types::{ClusterId, NodeId},
 };
 use raft_actor_client::{ApiError, NodeStatus, changes::SnapshotTaken};
@@ -15,17 +14,13 @@ use crate::{
 };
 
 /// This node, without the rest of the cluster.
-pub(crate) struct LocalNode<S: BatchStateMachine> {
-    pub(crate) node: Node<S>,
+pub(crate) struct LocalNode {
+    pub(crate) node: Arc<dyn AnyNode>,
     pub(crate) cluster_id: ClusterId,
     pub(crate) history: Arc<History>,
 }
 
-impl<S: BatchStateMachine> LocalNode<S> {
-    pub(crate) fn new(node: Node<S>, cluster_id: ClusterId) -> LocalNode<S> {
-        LocalNode { node, cluster_id, history: Arc::default() }
-    }
-
+impl LocalNode {
     pub(crate) async fn status(&self) -> NodeStatus {
         NodeStatus::new(self.cluster_id, &self.node.status().await)
     }
@@ -39,12 +34,5 @@ impl<S: BatchStateMachine> LocalNode<S> {
         let snapshot = self.node.snapshot().await.map_err(|error| snapshot_error(&error))?;
         let last = snapshot.last;
         Ok(SnapshotTaken { index: last.index, term: last.term, size_bytes: snapshot.size_bytes })
-    }
-}
-
-impl<S: BatchStateMachine> Clone for LocalNode<S> {
-    fn clone(&self) -> LocalNode<S> {
-        let LocalNode { node, cluster_id, history } = self;
-        LocalNode { node: node.clone(), cluster_id: *cluster_id, history: history.clone() }
     }
 }

@@ -1,33 +1,47 @@
 //! `POST /raft/v1/members`: adds, changes and removes members.
 
+use std::{sync::Arc, time::Duration};
+
 use actix_web::{
     rt,
     web::{self, Bytes},
 };
-use raft_actor::{membership::MembershipChange, node::Node, state_machine::BatchStateMachine, types::NodeId};
+use raft_actor::{membership::MembershipChange, node::AnyNode, types::NodeId};
 use raft_actor_client::{ApiError, Cluster, changes::MembersChange, error::ErrorKind, status::Members};
 
 use crate::{
-    Shared,
     answer::{Answer, Failure, change_error, parse},
+    peers::Question,
+    target::Target,
 };
 
-pub(crate) async fn change<S: BatchStateMachine>(
-    shared: web::Data<Shared<S>>,
-    body: Bytes,
-) -> Answer<Members> {
+/// How long another node may take for a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
     let request: MembersChange = parse(&body)?;
     let takes_votes = !request.remove.is_empty() || !request.demote.is_empty();
     if takes_votes && !request.force {
-        check_voters(&shared.cluster().await, &request)?;
+        check_voters(&target.cluster().await?, &request)?;
     }
+    let member = target.member().await?;
+    if member.id == target.shared.process.id() {
+        return Ok(web::Json(carry_out(&target.local()?.node, request).await?));
+    }
+    // A question must be ASCII text, so check the addresses before sending them.
+    steps(request.clone())?;
+    let question = Question::ChangeMembers(Box::new(request));
+    Ok(web::Json(target.ask(member.id, &member.members, question, CHANGE_TIMEOUT).await?))
+}
+
+/// Makes a change through a node of this process, and returns the new members.
+pub(crate) async fn carry_out(node: &Arc<dyn AnyNode>, request: MembersChange) -> Result<Members, ApiError> {
     let new_voters: Vec<NodeId> = request.voters.keys().chain(request.witnesses.keys()).copied().collect();
-    let node = &shared.local.node;
     node.change_membership(steps(request)?).await.map_err(change_error)?;
     for learner in new_voters {
         promote_when_ready(node.clone(), learner);
     }
-    Ok(web::Json(members_after_change(node).await))
+    Ok(members_after_change(&**node).await)
 }
 
 /// Returns an error if too few voters would work after a change, so that the cluster would stop. The leader
@@ -47,13 +61,13 @@ fn check_voters(cluster: &Cluster, change: &MembersChange) -> Result<(), Failure
     Err(ApiError::new(ErrorKind::Conflict, message).into())
 }
 
-fn steps(request: MembersChange) -> Result<MembershipChange, Failure> {
+fn steps(request: MembersChange) -> Result<MembershipChange, ApiError> {
     let MembersChange { voters, witnesses, learners, promote, demote, remove, addresses, priorities, .. } =
         request;
     let all = [&voters, &witnesses, &learners, &addresses];
     if let Some(wrong) = all.into_iter().flat_map(|nodes| nodes.values()).find(|text| !is_address(text)) {
         let message = format!("{wrong:?} is not an address of the form host:port");
-        return Err(ApiError::new(ErrorKind::Invalid, message).into());
+        return Err(ApiError::new(ErrorKind::Invalid, message));
     }
     let mut change = MembershipChange::new();
     for (node, address) in voters.into_iter().chain(learners) {
@@ -82,7 +96,7 @@ fn is_address(text: &str) -> bool {
 }
 
 /// Makes a new member a voter as soon as it has caught up. Returns immediately.
-fn promote_when_ready<S: BatchStateMachine>(node: Node<S>, learner: NodeId) {
+fn promote_when_ready(node: Arc<dyn AnyNode>, learner: NodeId) {
     rt::spawn(async move {
         match node.promote_when_ready(learner).await {
             Ok(_) => tracing::info!(%learner, "the new member has caught up, and is a voter now"),
@@ -95,10 +109,10 @@ fn promote_when_ready<S: BatchStateMachine>(node: Node<S>, learner: NodeId) {
 
 /// Returns the members after a change. Usually waits until this node has applied the change. If it can't
 /// confirm that it is up to date, returns what it knows.
-async fn members_after_change<S: BatchStateMachine>(node: &Node<S>) -> Members {
+async fn members_after_change(node: &dyn AnyNode) -> Members {
     if node.membership().await.contains(node.id()) {
         // An error means that the node can't confirm it.
-        let _ = node.read(|_| ()).await;
+        let _ = node.catch_up().await;
     }
     Members::new(&node.status().await)
 }

@@ -2,10 +2,14 @@
 //!
 //! [`METRICS`] lists all of them. The node counts all the time, but it formats the numbers only when
 //! Prometheus asks for them.
+//!
+//! If the process runs several Raft groups, each metric combines them, so the number of time series does not
+//! grow with the groups. See [`Combined`].
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, ops::AddAssign};
 
 use actix_web::{HttpResponse, web};
+use futures_util::future::join_all;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, prometheus_text},
@@ -14,7 +18,6 @@ use prometheus_client::{
 };
 use raft_actor::{
     meters::{Histogram, Meters},
-    state_machine::BatchStateMachine,
     status::{PeerStatus, Status},
     types::{ClusterId, Role},
 };
@@ -22,15 +25,15 @@ use raft_actor_client::{Cluster, NodeStatus, cluster::NodeReport};
 
 use crate::Shared;
 
-pub(crate) async fn metrics<S: BatchStateMachine>(shared: web::Data<Shared<S>>) -> HttpResponse {
-    let node = &shared.local.node;
-    let meters = node.meters().await.unwrap_or_default();
-    let report = Report {
-        cluster_id: shared.local.cluster_id,
-        status: node.status().await,
-        meters,
+pub(crate) async fn metrics(shared: web::Data<Shared>) -> HttpResponse {
+    let reports = shared.process.statuses().await.into_iter().map(async |(node, status)| Report {
+        cluster_id: shared.process.cluster_id,
+        is_in_groups: shared.process.groups().is_some(),
+        status,
+        meters: node.meters().await.unwrap_or_default(),
         last_backup: shared.last_backup.seconds(),
-    };
+    });
+    let report = Reports(join_all(reports).await);
     let mut registry = Registry::default();
     registry.register_collector(Box::new(report));
     let mut text = String::new();
@@ -46,6 +49,8 @@ pub(crate) async fn metrics<S: BatchStateMachine>(shared: web::Data<Shared<S>>) 
 #[derive(Debug)]
 pub struct Report {
     cluster_id: ClusterId,
+    /// Whether the program has several groups.
+    is_in_groups: bool,
     status: Status,
     meters: Meters,
     /// When this node has last sent a complete backup, in seconds since 1970.
@@ -60,7 +65,35 @@ pub struct Metric {
     pub labels: &'static [&'static str],
     /// The description of the metric.
     pub help: &'static str,
+    /// How the metric combines the values of several Raft groups.
+    pub combined: Combined,
     read: Read,
+}
+
+/// How a metric combines the values of several Raft groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Combined {
+    /// The sum over all groups.
+    Sum,
+    /// The lowest value of any group that has this node as a member.
+    Lowest,
+    /// The highest value of any group.
+    Highest,
+    /// All groups share one value.
+    Shared,
+}
+
+impl Combined {
+    fn add<T: AddAssign + PartialOrd>(self, total: &mut T, value: T) {
+        match self {
+            Combined::Sum => *total += value,
+            Combined::Lowest if value < *total => *total = value,
+            // A group that has failed reports 0 instead of a shared value.
+            Combined::Highest | Combined::Shared if value > *total => *total = value,
+            _ => {}
+        }
+    }
 }
 
 /// The values of a metric, each with the values of its labels.
@@ -76,11 +109,11 @@ enum Read {
 
 impl Metric {
     const fn counter(name: &'static str, help: &'static str, read: fn(&Report) -> Values<u64>) -> Metric {
-        Metric { name, labels: &[], help, read: Read::Counter(read) }
+        Metric { name, labels: &[], help, combined: Combined::Sum, read: Read::Counter(read) }
     }
 
     const fn gauge(name: &'static str, help: &'static str, read: fn(&Report) -> Values<f64>) -> Metric {
-        Metric { name, labels: &[], help, read: Read::Gauge(read) }
+        Metric { name, labels: &[], help, combined: Combined::Sum, read: Read::Gauge(read) }
     }
 
     const fn histogram(
@@ -88,11 +121,15 @@ impl Metric {
         help: &'static str,
         read: fn(&Report) -> Values<Histogram>,
     ) -> Metric {
-        Metric { name, labels: &[], help, read: Read::Histogram(read) }
+        Metric { name, labels: &[], help, combined: Combined::Sum, read: Read::Histogram(read) }
     }
 
     const fn with_labels(self, labels: &'static [&'static str]) -> Metric {
         Metric { labels, ..self }
+    }
+
+    const fn combined(self, combined: Combined) -> Metric {
+        Metric { combined, ..self }
     }
 
     /// Returns the type of the metric: `counter`, `gauge` or `histogram`.
@@ -119,7 +156,8 @@ pub const METRICS: &[Metric] = &[
         let labels = [node.cluster_id.to_string(), node.status.id.to_string(), VERSION.to_owned()];
         vec![(labels.to_vec(), 1.0)]
     })
-    .with_labels(&["cluster", "node", "version"]),
+    .with_labels(&["cluster", "node", "version"])
+    .combined(Combined::Shared),
     Metric::gauge("raft_role", "1 for the current role of the node, and 0 for the others", |node| {
         let roles = [Role::Follower, Role::PreCandidate, Role::Candidate, Role::Leader];
         each(roles.map(|role| (role, is(role == node.status.role))))
@@ -127,16 +165,27 @@ pub const METRICS: &[Metric] = &[
     .with_labels(&["role"]),
     Metric::gauge("raft_has_leader", "Whether the node knows a leader", |node| {
         one(is(node.status.leader.is_some()))
-    }),
-    Metric::gauge("raft_term", "The current term", |node| one(node.status.term.0 as f64)),
+    })
+    .combined(Combined::Lowest),
+    Metric::gauge(
+        "raft_groups",
+        "Only with several Raft groups: how many are in each state on the node (`working`, `no_leader`, \
+         `not_member` or `failed`)",
+        Report::group_states,
+    )
+    .with_labels(&["state"]),
+    Metric::gauge("raft_term", "The current term", |node| one(node.status.term.0 as f64))
+        .combined(Combined::Highest),
     Metric::gauge("raft_voters", "The number of members that vote", |node| {
         one(node.status.membership.voters().len() as f64)
-    }),
+    })
+    .combined(Combined::Lowest),
     Metric::gauge(
         "raft_failures_tolerated",
         "Only on the leader: how many more voters can fail before writes stop",
         |node| node.failures_tolerated().map(|failures| one(failures as f64)).unwrap_or_default(),
-    ),
+    )
+    .combined(Combined::Lowest),
     Metric::gauge("raft_problem", "1 for each problem that the node has, and 0 for the others", |node| {
         let Status { refusal, replication_error, fence, disk_stalled_for, leader, .. } = &node.status;
         each([
@@ -147,7 +196,8 @@ pub const METRICS: &[Metric] = &[
             ("cannot_replicate", is(replication_error.is_some())),
         ])
     })
-    .with_labels(&["problem"]),
+    .with_labels(&["problem"])
+    .combined(Combined::Highest),
     Metric::counter("raft_leader_changes_total", "How often the node has learned of a new leader", |node| {
         one(node.meters.leader_changes)
     }),
@@ -199,34 +249,40 @@ pub const METRICS: &[Metric] = &[
         "When the node has last sent a complete backup, in seconds since 1970. Missing if it has sent none \
          since it started",
         |node| node.last_backup.iter().map(|seconds| (Vec::new(), *seconds as f64)).collect(),
-    ),
+    )
+    .combined(Combined::Shared),
     Metric::gauge("raft_in_flight", "The number of writes and reads in progress on the node", |node| {
         each([("write", node.meters.writes_in_flight as f64), ("read", node.meters.reads_in_flight as f64)])
     })
-    .with_labels(&["kind"]),
+    .with_labels(&["kind"])
+    .combined(Combined::Shared),
     Metric::counter(
         "raft_refused_total",
         "How many writes and reads were rejected because too many were in progress",
         |node| each([("write", node.meters.writes_refused), ("read", node.meters.reads_refused)]),
     )
-    .with_labels(&["kind"]),
+    .with_labels(&["kind"])
+    .combined(Combined::Shared),
     Metric::gauge(
         "raft_peer_lag_entries",
         "Only on the leader: how many entries each node is behind",
         |node| node.of_peers(|peer| Some(peer.lag as f64)),
     )
-    .with_labels(&["peer"]),
+    .with_labels(&["peer"])
+    .combined(Combined::Highest),
     Metric::gauge(
         "raft_peer_last_contact_seconds",
         "Only on the leader: the time since the last message from each node",
         |node| node.of_peers(|peer| Some(peer.last_contact?.as_secs_f64())),
     )
-    .with_labels(&["peer"]),
+    .with_labels(&["peer"])
+    .combined(Combined::Highest),
     Metric::gauge("raft_peer_link_up", "Whether the connection to each node works", |node| {
         let others = node.status.membership.nodes().filter(|other| *other != node.status.id);
         each(others.map(|other| (other, is(!node.meters.unreachable.contains(&other)))))
     })
-    .with_labels(&["peer"]),
+    .with_labels(&["peer"])
+    .combined(Combined::Lowest),
 ];
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -246,6 +302,23 @@ fn each<L: ToString, T>(values: impl IntoIterator<Item = (L, T)>) -> Values<T> {
 }
 
 impl Report {
+    /// Returns whether this is one of several groups, and the node waits to join it or has left it.
+    fn is_outside_group(&self) -> bool {
+        self.is_in_groups && !self.status.membership.contains(self.status.id)
+    }
+
+    /// Returns 1 for the state of this group, and 0 for the other states.
+    fn group_states(&self) -> Values<f64> {
+        let current = match &self.status {
+            _ if !self.is_in_groups => return Vec::new(),
+            Status { failure: Some(_), .. } => "failed",
+            _ if self.is_outside_group() => "not_member",
+            Status { leader: None, .. } => "no_leader",
+            _ => "working",
+        };
+        each(["working", "no_leader", "not_member", "failed"].map(|state| (state, is(state == current))))
+    }
+
     /// Returns a value for each of the other nodes. Only the leader knows them.
     fn of_peers(&self, value: impl Fn(&PeerStatus) -> Option<f64>) -> Values<f64> {
         each(self.status.peers.iter().filter_map(|(node, peer)| Some((node, value(peer)?))))
@@ -263,7 +336,32 @@ impl Report {
     }
 }
 
-impl Collector for Report {
+/// The numbers of each group of this process.
+#[derive(Debug)]
+struct Reports(Vec<Report>);
+
+impl Reports {
+    /// Reads a metric in all groups, and combines the values that have the same labels.
+    fn combine<T>(
+        &self,
+        metric: &Metric,
+        read: fn(&Report) -> Values<T>,
+        add: impl Fn(&mut T, T),
+    ) -> Values<T> {
+        let reports =
+            self.0.iter().filter(|report| metric.combined != Combined::Lowest || !report.is_outside_group());
+        let mut totals: Values<T> = Vec::new();
+        for (labels, value) in reports.flat_map(read) {
+            match totals.iter_mut().find(|(known, _)| *known == labels) {
+                Some((_, total)) => add(total, value),
+                None => totals.push((labels, value)),
+            }
+        }
+        totals
+    }
+}
+
+impl Collector for Reports {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for metric in METRICS {
             // The encoder adds this suffix itself.
@@ -275,18 +373,20 @@ impl Collector for Report {
             };
             match metric.read {
                 Read::Counter(read) => {
-                    for (values, count) in read(self) {
+                    let add = |total: &mut u64, count| metric.combined.add(total, count);
+                    for (values, count) in self.combine(metric, read, add) {
                         let none = None::<&Exemplar<[(&str, &str); 0], u64>>;
                         encoder.encode_family(&labels(values))?.encode_counter(&count, none)?;
                     }
                 }
                 Read::Gauge(read) => {
-                    for (values, gauge) in read(self) {
+                    let add = |total: &mut f64, gauge| metric.combined.add(total, gauge);
+                    for (values, gauge) in self.combine(metric, read, add) {
                         encoder.encode_family(&labels(values))?.encode_gauge(&gauge)?;
                     }
                 }
                 Read::Histogram(read) => {
-                    for (values, histogram) in read(self) {
+                    for (values, histogram) in self.combine(metric, read, |total, more| total.merge(&more)) {
                         let buckets = histogram.buckets().map(|(bound, count)| {
                             (bound.map_or(f64::INFINITY, |bound| bound.as_secs_f64()), count)
                         });

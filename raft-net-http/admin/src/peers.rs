@@ -1,23 +1,33 @@
 //! The questions that nodes ask each other, so that each of them can speak for the cluster.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use actix_web::rt;
-use raft_actor::{state_machine::BatchStateMachine, transport::TransportError, types::NodeId};
-use raft_actor_client::{ApiError, changes::FaultKind, error::ErrorKind};
-use raft_net_http::{Endpoint, requests::Answers};
+use raft_actor::{
+    transport::TransportError,
+    types::{GroupId, NodeId},
+};
+use raft_actor_client::{
+    ApiError,
+    changes::{FaultKind, MembersChange},
+    error::ErrorKind,
+    status::Members,
+};
+use raft_net_http::requests::Answers;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
+    Shared,
     answer::json,
     events::{self, Selection},
-    faults,
-    local::LocalNode,
+    faults, members,
+    process::Process,
+    target::Target,
 };
 
 /// A question to another node. The answer is a `Result`, except for events.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
     /// The answer is a [`NodeStatus`](raft_actor_client::NodeStatus).
@@ -30,55 +40,118 @@ pub(crate) enum Question {
     Fault(FaultKind),
     /// The answers are server-sent events.
     Events(Selection),
+    /// The answer contains the new [`Members`].
+    ChangeMembers(Box<MembersChange>),
+    /// The answer contains the status of each group that the node runs.
+    Groups,
+    /// A question about one of several groups.
+    About(GroupId, Box<Question>),
+}
+
+impl Question {
+    pub(crate) fn about(self, group: Option<GroupId>) -> Question {
+        match group {
+            Some(group) => Question::About(group, Box::new(self)),
+            None => self,
+        }
+    }
 }
 
 /// Returns the function that answers the questions of other nodes.
-pub(crate) fn responder<S: BatchStateMachine>(
-    local: LocalNode<S>,
+pub(crate) fn responder(
+    process: Arc<Process>,
 ) -> impl Fn(String) -> mpsc::Receiver<String> + Send + Sync + 'static {
     move |question| {
         let (sender, answers) = mpsc::channel(events::PIECES_MAX);
-        let (question, local) = (serde_json::from_str(&question), local.clone());
+        let process = process.clone();
         rt::spawn(async move {
-            let answer = match question {
-                Ok(Question::Status) => json(&Ok::<_, ApiError>(local.status().await)),
-                Ok(Question::TransferLeadership { to }) => json(&local.transfer_leadership(to).await),
-                Ok(Question::Fault(kind)) => json(&faults::stop_this_process(kind)),
-                Ok(Question::TakeSnapshot) => json(&local.take_snapshot().await),
-                Ok(Question::Events(selection)) => {
-                    return events::send_own(&local, selection, &sender, events::PATIENCE).await;
-                }
+            let answer = match serde_json::from_str(&question) {
+                Ok(question) => answer(&process, None, question, &sender).await,
                 Err(_) => {
-                    let message = format!("node {} has an older version; upgrade it first", local.node.id());
-                    json(&Err::<(), _>(ApiError::new(ErrorKind::Unsupported, message)))
+                    let message = format!("node {} has an older version; upgrade it first", process.id());
+                    Err(ApiError::new(ErrorKind::Unsupported, message))
                 }
             };
-            // The other node may no longer wait for the answer. That is not an error.
-            let _ = sender.send(answer).await;
+            if let Some(answer) = answer.unwrap_or_else(|error| Some(json(&Err::<(), _>(error)))) {
+                // The other node may no longer wait for the answer. That is not an error.
+                let _ = sender.send(answer).await;
+            }
         });
         answers
     }
 }
 
+/// Returns the answer to a question as JSON. Sends events to `stream` instead, and returns `None` after them.
+async fn answer(
+    process: &Process,
+    group: Option<GroupId>,
+    question: Question,
+    stream: &mpsc::Sender<String>,
+) -> Result<Option<String>, ApiError> {
+    let local = process.local(group);
+    Ok(Some(match question {
+        Question::About(group, question) => {
+            return Box::pin(answer(process, Some(group), *question, stream)).await;
+        }
+        Question::Groups => json(&Ok::<_, ApiError>(process.report().await)),
+        Question::Status => json(&Ok::<_, ApiError>(local?.status().await)),
+        Question::TransferLeadership { to } => json(&local?.transfer_leadership(to).await),
+        Question::Fault(kind) => json(&faults::stop_this_process(kind)),
+        Question::TakeSnapshot => json(&local?.take_snapshot().await),
+        Question::ChangeMembers(change) => json(&members::carry_out(&local?.node, *change).await),
+        Question::Events(selection) => {
+            // A stream contains only events, so it ends without an error if the group does not run here.
+            if let Ok(local) = local {
+                events::send_own(&local, selection, stream, events::PATIENCE).await;
+            }
+            return Ok(None);
+        }
+    }))
+}
+
+impl Target {
+    /// Asks another member about this group, and waits for its only answer.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        peer: NodeId,
+        members: &Members,
+        question: Question,
+        at_most: Duration,
+    ) -> Result<T, ApiError> {
+        let address = members.addresses.get(&peer).ok_or_else(|| {
+            ApiError::new(ErrorKind::Invalid, format!("node {peer} is not a member of the cluster"))
+        })?;
+        ask(&self.shared, peer, address, question.about(self.group), at_most).await
+    }
+}
+
 /// Sends a question to another node, which sends one or more answers.
 pub(crate) async fn open(
-    endpoint: &Endpoint,
+    shared: &Shared,
     peer: NodeId,
     address: &str,
     question: Question,
 ) -> Result<Answers, TransportError> {
-    endpoint.request(peer, address, &json(&question)).await
+    let question = json(&question);
+    let opened = shared.endpoint.request(peer, address, &question).await;
+    // The groups of a process can have another address for a node than their member lists.
+    match shared.process.groups().and_then(|groups| groups.addresses().remove(&peer)) {
+        Some(other) if opened.is_err() && other != address => {
+            shared.endpoint.request(peer, &other, &question).await.or(opened)
+        }
+        _ => opened,
+    }
 }
 
 /// Asks another node, and waits for its only answer.
 pub(crate) async fn ask<T: DeserializeOwned>(
-    endpoint: &Endpoint,
+    shared: &Shared,
     peer: NodeId,
     address: &str,
     question: Question,
     at_most: Duration,
 ) -> Result<T, ApiError> {
-    let mut answers = open(endpoint, peer, address, question).await.map_err(|error| {
+    let mut answers = open(shared, peer, address, question).await.map_err(|error| {
         // The question was not delivered.
         ApiError::new(ErrorKind::Unavailable, error.to_string())
     })?;

@@ -7,7 +7,6 @@ use std::{
 
 use raft_actor::{
     meters::Meters,
-    state_machine::BatchStateMachine,
     types::{ClusterId, NodeId},
 };
 use raft_actor_client::{
@@ -20,7 +19,7 @@ use raft_actor_client::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::{Shared, answer::json, faults};
+use crate::{answer::json, faults, process::Process};
 
 /// A node that has sent no status for this long does not respond.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
@@ -33,12 +32,12 @@ const RATE_SPAN: usize = 4;
 
 /// Forwards the statuses and comments of a stream. Replaces the changes by sentences, and adds an `event:
 /// words` whenever the words change.
-pub(crate) async fn narrate<S: BatchStateMachine>(
-    shared: &Shared<S>,
+pub(crate) async fn narrate(
+    process: &Process,
     mut pieces: mpsc::Receiver<String>,
     page: &mpsc::Sender<String>,
 ) {
-    let mut view = View::new(shared.local.cluster_id, shared.local.node.id());
+    let mut view = View::new(process.cluster_id, process.id());
     let (mut last, mut checked) = (None, Instant::now());
     while let Some(piece) = pieces.recv().await {
         if view.add(&piece) && page.send(piece).await.is_err() {
@@ -48,7 +47,7 @@ pub(crate) async fn narrate<S: BatchStateMachine>(
             continue;
         }
         checked = Instant::now();
-        let words = view.words();
+        let words = view.words().map(|words| Words { groups: process.running_groups(), ..words });
         if words.is_some() && words != last {
             let piece = format!("event: words\ndata: {}\n\n", json(&words));
             if page.send(piece).await.is_err() {

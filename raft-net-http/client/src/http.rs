@@ -3,6 +3,7 @@
 
 use std::{io, time::Duration};
 
+use raft_actor::types::GroupId;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use ureq::{
@@ -14,6 +15,7 @@ use ureq::{
 
 #[cfg(feature = "tls")]
 use crate::certificates::CredentialError;
+use crate::requests::GROUP_HEADER;
 
 /// The timeout for opening a connection to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,6 +31,7 @@ pub struct HttpClient {
     has_certificates: bool,
     /// The header that contains the token, if the client has one.
     token: Option<HeaderValue>,
+    group: Option<GroupId>,
     nodes: Vec<String>,
 }
 
@@ -70,7 +73,7 @@ impl HttpClient {
     pub fn new(nodes: impl IntoIterator<Item = impl AsRef<str>>, timeout: Duration) -> HttpClient {
         let nodes = nodes.into_iter().map(|node| host_of(node.as_ref())).collect();
         let agent = HttpClient::config(timeout).build().into();
-        HttpClient { agent, has_certificates: false, token: None, nodes }
+        HttpClient { agent, has_certificates: false, token: None, group: None, nodes }
     }
 
     /// Encrypts all connections, and identifies the caller with the certificate in this folder. See
@@ -95,6 +98,17 @@ impl HttpClient {
         self
     }
 
+    /// Sends all requests to one Raft group of a program that has several.
+    pub fn with_group(mut self, group: GroupId) -> HttpClient {
+        self.group = Some(group);
+        self
+    }
+
+    fn add_headers<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
+        let request = self.token.iter().fold(request, |request, token| request.header(AUTHORIZATION, token));
+        self.group.iter().fold(request, |request, group| request.header(GROUP_HEADER, group.0))
+    }
+
     fn config(timeout: Duration) -> ConfigBuilder<AgentScope> {
         ureq::Agent::config_builder()
             .timeout_global(Some(timeout))
@@ -109,12 +123,12 @@ impl HttpClient {
 
     fn to_get(&self, node: &str, path: &str) -> Result<RequestBuilder<WithoutBody>, ureq::Error> {
         let request = self.agent.get(url(node, self.has_certificates, path).map_err(ureq::Error::BadUri)?);
-        Ok(self.token.iter().fold(request, |request, token| request.header(AUTHORIZATION, token)))
+        Ok(self.add_headers(request))
     }
 
     fn to_post(&self, node: &str, path: &str) -> Result<RequestBuilder<WithBody>, ureq::Error> {
         let request = self.agent.post(url(node, self.has_certificates, path).map_err(ureq::Error::BadUri)?);
-        Ok(self.token.iter().fold(request, |request, token| request.header(AUTHORIZATION, token)))
+        Ok(self.add_headers(request))
     }
 
     /// Returns the addresses of the nodes, in the order in which the client tries them.

@@ -2,8 +2,8 @@
 //!
 //! # How the code is organized
 //!
-//! * [`status`], [`cluster`], [`changes`], [`events`] and [`error`] contain the JSON of requests and answers.
-//!   Servers use these types, too.
+//! * [`status`], [`cluster`], [`groups`], [`changes`], [`events`] and [`error`] contain the JSON of requests
+//!   and answers. Servers use these types, too.
 //! * [`requests`] describes the requests of an application's clients.
 //! * [`summary()`] says in plain words how a cluster is, [`words`] how each node is, and [`story`] what has
 //!   happened.
@@ -18,6 +18,7 @@ pub mod changes;
 pub mod cluster;
 pub mod error;
 pub mod events;
+pub mod groups;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "http")]

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use raft_actor::types::NodeId;
+use raft_actor::types::{GroupId, NodeId};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -14,6 +14,7 @@ use crate::{
     changes::{LeaderChange, LeaderChanged, MembersChange, SnapshotsTaken},
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
+    groups::Overview,
     http::{ClientError, HttpClient},
     requests::{
         CLUSTER_HEADER, OpenSession, OpenedSession, QUERY_PATH, SEQUENCE_HEADER, SESSION_HEADER,
@@ -59,6 +60,21 @@ impl Operator {
     /// can read it.
     pub fn with_token(self, token: &str) -> Operator {
         Operator { http: self.http.with_token(token), ..self }
+    }
+
+    /// Observes and controls one Raft group. If the program has several groups, every request except
+    /// [`Operator::groups`] needs this.
+    pub fn with_group(self, group: GroupId) -> Operator {
+        Operator { http: self.http.with_group(group), ..self }
+    }
+
+    /// Returns the state of all Raft groups, or `None` if the program has a single group.
+    ///
+    /// # Errors
+    ///
+    /// No node responds, or the program of the nodes does not support this request.
+    pub fn groups(&self) -> Result<Option<Overview>, ClientError> {
+        self.http.get("/raft/v1/groups")
     }
 
     /// Returns the state of the whole cluster.

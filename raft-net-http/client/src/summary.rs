@@ -91,7 +91,7 @@ fn missing_nodes(cluster: &Cluster) -> Option<String> {
     })
 }
 
-fn describe(problem: Problem, nodes: &[NodeId]) -> String {
+pub(crate) fn describe(problem: Problem, nodes: &[NodeId]) -> String {
     let (one, several) = phrases(problem);
     match nodes {
         [node] => format!("Node {node} {one}."),

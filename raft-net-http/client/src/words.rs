@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::types::{ClusterId, NodeId, Role};
+use raft_actor::types::{ClusterId, GroupId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -32,6 +32,9 @@ pub struct Words {
     pub story: Vec<Sentence>,
     /// Whether the page can stop nodes. See [`Fault`](crate::changes::Fault).
     pub has_faults: bool,
+    /// The Raft groups that this node runs. Empty if the program has a single group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<GroupId>,
 }
 
 /// How fast a cluster works.
@@ -124,6 +127,7 @@ impl Words {
             nodes: nodes.collect(),
             story,
             has_faults: false,
+            groups: Vec::new(),
         }
     }
 }

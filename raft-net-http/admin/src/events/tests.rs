@@ -10,6 +10,7 @@ use raft_actor::{
 };
 use raft_actor_client::words::Words;
 use raft_actor_testkit::{MemoryLog, Network, suite::transport::Collector};
+use raft_net_http::Endpoint;
 
 use super::*;
 use crate::Admin;
@@ -27,7 +28,7 @@ impl StateMachine for Sum {
 }
 
 /// Starts a node that is a cluster of its own.
-async fn admin() -> Admin<Sum> {
+async fn admin() -> Admin {
     let runtime: SharedRuntime = Arc::new(ActixRuntime::new(1).expect("a thread can start"));
     let mut config = Config::default();
     config.heartbeat_interval = Duration::from_millis(10);
@@ -58,7 +59,7 @@ fn parsed(piece: &str) -> (&str, &str) {
 #[actix_web::test]
 async fn the_stream_has_changes_and_statuses_until_the_node_stops() {
     let admin = admin().await;
-    let node = admin.shared.local.node.clone();
+    let node = admin.shared.process.local(None).expect("there is a single group").node.clone();
     let app = test::init_service(App::new().configure(admin.routes())).await;
     let response = test::call_service(&app, request("/raft/v1/events").to_request()).await;
     assert_eq!(response.status(), StatusCode::OK);
@@ -94,7 +95,7 @@ async fn the_stream_has_changes_and_statuses_until_the_node_stops() {
 #[actix_web::test]
 async fn clients_can_omit_statuses() {
     let admin = admin().await;
-    let node = admin.shared.local.node.clone();
+    let node = admin.shared.process.local(None).expect("there is a single group").node.clone();
     let app = test::init_service(App::new().configure(admin.routes())).await;
     let wrong = request("/raft/v1/events?status=perhaps").to_request();
     assert_eq!(test::call_service(&app, wrong).await.status(), StatusCode::BAD_REQUEST);
@@ -133,7 +134,13 @@ async fn the_stream_of_a_client_that_reads_nothing_ends() {
     let admin = admin().await;
     let (pieces, mut unread) = mpsc::channel(1);
     let selection = Selection { statuses: true, details: false };
-    send_own(&admin.shared.local, selection, &pieces, Duration::from_millis(50)).await;
+    send_own(
+        &admin.shared.process.local(None).expect("there is a single group"),
+        selection,
+        &pieces,
+        Duration::from_millis(50),
+    )
+    .await;
     drop(pieces);
     let first = unread.recv().await.expect("the first piece has arrived");
     assert!(first.starts_with("event: status") && unread.recv().await.is_none());
@@ -143,7 +150,15 @@ async fn the_stream_of_a_client_that_reads_nothing_ends() {
 async fn the_dashboard_gets_words_instead_of_changes() {
     let admin = admin().await;
     let app = test::init_service(App::new().configure(admin.routes())).await;
-    admin.shared.local.node.write(1).await.expect("the node is a cluster of its own");
+    admin
+        .shared
+        .process
+        .local(None)
+        .expect("there is a single group")
+        .node
+        .write(1)
+        .await
+        .expect("the node is a cluster of its own");
     let response = test::call_service(&app, request("/raft/v1/events?words=true").to_request()).await;
     let mut body = Box::pin(response.into_body());
     loop {

@@ -5,7 +5,7 @@ import { ask, nodeActions } from './actions.js';
 import { entriesPerBlock, showLogs } from './log.js';
 import { Ring, calm, entriesPerMark } from './ring.js';
 import { Stage, replay } from './stage.js';
-import { change, listen } from './stream.js';
+import { change, group, listen } from './stream.js';
 import { prepareTour } from './tour.js';
 
 /** What this page knows. `nodes` contains the last status of each node, and when it arrived. */
@@ -61,6 +61,15 @@ const showWords = () => {
   while ($('story').children.length > items.length) $('story').lastChild.remove();
 };
 
+const showGroups = ({ groups }) => {
+  if (!groups || String(groups) === $('group').dataset.all) return;
+  if (!group()) history.replaceState(null, '', `?group=${groups[0]}${location.hash}`);
+  $('group').dataset.all = groups;
+  $('group').replaceChildren(...groups.map(id => html('option', { value: id }, `Group ${id}`)));
+  $('group').value = group();
+  $('group').hidden = false;
+};
+
 const showOne = () => {
   const id = view.selected, node = view.words.nodes[id];
   $('one').hidden = !node;
@@ -111,6 +120,7 @@ const receive = (kind, data) => {
     if (view.words && view.words.leader !== data.leader && data.leader) mark(`node ${data.leader} leads`);
     const isFirst = !view.words;
     view.words = data;
+    showGroups(data);
     $('start').hidden = Object.keys(data.nodes).length < 3;
     // A link can lead to a step of the tour: `/raft/#step-4`.
     const [, step] = isFirst && location.hash.match(/^#step-([1-7])$/) || [];
@@ -132,7 +142,7 @@ const lose = error => {
   say($('from'), `not connected since ${clock(view.lostAt)}`);
   say($('headline'), node ? `The connection to node ${node} is lost.` : error?.status ? 'This node sends you no data.' : 'The node does not answer.');
   say($('meaning'), node ? `The picture shows the cluster at ${clock(view.lostAt)}. This page tries to connect again every second.` : String(error?.message ?? ''));
-  const links = others.map(([id, { address }]) => html('a', { href: `${location.protocol}//${address}/raft/` }, `node ${id}`));
+  const links = others.map(([id, { address }]) => html('a', { href: `${location.protocol}//${address}/raft/${location.search}` }, `node ${id}`));
   $('advice').replaceChildren('Continue on ', ...links.flatMap((link, n) => (n ? [' or ', link] : [link])), '.');
   $('advice').hidden = !links.length;
 };
@@ -151,6 +161,7 @@ $('live').addEventListener('click', () => { stage.stop(); show(); });
 for (const kind of ['kill', 'pause']) {
   $(kind).addEventListener('click', () => change('v1/fault', { node: Number(view.selected), kind }));
 }
+$('group').addEventListener('change', () => { location.search = `group=${$('group').value}`; });
 $('close').addEventListener('click', () => open(view.selected));
 $('add').addEventListener('click', () => ask('add'));
 $('snapshots').addEventListener('click', () => ask('snapshots'));

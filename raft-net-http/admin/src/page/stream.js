@@ -10,9 +10,13 @@ export const token = {
   set: value => sessionStorage.setItem('raft-token', value),
 };
 
+/** The Raft group that the page shows, if the program has several. */
+export const group = () => new URLSearchParams(location.search).get('group');
+
 const request = async (path, options = {}) => {
   const headers = { ...options.headers };
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
+  if (group()) headers['raft-group'] = group();
   const answer = await fetch(path, { ...options, headers, cache: 'no-store' });
   if (answer.ok) return answer;
   const { message } = await answer.json().catch(() => ({}));

@@ -1,0 +1,116 @@
+//! A node with any type of state machine.
+
+use async_trait::async_trait;
+
+use super::{Consistency, Node, ShutdownOutcome};
+use crate::{
+    actors::messages::ToConsensus,
+    backup::Backup,
+    entry::SnapshotMeta,
+    error::{ReadError, SnapshotError},
+    events::Events,
+    membership::{ChangeError, Membership, MembershipChange, TransferError},
+    meters::Meters,
+    state_machine::BatchStateMachine,
+    status::Status,
+    types::{GroupId, LogId, NodeId},
+};
+
+/// The methods of a [`Node`] that do not depend on its state machine. Use this trait to handle
+/// [groups](crate::groups::Groups::nodes) with different state machines in the same way.
+#[async_trait]
+#[allow(missing_docs, reason = "`Node` documents the methods with the same names")]
+pub trait AnyNode: Send + Sync {
+    fn id(&self) -> NodeId;
+    fn group(&self) -> GroupId;
+    fn accepts_peer(&self, peer: NodeId) -> bool;
+    fn events(&self, capacity: usize) -> Events;
+    async fn status(&self) -> Status;
+    async fn meters(&self) -> Option<Meters>;
+    async fn membership(&self) -> Membership;
+    async fn change_membership(&self, change: MembershipChange) -> Result<LogId, ChangeError>;
+    async fn promote_when_ready(&self, node: NodeId) -> Result<LogId, ChangeError>;
+    async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), TransferError>;
+    async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError>;
+    async fn backup(&self, consistency: Consistency) -> Result<Backup, SnapshotError>;
+    async fn shutdown(&self) -> ShutdownOutcome;
+    async fn stopped(&self) -> Option<String>;
+    /// Waits until this node has applied every write that succeeded before the call. Returns the same errors
+    /// as [`Node::read`].
+    async fn catch_up(&self) -> Result<(), ReadError>;
+    /// Starts a clean shutdown, and returns immediately.
+    fn start_shutdown(&self);
+    /// Returns whether the node has stopped, cleanly or after an error.
+    fn has_stopped(&self) -> bool;
+}
+
+#[async_trait]
+impl<S: BatchStateMachine> AnyNode for Node<S> {
+    fn id(&self) -> NodeId {
+        Node::id(self)
+    }
+
+    fn group(&self) -> GroupId {
+        Node::group(self)
+    }
+
+    fn accepts_peer(&self, peer: NodeId) -> bool {
+        Node::accepts_peer(self, peer)
+    }
+
+    fn events(&self, capacity: usize) -> Events {
+        Node::events(self, capacity)
+    }
+
+    async fn status(&self) -> Status {
+        Node::status(self).await
+    }
+
+    async fn meters(&self) -> Option<Meters> {
+        Node::meters(self).await
+    }
+
+    async fn membership(&self) -> Membership {
+        Node::membership(self).await
+    }
+
+    async fn change_membership(&self, change: MembershipChange) -> Result<LogId, ChangeError> {
+        Node::change_membership(self, change).await
+    }
+
+    async fn promote_when_ready(&self, node: NodeId) -> Result<LogId, ChangeError> {
+        Node::promote_when_ready(self, node).await
+    }
+
+    async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), TransferError> {
+        Node::transfer_leadership(self, to).await
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
+        Node::snapshot(self).await
+    }
+
+    async fn backup(&self, consistency: Consistency) -> Result<Backup, SnapshotError> {
+        Node::backup(self, consistency).await
+    }
+
+    async fn shutdown(&self) -> ShutdownOutcome {
+        Node::shutdown(self).await
+    }
+
+    async fn stopped(&self) -> Option<String> {
+        Node::stopped(self).await
+    }
+
+    async fn catch_up(&self) -> Result<(), ReadError> {
+        self.read(|_| ()).await
+    }
+
+    fn start_shutdown(&self) {
+        self.0.consensus.send(ToConsensus::Shutdown);
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.0.consensus.is_closed()
+    }
+}

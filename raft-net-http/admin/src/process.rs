@@ -1,0 +1,140 @@
+//! The nodes of this process: a single one, or one per Raft group.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, Once, PoisonError},
+    time::Duration,
+};
+
+use actix_web::rt;
+use futures_util::future::join_all;
+use raft_actor::{
+    groups::Groups,
+    node::AnyNode,
+    status::Status,
+    types::{ClusterId, GroupId, NodeId, Role},
+};
+use raft_actor_client::{ApiError, NodeStatus, error::ErrorKind, requests::GROUP_HEADER};
+use tokio::time::sleep;
+
+use crate::{history::History, local::LocalNode};
+
+/// How often to look for new groups, to record their events.
+const DISCOVER_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) enum Nodes {
+    Single(Arc<dyn AnyNode>),
+    Groups(Groups),
+}
+
+pub(crate) struct Process {
+    nodes: Nodes,
+    pub(crate) cluster_id: ClusterId,
+    histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
+    recording: Once,
+}
+
+impl Process {
+    pub(crate) fn new(nodes: Nodes, cluster_id: ClusterId) -> Process {
+        Process { nodes, cluster_id, histories: Mutex::default(), recording: Once::new() }
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        match &self.nodes {
+            Nodes::Single(node) => node.id(),
+            Nodes::Groups(groups) => groups.id(),
+        }
+    }
+
+    /// Returns `None` if the program has a single group.
+    pub(crate) fn groups(&self) -> Option<&Groups> {
+        match &self.nodes {
+            Nodes::Single(_) => None,
+            Nodes::Groups(groups) => Some(groups),
+        }
+    }
+
+    /// Returns the groups that the dashboard offers.
+    pub(crate) fn running_groups(&self) -> Vec<GroupId> {
+        let nodes = self.groups().into_iter().flat_map(Groups::nodes);
+        nodes.filter(|(_, node)| !node.has_stopped()).map(|(group, _)| group).collect()
+    }
+
+    fn nodes(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
+        match &self.nodes {
+            Nodes::Single(node) => BTreeMap::from([(node.group(), node.clone())]),
+            Nodes::Groups(groups) => groups.nodes(),
+        }
+    }
+
+    /// Returns the node of a group. A program with several groups always needs the id, even if this process
+    /// runs only one of them.
+    pub(crate) fn local(&self, group: Option<GroupId>) -> Result<LocalNode, ApiError> {
+        let node = match (&self.nodes, group) {
+            (Nodes::Single(node), _) if group.is_none_or(|group| group == node.group()) => node.clone(),
+            (Nodes::Single(_), _) => {
+                let message = "this program has a single Raft group; do not name a group";
+                return Err(ApiError::new(ErrorKind::Invalid, message));
+            }
+            (Nodes::Groups(_), None) => {
+                let message =
+                    format!("this program has several Raft groups; name one in the header {GROUP_HEADER}");
+                return Err(ApiError::new(ErrorKind::Invalid, message));
+            }
+            (Nodes::Groups(groups), Some(group)) => groups.nodes().remove(&group).ok_or_else(|| {
+                let message = format!("node {} does not run group {group}; try another node", self.id());
+                ApiError::new(ErrorKind::Unavailable, message)
+            })?,
+        };
+        Ok(LocalNode { history: self.history(node.group()), node, cluster_id: self.cluster_id })
+    }
+
+    /// Returns each node with its status. Leaves out groups that the program has shut down.
+    pub(crate) async fn statuses(&self) -> Vec<(Arc<dyn AnyNode>, Status)> {
+        let statuses = self.nodes().into_values().map(async |node| {
+            let mut status = node.status().await;
+            if self.groups().is_some() && node.has_stopped() {
+                status.failure.as_ref()?;
+                // The process outlives a failed group, whose last status may still call it the leader.
+                (status.role, status.leader) = (Role::Follower, None);
+                status.peers.clear();
+            }
+            Some((node, status))
+        });
+        join_all(statuses).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the status of each group, in the form that other nodes receive.
+    pub(crate) async fn report(&self) -> BTreeMap<GroupId, NodeStatus> {
+        let statuses = self.statuses().await.into_iter();
+        statuses.map(|(node, status)| (node.group(), NodeStatus::new(self.cluster_id, &status))).collect()
+    }
+
+    fn history(&self, group: GroupId) -> Arc<History> {
+        // No other code runs under this lock, so the data is valid even if the lock is poisoned.
+        self.histories.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default().clone()
+    }
+
+    /// Starts to record the events of all present and future groups. Only the first call has an effect.
+    pub(crate) fn record_histories(self: &Arc<Self>) {
+        let process = self.clone();
+        let record = async move {
+            loop {
+                let nodes = process.nodes();
+                process
+                    .histories
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .retain(|group, _| nodes.contains_key(group));
+                for (group, node) in nodes.into_iter().filter(|(_, node)| !node.has_stopped()) {
+                    process.history(group).record(node);
+                }
+                if process.groups().is_none() {
+                    return;
+                }
+                sleep(DISCOVER_EVERY).await;
+            }
+        };
+        self.recording.call_once(|| drop(rt::spawn(record)));
+    }
+}
