@@ -3,6 +3,7 @@
 //! One group has one leader, which handles all writes. With several groups, a process can use all its cores,
 //! and the leaders of the groups are spread over the nodes.
 
+mod addresses;
 mod connection;
 mod runtime;
 mod transport;
@@ -16,7 +17,7 @@ use self::{
 use crate::{
     node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::RunningGroups},
     runtime::{Runtime, SharedRuntime},
-    state_machine::BatchStateMachine,
+    state_machine::{BatchStateMachine, Witness},
     status::{PeerState, Status},
     transport::{Inbox, Transport},
     types::{GroupId, NodeId},
@@ -30,6 +31,10 @@ const RESPONSIVE: Duration = Duration::from_millis(500);
 /// The groups share their connections. There are two to each other node: one for elections, and one for
 /// everything else. The leaders of all groups send their heartbeats at the same time, so that they travel
 /// together.
+///
+/// The groups also share the limits for writes and reads in progress, such as
+/// [`Config::pending_writes_max`](crate::config::Config::pending_writes_max). The first group that starts
+/// sets these limits.
 ///
 /// Clones refer to the same groups.
 ///
@@ -112,6 +117,20 @@ impl Groups {
             .in_groups(self.running.clone())
     }
 
+    /// Returns a builder for a [witness](Node::witness) in one group.
+    pub fn witness(&self, group: GroupId) -> NodeBuilder<Witness> {
+        self.node(group, Witness::new())
+    }
+
+    /// Stops a group in this process, and forgets it. Returns `None` if the group was not started here.
+    ///
+    /// First remove this node from the members of the group. If the outcome is [`ShutdownOutcome::Clean`],
+    /// you can then delete the storage of the group.
+    pub async fn remove(&self, group: GroupId) -> Option<ShutdownOutcome> {
+        let (node, _reservation) = self.running.clone().take(group)?;
+        Some(node.shutdown().await)
+    }
+
     /// Returns the inbox to which a transport delivers the messages for all groups.
     pub fn inbox(&self) -> Arc<dyn Inbox> {
         self.running.clone()
@@ -119,18 +138,21 @@ impl Groups {
 
     /// Returns the addresses of all nodes.
     pub fn addresses(&self) -> BTreeMap<NodeId, String> {
-        self.transport.addresses()
+        self.transport.addresses.known().clone()
     }
 
-    /// Changes the address of a node for all groups. They ignore the address in their member lists. A
-    /// connection that is open stays open.
+    /// Changes the address of a node for all groups. A connection that is open stays open.
+    ///
+    /// The groups try this address first. If it fails and the address in a member list works, that address
+    /// replaces it.
     pub fn set_address(&self, node: NodeId, address: impl Into<String>) {
-        self.transport.set_address(node, address.into());
+        self.transport.addresses.known().insert(node, address.into());
     }
 
-    /// Returns whether any group accepts messages from `peer`. See [`Node::accepts_peer`].
+    /// Returns whether `peer` is in [`Groups::addresses`], or any group [accepts](Node::accepts_peer) it.
     pub fn accepts_peer(&self, peer: NodeId) -> bool {
-        self.running.accepts_peer(peer)
+        // Nodes without a common group also ask each other for their status.
+        self.running.accepts_peer(peer) || self.transport.addresses.known().contains_key(&peer)
     }
 
     /// Returns the node of each group that was started, even if it has stopped since.
@@ -166,30 +188,41 @@ impl Groups {
 
     /// Waits until all groups have stopped. If any has failed, returns the first reason. While one group is
     /// running, the failure of another one appears only in the log and in [`Groups::status`].
+    ///
+    /// A process without groups can start some later, so this method then continues to wait.
     pub async fn stopped(&self) -> Option<String> {
-        let mut first = None;
         loop {
+            self.running.started_or_closed().await;
+            let mut failures = Vec::new();
             for (group, node) in self.running.all() {
-                let reason = node.stopped().await;
-                first = first.or_else(|| Some(format!("group {group}: {}", reason?)));
+                failures.extend(node.stopped().await.map(|reason| format!("group {group}: {reason}")));
             }
-            // Other groups may have started in the meantime.
-            if self.running.all().values().all(|node| node.has_stopped()) {
-                return first;
+            // The program may have started or removed groups in the meantime.
+            let nodes = self.running.all();
+            if nodes.values().all(|node| node.has_stopped())
+                && (!nodes.is_empty() || self.running.is_closed())
+            {
+                return failures.into_iter().next();
             }
         }
     }
 
-    /// Stops all groups cleanly. See [`Node::shutdown`]. If a group does not stop cleanly, returns its
-    /// outcome at once.
+    /// Stops all groups cleanly. See [`Node::shutdown`]. If a group has failed, waits for the others, and
+    /// then returns that failure. If a group times out, returns at once.
     pub async fn shutdown(&self) -> ShutdownOutcome {
         let groups = self.running.all();
         groups.values().for_each(|node| node.start_shutdown());
         let mut outcome = ShutdownOutcome::Clean;
-        for (_, node) in groups {
-            outcome = node.shutdown().await;
-            if outcome != ShutdownOutcome::Clean {
-                break;
+        for (group, node) in groups {
+            match node.shutdown().await {
+                ShutdownOutcome::Clean => {}
+                ShutdownOutcome::Failed { reason } => {
+                    outcome = ShutdownOutcome::Failed { reason: format!("group {group}: {reason}") };
+                }
+                ShutdownOutcome::TimedOut { reason } => {
+                    outcome = ShutdownOutcome::TimedOut { reason: format!("group {group}: {reason}") };
+                    break;
+                }
             }
         }
         self.running.close();

@@ -8,6 +8,8 @@ use crate::types::NodeId;
 ///
 /// All counters begin at 0 when the node starts. The latencies are samples: the node measures at most one
 /// write at a time, and at most 100 per second.
+///
+/// With several groups, the numbers of requests in flight and of rejected requests cover the whole process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Meters {

@@ -10,8 +10,9 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures_util::future::join;
 use raft_actor::{
-    Config, GroupId, Groups, Node, StartError,
+    Config, GroupId, Groups, Node, NodeBuilder, Position, StartError, StateMachine, WriteError,
     message::Envelope,
     node::ShutdownOutcome,
     runtime::{Runtime, sleep, timeout},
@@ -238,10 +239,11 @@ fn a_node_can_move_to_another_address() {
     simulate(11, async |simulator| {
         let mut processes = Processes::new(&simulator);
         for node in ALL {
-            processes.start(node, 2).await;
+            processes.start(node, 0).await;
             let groups = &processes.running[&node].groups;
             // The network rejects the address of another node.
             groups.set_address(NodeId(3), "memory:4");
+            groups.node(GroupId(1), Sum::default()).storage(MemoryLog::new()).start().await.unwrap();
         }
         let is_isolated = timeout(&*simulator, Duration::from_secs(5), processes.leaders()).await.is_none();
         assert!(is_isolated, "node 3 gets no messages");
@@ -249,6 +251,114 @@ fn a_node_can_move_to_another_address() {
             process.groups.set_address(NodeId(3), Network::address(NodeId(3)));
         }
         processes.leaders().await;
+    });
+}
+
+#[test]
+fn a_membership_change_can_give_a_known_node_another_address() {
+    simulate(12, async |simulator| {
+        let mut processes = Processes::new(&simulator);
+        processes.start(NodeId(1), 0).await;
+        processes.start(NodeId(2), 0).await;
+        let [first, second] = [1, 2].map(|node| &processes.running[&NodeId(node)].groups);
+        first.set_address(NodeId(2), "memory:4");
+        let node = alone(first, 1, Sum::default()).start().await.unwrap();
+        second.node(GroupId(1), Sum::default()).storage(MemoryLog::new()).join().start().await.unwrap();
+
+        let added = node.add_voter(NodeId(2), Network::address(NodeId(2)));
+        timeout(&*simulator, Duration::from_secs(60), added).await.expect("node 2 is reachable").unwrap();
+        assert_eq!(first.addresses()[&NodeId(2)], Network::address(NodeId(2)));
+    });
+}
+
+/// Starts a process without groups.
+async fn empty_process(simulator: &Arc<SimRuntime>) -> Groups {
+    Processes::start_all(simulator, 0).await.running[&NodeId(1)].groups.clone()
+}
+
+/// Returns a builder for a group whose only member is this node.
+fn alone<S: StateMachine>(groups: &Groups, group: u32, state: S) -> NodeBuilder<S> {
+    let members = [(groups.id(), Network::address(groups.id()))];
+    groups.node(GroupId(group), state).members(members).storage(MemoryLog::new())
+}
+
+#[test]
+fn a_node_accepts_the_nodes_in_its_addresses_even_without_a_common_group() {
+    simulate(1, async |simulator| {
+        let groups = empty_process(&simulator).await;
+        alone(&groups, 1, Sum::default()).start().await.unwrap().write(1).await.unwrap();
+        assert!(groups.accepts_peer(NodeId(2)) && !groups.accepts_peer(NodeId(4)));
+    });
+}
+
+#[test]
+fn all_groups_share_the_limit_for_writes_in_progress() {
+    simulate(1, async |simulator| {
+        let groups = empty_process(&simulator).await;
+        let mut config = Config::default();
+        config.pending_writes_max = 1;
+        let first = alone(&groups, 1, Sum::default()).config(config.clone()).start().await.unwrap();
+        let second = alone(&groups, 2, Sum::default()).config(config).start().await.unwrap();
+        assert_eq!(join(first.write(1), second.write(1)).await, (Ok(1), Err(WriteError::Overloaded)));
+        assert_eq!(second.write(1).await, Ok(1));
+    });
+}
+
+#[test]
+fn a_process_keeps_running_before_its_first_group_and_after_its_last_one_is_removed() {
+    simulate(1, async |simulator| {
+        let groups = empty_process(&simulator).await;
+        let mut stopped = std::pin::pin!(groups.stopped());
+        let minute = Duration::from_secs(60);
+        assert_eq!(timeout(&*simulator, minute, &mut stopped).await, None);
+        let node = alone(&groups, 1, Sum::default()).start().await.unwrap();
+        assert_eq!(timeout(&*simulator, minute, &mut stopped).await, None);
+
+        assert_eq!(groups.remove(GroupId(1)).await, Some(ShutdownOutcome::Clean));
+        assert_eq!(groups.remove(GroupId(1)).await, None);
+        assert_eq!(node.write(1).await, Err(WriteError::Stopped));
+        assert_eq!(timeout(&*simulator, minute, &mut stopped).await, None);
+        groups.shutdown().await;
+        assert_eq!(stopped.await, None);
+    });
+}
+
+#[test]
+fn a_node_can_be_a_witness_in_one_group_and_a_full_member_in_another() {
+    simulate(1, async |simulator| {
+        let processes = Processes::start_all(&simulator, 1).await;
+        let [first, third] = [1, 3].map(|node| &processes.running[&NodeId(node)].groups);
+        let full = first.node(GroupId(2), Sum::default()).witnesses([NodeId(3)]).storage(MemoryLog::new());
+        third.witness(GroupId(2)).witnesses([NodeId(3)]).storage(MemoryLog::new()).start().await.unwrap();
+        assert_eq!(full.start().await.unwrap().write(1).await, Ok(1));
+        assert_eq!(processes.node(3, 1).write(2).await, Ok(2));
+    });
+}
+
+struct Panics;
+
+impl StateMachine for Panics {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {
+        panic!("this state machine has a bug");
+    }
+}
+
+#[test]
+fn after_one_group_has_failed_the_others_continue_and_a_shutdown_waits_for_them() {
+    simulate(1, async |simulator| {
+        let processes = Processes::start_all(&simulator, 4).await;
+        let leader = processes.leaders().await[&GroupId(1)];
+        let groups = &processes.running[&leader].groups;
+        let failing = alone(groups, 0, Panics).start().await.unwrap();
+        assert!(failing.write(()).await.is_err() && failing.stopped().await.is_some());
+        assert_eq!(processes.node(leader.0, 1).write(1).await, Ok(1));
+
+        let outcome = groups.shutdown().await;
+        assert!(groups.nodes().values().all(|node| node.has_stopped()));
+        assert!(matches!(&outcome, ShutdownOutcome::Failed { reason } if reason.starts_with("group 0: ")));
     });
 }
 

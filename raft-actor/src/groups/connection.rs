@@ -12,10 +12,11 @@ use std::{
     time::Duration,
 };
 
+use super::addresses::Addresses;
 use crate::{
     message::{Envelope, Message},
     runtime::{Affinity, Backoff, SharedRuntime, sleep},
-    transport::{PeerLink, Transport, TransportError},
+    transport::{PeerLink, TransportError},
     types::NodeId,
 };
 
@@ -74,11 +75,11 @@ impl Connection {
     pub(super) fn start(
         channel: Channel,
         route: (NodeId, NodeId),
-        transport: &Arc<dyn Transport>,
+        addresses: &Arc<Addresses>,
         runtime: &SharedRuntime,
     ) -> Arc<Connection> {
         let connection = Arc::new(Connection(Mutex::default()));
-        let task = run(connection.clone(), channel, route, transport.clone(), runtime.clone());
+        let task = run(connection.clone(), channel, route, addresses.clone(), runtime.clone());
         runtime.spawn("connection", Affinity::Any, Box::pin(task));
         connection
     }
@@ -169,20 +170,18 @@ async fn run(
     connection: Arc<Connection>,
     channel: Channel,
     (node, peer): (NodeId, NodeId),
-    transport: Arc<dyn Transport>,
+    addresses: Arc<Addresses>,
     runtime: SharedRuntime,
 ) {
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut failure_logged = false;
     while let Some(address) = connection.needed().await {
-        let opened = match channel {
-            Channel::Main => transport.connect(peer, &address).await,
-            Channel::Elections => transport.connect_for_elections(peer, &address).await,
-        };
+        let opened = addresses.connect(channel, peer, &address).await;
         let is_open = opened.is_ok();
         let since = runtime.now();
         let error = match opened {
             Ok(link) => {
+                let address = addresses.known().get(&peer).cloned().unwrap_or(address);
                 tracing::info!(%node, %peer, %address, ?channel, "connected");
                 failure_logged = false;
                 let Err(error) = connection.serve(link, &runtime).await else { return };

@@ -8,7 +8,10 @@ use std::{
 
 use async_trait::async_trait;
 
-use super::connection::{Channel, Connection, Sender};
+use super::{
+    addresses::Addresses,
+    connection::{Channel, Connection, Sender},
+};
 use crate::{
     message::{Envelope, Message},
     runtime::SharedRuntime,
@@ -19,14 +22,9 @@ use crate::{
 /// The connections that all groups share.
 pub(super) struct SharedTransport {
     from: NodeId,
-    transport: Arc<dyn Transport>,
+    pub(super) addresses: Arc<Addresses>,
     runtime: SharedRuntime,
-    state: Mutex<State>,
-}
-
-struct State {
-    addresses: BTreeMap<NodeId, String>,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
 
 /// The two connections to a peer.
@@ -43,40 +41,27 @@ impl SharedTransport {
         transport: Arc<dyn Transport>,
         runtime: SharedRuntime,
     ) -> SharedTransport {
-        let state = State { addresses, peers: BTreeMap::new() };
-        SharedTransport { from, transport, runtime, state: Mutex::new(state) }
+        let addresses = Arc::new(Addresses::new(addresses, transport));
+        SharedTransport { from, addresses, runtime, peers: Mutex::default() }
     }
 
-    pub(super) fn addresses(&self) -> BTreeMap<NodeId, String> {
-        self.lock().addresses.clone()
+    /// Returns the connections to a peer.
+    fn peer(&self, to: NodeId) -> Peer {
+        let start = |channel| Connection::start(channel, (self.from, to), &self.addresses, &self.runtime);
+        let new = || Peer { main: start(Channel::Main), elections: start(Channel::Elections) };
+        self.peers().entry(to).or_insert_with(new).clone()
     }
 
-    pub(super) fn set_address(&self, node: NodeId, address: String) {
-        self.lock().addresses.insert(node, address);
-    }
-
-    /// Returns the connections to a peer, and its address. `address` is the one that a group knows.
-    fn peer(&self, to: NodeId, address: &str) -> (Peer, String) {
-        let mut state = self.lock();
-        let address = state.addresses.get(&to).map_or(address, String::as_str).to_owned();
-        let start = |channel| Connection::start(channel, (self.from, to), &self.transport, &self.runtime);
-        let peer = state
-            .peers
-            .entry(to)
-            .or_insert_with(|| Peer { main: start(Channel::Main), elections: start(Channel::Elections) });
-        (peer.clone(), address)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
         // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for SharedTransport {
     /// The connections end when no group needs them any more.
     fn drop(&mut self) {
-        for peer in self.lock().peers.values() {
+        for peer in self.peers().values() {
             peer.main.stop();
             peer.elections.stop();
         }
@@ -89,9 +74,9 @@ pub(super) struct GroupTransport(pub(super) Arc<SharedTransport>);
 #[async_trait]
 impl Transport for GroupTransport {
     async fn connect(&self, to: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
-        let (Peer { main, elections }, address) = self.0.peer(to, address);
-        let main = Sender::open(main, &address).await?;
-        Ok(Box::new(GroupLink { main, elections, address }))
+        let Peer { main, elections } = self.0.peer(to);
+        let main = Sender::open(main, address).await?;
+        Ok(Box::new(GroupLink { main, elections, address: address.to_owned() }))
     }
 }
 

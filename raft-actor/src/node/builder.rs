@@ -254,7 +254,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     /// See [`StartError`]. After an error, the storage is unchanged.
     pub async fn start(mut self) -> Result<Node<S>, StartError> {
         self.config.validate()?;
-        let reservation = self.groups.take().map(|groups| groups.reserve(self.group)).transpose()?;
+        let reservation = self.groups.clone().map(|groups| groups.reserve(self.group)).transpose()?;
         let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
         let transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
         let state_machine = self.state_machine.take().ok_or(StartError::Missing { part: "state machine" })?;
@@ -365,6 +365,18 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         Ok(Some(Restoration { file, membership, version, is_witness: S::IS_WITNESS }))
     }
 
+    /// Returns the permits for writes and for reads. All groups of a process share them.
+    fn permits(&self) -> (Permits, Permits) {
+        let Config { pending_writes_max, pending_write_bytes_max, pending_reads_max, .. } = self.config;
+        let new = || {
+            (
+                Permits::new(pending_writes_max, pending_write_bytes_max),
+                Permits::new(pending_reads_max, u64::MAX),
+            )
+        };
+        self.groups.as_ref().map_or_else(new, |groups| groups.permits.get_or_init(new).clone())
+    }
+
     fn start_actors(
         self,
         runtime: &SharedRuntime,
@@ -373,6 +385,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         raft: Raft,
         (state_machine, contained, is_durable): (S, SnapshotMeta, bool),
     ) -> Node<S> {
+        let (write_permits, read_permits) = self.permits();
         let NodeBuilder { id, group, config, .. } = self;
         let clients_max = config.pending_writes_max.saturating_add(config.pending_reads_max);
         let clients_max = usize::try_from(clients_max).unwrap_or(usize::MAX);
@@ -403,7 +416,6 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         let start_replicator = starter.clone().replicators(id, transport, is_alone);
         let addresses = self.members.into_iter().collect();
         let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft);
-        let write_permits = Permits::new(config.pending_writes_max, config.pending_write_bytes_max);
         let actor = Consensus::new(
             raft,
             config.clone(),
@@ -423,7 +435,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             consensus,
             applier,
             write_permits,
-            read_permits: Permits::new(config.pending_reads_max, u64::MAX),
+            read_permits,
             condition_permits: Permits::new(config.pending_reads_max, u64::MAX),
             next_condition: AtomicU64::new(0),
             config,

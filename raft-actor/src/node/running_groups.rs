@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, OnceLock, PoisonError, RwLock},
 };
 
 use async_trait::async_trait;
@@ -12,6 +12,7 @@ use super::{AnyNode, Node};
 use crate::{
     error::StartError,
     message::Envelope,
+    runtime::Permits,
     state_machine::BatchStateMachine,
     transport::Inbox,
     types::{GroupId, NodeId},
@@ -23,14 +24,21 @@ type Running = (Arc<dyn AnyNode>, Arc<dyn Inbox>);
 /// The groups of this process. As an inbox, it passes each message to its group. A message to a group that
 /// does not run here is dropped, and never starts the group: the node would have forgotten its votes.
 pub(crate) struct RunningGroups {
-    /// `None` for a group that is starting.
+    /// `None` for a group that is starting, or is being removed.
     groups: RwLock<BTreeMap<GroupId, Option<Running>>>,
+    /// Also wakes its receivers when a group has started.
     is_closed: watch::Sender<bool>,
+    /// The permits for the writes and for the reads of all groups.
+    pub(super) permits: OnceLock<(Permits, Permits)>,
 }
 
 impl RunningGroups {
     pub(crate) fn new() -> RunningGroups {
-        RunningGroups { groups: RwLock::default(), is_closed: watch::Sender::new(false) }
+        RunningGroups {
+            groups: RwLock::default(),
+            is_closed: watch::Sender::new(false),
+            permits: OnceLock::new(),
+        }
     }
 
     /// Reserves the id of a group that starts.
@@ -43,6 +51,23 @@ impl RunningGroups {
         groups.insert(group, None);
         drop(groups);
         Ok(Reservation { groups: self, group })
+    }
+
+    /// Takes a group out. Its id stays reserved until the reservation is dropped.
+    pub(crate) fn take(self: Arc<Self>, group: GroupId) -> Option<(Arc<dyn AnyNode>, Reservation)> {
+        let (node, _) =
+            self.groups.write().unwrap_or_else(PoisonError::into_inner).get_mut(&group)?.take()?;
+        Some((node, Reservation { groups: self, group }))
+    }
+
+    /// Waits until there is a group, or until [`RunningGroups::close`] is called.
+    pub(crate) async fn started_or_closed(&self) {
+        // This can't fail, because `self` owns the sender.
+        let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed || !self.all().is_empty()).await;
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        *self.is_closed.borrow()
     }
 
     /// Returns all groups that have started, including those that have stopped since.
@@ -97,6 +122,8 @@ impl Reservation {
         let inbox = node.inbox();
         let mut groups = self.groups.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(self.group, Some((Arc::new(node), inbox)));
+        drop(groups);
+        self.groups.is_closed.send_modify(|_| {});
     }
 }
 
