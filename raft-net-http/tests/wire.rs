@@ -179,6 +179,16 @@ fn entries_with_a_gap_or_an_overflow_are_rejected() {
 }
 
 #[test]
+fn a_reserved_kind_of_message_is_skipped() {
+    let batch = [1, 2].map(|term| envelope(Message::TimeoutNow(TimeoutNow { term: Term(term) })));
+    for kind in 20..=23 {
+        let mut frame = frame_of(&batch).to_vec();
+        frame[20] = kind;
+        assert_eq!(read(&with_valid_header(frame)), Ok(batch[1..].to_vec()));
+    }
+}
+
+#[test]
 fn each_kind_of_damage_has_its_own_error() {
     let whole = frame_of(&[envelope(Message::TimeoutNow(TimeoutNow { term: Term(1) }))]);
     let damaged = |at: usize, value: u8| {

@@ -19,6 +19,9 @@ use super::{
     WireError, checksum_of, kind, outcome, payload, result,
 };
 
+/// How errors name the kind of a message.
+const KIND: &str = "kind of message";
+
 /// Decodes a frame, and appends its envelopes to `batch`. If this fails, `batch` is unchanged.
 ///
 /// Commands and outputs are slices of `frame`, so the frame stays in memory until all of them are dropped.
@@ -59,7 +62,11 @@ fn decode_frame(frame: &Bytes, limits: &FrameLimits, batch: &mut Vec<Envelope>) 
     }
     batch.reserve(count);
     for _ in 0..count {
-        batch.push(reader.envelope(limits)?);
+        match reader.envelope(limits) {
+            Ok(envelope) => batch.push(envelope),
+            Err(WireError::Unknown { what: KIND, value, .. }) if kind::RESERVED.contains(&value) => {}
+            Err(error) => return Err(error),
+        }
     }
     reader.finish("the last envelope")
 }
@@ -226,7 +233,7 @@ impl Reader<'_> {
                 Message::ForwardMembershipChangeReply(self.forward_change_reply()?)
             }
             kind::IDENTITY_MISMATCH => Message::IdentityMismatch(self.identity_mismatch()?),
-            value => return Err(WireError::Unknown { what: "kind of message", value, offset }),
+            value => return Err(WireError::Unknown { what: KIND, value, offset }),
         })
     }
 

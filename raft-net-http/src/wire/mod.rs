@@ -48,6 +48,9 @@
 //! Entries don't contain their index. The first one has the index `prev_log_id.index + 1`, and the others
 //! follow without gaps. Flags are 0 or 1.
 //!
+//! The kinds 20 to 23 are reserved for messages that let idle groups stop their heartbeats. This version
+//! skips them, so a later version can send them during an upgrade.
+//!
 //! Before any memory is allocated, every count and length is compared with [`FrameLimits`] and with the
 //! remaining bytes. An invalid frame causes a [`WireError`], which says what is wrong and where.
 
@@ -202,6 +205,8 @@ mod kind {
     pub(super) const FORWARD_MEMBERSHIP_CHANGE: u8 = 17;
     pub(super) const FORWARD_MEMBERSHIP_CHANGE_REPLY: u8 = 18;
     pub(super) const IDENTITY_MISMATCH: u8 = 19;
+    /// For node heartbeats, `Quiesce`, its reply, and `Wake`.
+    pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=23;
 }
 
 /// The numbers of the kinds of entries.
