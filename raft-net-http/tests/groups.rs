@@ -20,7 +20,7 @@ use raft_net_http::{Endpoint, HttpTransport};
 
 use crate::support::{CLUSTER, Server, transport};
 
-struct Sum(u64);
+pub(crate) struct Sum(pub(crate) u64);
 
 impl StateMachine for Sum {
     type Command = u64;

@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeMap, io::Write, path::PathBuf, time::Duration};
 
-use raft_actor::{config::Config, types::NodeId};
+use raft_actor::{GroupId, StartError, TokioRuntime, config::Config, types::NodeId};
+use raft_actor_testkit::{MemoryLog, MemorySnapshots};
 use raft_net_http::settings::{self, DEFINITIONS, Definition, Settings, SettingsError, Sources};
+
+use crate::groups::Sum;
 
 fn load(file: &str, environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
     let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
@@ -166,4 +169,27 @@ fn a_program_can_add_settings() {
     };
     assert_eq!(read("7"), Ok(7));
     assert_eq!(read("0").expect_err("0 is too low").problems, ["jobs_max must be at least 1"]);
+}
+
+#[tokio::test]
+async fn each_group_keeps_its_members_and_has_its_own_trace_and_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut settings = load(SMALLEST, &[], &[("members", "1=127.0.0.1:1,2=127.0.0.1:2")]).unwrap();
+    settings.trace = Some(folder.path().join("trace"));
+    let groups = settings.groups(TokioRuntime::current());
+    let builder = |group| {
+        let builder = groups.node(GroupId(group), Sum(0)).members([(NodeId(1), "127.0.0.1:1")]);
+        builder.storage(MemoryLog::new()).snapshots(MemorySnapshots::new())
+    };
+    let node = settings.configure(builder(7)).unwrap().start().await.unwrap();
+    assert_eq!(node.membership().await.voters().len(), 1);
+    assert!(folder.path().join("trace.7").exists());
+
+    settings.restore = Some(folder.path().join("missing.backup"));
+    let error = settings.configure(builder(8)).unwrap().start().await.unwrap_err();
+    assert!(
+        matches!(&error, StartError::Backup { file, .. } if file.ends_with("missing.backup.8")),
+        "{error}"
+    );
+    groups.shutdown().await;
 }

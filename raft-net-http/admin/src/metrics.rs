@@ -4,7 +4,7 @@
 //! Prometheus asks for them.
 //!
 //! If the process runs several Raft groups, each metric combines them, so the number of time series does not
-//! grow with the groups. See [`Combined`].
+//! grow with the groups.
 
 use std::{collections::BTreeMap, fmt, ops::AddAssign};
 
@@ -65,15 +65,13 @@ pub struct Metric {
     pub labels: &'static [&'static str],
     /// The description of the metric.
     pub help: &'static str,
-    /// How the metric combines the values of several Raft groups.
-    pub combined: Combined,
+    combined: Combined,
     read: Read,
 }
 
 /// How a metric combines the values of several Raft groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Combined {
+enum Combined {
     /// The sum over all groups.
     Sum,
     /// The lowest value of any group that has this node as a member.

@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::{Nodes, PATIENCE};
+use crate::support::{Nodes, PATIENCE, Queue};
 
 /// A browser without a window. `chromedriver` controls it over HTTP:
 /// <https://www.w3.org/TR/webdriver2/#endpoints>.
@@ -170,5 +170,23 @@ fn a_browser_shows_what_happens_and_a_keyboard_is_enough_to_change_the_leader() 
     browser.resize(420);
     let sizes = browser.run("return [innerWidth, document.documentElement.scrollWidth]");
     assert_eq!(sizes, json!([420, 420]), "the page is as wide as a telephone");
+    browser.assert_clean();
+}
+
+#[test]
+fn a_menu_selects_the_group_that_the_page_shows() {
+    let Some(browser) = Browser::start() else { return };
+    let nodes = Nodes::start_groups(2, 0, &[&[1]]);
+    // Node 2 never starts this group.
+    nodes.run_group(1, 2, &[1, 2], Queue::default());
+    browser.open(&nodes.address(1));
+    browser.wait_for_headline("Node 1 leads.");
+    assert_eq!(browser.run("return location.search"), "?group=1");
+
+    let arrow_down = "\u{e015}";
+    browser.tab_to("Raft group");
+    browser.press(arrow_down);
+    browser.wait_for_headline("There is no leader.");
+    assert_eq!(browser.run("return location.search"), "?group=2");
     browser.assert_clean();
 }

@@ -5,6 +5,7 @@ mod backup;
 mod changes;
 mod dashboard;
 mod events;
+mod groups;
 mod health;
 mod metrics;
 mod support;

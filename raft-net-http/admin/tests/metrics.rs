@@ -7,7 +7,7 @@ use raft_actor_admin::metrics::METRICS;
 use crate::support::Nodes;
 
 /// Returns the value of each sample, by its name with its labels. Checks that there is a description.
-fn samples(nodes: &Nodes, id: usize) -> BTreeMap<String, f64> {
+pub(crate) fn samples(nodes: &Nodes, id: usize) -> BTreeMap<String, f64> {
     let answer = nodes.send(id, "GET /metrics", "host: localhost\r\n", "");
     let (head, text) = answer.split_once("\r\n\r\n").expect("the answer has a head");
     assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");

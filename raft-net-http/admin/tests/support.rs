@@ -1,7 +1,7 @@
 //! A cluster of nodes in this process, with a server for each node.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     io::{Read, Write},
     net::{TcpListener, TcpStream},
     path::PathBuf,
@@ -12,13 +12,13 @@ use std::{
 
 use actix_web::{App, HttpServer, dev::ServerHandle, rt::System};
 use raft_actor::{
-    BatchStateMachine, ClusterId, Config, Node, NodeBuilder, NodeId, Position, SnapshotView, StateMachine,
-    StateMachineError,
+    ActixRuntime, BatchStateMachine, ClusterId, Config, GroupId, Groups, Node, NodeBuilder, NodeId, Position,
+    SnapshotView, StateMachine, StateMachineError,
 };
 use raft_actor_admin::Admin;
-use raft_actor_client::{Cluster, Operator, certificates::create};
+use raft_actor_client::{Cluster, Operator, certificates::create, groups::Overview};
 use raft_actor_testkit::{MemoryLog, MemorySnapshots};
-use raft_net_http::{Endpoint, HttpTransport, Tls};
+use raft_net_http::{Endpoint, HttpTransport, Tls, run::Served};
 use tempfile::TempDir;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
@@ -66,6 +66,8 @@ pub(crate) struct Nodes {
     listeners: Vec<Option<TcpListener>>,
     running: Vec<Option<Running>>,
     first_members: usize,
+    /// The groups of each node, if the nodes run several.
+    groups: BTreeMap<usize, Groups>,
     /// The folder with the certificates, if the nodes use TLS.
     certificates: Option<TempDir>,
 }
@@ -85,21 +87,82 @@ impl Nodes {
     }
 
     fn start_with(count: usize, joining: usize, certificates: Option<TempDir>) -> Nodes {
-        let listeners = (0..count + joining).map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-        let listeners: Vec<TcpListener> = listeners.collect();
-        let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());
-        let mut nodes = Nodes {
-            addresses: addresses.collect(),
-            running: listeners.iter().map(|_| None).collect(),
-            listeners: listeners.into_iter().map(Some).collect(),
-            first_members: count,
-            certificates,
-        };
+        let mut nodes = Nodes::listen(count, joining, certificates);
         for id in 1..=count {
             nodes.run(id, Queue::default());
         }
         nodes.wait_until("a healthy cluster", |cluster| cluster.is_healthy);
         nodes
+    }
+
+    /// Starts `count` processes, and then one group per list of members. The first group has the id 1.
+    pub(crate) fn start_groups(count: usize, joining: usize, members: &[&[usize]]) -> Nodes {
+        let mut nodes = Nodes::listen(count, joining, None);
+        (1..=count).for_each(|id| nodes.run_process(id));
+        for (group, members) in (1..).zip(members) {
+            for id in *members {
+                nodes.run_group(*id, group, members, Queue::default());
+            }
+        }
+        nodes.wait_for_groups(|overview| overview.is_healthy && overview.group_count == members.len());
+        nodes
+    }
+
+    /// Starts a process without groups.
+    pub(crate) fn run_process(&mut self, id: usize) {
+        let node = NodeId(id as u64);
+        let addresses = (1..).map(NodeId).zip(self.addresses[..self.first_members].to_vec());
+        let groups =
+            Groups::new(node, addresses, HttpTransport::new(CLUSTER, node), ActixRuntime::new(1).unwrap());
+        self.groups.insert(id, groups.clone());
+        self.serve(id, None, async move {
+            let endpoint = Endpoint::new(CLUSTER, node, groups.inbox());
+            (Admin::for_groups(&groups, &endpoint), endpoint, groups)
+        });
+    }
+
+    /// Starts a group in a process. If `members` is empty, the node waits to be added.
+    pub(crate) fn run_group<S: BatchStateMachine>(
+        &self,
+        id: usize,
+        group: u32,
+        members: &[usize],
+        state: S,
+    ) -> Node<S> {
+        let builder = self.groups[&id].node(GroupId(group), state);
+        let builder = match members {
+            [] => builder.join(),
+            _ => builder.members(members.iter().map(|id| (NodeId(*id as u64), self.address(*id)))),
+        };
+        let builder = builder.storage(MemoryLog::new()).snapshots(MemorySnapshots::default());
+        System::new().block_on(builder.start()).expect("the group can start")
+    }
+
+    /// Waits until the first running node describes the groups as expected.
+    #[track_caller]
+    pub(crate) fn wait_for_groups(&self, holds: impl Fn(&Overview) -> bool) -> Overview {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            match self.operator(self.running()[0]).groups() {
+                Ok(Some(overview)) if holds(&overview) => return overview,
+                other => assert!(Instant::now() < until, "{other:?}"),
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    fn listen(count: usize, joining: usize, certificates: Option<TempDir>) -> Nodes {
+        let listeners = (0..count + joining).map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
+        let listeners: Vec<TcpListener> = listeners.collect();
+        let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());
+        Nodes {
+            groups: BTreeMap::new(),
+            addresses: addresses.collect(),
+            running: listeners.iter().map(|_| None).collect(),
+            listeners: listeners.into_iter().map(Some).collect(),
+            first_members: count,
+            certificates,
+        }
     }
 
     /// Starts a node.
@@ -109,7 +172,6 @@ impl Nodes {
 
     pub(crate) fn run_builder<S: BatchStateMachine>(&mut self, id: usize, builder: NodeBuilder<S>) {
         let node_id = NodeId(id as u64);
-        let listener = self.listeners[id - 1].take().expect("the node has not been started yet");
         let members = (1..).map(NodeId).zip(self.addresses[..self.first_members].to_vec());
         let builder = match id > self.first_members {
             true => builder.join(),
@@ -125,12 +187,24 @@ impl Nodes {
             Some(tls) => builder.transport(transport.with_tls(tls.clone())),
             None => builder.transport(transport),
         };
+        self.serve(id, tls, async move {
+            let node = builder.start().await.expect("the node can start");
+            let endpoint = Endpoint::new(CLUSTER, node_id, node.inbox());
+            (Admin::new(&node, &endpoint), endpoint, node)
+        });
+    }
+
+    fn serve<N: Served>(
+        &mut self,
+        id: usize,
+        tls: Option<Tls>,
+        start: impl Future<Output = (Admin, Endpoint, N)> + Send + 'static,
+    ) {
+        let listener = self.listeners[id - 1].take().expect("the node has not been started yet");
         let (sender, started) = mpsc::channel();
         thread::spawn(move || {
             System::new().block_on(async move {
-                let node = builder.start().await.expect("the node can start");
-                let endpoint = Endpoint::new(CLUSTER, node_id, node.inbox());
-                let admin = Admin::new(&node, &endpoint);
+                let (admin, endpoint, node) = start.await;
                 let peers = endpoint.clone();
                 let app = move || App::new().configure(peers.routes()).configure(admin.routes());
                 let server = match tls {
@@ -149,9 +223,11 @@ impl Nodes {
                 let arbiter = system.arbiter().clone();
                 let stop = move || {
                     let (node, handle) = (stopping.clone(), handle.clone());
-                    arbiter.spawn(async move {
-                        node.shutdown().await;
-                        handle.stop(false).await;
+                    arbiter.spawn_fn(|| {
+                        actix_web::rt::spawn(async move {
+                            node.shutdown().await;
+                            handle.stop(false).await;
+                        });
                     });
                 };
                 sender.send(Running { stop: Box::new(stop) }).unwrap();

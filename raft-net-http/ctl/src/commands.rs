@@ -4,7 +4,7 @@ use std::{ffi::OsString, io::Write, path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
-use raft_actor::types::NodeId;
+use raft_actor::types::{GroupId, NodeId};
 use raft_actor_client::Operator;
 
 use crate::{
@@ -38,6 +38,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
         "watch" => watch::watch(&operator, json, out),
         "health" => status::check(&operator, flags.get_one("wait").copied(), json, out),
         "member" => members::run(&operator, flags, json, out),
+        "leader" if flags.subcommand_name() == Some("balance") => {
+            leader::balance(&operator, flags, json, out)
+        }
         "leader" => {
             let to = flags.subcommand().and_then(|(_, flags)| flags.get_one::<u64>("id").copied());
             leader::transfer(&operator, to.map(NodeId), json, out)
@@ -58,7 +61,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
     }
 }
 
-/// Returns an operator with the certificate and the token that the options name.
+/// Returns an operator with the certificate, the token and the group that the options name.
 fn operator(nodes: &[&String], flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> {
     let mut operator = Operator::new(nodes, timeout);
     if let Some(folder) = flags.get_one::<PathBuf>("certs") {
@@ -68,7 +71,15 @@ fn operator(nodes: &[&String], flags: &ArgMatches, timeout: Duration) -> Result<
     if let Some(file) = flags.get_one::<PathBuf>("token-file") {
         operator = operator.with_token(&tokens::read(file)?);
     }
+    if let Some(group) = group(flags) {
+        operator = operator.with_group(group);
+    }
     Ok(operator)
+}
+
+/// Returns the group that `--group` names.
+pub(crate) fn group(flags: &ArgMatches) -> Option<GroupId> {
+    flags.get_one("raft-group").copied().map(GroupId)
 }
 
 /// `clap_complete` needs a type with a known size.
@@ -107,17 +118,7 @@ pub fn command_line() -> Command {
                 .arg(wait.help("Wait up to this long until the cluster is healthy, for example 60s or 5m")),
         )
         .subcommand(member_command())
-        .subcommand(
-            Command::new("leader")
-                .about("Choose the leader")
-                .subcommand_required(true)
-                .arg_required_else_help(true)
-                .subcommand(
-                    Command::new("move")
-                        .about("Transfer leadership to another node")
-                        .arg(id().required(false).help("New leader. Default: the most up-to-date voter")),
-                ),
-        )
+        .subcommand(leader_command())
         .subcommand(Command::new("snapshot").about("Take a snapshot on every node and shorten its log"))
         .subcommand(backup::command())
         .subcommands(application::commands())
@@ -150,7 +151,7 @@ pub fn command_line() -> Command {
 }
 
 /// Returns the options that say how to reach the cluster.
-fn connection_options() -> [Arg; 3] {
+fn connection_options() -> [Arg; 4] {
     let node = Arg::new("node")
         .long("node")
         .env("RAFTCTL_NODE")
@@ -178,7 +179,28 @@ fn connection_options() -> [Arg; 3] {
         .value_name("FILE")
         .value_parser(value_parser!(PathBuf))
         .help("File with your token, if the nodes have tokens");
-    [node, certs, token]
+    let group = Arg::new("raft-group")
+        .long("group")
+        .global(true)
+        .value_name("ID")
+        .value_parser(value_parser!(u32))
+        .help("Raft group, if the program has several. Without it, status, health and member cover all");
+    [node, certs, token, group]
+}
+
+fn leader_command() -> Command {
+    Command::new("leader")
+        .about("Choose the leader")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommand(
+            Command::new("move")
+                .about("Transfer leadership to another node")
+                .arg(id().required(false).help("New leader. Default: the most up-to-date voter")),
+        )
+        .subcommand(
+            Command::new("balance").about("Spread the leaders of all Raft groups evenly over the nodes"),
+        )
 }
 
 fn member_command() -> Command {
@@ -202,6 +224,15 @@ fn member_command() -> Command {
         .subcommand(Command::new("promote").about("Turn a learner that has caught up into a voter").arg(id()))
         .subcommand(Command::new("demote").about("Turn a voter into a learner").args([id(), force()]))
         .subcommand(Command::new("remove").about("Remove a node from the cluster").args([id(), force()]))
+        .subcommand(
+            Command::new("replace")
+                .about("Replace a node with a new one. Start the new node with the setting `join`")
+                .args([
+                    id().help("Id of the old node"),
+                    id().id("new").help("Id of the new node"),
+                    address(),
+                ]),
+        )
         .subcommand(Command::new("move").about("Change the address of a node").arg(id()).arg(address()))
         .subcommand(Command::new("priority").about("Set the election priority of a node").arg(id()).arg(
             Arg::new("priority").required(true).value_parser(value_parser!(u8)).help(

@@ -1,11 +1,12 @@
-//! The command `leader move`.
+//! The commands `leader move` and `leader balance`.
 
-use std::io::Write;
+use std::{collections::BTreeMap, io::Write};
 
-use raft_actor::types::NodeId;
-use raft_actor_client::{Operator, changes::LeaderChanged};
+use clap::ArgMatches;
+use raft_actor::types::{GroupId, NodeId};
+use raft_actor_client::{Cluster, Operator, changes::LeaderChanged, groups::count_of_groups};
 
-use crate::{Failure, status::print_json};
+use crate::{Failure, commands::group, groups::change_each, status::print_json};
 
 pub(crate) fn transfer(
     operator: &Operator,
@@ -20,4 +21,88 @@ pub(crate) fn transfer(
         None => writeln!(out, "the leader has stepped down, and an election is in progress")?,
     }
     Ok(())
+}
+
+pub(crate) fn balance(
+    operator: &Operator,
+    flags: &ArgMatches,
+    json: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let Some(overview) = operator.groups()?.filter(|_| group(flags).is_none()) else {
+        return Err(Failure::Refused(
+            "a single Raft group has only one leader; use `leader move`".to_owned(),
+        ));
+    };
+    let groups =
+        overview.groups.iter().filter_map(|(id, group)| Some((*id, (group.leader?, candidates(group)))));
+    let moved = change_each(operator, &plan(&groups.collect()), |operator, to| {
+        Ok(LeaderChanged { leader: operator.move_leader(Some(*to))? })
+    })?;
+    match moved.len() {
+        _ if json => return print_json(&moved, out),
+        0 => writeln!(out, "no transfer would improve the balance")?,
+        count => writeln!(out, "transferred leadership in {}", count_of_groups(count))?,
+    }
+    Ok(())
+}
+
+/// Returns the voters that respond, have caught up, and have the highest priority among such voters.
+fn candidates(group: &Cluster) -> Vec<NodeId> {
+    let priority = |node: &NodeId| group.members.priorities.get(node).copied().unwrap_or(1);
+    let responds = |node: &NodeId| group.nodes.get(node).is_some_and(|node| node.status.is_some());
+    let mut voters = group.members.voters.clone();
+    voters.retain(|node| {
+        responds(node) && group.problem(*node).is_none() && !group.members.witnesses.contains(node)
+    });
+    let highest = voters.iter().map(priority).fold(1, u8::max);
+    voters.retain(|node| priority(node) == highest);
+    voters
+}
+
+/// Takes the leader and the candidates of each group, and returns the groups that should get another leader.
+fn plan(groups: &BTreeMap<GroupId, (NodeId, Vec<NodeId>)>) -> BTreeMap<GroupId, NodeId> {
+    let mut leaders: BTreeMap<GroupId, NodeId> =
+        groups.iter().map(|(group, (leader, _))| (*group, *leader)).collect();
+    loop {
+        let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+        leaders.values().for_each(|leader| *counts.entry(*leader).or_default() += 1);
+        let count = |node: &NodeId| counts.get(node).copied().unwrap_or_default();
+        let transfers = groups.iter().flat_map(|(group, (_, nodes))| nodes.iter().map(move |to| (group, to)));
+        let best = transfers
+            .map(|(group, to)| (count(&leaders[group]).saturating_sub(count(to)), *group, *to))
+            .max();
+        // With a difference of 1, the two nodes would only swap their counts.
+        let Some((2.., group, to)) = best else { break };
+        leaders.insert(group, to);
+    }
+    leaders.retain(|group, leader| groups[group].0 != *leader);
+    leaders
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn new_leaders(groups: &[(u64, &[u64])]) -> Vec<u64> {
+        let groups = groups
+            .iter()
+            .map(|(leader, nodes)| (NodeId(*leader), nodes.iter().copied().map(NodeId).collect()));
+        let mut leaders: Vec<u64> =
+            plan(&(0..).map(GroupId).zip(groups).collect()).values().map(|node| node.0).collect();
+        leaders.sort_unstable();
+        leaders
+    }
+
+    #[test]
+    fn only_as_many_leaders_move_as_the_balance_needs() {
+        let all: &[u64] = &[1, 2, 3];
+        assert_eq!(new_leaders(&[(1, all); 7]), [2, 2, 3, 3]);
+        assert!(new_leaders(&[(1, all), (1, all), (2, all), (3, all)]).is_empty());
+    }
+
+    #[test]
+    fn a_leader_moves_only_to_a_candidate_of_its_group() {
+        assert_eq!(new_leaders(&[(1, &[1]), (1, &[]), (1, &[1]), (1, &[1, 2]), (3, &[3])]), [2]);
+    }
 }

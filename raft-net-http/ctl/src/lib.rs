@@ -8,8 +8,10 @@ mod backup;
 mod certs;
 pub mod commands;
 pub mod dev;
+mod groups;
 mod leader;
 mod members;
+mod replace;
 mod snapshot;
 mod status;
 pub mod table;
@@ -23,7 +25,7 @@ use std::{
     process::ExitCode,
 };
 
-use raft_actor_client::ClientError;
+use raft_actor_client::{ClientError, requests::GROUP_HEADER};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +40,14 @@ pub enum Failure {
     /// Nothing was changed.
     #[error("{0}")]
     Refused(String),
+    /// The command has failed in some Raft groups. It may have changed others.
+    #[error("{message}")]
+    Incomplete {
+        /// The groups that have failed, with the reasons.
+        message: String,
+        /// Whether the outcome is unknown in any group.
+        is_unknown: bool,
+    },
     /// The cluster is not healthy. The command has already printed the reason.
     #[error("the cluster is not healthy")]
     Unhealthy,
@@ -50,8 +60,14 @@ fn advice(error: &ClientError) -> &'static str {
     match error {
         ClientError::NoResponse { .. } => "; start a node, or name another one with --node",
         ClientError::Unknown { .. } => "; look at the cluster before you repeat the command",
+        error if needs_group(error) => ", or with the option --group",
         _ => "",
     }
+}
+
+/// Returns whether a node has rejected a request because its program has several groups.
+fn needs_group(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { message, .. } if message.ends_with(GROUP_HEADER))
 }
 
 impl Failure {
@@ -61,7 +77,7 @@ impl Failure {
             Failure::Usage(error) if !error.use_stderr() => 0,
             Failure::Usage(_) => 2,
             Failure::Client(ClientError::NoResponse { .. }) => 3,
-            Failure::Client(ClientError::Unknown { .. }) => 4,
+            Failure::Client(ClientError::Unknown { .. }) | Failure::Incomplete { is_unknown: true, .. } => 4,
             Failure::Unhealthy => 10,
             // The reader of the pipe may have exited, as `head` does. That is not an error.
             Failure::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => 0,

@@ -1,18 +1,30 @@
 //! The commands `member add`, `promote`, `demote`, `remove`, `move` and `priority`.
+//!
+//! If the program has several Raft groups, they change all groups of the node, unless `--group` names one.
 
 use std::{
+    collections::BTreeMap,
     io::{IsTerminal, Write, stderr},
+    sync::{Mutex, PoisonError},
     thread,
     time::Duration,
 };
 
 use clap::ArgMatches;
-use raft_actor::types::NodeId;
-use raft_actor_client::{Cluster, Operator, changes::MembersChange, cluster::Problem};
+use raft_actor::types::{GroupId, NodeId};
+use raft_actor_client::{
+    Cluster, Operator, changes::MembersChange, cluster::Problem, groups::count_of_groups,
+};
 
-use crate::{Failure, commands::node, status::print_json};
+use crate::{
+    Failure,
+    commands::{group, node},
+    groups::change_each,
+    replace,
+    status::print_json,
+};
 
-/// How often `member add` looks at the new node.
+/// How often a command looks at a new node.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(
@@ -22,6 +34,56 @@ pub(crate) fn run(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let Some((command, flags)) = flags.subcommand() else { return Ok(()) };
+    if command == "replace" {
+        return replace::run(operator, flags, json, out);
+    }
+    let (node, (change, done)) = (node(flags), change_of(command, flags));
+    let waits = command == "add" && !json && !flags.get_flag("learner") && !flags.get_flag("no-wait");
+    let progress = Progress::default();
+    let wait_for_vote =
+        |operator: &Operator| progress.wait(operator, node, |cluster| cluster.members.voters.contains(&node));
+    let has_vote = format!("node {node} has caught up, and is a voter now");
+    if let Some(groups) = all_groups(operator, flags)? {
+        let groups =
+            if command == "add" { groups_without_voter(node, groups)? } else { groups_of(node, groups)? };
+        if groups.values().any(|group| leaves_no_spare(group, &change)) {
+            eprintln!("without node {node}, a group stops if another voter fails");
+        }
+        let members = change_each(operator, &groups, |operator, _| {
+            let members = operator.change_members(&change)?;
+            if waits {
+                wait_for_vote(operator);
+            }
+            Ok(members)
+        })?;
+        if json {
+            return print_json(&members, out);
+        }
+        return Ok(writeln!(
+            out,
+            "{}: {}",
+            count_of_groups(members.len()),
+            if waits { has_vote } else { done }
+        )?);
+    }
+    if ["remove", "demote"].contains(&command) && leaves_no_spare(&operator.cluster()?, &change) {
+        eprintln!("without node {node}, the cluster stops if another voter fails");
+    }
+    let members = operator.change_members(&change)?;
+    if json {
+        return print_json(&members, out);
+    }
+    writeln!(out, "{done}")?;
+    if waits {
+        // The cluster promotes the node even if this command is interrupted.
+        wait_for_vote(operator);
+        writeln!(out, "{has_vote}")?;
+    }
+    Ok(())
+}
+
+/// Returns the change that a command asks for, and the words that report its success.
+fn change_of(command: &str, flags: &ArgMatches) -> (MembersChange, String) {
     let node = node(flags);
     let address = || flags.get_one::<String>("address").cloned().unwrap_or_default();
     let (mut change, is_learner) = (MembersChange::default(), command == "add" && flags.get_flag("learner"));
@@ -42,13 +104,14 @@ pub(crate) fn run(
         }
         "demote" => {
             change.demote.push(node);
-            warn_about_loss(operator, &change, node)?;
             format!("node {node} is a learner now")
         }
         "remove" => {
             change.remove.push(node);
-            warn_about_loss(operator, &change, node)?;
-            format!("node {node} was removed; stop its process, if it still runs")
+            match group(flags) {
+                Some(group) => format!("node {node} was removed from group {group}"),
+                None => format!("node {node} was removed; stop its process, if it still runs"),
+            }
         }
         "move" => {
             change.addresses.insert(node, address());
@@ -60,52 +123,71 @@ pub(crate) fn run(
             format!("node {node} has priority {priority} now")
         }
     };
-    let members = operator.change_members(&change)?;
-    if json {
-        return print_json(&members, out);
-    }
-    writeln!(out, "{done}")?;
-    if command == "add" && !is_learner && !flags.get_flag("no-wait") {
-        wait_for_vote(operator, node);
-        writeln!(out, "node {node} has caught up, and is a voter now")?;
-    }
-    Ok(())
+    (change, done)
 }
 
-/// Warns if the cluster will stop as soon as another voter fails.
-fn warn_about_loss(operator: &Operator, change: &MembersChange, node: NodeId) -> Result<(), Failure> {
-    let cluster = operator.cluster()?;
-    let is_voter = cluster.members.voters.contains(&node);
-    if cluster.leader.is_some() && is_voter && cluster.after(change).failures_tolerated(None) == Some(0) {
-        eprintln!("without node {node}, the cluster stops if another voter fails");
+type Groups = BTreeMap<GroupId, Cluster>;
+
+/// Returns all groups if the program has several and the command line names none.
+pub(crate) fn all_groups(operator: &Operator, flags: &ArgMatches) -> Result<Option<Groups>, Failure> {
+    match group(flags) {
+        Some(_) => Ok(None),
+        None => Ok(operator.groups()?.map(|overview| overview.groups)),
     }
-    Ok(())
 }
 
-/// Waits until a new node has caught up and is a voter. Shows the progress on standard error. The cluster
-/// promotes the node even if this command is interrupted.
-fn wait_for_vote(operator: &Operator, node: NodeId) {
-    let is_terminal = stderr().is_terminal();
-    let mut shown = String::new();
-    loop {
-        // An error means that no node responds at the moment.
-        if let Ok(cluster) = operator.cluster() {
-            if cluster.members.voters.contains(&node) {
-                break;
-            }
-            let progress = progress(&cluster, node, is_terminal);
-            if progress != shown {
-                match is_terminal {
-                    true => eprint!("\r\x1b[K{progress}"),
-                    false => eprintln!("{progress}"),
+/// Returns the groups that have this member.
+pub(crate) fn groups_of(node: NodeId, mut groups: Groups) -> Result<Groups, Failure> {
+    groups.retain(|_, group| group.members.addresses.contains_key(&node));
+    if groups.is_empty() {
+        return Err(Failure::Refused(format!("node {node} is not a member of any group")));
+    }
+    Ok(groups)
+}
+
+fn groups_without_voter(node: NodeId, mut groups: Groups) -> Result<Groups, Failure> {
+    groups.retain(|_, group| !group.members.voters.contains(&node));
+    if groups.is_empty() {
+        return Err(Failure::Refused(format!("node {node} is already a member of every group")));
+    }
+    Ok(groups)
+}
+
+/// Returns whether a change takes a vote away, so that the cluster stops as soon as another voter fails.
+fn leaves_no_spare(cluster: &Cluster, change: &MembersChange) -> bool {
+    let after = cluster.after(change);
+    let takes_vote = after.members.voters.len() < cluster.members.voters.len();
+    cluster.leader.is_some() && takes_vote && after.failures_tolerated(None) == Some(0)
+}
+
+/// Shows on standard error how far a new node is. All groups share the last line, so they don't repeat it.
+#[derive(Default)]
+pub(crate) struct Progress(Mutex<String>);
+
+impl Progress {
+    /// Shows the progress of `node` until the cluster meets a condition.
+    pub(crate) fn wait(&self, operator: &Operator, node: NodeId, is_done: impl Fn(&Cluster) -> bool) {
+        let is_terminal = stderr().is_terminal();
+        loop {
+            // An error means that no node responds at the moment.
+            if let Ok(cluster) = operator.cluster() {
+                if is_done(&cluster) {
+                    break;
                 }
-                shown = progress;
+                let progress = progress(&cluster, node, is_terminal);
+                let mut shown = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                if is_terminal {
+                    eprint!("\r\x1b[K{progress}");
+                } else if progress != *shown {
+                    eprintln!("{progress}");
+                }
+                *shown = progress;
             }
+            thread::sleep(CHECK_EVERY);
         }
-        thread::sleep(CHECK_EVERY);
-    }
-    if is_terminal {
-        eprint!("\r\x1b[K");
+        if is_terminal {
+            eprint!("\r\x1b[K");
+        }
     }
 }
 

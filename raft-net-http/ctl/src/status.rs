@@ -7,18 +7,60 @@ use std::{
 };
 
 use raft_actor::types::NodeId;
-use raft_actor_client::{Cluster, Operator, words};
+use raft_actor_client::{
+    ClientError, Cluster, Operator,
+    groups::{Overview, describe_problems},
+    words,
+};
 
-use crate::{Failure, table::table};
+use crate::{Failure, groups, needs_group, table::table};
 
 /// How often `health --wait` looks at the cluster.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
-    let cluster = operator.cluster()?;
-    if json {
-        return print_json(&cluster, out);
+/// The state of one Raft group, or of all groups.
+#[derive(serde::Serialize)]
+#[serde(untagged)]
+pub(crate) enum Report {
+    One(Box<Cluster>),
+    /// Contains only the groups that have problems.
+    All(Overview),
+}
+
+impl Report {
+    /// Returns the state of all groups if the program has several and the operator names none.
+    pub(crate) fn of(operator: &Operator) -> Result<Report, ClientError> {
+        match operator.cluster() {
+            Err(error) if needs_group(&error) => {
+                let mut overview = operator.groups()?.ok_or(error)?;
+                overview.groups.retain(|_, group| describe_problems(group).is_some());
+                Ok(Report::All(overview))
+            }
+            cluster => Ok(Report::One(Box::new(cluster?))),
+        }
     }
+
+    pub(crate) fn summary(&self) -> &str {
+        match self {
+            Report::One(cluster) => &cluster.summary,
+            Report::All(overview) => &overview.summary,
+        }
+    }
+
+    fn is_healthy(&self) -> bool {
+        match self {
+            Report::One(cluster) => cluster.is_healthy,
+            Report::All(overview) => overview.is_healthy,
+        }
+    }
+}
+
+pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
+    let cluster = match Report::of(operator)? {
+        report if json => return print_json(&report, out),
+        Report::All(overview) => return groups::show(&overview, out),
+        Report::One(cluster) => cluster,
+    };
     let heading = ["NODE", "ROLE", "ADDRESS", "TERM", "COMMITTED", "BEHIND", "LAST CONTACT"];
     let nodes: Vec<NodeId> = cluster.members.addresses.keys().chain(cluster.nodes.keys()).copied().collect();
     let nodes = std::collections::BTreeSet::from_iter(nodes);
@@ -71,13 +113,13 @@ pub(crate) fn check(
 ) -> Result<(), Failure> {
     let start = Instant::now();
     loop {
-        let cluster = operator.cluster();
-        let is_healthy = cluster.as_ref().is_ok_and(|cluster| cluster.is_healthy);
+        let cluster = Report::of(operator);
+        let is_healthy = cluster.as_ref().is_ok_and(Report::is_healthy);
         if is_healthy || wait.is_none_or(|wait| start.elapsed() >= wait) {
             let cluster = cluster?;
             match json {
                 true => print_json(&cluster, out)?,
-                false => writeln!(out, "{}", cluster.summary)?,
+                false => writeln!(out, "{}", cluster.summary())?,
             }
             return if is_healthy { Ok(()) } else { Err(Failure::Unhealthy) };
         }

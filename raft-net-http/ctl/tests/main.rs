@@ -5,6 +5,7 @@ mod backup;
 mod commands;
 mod dev;
 mod errors;
+mod groups;
 #[path = "../../admin/tests/support.rs"]
 #[allow(dead_code, reason = "the tests of raft-actor-admin use more of it")]
 mod support;

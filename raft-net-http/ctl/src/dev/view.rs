@@ -10,7 +10,11 @@ use raft_actor::types::NodeId;
 use raft_actor_client::Operator;
 
 use super::child::Child;
-use crate::{status, table::table};
+use crate::{
+    groups,
+    status::{self, Report},
+    table::table,
+};
 
 /// How long to wait for the state of the cluster.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,12 +46,12 @@ impl View {
     /// Shows the current state of the cluster.
     pub(super) fn show(&mut self, children: &[Child]) {
         // An error means that no node responds yet, or that the program has no routes for operators.
-        let cluster = self.operator.cluster().ok();
+        let cluster = Report::of(&self.operator).ok();
         if cluster.is_some() && !self.has_dashboard {
             self.has_dashboard = true;
             self.say(&format!("dashboard: http://{}/raft/", children[0].address));
         }
-        let summary = cluster.as_ref().map(|cluster| cluster.summary.as_str()).unwrap_or_default();
+        let summary = cluster.as_ref().map(Report::summary).unwrap_or_default();
         if !self.on_terminal {
             if !summary.is_empty() && self.printed != summary {
                 write(&format!("{summary}\n"));
@@ -58,15 +62,19 @@ impl View {
         let row = |child: &Child| {
             let process = if child.is_running() { child.id().to_string() } else { "exited".to_owned() };
             let mut row = match &cluster {
-                Some(cluster) => status::row(cluster, NodeId(child.node.into())),
+                Some(Report::All(overview)) => groups::row(overview, NodeId(child.node.into())),
+                Some(Report::One(cluster)) => status::row(cluster, NodeId(child.node.into())),
                 None => vec![child.node.to_string(), "-".to_owned(), child.address.clone()],
             };
             row.insert(1, process);
             row
         };
         let rows: Vec<_> = children.iter().map(row).collect();
-        let heading = ["NODE", "PROCESS", "ROLE", "ADDRESS", "TERM", "COMMITTED", "BEHIND"];
-        let text = format!("\n{}\n{summary}\n", table(&heading, &rows));
+        let heading: &[&str] = match cluster {
+            Some(Report::All(_)) => &["NODE", "PROCESS", "ADDRESS", "GROUPS", "LEADS"],
+            _ => &["NODE", "PROCESS", "ROLE", "ADDRESS", "TERM", "COMMITTED", "BEHIND"],
+        };
+        let text = format!("\n{}\n{summary}\n", table(heading, &rows));
         let erase = self.erase();
         self.drawn = text.lines().count();
         write(&format!("{erase}{text}"));

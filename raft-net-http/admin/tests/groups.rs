@@ -1,0 +1,78 @@
+//! The routes of processes with several Raft groups.
+
+use actix_web::rt::System;
+use raft_actor::{GroupId, Position, StateMachine};
+use raft_actor_client::operator::ClusterEvent;
+
+use crate::{
+    metrics::samples,
+    support::{Nodes, Queue},
+};
+
+const HOST: &str = "host: localhost\r\n";
+
+#[test]
+fn a_request_names_its_group_even_if_the_node_runs_only_one() {
+    let nodes = Nodes::start_groups(2, 0, &[&[1], &[2]]);
+    for (path, header, status, words) in [
+        ("backup", "", 400, "name one in the header raft-group"),
+        ("backup", "raft-group: 2\r\n", 503, "node 1 does not run group 2"),
+        ("status", "raft-group: first\r\n", 400, "the number of a group"),
+        ("status", "raft-group: 1\r\n", 200, r#""leader":1"#),
+        ("cluster", "raft-group: 2\r\n", 200, "Node 2 leads."),
+        ("cluster", "raft-group: 3\r\n", 409, "runs group 3"),
+    ] {
+        let answer = nodes.send(1, &format!("GET /raft/v1/{path}"), &format!("{HOST}{header}"), "");
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(words), "{answer}");
+    }
+}
+
+#[test]
+fn the_events_of_other_nodes_belong_to_the_same_group() {
+    let nodes = Nodes::start_groups(2, 0, &[&[2], &[1, 2]]);
+    let events = nodes.operator(1).with_group(GroupId(2)).events().unwrap();
+    let voters = events.filter_map(|event| match event {
+        ClusterEvent::Status(event) => Some(event.status.members.voters.len()),
+        _ => None,
+    });
+    assert_eq!(voters.take(2).collect::<Vec<_>>(), [2, 2]);
+}
+
+#[test]
+fn metrics_combine_the_groups_and_a_group_that_waits_to_be_added_raises_no_alarm() {
+    let nodes = Nodes::start_groups(1, 0, &[&[1], &[1]]);
+    nodes.run_group(1, 3, &[], Queue::default());
+    assert!(nodes.send(1, "GET /readyz", HOST, "").ends_with("ok\n"));
+    let all = samples(&nodes, 1);
+    assert_eq!((all[r#"raft_role{role="leader"}"#], all["raft_has_leader"]), (2.0, 1.0));
+    assert_eq!(all[r#"raft_groups{state="working"}"#], 2.0);
+    assert_eq!(all[r#"raft_groups{state="not_member"}"#], 1.0);
+    assert!(all["raft_disk_flush_seconds_count"] >= 2.0, "{all:#?}");
+}
+
+struct Panics;
+
+impl StateMachine for Panics {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {
+        panic!("this state machine has a bug");
+    }
+}
+
+#[test]
+fn one_failed_group_shows_in_the_health_checks_the_metrics_and_the_overview() {
+    let nodes = Nodes::start_groups(1, 0, &[&[1]]);
+    let node = nodes.run_group(1, 2, &[1], Panics);
+    System::new()
+        .block_on(async { assert!(node.write(()).await.is_err() && node.stopped().await.is_some()) });
+    for path in ["GET /livez", "GET /readyz"] {
+        let answer = nodes.send(1, path, HOST, "");
+        assert!(answer.starts_with("HTTP/1.1 503") && answer.contains(": group 2: "), "{answer}");
+    }
+    let all = samples(&nodes, 1);
+    assert_eq!((all[r#"raft_groups{state="failed"}"#], all["raft_has_leader"]), (1.0, 0.0));
+    let summary = nodes.wait_for_groups(|overview| !overview.is_healthy).summary;
+    assert_eq!(summary, "1 of 2 groups has no leader. In 1 group, node 1 has stopped after an error.");
+}
