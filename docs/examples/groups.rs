@@ -1,11 +1,12 @@
 //! Counters that are spread over eight Raft groups.
 
 // ANCHOR: program
-use std::{collections::BTreeMap, env, error::Error, process::ExitCode};
+use std::{collections::BTreeMap, error::Error, process::ExitCode};
 
 use actix_web::web;
-use raft_actor::{ActixRuntime, ClusterId, GroupId, Groups, Node, NodeId, Position, StateMachine};
-use raft_net_http::{Endpoint, HttpTransport, run};
+use raft_actor::{ActixRuntime, GroupId, Node, Position, StateMachine};
+use raft_actor_admin::Admin;
+use raft_net_http::{Endpoint, Settings, cannot_start, run};
 use raft_storage_file::{FileLog, Identity};
 
 const GROUPS: u32 = 8;
@@ -39,24 +40,28 @@ async fn add(nodes: web::Data<Nodes>, path: web::Path<(String, u64)>) -> Result<
 }
 
 #[actix_web::main]
-async fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let id = NodeId(env::args().nth(1).ok_or("name a node: 1, 2 or 3")?.parse()?);
-    let cluster_id = ClusterId(1);
-    let addresses = [1, 2, 3].map(|n| (NodeId(n), format!("127.0.0.1:700{n}")));
-    // The groups run on two threads.
-    let runtime = ActixRuntime::new(2)?;
-    let groups = Groups::new(id, addresses, HttpTransport::new(cluster_id, id), runtime);
+async fn main() -> ExitCode {
+    serve(&Settings::of_this_process()).await.unwrap_or_else(cannot_start)
+}
 
+async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
+    let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
+    // The groups run on two threads.
+    let groups = settings.groups(ActixRuntime::new(2)?);
     let mut nodes = Nodes::new();
     for group in (0..GROUPS).map(GroupId) {
-        let log = FileLog::open(format!("data/{id}/{group}"), Identity { cluster_id, node_id: id })?;
-        nodes.insert(group, groups.node(group, Counters::default()).storage(log).start().await?);
+        let log = FileLog::open(settings.data.join(format!("group{group}")), identity)?;
+        let builder = settings.configure(groups.node(group, Counters::default()))?;
+        nodes.insert(group, builder.storage(log).start().await?);
     }
-    let endpoint = Endpoint::new(cluster_id, id, groups.inbox());
-    let data = web::Data::new(nodes);
-    Ok(run(&groups, &endpoint, format!("127.0.0.1:700{id}"), move |app| {
-        app.app_data(data.clone()).route("/add/{name}/{amount}", web::post().to(add));
-    })
-    .await)
+
+    let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, groups.inbox());
+    let admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
+    let nodes = web::Data::new(nodes);
+    let routes = move |app: &mut web::ServiceConfig| {
+        app.app_data(nodes.clone()).route("/add/{name}/{amount}", web::post().to(add));
+        app.configure(admin.routes());
+    };
+    Ok(run(&groups, &endpoint, settings, routes).await)
 }
 // ANCHOR_END: program

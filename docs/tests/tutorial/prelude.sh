@@ -26,6 +26,17 @@ raftctl() {
     "$(dirname "$PROGRAM")/docs-raftctl" "$@"
 }
 
+# Runs `raftctl dev` with the program in the background. At the end, waits until its nodes have freed their ports.
+dev_cluster() {
+    "$(dirname "$PROGRAM")/docs-raftctl" dev -- "$PROGRAM" >"output dev" 2>&1 &
+    trap "kill $!; wait" EXIT
+    for _ in {1..600}; do
+        grep -qs "can lose" "output dev" && return
+        sleep 0.1
+    done
+    cat "output dev"
+}
+
 # `pkill -9 -f 'jobqueue 2'` kills node 2, and `pkill -9 jobqueue` kills the only node. This function kills only
 # nodes of this test, not other programs with the same name.
 pkill() {

@@ -14,6 +14,13 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }} has no leader, so no writes are possible."
+      - alert: RaftGroupDown
+        # Only programs with several Raft groups have this metric.
+        expr: raft_groups{state=~"no_leader|failed"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} can't serve some Raft groups ({{ $labels.state }}). `raftctl status` lists them."
       - alert: RaftNoSpareNode
         # A cluster of one or two voters can never lose one.
         expr: raft_failures_tolerated == 0 and raft_voters > 2
