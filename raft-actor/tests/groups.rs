@@ -271,6 +271,24 @@ fn a_membership_change_can_give_a_known_node_another_address() {
     });
 }
 
+#[test]
+fn followers_notice_that_a_node_is_back_at_a_new_address() {
+    simulate(12, async |simulator| {
+        let mut processes = Processes::start_all(&simulator, 1).await;
+        let moved = processes.leaders().await[&GroupId(1)];
+        sleep(&*simulator, Duration::from_secs(1)).await;
+        processes.crash(moved);
+        let leader = processes.leaders().await[&GroupId(1)];
+        sleep(&*simulator, Duration::from_secs(1)).await;
+        processes.node(leader.0, 1).set_address(moved, "elsewhere").await.unwrap();
+        processes.start(moved, 1).await;
+        sleep(&*simulator, Duration::from_secs(5)).await;
+        for node in 1..=3 {
+            assert!(processes.node(node, 1).meters().await.unwrap().unreachable.is_empty(), "node {node}");
+        }
+    });
+}
+
 /// Starts a process without groups.
 async fn empty_process(simulator: &Arc<SimRuntime>) -> Groups {
     Processes::start_all(simulator, 0).await.running[&NodeId(1)].groups.clone()

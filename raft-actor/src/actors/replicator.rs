@@ -164,7 +164,11 @@ impl<S: BatchStateMachine> Actor for Replicator<S> {
                 ToReplicator::ChangeIdentity(identity) => self.route.identity = identity,
                 ToReplicator::ChangeAddress(address) => {
                     self.route.address = address;
-                    self.connection = Connection::New;
+                    self.connection = match self.connection {
+                        // The peer counts as unreachable until a connection works, so keep trying.
+                        Connection::Broken { .. } => Connection::Broken { retry_at: context.now() },
+                        _ => Connection::New,
+                    };
                     self.backoff.reset();
                 }
                 // Messages before this one are still sent, including replies to clients of other nodes.
