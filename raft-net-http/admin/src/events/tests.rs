@@ -28,7 +28,7 @@ impl StateMachine for Sum {
 }
 
 /// Starts a node that is a cluster of its own.
-async fn admin() -> Admin {
+async fn start() -> (Admin, Node<Sum>) {
     let runtime: SharedRuntime = Arc::new(ActixRuntime::new(1).expect("a thread can start"));
     let mut config = Config::default();
     config.heartbeat_interval = Duration::from_millis(10);
@@ -41,8 +41,10 @@ async fn admin() -> Admin {
         .transport(Network::new(runtime.clone(), 1).transport(id))
         .runtime(runtime)
         .config(config)
-        .start();
-    Admin::new(&node.await.expect("the node can start"), &Endpoint::new(ClusterId(1), id, Collector::new()))
+        .start()
+        .await
+        .expect("the node can start");
+    (Admin::new(&node, &Endpoint::new(ClusterId(1), id, Collector::new())), node)
 }
 
 fn request(path: &str) -> test::TestRequest {
@@ -58,8 +60,7 @@ fn parsed(piece: &str) -> (&str, &str) {
 
 #[actix_web::test]
 async fn the_stream_has_changes_and_statuses_until_the_node_stops() {
-    let admin = admin().await;
-    let node = admin.shared.process.local(None).expect("there is a single group").node.clone();
+    let (admin, node) = start().await;
     let app = test::init_service(App::new().configure(admin.routes())).await;
     let response = test::call_service(&app, request("/raft/v1/events").to_request()).await;
     assert_eq!(response.status(), StatusCode::OK);
@@ -94,8 +95,7 @@ async fn the_stream_has_changes_and_statuses_until_the_node_stops() {
 
 #[actix_web::test]
 async fn clients_can_omit_statuses() {
-    let admin = admin().await;
-    let node = admin.shared.process.local(None).expect("there is a single group").node.clone();
+    let (admin, node) = start().await;
     let app = test::init_service(App::new().configure(admin.routes())).await;
     let wrong = request("/raft/v1/events?status=perhaps").to_request();
     assert_eq!(test::call_service(&app, wrong).await.status(), StatusCode::BAD_REQUEST);
@@ -112,7 +112,7 @@ async fn clients_can_omit_statuses() {
 
 #[actix_web::test]
 async fn the_number_of_streams_is_limited() {
-    let admin = admin().await;
+    let (admin, _) = start().await;
     let app = test::init_service(App::new().configure(admin.routes())).await;
     let ask = async || test::call_service(&app, request("/raft/v1/events").to_request()).await;
     let mut listening = Vec::new();
@@ -131,7 +131,7 @@ async fn the_number_of_streams_is_limited() {
 
 #[actix_web::test]
 async fn the_stream_of_a_client_that_reads_nothing_ends() {
-    let admin = admin().await;
+    let (admin, _) = start().await;
     let (pieces, mut unread) = mpsc::channel(1);
     let selection = Selection { statuses: true, details: false };
     send_own(
@@ -148,17 +148,9 @@ async fn the_stream_of_a_client_that_reads_nothing_ends() {
 
 #[actix_web::test]
 async fn the_dashboard_gets_words_instead_of_changes() {
-    let admin = admin().await;
+    let (admin, node) = start().await;
     let app = test::init_service(App::new().configure(admin.routes())).await;
-    admin
-        .shared
-        .process
-        .local(None)
-        .expect("there is a single group")
-        .node
-        .write(1)
-        .await
-        .expect("the node is a cluster of its own");
+    node.write(1).await.expect("the node is a cluster of its own");
     let response = test::call_service(&app, request("/raft/v1/events?words=true").to_request()).await;
     let mut body = Box::pin(response.into_body());
     loop {
