@@ -57,6 +57,12 @@ pub trait Connection<S: BatchStateMachine>: Send + Sync + 'static {
     /// Returns the id of the node.
     fn node(&self) -> NodeId;
 
+    /// Returns the leader that the last reply has named. The client sends its next request there, which saves
+    /// the forwarding. Default: `None`.
+    fn leader(&self) -> Option<NodeId> {
+        None
+    }
+
     /// Submits a command, and returns its output once it is committed and applied.
     async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S>;
 
@@ -235,7 +241,7 @@ impl<S: BatchStateMachine> Client<S> {
     where
         S::Command: Clone,
     {
-        let cluster = Cluster { connections, preferred: AtomicUsize::new(0) };
+        let cluster = Cluster::new(connections);
         let mut attempts = Attempts::new(&*runtime, &config);
         let (session, has_writes) = loop {
             // If the outcome of an attempt is unknown, it may have opened a session. The client never uses
@@ -326,18 +332,32 @@ impl<S: BatchStateMachine> fmt::Debug for Client<S> {
 }
 
 /// The connections to the cluster.
-struct Cluster<S: BatchStateMachine> {
-    connections: Vec<Arc<dyn Connection<S>>>,
+pub(crate) struct Cluster<S: BatchStateMachine> {
+    pub(crate) connections: Vec<Arc<dyn Connection<S>>>,
     /// The position of the connection to try first: the last one that worked, or the one to the reported
     /// leader.
     preferred: AtomicUsize,
 }
 
 impl<S: BatchStateMachine> Cluster<S> {
+    pub(crate) fn new(connections: Vec<Arc<dyn Connection<S>>>) -> Cluster<S> {
+        Cluster { connections, preferred: AtomicUsize::new(0) }
+    }
+
+    /// Prefers the leader that a successful reply has named, if there is a connection to it.
+    fn follow_leader(&self, replied: &dyn Connection<S>) {
+        if let Some(leader) = self.position_of(replied.leader()) {
+            self.preferred.store(leader, Ordering::Relaxed);
+        }
+    }
+
+    fn position_of(&self, node: Option<NodeId>) -> Option<usize> {
+        node.and_then(|node| self.connections.iter().position(|to| to.node() == node))
+    }
+
     /// Chooses the connection for the next attempt: the one to the reported leader, or the next in the list.
     fn prefer_another(&self, failed: usize, leader: Option<NodeId>) {
-        let leader = leader.and_then(|node| self.connections.iter().position(|to| to.node() == node));
-        match leader.filter(|leader| *leader != failed) {
+        match self.position_of(leader).filter(|leader| *leader != failed) {
             Some(leader) => self.preferred.store(leader, Ordering::Relaxed),
             None => {
                 let next = (failed + 1) % self.connections.len();
@@ -396,7 +416,10 @@ impl<'a> Attempts<'a> {
             return Err(self.deadline_exceeded());
         };
         let leader = match timeout(self.runtime, time, connection.write(command)).await {
-            Some(Ok(output)) => return Ok(Some(output)),
+            Some(Ok(output)) => {
+                cluster.follow_leader(connection);
+                return Ok(Some(output));
+            }
             Some(Err(error)) => self.failed(error)?,
             // The node may have received the command, but no reply will come.
             None => self.failed(WriteError::Unknown)?,

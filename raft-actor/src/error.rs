@@ -70,15 +70,15 @@ pub enum WriteError {
     /// What to do: Use another node. See the field `failure` in the node's status for the reason.
     #[error("the node has stopped")]
     Stopped,
-    /// The write was not sent: the client could not connect to the node. This happens only if the node runs
-    /// in another process.
-    /// What to do: Start the node, or correct its address.
+    /// The write was not sent: the client could not connect to a node in another process, or the shard of
+    /// the write is unavailable.
+    /// What to do: Start the node, or correct its address. If a shard is moving, retry after a moment.
     #[error("{reason}")]
     Unreachable {
         /// The address of the node, and the problem.
         reason: String,
     },
-    /// The write was rejected for another reason. This happens only if the node runs in another process.
+    /// The write was rejected for another reason. This happens only with remote or sharded nodes.
     /// What to do: Follow the advice in `reason`.
     #[error("{reason}")]
     Rejected {
@@ -111,14 +111,14 @@ pub enum ReadError {
     /// What to do: Use another node. See the field `failure` in the node's status for the reason.
     #[error("the node has stopped")]
     Stopped,
-    /// The client could not connect to the node. This happens only if the node runs in another process.
-    /// What to do: Start the node, or correct its address.
+    /// The client could not connect to a node in another process, or the shard of the query is unavailable.
+    /// What to do: Start the node, or correct its address. If a shard is moving, retry after a moment.
     #[error("{reason}")]
     Unreachable {
         /// The address of the node, and the problem.
         reason: String,
     },
-    /// The node rejected the query. This happens only if the node runs in another process.
+    /// The node rejected the query. This happens only with remote or sharded nodes.
     /// What to do: Follow the advice in `reason`.
     #[error("{reason}")]
     Rejected {

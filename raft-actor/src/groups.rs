@@ -8,23 +8,33 @@ mod connection;
 mod runtime;
 mod transport;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
+
+use tokio::sync::mpsc;
 
 use self::{
     runtime::GroupRuntime,
     transport::{GroupTransport, SharedTransport},
 };
 use crate::{
+    message::Envelope,
     node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::RunningGroups},
     runtime::{Runtime, SharedRuntime},
     state_machine::{BatchStateMachine, Witness},
     status::{PeerState, Status},
-    transport::{Inbox, Transport},
+    transport::{Inbox, PeerLink, Transport, TransportError},
     types::{GroupId, NodeId},
 };
 
 /// A node that was silent for longer is not asked to lead. An idle leader sends a heartbeat every 100 ms.
 const RESPONSIVE: Duration = Duration::from_millis(500);
+
+const SHARD_MESSAGES_MAX: usize = 1 << 16;
 
 /// The Raft groups of one process. Each group is a [`Node`] with a log and a state machine of its own.
 ///
@@ -227,6 +237,29 @@ impl Groups {
         }
         self.running.close();
         outcome
+    }
+}
+
+/// The parts that a [`ShardedNode`](crate::shards::ShardedNode) shares with its groups.
+impl Groups {
+    pub(crate) fn runtime(&self) -> &SharedRuntime {
+        &self.runtime
+    }
+
+    /// Opens a link on the shared connection. If sending a single message on it fails, nothing was sent.
+    pub(crate) async fn connect(
+        &self,
+        to: NodeId,
+        address: &str,
+    ) -> Result<Box<dyn PeerLink>, TransportError> {
+        GroupTransport(self.transport.clone()).connect(to, address).await
+    }
+
+    /// Subscribes to the requests for shards, and to their replies.
+    pub(crate) fn shard_messages(&self) -> mpsc::Receiver<Envelope> {
+        let (sender, messages) = mpsc::channel(SHARD_MESSAGES_MAX);
+        *self.running.for_shards.write().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        messages
     }
 }
 

@@ -24,6 +24,7 @@
 //! 6. [`groups`] runs several Raft groups in one process.
 //! 7. [`backup`] contains the format of backups.
 //! 8. [`client`] finds the leader and retries writes. [`sessions`] make sure that each write is applied once.
+//! 9. [`shards`] spreads the data of an application over several groups.
 
 // Terms that all other modules use.
 pub mod entry;
@@ -60,6 +61,7 @@ pub(crate) mod shutdown;
 pub mod client;
 pub mod groups;
 pub mod sessions;
+pub mod shards;
 
 // For actix users.
 #[cfg(feature = "actix")]
@@ -79,7 +81,8 @@ pub use {
     meters::Meters,
     node::{Consistency, Leading, Node, NodeBuilder, ShutdownOutcome},
     sessions::Sessions,
+    shards::{ShardClient, Sharded, ShardedNode},
     state_machine::{Batch, BatchStateMachine, Position, Queries, StateMachine, StateMachineError},
     status::Status,
-    types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, Term},
+    types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term},
 };

@@ -59,6 +59,9 @@ pub enum Message {
     ForwardMembershipChangeReply(ForwardMembershipChangeReply),
     /// The sender rejects all messages of the receiver. Between consensus actors.
     IdentityMismatch(IdentityMismatch),
+    /// A node forwards a request for a [shard](crate::shards) whose group it does not run.
+    ShardRequest(ShardMessage),
+    ShardReply(ShardMessage),
 }
 
 /// The RequestVote RPC of Raft Figure 2.
@@ -264,6 +267,14 @@ pub struct ForwardMembershipChangeReply {
     pub result: Result<LogId, ChangeError>,
 }
 
+/// A request for a shard, or its reply. These messages reach neither the core nor the actors.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardMessage {
+    /// A reply has the id of its request.
+    pub id: u64,
+    pub body: Bytes,
+}
+
 /// Why a node rejects all messages of another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -327,6 +338,7 @@ impl Message {
                 .iter()
                 .map(|r| 32 + r.as_ref().map_or(0, |(_, output)| output.len() as u64))
                 .sum(),
+            Message::ShardRequest(message) | Message::ShardReply(message) => message.body.len() as u64,
             _ => 0,
         }
     }

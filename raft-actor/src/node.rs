@@ -498,6 +498,11 @@ impl<S: BatchStateMachine> Node<S> {
         }
     }
 
+    /// Stops the node because of an error outside its actors.
+    pub(crate) fn fail(&self, reason: String) {
+        self.0.consensus.send(ToConsensus::Failed { reason });
+    }
+
     /// Waits until the node has stopped. Returns `None` after a clean [`Node::shutdown`], and otherwise the
     /// error that stopped the node.
     ///

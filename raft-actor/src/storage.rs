@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
-    types::{LogId, LogIndex},
+    types::{GroupId, LogId, LogIndex},
 };
 
 /// Stores the log, the term and the vote.
@@ -117,6 +117,31 @@ pub trait SnapshotStorage: Send + Sync + 'static {
 
     /// Removes all snapshots except the newest and those in `ids`.
     async fn retain(&self, ids: &[u64]) -> Result<(), StorageError>;
+}
+
+/// Provides the storages of groups that start and stop while the process runs, such as the groups of a
+/// [`ShardedNode`](crate::shards::ShardedNode).
+///
+/// # Contract
+///
+/// * Both methods run on a worker thread, and may block.
+/// * `open` returns the data that the group has stored before, or empty storages for a new group.
+/// * `remove` succeeds if the group has no data. The node never opens a removed group again. If a crash
+///   interrupts `remove`, the node repeats the call.
+pub trait GroupStorage: Send + Sync + 'static {
+    /// Opens the log and the snapshots of a group.
+    fn open(&self, group: GroupId) -> Result<Storages, StorageError>;
+
+    /// Deletes all data of a group that has stopped.
+    fn remove(&self, group: GroupId) -> Result<(), StorageError>;
+}
+
+/// The storages of one node in one group.
+pub struct Storages {
+    /// The log and the vote.
+    pub log: Box<dyn LogStorage>,
+    /// The snapshots.
+    pub snapshots: Box<dyn SnapshotStorage>,
 }
 
 /// Why a storage failed. The node stops after such an error and acknowledges nothing more.

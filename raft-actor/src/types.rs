@@ -35,6 +35,10 @@ number! {
     GroupId(u32)
 }
 number! {
+    /// The number of a [shard](crate::shards), counted from 0.
+    ShardId(u32)
+}
+number! {
     /// A term: a numbered period with at most one leader (Raft §5.1).
     Term(u64)
 }

@@ -70,6 +70,11 @@ const LAYERS: &[Layer] = &[
         reason: "groups connect nodes, and know nothing about Raft",
     },
     Layer {
+        modules: &["shards"],
+        imports: &[DATA, TRAITS, &["node", "groups", "sessions", "client"]],
+        reason: "shards are an application of groups, and know nothing about Raft",
+    },
+    Layer {
         modules: &["node"],
         imports: &[DATA, TRAITS, CORE, TOOLS, EVENTS, BACKUP, &["actors"]],
         reason: "the node combines all parts, but does not need the code that uses it",
@@ -88,6 +93,7 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
             "raft-actor/src/core/",
             "raft-actor/src/actors/",
             "raft-actor/src/node",
+            "raft-actor/src/shards",
             "raft-actor/testkit/src/simul",
         ],
         &["HashMap", "HashSet", "Instant", "SystemTime", "tokio::spawn", "tokio::time", "tokio::select"],

@@ -28,6 +28,7 @@ mod reads;
 mod runtime;
 mod scripts;
 mod sessions;
+mod shards;
 mod simulation;
 mod slow_apply;
 mod snapshots;

@@ -16,7 +16,7 @@ use crate::{
 const WAIT_TOGETHER: Duration = Duration::from_millis(20);
 
 /// How recent the data of a [`Node::read_with`](crate::node::Node::read_with) must be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub enum Consistency {
     /// The state includes every write that succeeded before the read began.
     /// [`Node::read`](crate::node::Node::read) uses this.

@@ -1,10 +1,10 @@
 //! Queries of a client, which another node answers if the first one can't.
 
-use super::{Attempts, Client, Shared};
+use super::{Attempts, Client, ClientConfig, Cluster, Shared};
 use crate::{
     error::ReadError,
     node::Consistency,
-    runtime::timeout,
+    runtime::{Runtime, timeout},
     state_machine::{BatchStateMachine, Queries},
 };
 
@@ -35,17 +35,33 @@ impl<S: BatchStateMachine> Client<S> {
         S::Query: Clone,
     {
         let Shared { config, runtime, cluster, .. } = &*self.0;
+        cluster.query(runtime, config, consistency, query).await
+    }
+}
+
+impl<S: Queries<Query: Clone>> Cluster<S> {
+    /// Repeats a query until a node answers it. A query needs no session.
+    pub(crate) async fn query(
+        &self,
+        runtime: &dyn Runtime,
+        config: &ClientConfig,
+        consistency: Consistency,
+        query: S::Query,
+    ) -> Result<S::Answer, ReadError> {
         let mut attempts = Attempts::new(runtime, config);
         let mut last = ReadError::TimedOut;
-        while let Some((tried, connection, time)) = attempts.next(cluster) {
+        while let Some((tried, connection, time)) = attempts.next(self) {
             let answer = timeout(runtime, time, connection.query(consistency, query.clone())).await;
             last = match answer.unwrap_or(Err(ReadError::TimedOut)) {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    self.follow_leader(connection);
+                    return Ok(answer);
+                }
                 Err(rejected @ ReadError::Rejected { .. }) => return Err(rejected),
                 Err(error) => error,
             };
             let leader = if let ReadError::NotLeader { leader } = last { leader } else { None };
-            cluster.prefer_another(tried, leader);
+            self.prefer_another(tried, leader);
             attempts.pause().await;
         }
         Err(last)

@@ -14,7 +14,7 @@ use std::{
 
 use super::addresses::Addresses;
 use crate::{
-    message::{Envelope, Message},
+    message::Envelope,
     runtime::{Affinity, Backoff, SharedRuntime, sleep},
     transport::{PeerLink, TransportError},
     types::NodeId,
@@ -320,7 +320,7 @@ impl Sender {
             while self.bytes < GROUP_BYTES_MAX
                 && let Some(envelope) = messages.next()
             {
-                self.bytes += size_bytes(&envelope.message);
+                self.bytes += envelope.message.size_bytes();
                 state.outbox.push(envelope);
             }
             let is_done = messages.len() == 0;
@@ -352,15 +352,4 @@ impl Drop for Sender {
         // Drop it without holding the lock, because it may drop its task.
         drop(waker);
     }
-}
-
-/// Returns the approximate size of a message.
-fn size_bytes(message: &Message) -> u64 {
-    let data = match message {
-        Message::AppendEntries(append) => append.entries.size_bytes(),
-        Message::InstallSnapshot(install) => install.data.len() as u64,
-        Message::ForwardWrites(forward) => forward.commands.iter().map(|command| command.len() as u64).sum(),
-        _ => 0,
-    };
-    data + 64
 }

@@ -34,7 +34,7 @@ use crate::{
     },
     shutdown::{ActorGuard, ShutdownState},
     state_machine::BatchStateMachine,
-    storage::{LogStorage, SnapshotStorage},
+    storage::{LogStorage, SnapshotStorage, Storages},
     transport::Transport,
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
@@ -207,6 +207,11 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     /// snapshot from another node.
     pub fn snapshots(mut self, snapshots: impl SnapshotStorage) -> NodeBuilder<S> {
         self.snapshots = Some(Arc::new(snapshots));
+        self
+    }
+
+    pub(crate) fn storages(mut self, Storages { log, snapshots }: Storages) -> NodeBuilder<S> {
+        (self.storage, self.snapshots) = (Some(log), Some(snapshots.into()));
         self
     }
 

@@ -6,12 +6,12 @@ use std::{
 };
 
 use async_trait::async_trait;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::{AnyNode, Node};
 use crate::{
     error::StartError,
-    message::Envelope,
+    message::{Envelope, Message},
     runtime::Permits,
     state_machine::BatchStateMachine,
     transport::Inbox,
@@ -30,6 +30,8 @@ pub(crate) struct RunningGroups {
     is_closed: watch::Sender<bool>,
     /// The permits for the writes and for the reads of all groups.
     pub(super) permits: OnceLock<(Permits, Permits)>,
+    /// Receives the requests for shards and their replies. If it is full, they are dropped and time out.
+    pub(crate) for_shards: RwLock<Option<mpsc::Sender<Envelope>>>,
 }
 
 impl RunningGroups {
@@ -38,6 +40,7 @@ impl RunningGroups {
             groups: RwLock::default(),
             is_closed: watch::Sender::new(false),
             permits: OnceLock::new(),
+            for_shards: RwLock::default(),
         }
     }
 
@@ -92,6 +95,14 @@ impl RunningGroups {
 #[async_trait]
 impl Inbox for RunningGroups {
     fn deliver(&self, mut batch: Vec<Envelope>) {
+        let is_for_shards =
+            |it: &mut Envelope| matches!(it.message, Message::ShardRequest(_) | Message::ShardReply(_));
+        for envelope in batch.extract_if(.., is_for_shards) {
+            let mailbox = self.for_shards.read().unwrap_or_else(PoisonError::into_inner);
+            if mailbox.as_ref().is_none_or(|mailbox| mailbox.try_send(envelope).is_err()) {
+                tracing::debug!("dropped a message for a shard");
+            }
+        }
         // This sort keeps the order of messages to the same group.
         batch.sort_by_key(|envelope| envelope.group);
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);

@@ -24,6 +24,7 @@ use crate::types::{GroupId, Time};
 
 #[cfg(feature = "actix")]
 pub use self::actix::ActixRuntime;
+pub(crate) use self::time::until;
 #[cfg(feature = "tokio")]
 pub use self::tokio::TokioRuntime;
 pub use self::{

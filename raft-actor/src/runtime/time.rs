@@ -39,6 +39,16 @@ pub async fn timeout<T>(
     .await
 }
 
+/// Returns the output of `future`, or `None` if `end` completes first.
+pub(crate) async fn until<T>(end: impl Future, future: impl Future<Output = T>) -> Option<T> {
+    let (mut end, mut future) = (pin!(end), pin!(future));
+    poll_fn(|task| match future.as_mut().poll(task) {
+        Poll::Ready(value) => Poll::Ready(Some(value)),
+        Poll::Pending => end.as_mut().poll(task).map(|_| None),
+    })
+    .await
+}
+
 /// Delays that double from `min` to `max`. Each delay is random, between half of the current value and the
 /// full value. So nodes that failed at the same time do not retry at the same time.
 #[derive(Clone, Debug)]

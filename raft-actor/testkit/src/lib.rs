@@ -22,7 +22,7 @@ pub mod trace_hash;
 pub use self::{
     cluster::Cluster,
     database::{DurableMachine, MemoryDatabase},
-    memory::{MemoryLog, MemorySnapshots},
+    memory::{MemoryGroupStorage, MemoryLog, MemorySnapshots},
     network::{Network, NetworkTransport},
     release::Release,
     simulation::{Chance, Coverage, FaultKind, Faults, Operation, Simulation, Workload},

@@ -11,9 +11,34 @@ use bytes::Bytes;
 
 use raft_actor::{
     entry::{Entries, Entry, LogState, LogWrite, SnapshotMeta, SnapshotView, TermMap},
-    storage::{LogStorage, SnapshotStorage, StorageError},
-    types::{HardState, LogId, LogIndex},
+    storage::{GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
+    types::{GroupId, HardState, LogId, LogIndex},
 };
+
+/// Gives each group a [`MemoryLog`] and [`MemorySnapshots`]. Clones share their contents, so a test can
+/// restart a node with a clone.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryGroupStorage(Arc<Mutex<BTreeMap<GroupId, (MemoryLog, MemorySnapshots)>>>);
+
+impl MemoryGroupStorage {
+    /// Creates a storage without groups.
+    pub fn new() -> MemoryGroupStorage {
+        MemoryGroupStorage::default()
+    }
+}
+
+impl GroupStorage for MemoryGroupStorage {
+    fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
+        let mut groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (log, snapshots) = groups.entry(group).or_default().clone();
+        Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
+    }
+
+    fn remove(&self, group: GroupId) -> Result<(), StorageError> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        Ok(())
+    }
+}
 
 /// An in-memory log. It satisfies the contract of [`LogStorage`], except that its contents are lost when the
 /// process ends.

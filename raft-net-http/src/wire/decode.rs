@@ -9,7 +9,7 @@ use raft_actor::{
         AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, Envelope, ForwardMembershipChange,
         ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, IdentityMismatch, InstallSnapshot,
         InstallSnapshotReply, Message, ReadId, ReadIndex, ReadIndexReply, Readiness, ReplicatedIndex,
-        RequestVote, RequestVoteReply, TimeoutNow,
+        RequestVote, RequestVoteReply, ShardMessage, TimeoutNow,
     },
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
@@ -233,8 +233,14 @@ impl Reader<'_> {
                 Message::ForwardMembershipChangeReply(self.forward_change_reply()?)
             }
             kind::IDENTITY_MISMATCH => Message::IdentityMismatch(self.identity_mismatch()?),
+            kind::SHARD_REQUEST => Message::ShardRequest(self.shard_message()?),
+            kind::SHARD_REPLY => Message::ShardReply(self.shard_message()?),
             value => return Err(WireError::Unknown { what: KIND, value, offset }),
         })
+    }
+
+    fn shard_message(&mut self) -> Result<ShardMessage, WireError> {
+        Ok(ShardMessage { id: self.u64("the request")?, body: self.bytes("a message for a shard")? })
     }
 
     fn readiness(&mut self) -> Result<Readiness, WireError> {

@@ -33,6 +33,8 @@
 //! 17    ForwardMembershipChange       id u64 | length u32 | change (postcard)
 //! 18    ForwardMembershipChangeReply  id u64 | length u32 | result (postcard)
 //! 19    IdentityMismatch    length u32 | reason (postcard)
+//! 24    ShardRequest        id u64 | length u32 | request (postcard)
+//! 25    ShardReply          id u64 | length u32 | reply (postcard)
 //!
 //! log id     term u64 | index u64
 //! entry      term u64 | time u64 | kind u8 | length u32 | payload
@@ -207,6 +209,8 @@ mod kind {
     pub(super) const IDENTITY_MISMATCH: u8 = 19;
     /// For node heartbeats, `Quiesce`, its reply, and `Wake`.
     pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=23;
+    pub(super) const SHARD_REQUEST: u8 = 24;
+    pub(super) const SHARD_REPLY: u8 = 25;
 }
 
 /// The numbers of the kinds of entries.

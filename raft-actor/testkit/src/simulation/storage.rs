@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::monitor::Monitor;
 use crate::memory::{MemoryLog, MemorySnapshots};
+pub use raft_actor::storage::Storages;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
     runtime::{SharedRuntime, sleep, sleep_until},
@@ -54,14 +55,6 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Ends all faults. Data that they have damaged stays damaged.
     fn end_faults(&self);
-}
-
-/// The storages of a node.
-pub struct Storages {
-    /// The log and the vote.
-    pub log: Box<dyn LogStorage>,
-    /// The snapshots.
-    pub snapshots: Box<dyn SnapshotStorage>,
 }
 
 /// Faults of a disk.

@@ -21,7 +21,7 @@ use raft_actor::{
         AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, Envelope, ForwardMembershipChange,
         ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, IdentityMismatch, InstallSnapshot,
         InstallSnapshotReply, Message, ReadId, ReadIndex, ReadIndexReply, Readiness, ReplicatedIndex,
-        RequestVote, RequestVoteReply, TimeoutNow,
+        RequestVote, RequestVoteReply, ShardMessage, TimeoutNow,
     },
     runtime::{SharedRuntime, sleep, timeout},
     transport::{Inbox, PeerLink, Transport, TransportError},
@@ -395,7 +395,7 @@ pub fn samples() -> Vec<Message> {
         }),
     ];
     samples.extend(snapshot_samples(members));
-    samples.extend(samples_of_members());
+    samples.extend(samples_of_members_and_shards());
     samples
 }
 
@@ -426,7 +426,7 @@ fn snapshot_samples(members: Membership) -> [Message; 2] {
     ]
 }
 
-fn samples_of_members() -> Vec<Message> {
+fn samples_of_members_and_shards() -> Vec<Message> {
     let change = MembershipChange::new().add_learner(NodeId(4), "d:4").promote(NodeId(3)).remove(NodeId(1));
     let log_id = LogId::new(Term(4), LogIndex(13));
     vec![
@@ -442,6 +442,8 @@ fn samples_of_members() -> Vec<Message> {
             node: NodeId(3),
             refused_by: NodeId(1),
         }),
+        Message::ShardRequest(ShardMessage { id: 5, body: Bytes::from_static(b"request") }),
+        Message::ShardReply(ShardMessage { id: 5, body: Bytes::from_static(b"reply") }),
     ]
 }
 

@@ -1,0 +1,107 @@
+//! Spreads the data of an application over several Raft groups, and moves it between them.
+//!
+//! The data is divided into a fixed number of *shards*. Each shard is a separate instance of your state
+//! machine, with its own sessions. A *data group* is a Raft group that holds some of the shards. One more
+//! group runs on all nodes and holds the [`ShardMap`], which assigns each shard to a data group.
+//!
+//! Implement [`Sharded`] for your state machine, and start a [`ShardedNode`] in each process. A
+//! [`ShardClient`] applies each write exactly once, even if its shard moves between two attempts.
+//!
+//! # How a shard moves
+//!
+//! Moving a shard from group A to group B takes six steps. Each step is a command in the log of one group.
+//!
+//! | Step | Log | Command | Effect |
+//! |---|---|---|---|
+//! | 1 | Shard map | `Move` | The map records that the shard is moving to B |
+//! | 2 | A | `Freeze` | A stops serving the shard, and redirects its requests to B |
+//! | 3 | B | `Install` | B stores a part of the shard. This step is repeated for each part |
+//! | 4 | B | `Open` | B starts serving the shard |
+//! | 5 | Shard map | `Moved` | Nodes send requests directly to B |
+//! | 6 | A | `Delete` | A frees the memory |
+//!
+//! `Open` always follows `Freeze`, so at most one group serves the shard at any time. Repeating a step does
+//! no harm, so a new leader can finish the work of the previous one. Each move increases the *generation* of
+//! the shard, and groups ignore commands for earlier generations.
+
+mod balance;
+mod client;
+mod data_group;
+mod map;
+mod migration;
+mod node;
+mod peers;
+mod replicas;
+mod routing;
+mod shard;
+
+use crc_fast::CrcAlgorithm;
+
+pub use self::{
+    client::ShardClient,
+    map::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap},
+    node::{ShardedNode, ShardedNodeBuilder},
+};
+use crate::{
+    error::{ReadError, WriteError},
+    state_machine::Queries,
+    types::{GroupId, ShardId},
+};
+
+/// The Raft group that holds the [`ShardMap`]. Every node is a member of it, as a voter or as a learner.
+pub const MAP_GROUP: GroupId = GroupId(0);
+
+/// A state machine that can be divided into shards. [`Default`] creates an empty shard.
+///
+/// The *routing key* of a request selects its shard. Requests with the same routing key always reach the same
+/// shard, and one shard holds the data of many routing keys.
+///
+/// # Contract
+///
+/// * A routing key depends only on the request, and stays the same in all releases of the application.
+/// * The state lives in memory, and the state machine implements `snapshot` and `restore`. A shard moves as a
+///   snapshot.
+///
+/// Each shard has its own [positions](crate::Position). Their indexes have no gaps, and their time never goes
+/// back, even if the shard moves. Their term is the generation of the shard.
+pub trait Sharded: Queries<Command: Clone, Query: Clone> + Default {
+    /// Returns the routing key of a command. Return `None` to reject a command that needs the data of several
+    /// routing keys.
+    fn command_key(command: &Self::Command) -> Option<impl AsRef<[u8]>>;
+
+    /// Returns the routing key of a query. If it is `None`, clients must send the query to every shard, with
+    /// [`ShardClient::query_all`].
+    fn query_key(query: &Self::Query) -> Option<impl AsRef<[u8]>>;
+}
+
+/// Returns the shard of a routing key: its CRC-32C checksum modulo the number of shards.
+pub fn shard_of(routing_key: &[u8], shards: u32) -> ShardId {
+    ShardId(checksum(routing_key) % shards.max(1))
+}
+
+fn checksum(bytes: &[u8]) -> u32 {
+    crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32
+}
+
+/// Returns the shard of a command.
+///
+/// # Errors
+///
+/// [`WriteError::Rejected`] if the command has no routing key.
+pub fn shard_of_command<S: Sharded>(command: &S::Command, shards: u32) -> Result<ShardId, WriteError> {
+    let reason = "the command does not have exactly one routing key; send one command per routing key";
+    let key = S::command_key(command).ok_or_else(|| WriteError::Rejected { reason: reason.to_owned() })?;
+    Ok(shard_of(key.as_ref(), shards))
+}
+
+/// Returns the shard of a query.
+///
+/// # Errors
+///
+/// [`ReadError::Rejected`] if the query has no routing key.
+pub fn shard_of_query<S: Sharded>(query: &S::Query, shards: u32) -> Result<ShardId, ReadError> {
+    let reason = "the query does not have exactly one routing key; send it to each shard, with `query_all` \
+                  or the header raft-shard";
+    let key = S::query_key(query).ok_or_else(|| ReadError::Rejected { reason: reason.to_owned() })?;
+    Ok(shard_of(key.as_ref(), shards))
+}

@@ -1,0 +1,378 @@
+//! The state machine of a data group. It passes each write to its shard, and applies the steps of moves.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Sharded, checksum,
+    shard::{Shard, to_bytes},
+};
+use crate::{
+    entry::SnapshotView,
+    sessions::{SessionCommand, SessionOutput, Sessions},
+    state_machine::{Batch, BatchStateMachine, Position, Records, StateMachineError, encode},
+    types::{ClusterTime, GroupId, ShardId},
+};
+
+/// The version of the snapshot format.
+const FORMAT: u8 = 1;
+
+#[derive(Default)]
+pub(super) struct Shards<S> {
+    /// Every shard that the group has or once had. Slots stay forever, so that the group recognizes late
+    /// commands for old generations.
+    slots: BTreeMap<ShardId, Slot<S>>,
+    /// The next deadline of each shard that the group serves.
+    deadlines: BTreeSet<(ClusterTime, ShardId)>,
+}
+
+struct Slot<S> {
+    generation: u64,
+    content: Content<S>,
+}
+
+enum Content<S> {
+    Receiving(Vec<Bytes>),
+    Serving(Box<Shard<S>>),
+    Frozen { to: GroupId, export: Arc<Export> },
+    Deleted { to: GroupId },
+}
+
+/// The kind of a [`Content`], without its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    Receiving,
+    Serving,
+    Frozen { to: GroupId },
+    Deleted { to: GroupId },
+}
+
+/// The group that serves one generation of a shard. Later generations compare as greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Owner {
+    pub(super) generation: u64,
+    pub(super) group: GroupId,
+}
+
+/// A command in the log of a data group.
+#[derive(Serialize, Deserialize)]
+pub(super) enum GroupCommand<W> {
+    Write(ShardId, W),
+    /// Creates the first generation of these shards.
+    Create(Vec<ShardId>),
+    /// A step for one generation of a shard.
+    Step(ShardId, u64, Step),
+}
+
+/// A step of a move. The [module](super) describes them.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Step {
+    /// `version` is the version of the application that the next group uses.
+    Freeze {
+        to: GroupId,
+        version: u32,
+    },
+    Install {
+        is_first: bool,
+        part: Bytes,
+    },
+    Open {
+        checksum: u32,
+    },
+    Delete,
+}
+
+/// The reply of a data group to a command or a read.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(super) enum Reply<S: Sharded> {
+    Output(SessionOutput<S::Output>),
+    Answer(S::Answer),
+    /// The group does not serve the shard, and has changed nothing. If the shard has left the group, this
+    /// names its next owner.
+    Redirect(Option<Owner>),
+    /// The result of a step, or the reason why the group has ignored it.
+    Step(Result<(), String>),
+    /// A part of a frozen shard, with the size and the checksum of the whole shard.
+    Part {
+        part: Bytes,
+        size: u64,
+        checksum: u32,
+    },
+}
+
+/// The snapshot of a frozen shard. It is written only when another group or a snapshot needs it.
+pub(super) struct Export {
+    view: Mutex<Option<SnapshotView>>,
+    written: OnceLock<Result<(Bytes, u32), String>>,
+}
+
+impl Export {
+    fn new(view: SnapshotView) -> Arc<Export> {
+        Arc::new(Export { view: Mutex::new(Some(view)), written: OnceLock::new() })
+    }
+
+    /// Returns the snapshot and its checksum. The first call blocks while it writes the snapshot.
+    pub(super) fn bytes(&self) -> Result<(Bytes, u32), String> {
+        let write = || {
+            let view = self.view.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let bytes = to_bytes(view.ok_or("the state machine has panicked while it wrote a snapshot")?);
+            let bytes = bytes.map_err(|error| format!("cannot write the snapshot of a shard: {error}"))?;
+            let checksum = checksum(&bytes);
+            Ok((bytes.into(), checksum))
+        };
+        self.written.get_or_init(write).clone()
+    }
+}
+
+impl<S: Sharded> Shards<S> {
+    /// Returns the generation and the stage of every shard that the group has or once had.
+    pub(super) fn stages(&self) -> BTreeMap<ShardId, (u64, Stage)> {
+        self.slots.iter().map(|(shard, slot)| (*shard, (slot.generation, slot.stage()))).collect()
+    }
+
+    /// Returns whether the group has opened this generation of a shard, or knows a later one.
+    pub(super) fn has_opened(&self, shard: ShardId, generation: u64) -> bool {
+        self.slots.get(&shard).is_some_and(|slot| {
+            slot.generation > generation || slot.generation == generation && slot.stage() != Stage::Receiving
+        })
+    }
+
+    pub(super) fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>> {
+        match &self.slots.get(&shard).filter(|slot| slot.generation == generation)?.content {
+            Content::Frozen { export, .. } => Some(export.clone()),
+            _ => None,
+        }
+    }
+
+    pub(super) fn answer(&self, shard: ShardId, query: S::Query) -> Reply<S> {
+        match self.slots.get(&shard).map(|slot| &slot.content) {
+            Some(Content::Serving(shard)) => Reply::Answer(shard.machine.machine().answer(query)),
+            _ => self.redirect(shard),
+        }
+    }
+
+    fn redirect(&self, shard: ShardId) -> Reply<S> {
+        Reply::Redirect(self.slots.get(&shard).and_then(|slot| match slot.stage() {
+            Stage::Frozen { to } | Stage::Deleted { to } => {
+                Some(Owner { generation: slot.generation + 1, group: to })
+            }
+            Stage::Receiving | Stage::Serving => None,
+        }))
+    }
+
+    /// Passes an entry to a shard. Returns `None` if the group does not serve the shard, or if the entry has
+    /// no command.
+    fn apply_to(
+        &mut self,
+        id: ShardId,
+        at: Position,
+        command: Option<SessionCommand<S::Command>>,
+    ) -> Result<Option<SessionOutput<S::Output>>, StateMachineError> {
+        let Some(Slot { generation, content: Content::Serving(shard) }) = self.slots.get_mut(&id) else {
+            return Ok(None);
+        };
+        if let Some(deadline) = shard.next_deadline() {
+            self.deadlines.remove(&(deadline, id));
+        }
+        let needs_output = command.is_some();
+        let output = shard.apply(*generation, at, command)?;
+        if needs_output && output.is_none() {
+            return Err("`apply_batch` has not called `Batch::reply`".into());
+        }
+        self.deadlines.extend(shard.next_deadline().map(|deadline| (deadline, id)));
+        Ok(output)
+    }
+
+    /// Applies a step. If it does not fit the generation and the stage of the shard, returns the reason.
+    fn step(
+        &mut self,
+        id: ShardId,
+        generation: u64,
+        at: Position,
+        step: Step,
+    ) -> Result<Result<(), String>, StateMachineError> {
+        let is_new = !self.has_opened(id, generation);
+        let current = self.slots.get_mut(&id).filter(|slot| slot.generation == generation);
+        let content = match (step, current.map(|slot| &mut slot.content)) {
+            (Step::Freeze { .. }, Some(Content::Frozen { .. })) => return Ok(Ok(())),
+            (Step::Freeze { to, version }, Some(Content::Serving(_))) if version < at.version => {
+                let reason = format!("group {to} uses an older version of the application; upgrade it");
+                return Ok(Err(reason));
+            }
+            (Step::Freeze { to, .. }, Some(Content::Serving(shard))) => {
+                shard.advance(at.time);
+                Content::Frozen { to, export: Export::new(shard.snapshot()?) }
+            }
+            (Step::Install { is_first: true, part }, _) if is_new => Content::Receiving(vec![part]),
+            (Step::Install { part, .. }, Some(Content::Receiving(parts))) => {
+                parts.push(part);
+                return Ok(Ok(()));
+            }
+            (Step::Open { checksum: expected }, Some(Content::Receiving(parts))) => {
+                let bytes = parts.concat();
+                if checksum(&bytes) != expected {
+                    return Ok(Err("the copy of the shard is incomplete".to_owned()));
+                }
+                // The leader has restored the same bytes. If this node can't, it must stop.
+                Content::Serving(Box::new(Shard::restore(&bytes)?.opened_at(at.time)))
+            }
+            (Step::Delete, Some(Content::Frozen { to, .. })) => Content::Deleted { to: *to },
+            _ => return Ok(Err(format!("the group does not expect this step for generation {generation}"))),
+        };
+        self.insert(id, generation, content);
+        Ok(Ok(()))
+    }
+
+    fn insert(&mut self, id: ShardId, generation: u64, content: Content<S>) {
+        self.deadlines.retain(|(_, shard)| *shard != id);
+        if let Content::Serving(shard) = &content {
+            self.deadlines.extend(shard.next_deadline().map(|deadline| (deadline, id)));
+        }
+        self.slots.insert(id, Slot { generation, content });
+    }
+}
+
+impl<S: Sharded> Slot<S> {
+    fn stage(&self) -> Stage {
+        match self.content {
+            Content::Receiving(_) => Stage::Receiving,
+            Content::Serving(_) => Stage::Serving,
+            Content::Frozen { to, .. } => Stage::Frozen { to },
+            Content::Deleted { to } => Stage::Deleted { to },
+        }
+    }
+
+    fn snapshot(&mut self) -> Result<SnapshotView, StateMachineError> {
+        Ok(match &mut self.content {
+            Content::Receiving(parts) => {
+                let parts = parts.clone();
+                Box::new(move |writer| parts.iter().try_for_each(|part| writer.write_all(part)))
+            }
+            Content::Serving(shard) => shard.snapshot()?,
+            Content::Frozen { export, .. } => {
+                let export = export.clone();
+                Box::new(move |writer| writer.write_all(&export.bytes().map_err(io::Error::other)?.0))
+            }
+            Content::Deleted { .. } => Box::new(|_| Ok(())),
+        })
+    }
+}
+
+impl<S: Sharded> BatchStateMachine for Shards<S> {
+    type Command = GroupCommand<SessionCommand<S::Command>>;
+    type Output = Reply<S>;
+
+    fn apply_batch(&mut self, batch: &mut Batch<'_, Shards<S>>) -> Result<(), StateMachineError> {
+        while let Some((at, command)) = batch.next_entry()? {
+            let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= at.time);
+            for shard in due.map(|(_, shard)| *shard).collect::<Vec<_>>() {
+                self.apply_to(shard, at, None)?;
+            }
+            let Some(command) = command else { continue };
+            batch.reply(match command {
+                GroupCommand::Write(shard, write) => match self.apply_to(shard, at, Some(write))? {
+                    Some(output) => Reply::Output(output),
+                    None => self.redirect(shard),
+                },
+                GroupCommand::Create(mut shards) => {
+                    shards.retain(|shard| !self.slots.contains_key(shard));
+                    for shard in shards {
+                        self.insert(shard, 1, Content::Serving(Box::default()));
+                    }
+                    Reply::Step(Ok(()))
+                }
+                GroupCommand::Step(shard, generation, step) => {
+                    Reply::Step(self.step(shard, generation, at, step)?)
+                }
+            });
+        }
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<ClusterTime> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    fn version(&self) -> u32 {
+        S::default().version()
+    }
+
+    fn since(command: &Self::Command) -> u32 {
+        if let GroupCommand::Write(_, write) = command { Sessions::<S>::since(write) } else { 1 }
+    }
+
+    /// Lets the application encode its own commands.
+    fn encode_command(command: &Self::Command) -> Result<Bytes, StateMachineError> {
+        match command {
+            GroupCommand::Write(shard, write) => {
+                encode(&GroupCommand::Write(*shard, ()), &Sessions::<S>::encode_command(write)?)
+            }
+            other => encode(other, &[]),
+        }
+    }
+
+    fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
+        Ok(match postcard::take_from_bytes(bytes)? {
+            (GroupCommand::Write(shard, ()), write) => {
+                GroupCommand::Write(shard, Sessions::<S>::decode_command(&bytes.slice_ref(write))?)
+            }
+            (GroupCommand::Create(shards), _) => GroupCommand::Create(shards),
+            (GroupCommand::Step(shard, generation, step), _) => GroupCommand::Step(shard, generation, step),
+        })
+    }
+
+    /// Writes the stages of all shards, and then the length and the data of each shard.
+    fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
+        let head = encode(&(FORMAT, self.stages()), &[])?;
+        let views = self.slots.values_mut().map(Slot::snapshot).collect::<Result<Vec<_>, _>>()?;
+        Ok(Some(Box::new(move |writer| {
+            write_section(writer, &head)?;
+            views.into_iter().try_for_each(|view| write_section(writer, &to_bytes(view)?))
+        })))
+    }
+
+    fn restore(&mut self, _: &Records, reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        let head = read_section(reader)?;
+        let Some((&FORMAT, stages)) = head.split_first() else {
+            return Err("the snapshot of the group has an unknown format; upgrade this node".into());
+        };
+        *self = Shards::default();
+        for (id, (generation, stage)) in postcard::from_bytes::<BTreeMap<_, (u64, Stage)>>(stages)? {
+            let bytes = read_section(reader)?;
+            let content = match stage {
+                Stage::Receiving => Content::Receiving(vec![bytes.into()]),
+                Stage::Serving => Content::Serving(Box::new(Shard::restore(&bytes)?)),
+                Stage::Frozen { to } => {
+                    let export = Export::new(Box::new(move |writer| writer.write_all(&bytes)));
+                    Content::Frozen { to, export }
+                }
+                Stage::Deleted { to } => Content::Deleted { to },
+            };
+            self.insert(id, generation, content);
+        }
+        Ok(())
+    }
+}
+
+fn write_section(writer: &mut dyn io::Write, bytes: &[u8]) -> io::Result<()> {
+    writer.write_all(&(bytes.len() as u64).to_le_bytes())?;
+    writer.write_all(bytes)
+}
+
+fn read_section(reader: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut length = [0; 8];
+    reader.read_exact(&mut length)?;
+    let (length, mut bytes) = (u64::from_le_bytes(length), Vec::new());
+    // The length may be wrong, so allocate only as much as arrives.
+    if reader.take(length).read_to_end(&mut bytes)? as u64 != length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,298 @@
+//! The shard map: the replicated list of the data groups, and of the shards that they serve.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::MAP_GROUP;
+use crate::{
+    entry::SnapshotView,
+    error::WriteError,
+    state_machine::{Position, StateMachine, StateMachineError},
+    types::{GroupId, LogIndex, NodeId, ShardId},
+};
+
+/// Each group needs a thread and files of its own.
+pub(super) const GROUPS_MAX: u32 = 256;
+
+/// Each node copies the map after every change.
+pub(super) const SHARDS_MAX: u32 = 4096;
+
+/// The data groups of a cluster, and the group of each shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShardMap {
+    /// Increases with every change of the map.
+    pub revision: u64,
+    /// The data groups.
+    pub groups: BTreeMap<GroupId, DataGroup>,
+    /// The groups that have left. Their ids can't be used again.
+    pub former_groups: BTreeSet<GroupId>,
+    /// The placement of each shard, starting with shard 0.
+    pub shards: Vec<Placement>,
+    /// Whether the cluster is still spreading the shards evenly over the groups.
+    pub is_balancing: bool,
+}
+
+/// A Raft group that holds shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DataGroup {
+    /// Whether the group accepts more shards.
+    pub state: GroupState,
+    /// The nodes that run the group. The map follows the member list of the group after a moment.
+    pub members: BTreeSet<NodeId>,
+    /// The index of that member list in the log of the group. It is `None` for the initial members.
+    pub members_index: Option<LogIndex>,
+}
+
+/// The stages in the life of a data group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupState {
+    /// The group waits for its first leader, and has no shards yet.
+    Starting,
+    /// The group serves shards, and accepts more.
+    Active,
+    /// The group serves its shards until they have moved to other groups.
+    Leaving,
+}
+
+/// The group of one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Placement {
+    /// The group that has the shard.
+    pub group: GroupId,
+    /// Starts at 1, and increases each time the shard has moved.
+    pub generation: u64,
+    /// The next group of the shard, if a move is in progress.
+    pub moving_to: Option<GroupId>,
+}
+
+/// A change of the [`ShardMap`]. It is safe to repeat a change if its outcome is unknown.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[allow(missing_docs, reason = "the variants explain their fields")]
+pub enum MapChange {
+    /// Starts a new group on these nodes, and then balances the shards. If `members` is empty, the group runs
+    /// on the voters of [`MAP_GROUP`].
+    Join {
+        group: GroupId,
+        #[serde(default)]
+        members: BTreeSet<NodeId>,
+    },
+    /// Balances the shards over the other groups. Then stops the group, and deletes its files.
+    Leave { group: GroupId },
+    /// Moves one shard to another group.
+    Move { shard: ShardId, to: GroupId },
+    /// Moves as few shards as possible, so that the groups differ by at most one shard.
+    Balance,
+}
+
+/// Why a [`MapChange`] failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum MapError {
+    /// The map does not allow this change, and stays as it was.
+    /// What to do: Follow the advice in the message.
+    #[error("{0}")]
+    Refused(String),
+    /// The write to the group of the map failed.
+    /// What to do: Repeat the change after a moment.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+/// A command in the log of the shard map.
+#[derive(Serialize, Deserialize)]
+pub(super) enum MapCommand {
+    /// Sets up a new cluster. The numbers are in the log because the settings of the nodes may differ.
+    Create {
+        shards: u32,
+        groups: u32,
+        members: BTreeSet<NodeId>,
+    },
+    Change(MapChange),
+    /// A new group has elected its first leader.
+    Started(GroupId),
+    /// A group has committed a new member list.
+    Members {
+        group: GroupId,
+        members: BTreeSet<NodeId>,
+        index: LogIndex,
+    },
+    /// The next group of a shard has opened this generation.
+    Moved {
+        shard: ShardId,
+        generation: u64,
+    },
+    /// The shards were balanced at this revision.
+    Balanced {
+        revision: u64,
+    },
+}
+
+impl ShardMap {
+    /// Returns the number of shards.
+    pub fn shard_count(&self) -> u32 {
+        self.shards.len() as u32
+    }
+
+    /// Returns all shards with their placements.
+    pub fn placements(&self) -> impl Iterator<Item = (ShardId, Placement)> {
+        (0..).map(ShardId).zip(self.shards.iter().copied())
+    }
+
+    /// Returns whether all changes are complete: no shard is moving, and no group is starting or leaving.
+    pub fn is_settled(&self) -> bool {
+        !self.is_balancing
+            && self.shards.iter().all(|placement| placement.moving_to.is_none())
+            && self.active_groups().count() == self.groups.len()
+    }
+
+    pub(super) fn active_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.groups.iter().filter(|(_, group)| group.state == GroupState::Active).map(|(id, _)| *id)
+    }
+
+    pub(super) fn placement(&self, shard: ShardId) -> Result<Placement, String> {
+        self.shards
+            .get(shard.0 as usize)
+            .copied()
+            .ok_or_else(|| format!("there is no shard {shard}; use a number below {}", self.shards.len()))
+    }
+
+    pub(super) fn apply(&mut self, command: MapCommand) -> Result<(), String> {
+        match command {
+            MapCommand::Create { shards, groups, members } => self.create(shards, groups, &members),
+            MapCommand::Change(MapChange::Join { group, members }) => self.join(group, members)?,
+            MapCommand::Change(MapChange::Leave { group }) => self.leave(group)?,
+            MapCommand::Change(MapChange::Move { shard, to }) => self.start_move(shard, to)?,
+            MapCommand::Change(MapChange::Balance) => self.is_balancing = true,
+            MapCommand::Started(group) => {
+                let group = self.group(group)?;
+                if group.state == GroupState::Starting {
+                    group.state = GroupState::Active;
+                    self.is_balancing = true;
+                }
+            }
+            MapCommand::Members { group, members, index } => {
+                let group = self.group(group)?;
+                if group.members_index < Some(index) {
+                    (group.members, group.members_index) = (members, Some(index));
+                }
+            }
+            MapCommand::Moved { shard, generation } => {
+                let placement = self.placement(shard)?;
+                if let Some(group) = placement.moving_to
+                    && placement.generation + 1 == generation
+                {
+                    self.shards[shard.0 as usize] = Placement { group, generation, moving_to: None };
+                    self.remove_if_drained(placement.group);
+                }
+            }
+            MapCommand::Balanced { revision } => self.is_balancing &= revision != self.revision,
+        }
+        self.revision += 1;
+        Ok(())
+    }
+
+    fn create(&mut self, shards: u32, groups: u32, members: &BTreeSet<NodeId>) {
+        if !self.shards.is_empty() {
+            return;
+        }
+        let group = DataGroup { state: GroupState::Active, members: members.clone(), members_index: None };
+        self.groups = (1..=groups.min(GROUPS_MAX)).map(|id| (GroupId(id), group.clone())).collect();
+        let in_turn = self.groups.keys().cycle().take(shards.min(SHARDS_MAX) as usize);
+        self.shards = in_turn.map(|&group| Placement { group, generation: 1, moving_to: None }).collect();
+    }
+
+    fn join(&mut self, id: GroupId, members: BTreeSet<NodeId>) -> Result<(), String> {
+        let existing = self.groups.get(&id);
+        if existing.is_some_and(|group| group.members == members && group.state != GroupState::Leaving) {
+            return Ok(());
+        }
+        if id == MAP_GROUP || existing.is_some() || self.former_groups.contains(&id) {
+            return Err(format!("the cluster has or had a group {id}; choose an id that was never used"));
+        }
+        if self.groups.len() >= GROUPS_MAX as usize {
+            return Err(format!("the cluster has the maximum of {GROUPS_MAX} groups; remove one first"));
+        }
+        self.groups.insert(id, DataGroup { state: GroupState::Starting, members, members_index: None });
+        Ok(())
+    }
+
+    fn leave(&mut self, id: GroupId) -> Result<(), String> {
+        if self.former_groups.contains(&id) {
+            return Ok(());
+        }
+        if self.active_groups().all(|other| other == id) {
+            return Err(format!("no other group can take the shards of group {id}; add a group first"));
+        }
+        self.group(id)?.state = GroupState::Leaving;
+        self.is_balancing = true;
+        self.remove_if_drained(id);
+        Ok(())
+    }
+
+    fn start_move(&mut self, shard: ShardId, to: GroupId) -> Result<(), String> {
+        let placement = self.placement(shard)?;
+        if placement.destination() == to {
+            return Ok(());
+        }
+        if let Some(next) = placement.moving_to {
+            return Err(format!("shard {shard} is moving to group {next}; wait until it has arrived"));
+        }
+        if self.group(to)?.state != GroupState::Active {
+            return Err(format!("group {to} is starting or leaving; choose an active group"));
+        }
+        self.shards[shard.0 as usize].moving_to = Some(to);
+        Ok(())
+    }
+
+    /// Removes a group that is leaving, if it has no shard and expects none.
+    fn remove_if_drained(&mut self, id: GroupId) {
+        let is_leaving = self.groups.get(&id).is_some_and(|group| group.state == GroupState::Leaving);
+        if is_leaving && self.shards.iter().all(|shard| shard.group != id && shard.moving_to != Some(id)) {
+            self.groups.remove(&id);
+            self.former_groups.insert(id);
+        }
+    }
+
+    fn group(&mut self, id: GroupId) -> Result<&mut DataGroup, String> {
+        self.groups.get_mut(&id).ok_or_else(|| format!("there is no data group {id}; check the shard map"))
+    }
+}
+
+impl Placement {
+    /// Returns the group that has the shard after the move in progress, if there is one.
+    pub(super) fn destination(&self) -> GroupId {
+        self.moving_to.unwrap_or(self.group)
+    }
+}
+
+/// The state machine of [`MAP_GROUP`]. It is a separate type so that its commands stay private.
+#[derive(Default)]
+pub(super) struct MapMachine(pub(super) ShardMap);
+
+impl StateMachine for MapMachine {
+    type Command = MapCommand;
+    type Output = Result<(), String>;
+
+    fn apply(&mut self, _: Position, command: MapCommand) -> Result<(), String> {
+        self.0.apply(command)
+    }
+
+    fn snapshot(&self) -> Option<SnapshotView> {
+        let map = self.0.clone();
+        Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &map)?)))
+    }
+
+    fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        self.0 = serde_json::from_reader(reader)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,172 @@
+//! The task of a data group's leader: it compares the shards of the group with the map, pulls those that are
+//! moving to the group, and deletes those that have left.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+
+use super::{
+    Sharded,
+    data_group::{GroupCommand, Owner, Reply, Shards, Stage, Step},
+    map::{GroupState, MapCommand, ShardMap},
+    routing::{Request, Router, Target},
+    shard::Shard,
+};
+use crate::{
+    node::{Leading, Node},
+    runtime::{Backoff, on_worker},
+    types::{NodeId, ShardId},
+};
+
+/// The size of the parts in which a shard enters the log. Writes to other shards wait for at most one part.
+const PART_BYTES: u64 = 256 << 10;
+
+/// The limits for the delay after a step has failed.
+const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+pub(super) struct Migrations<S: Sharded> {
+    pub(super) router: Arc<Router<S>>,
+    pub(super) replica: Node<Shards<S>>,
+    pub(super) leading: Leading<Shards<S>>,
+}
+
+impl<S: Sharded> Migrations<S> {
+    pub(super) async fn run(self) {
+        let mut maps = self.router.map.subscribe();
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        let mut logged = None;
+        loop {
+            let map = maps.borrow_and_update().clone();
+            match self.follow(&map).await.map_err(|error| error.to_string()) {
+                Ok(()) => {
+                    backoff.reset();
+                    logged = None;
+                    // This can't fail, because the router owns the sender.
+                    let _ = maps.changed().await;
+                }
+                Err(error) => {
+                    if logged.replace(error.clone()).as_ref() != Some(&error) {
+                        tracing::warn!(%error, "cannot update the shards of this group; retrying");
+                    }
+                    self.leading.sleep(backoff.next(self.router.runtime().random())).await;
+                }
+            }
+        }
+    }
+
+    /// Does everything that the map expects from this group.
+    async fn follow(&self, map: &ShardMap) -> Result<(), Error> {
+        let group = self.replica.group();
+        if map.groups.get(&group).is_some_and(|group| group.state == GroupState::Starting) {
+            self.router.map_node.write(MapCommand::Started(group)).await??;
+        }
+        let stages = self.leading.read(Shards::stages).await?;
+        let mut missing = Vec::new();
+        for (shard, placement) in map.placements() {
+            match stages.get(&shard) {
+                None if placement.group == group && placement.generation == 1 => missing.push(shard),
+                Some(&(generation, Stage::Frozen { .. })) if generation < placement.generation => {
+                    self.step(shard, generation, Step::Delete).await?;
+                }
+                _ => {}
+            }
+        }
+        if !missing.is_empty() {
+            self.leading.write(GroupCommand::Create(missing)).await?;
+        }
+        self.pull_all(map).await
+    }
+
+    /// Pulls one shard at a time, so that the others are served in the meantime.
+    async fn pull_all(&self, map: &ShardMap) -> Result<(), Error> {
+        let group = self.replica.group();
+        let (mut unavailable, mut result) = (Vec::new(), Ok(()));
+        for (shard, placement) in map.placements().filter(|(_, shard)| shard.moving_to == Some(group)) {
+            let (from, generation) = (placement.group, placement.generation + 1);
+            let failed = |error| Error::from(format!("cannot pull shard {shard} from group {from}: {error}"));
+            if !self.leading.read(move |shards| shards.has_opened(shard, generation)).await? {
+                if unavailable.contains(&from) {
+                    continue;
+                }
+                let owner = Owner { generation: placement.generation, group: from };
+                let source = Target { shard, owner, waits: false };
+                match self.freeze(source).await {
+                    // The shard is unavailable now. If the copy fails, retry it before freezing more shards.
+                    Ok(node) => self.copy(node, source).await.map_err(failed)?,
+                    Err(error) => {
+                        unavailable.push(from);
+                        result = Err(failed(error));
+                        continue;
+                    }
+                }
+            }
+            self.router.map_node.write(MapCommand::Moved { shard, generation }).await??;
+        }
+        result
+    }
+
+    /// Freezes a shard in its previous group, and returns the node that has replied.
+    async fn freeze(&self, source: Target) -> Result<NodeId, Error> {
+        // The member list contains the version of the application.
+        let status = self.replica.status().await;
+        if status.membership_log_id.index > status.commit_index {
+            return Err("a membership change is in progress".into());
+        }
+        let freeze = Request::Freeze { to: self.replica.group(), version: status.membership.version() };
+        let (node, reply) = self.router.send_to_group(source, freeze).await?;
+        step_result(reply).map(|()| node)
+    }
+
+    /// Copies a frozen shard into the log of this group, and opens it.
+    async fn copy(&self, node: NodeId, source: Target) -> Result<(), Error> {
+        let (shard, generation) = (source.shard, source.owner.generation + 1);
+        let (bytes, checksum) = self.download(node, source).await?;
+        // If `restore` failed only when the log is applied, it would stop the whole group on every node.
+        let copy = bytes.clone();
+        let trial = move || Shard::<S>::restore(&copy).map(drop);
+        on_worker(self.router.runtime(), "check of a shard", trial).await.ok_or("the node has stopped")??;
+        let part_bytes = PART_BYTES.min(self.router.config.command_bytes_max.div_ceil(2));
+        for (number, part) in bytes.chunks(part_bytes as usize).enumerate() {
+            let install = Step::Install { is_first: number == 0, part: bytes.slice_ref(part) };
+            self.step(shard, generation, install).await?;
+        }
+        self.step(shard, generation, Step::Open { checksum }).await?;
+        tracing::info!(%shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived");
+        Ok(())
+    }
+
+    /// Returns a frozen shard and its checksum. All parts must come from the same node, because two nodes may
+    /// encode the same state differently.
+    async fn download(&self, node: NodeId, source: Target) -> Result<(Bytes, u32), Error> {
+        let mut bytes = BytesMut::new();
+        loop {
+            let request = Request::Export { offset: bytes.len() as u64 };
+            let Reply::Part { part, size, checksum } =
+                self.router.send_to_node(node, source, request).await?
+            else {
+                return Err("unexpected reply".into());
+            };
+            bytes.extend_from_slice(&part);
+            if bytes.len() as u64 >= size {
+                if super::checksum(&bytes) != checksum {
+                    return Err(format!("node {node} has sent parts of different snapshots").into());
+                }
+                return Ok((bytes.freeze(), checksum));
+            }
+        }
+    }
+
+    async fn step(&self, shard: ShardId, generation: u64, step: Step) -> Result<(), Error> {
+        step_result(self.leading.write(GroupCommand::Step(shard, generation, step)).await?)
+    }
+}
+
+fn step_result<S: Sharded>(reply: Reply<S>) -> Result<(), Error> {
+    match reply {
+        Reply::Step(result) => Ok(result?),
+        _ => Err("unexpected reply".into()),
+    }
+}

@@ -1,0 +1,302 @@
+//! The handle to a node of a sharded application, and its builder.
+
+use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
+
+use super::{
+    MAP_GROUP, Sharded, balance,
+    data_group::Reply,
+    map::{GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap},
+    replicas::{follow_map, report_members, run_replicas, with_storage},
+    routing::{Request, Router, read_error},
+    shard::Shard,
+    shard_of_command, shard_of_query,
+};
+use crate::{
+    client::WriteAnswer,
+    config::{Config, ConfigError},
+    error::{ReadError, StartError, WriteError},
+    groups::Groups,
+    node::{Consistency, Leading, Node},
+    runtime::{Affinity, BoxFuture, until},
+    sessions::{SessionCommand, SessionOutput},
+    storage::GroupStorage,
+    types::{NodeId, ShardId},
+};
+
+/// The delay after a write of the map's leader has failed.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// A handle to one node of a sharded application. See the [module](super).
+///
+/// Every node accepts requests for every shard. If the group of a shard runs on other nodes, this node
+/// forwards the request. If the shard is moving, the request waits up to [`Config::request_timeout`] for it.
+///
+/// Clones refer to the same node. Call [`Groups::shutdown`] to stop it.
+///
+/// # Example
+///
+/// This function starts a cluster of one node in memory, for example in a test.
+///
+/// ```
+/// use std::{error::Error, sync::Arc};
+///
+/// use raft_actor::{Groups, NodeId, Sharded, ShardedNode, TokioRuntime};
+/// use raft_actor_testkit::{MemoryGroupStorage, Network};
+///
+/// async fn start<S: Sharded>() -> Result<ShardedNode<S>, Box<dyn Error>> {
+///     let runtime = Arc::new(TokioRuntime::current());
+///     let (id, network) = (NodeId(1), Network::new(runtime.clone(), 1));
+///     let groups = Groups::new(id, [(id, Network::address(id))], network.transport(id), runtime);
+///     network.attach(id, groups.inbox());
+///     Ok(ShardedNode::builder(&groups, MemoryGroupStorage::new()).initial_groups(2).start().await?)
+/// }
+/// ```
+pub struct ShardedNode<S: Sharded>(Arc<Router<S>>);
+
+impl<S: Sharded> ShardedNode<S> {
+    /// Returns a builder. The node starts and stops its groups in `groups`, so add no other groups there.
+    pub fn builder(groups: &Groups, storage: impl GroupStorage) -> ShardedNodeBuilder<S> {
+        ShardedNodeBuilder {
+            groups: groups.clone(),
+            storage: Arc::new(storage),
+            config: Config::default(),
+            initial_groups: 1,
+            shards: 256,
+            joins: false,
+            machine: PhantomData,
+        }
+    }
+
+    /// Returns the id of this node.
+    pub fn id(&self) -> NodeId {
+        self.0.groups.id()
+    }
+
+    /// Submits a command to its shard, and returns its output once it is committed and applied.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Node::write`], and two more. After these, the command was not applied:
+    ///
+    /// * [`WriteError::Rejected`]: the command has no routing key.
+    /// * [`WriteError::Unreachable`]: the shard is still moving, or no node of its group is available.
+    pub async fn write(&self, command: S::Command) -> Result<S::Output, WriteError> {
+        let shards = self.0.known_map().await?.shard_count();
+        let shard = shard_of_command::<S>(&command, shards)?;
+        match self.write_to(shard, SessionCommand::WithoutSession(command)).await? {
+            SessionOutput::Output(output) => Ok(output),
+            _ => Err(WriteError::Unknown),
+        }
+    }
+
+    /// Sends a query to its shard, and returns the answer. The read is linearizable.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Node::read`], and the two additional errors of [`ShardedNode::write`].
+    pub async fn query(&self, query: S::Query) -> Result<S::Answer, ReadError> {
+        let shards = self.shard_count().await?;
+        self.query_in(shard_of_query::<S>(&query, shards)?, Consistency::Linearizable, query).await
+    }
+
+    /// Opens a session in a shard, or writes to the shard. [`ShardClient`](super::ShardClient) uses this.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedNode::write`]. A command for another shard is rejected.
+    pub async fn write_to(&self, shard: ShardId, write: SessionCommand<S::Command>) -> WriteAnswer<S> {
+        let shards = self.0.known_map().await?.shard_count();
+        if let SessionCommand::WithoutSession(command) | SessionCommand::InSession { command, .. } = &write {
+            check_shard(shard, shard_of_command::<S>(command, shards)?)?;
+        }
+        match self.0.send_to_shard(shard, Request::Write(write)).await? {
+            Reply::Output(output) => Ok(output),
+            _ => Err(WriteError::Unknown),
+        }
+    }
+
+    /// Sends a query to a certain shard. The query needs no routing key.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedNode::query`]. A query for another shard is rejected.
+    pub async fn query_in(
+        &self,
+        shard: ShardId,
+        consistency: Consistency,
+        query: S::Query,
+    ) -> Result<S::Answer, ReadError> {
+        let shards = self.shard_count().await?;
+        check_shard(shard, shard_of_query::<S>(&query, shards).unwrap_or(shard)).map_err(read_error)?;
+        match self.0.send_to_shard(shard, Request::Query(consistency, query)).await.map_err(read_error)? {
+            Reply::Answer(answer) => Ok(answer),
+            _ => Err(ReadError::TimedOut),
+        }
+    }
+
+    /// Returns the number of shards, which never changes.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::Unreachable`] if the node has not received the map since it started.
+    pub async fn shard_count(&self) -> Result<u32, ReadError> {
+        Ok(self.0.known_map().await.map_err(read_error)?.shard_count())
+    }
+
+    /// Returns the leader of a shard's group, as far as this node knows. Requests are fastest there.
+    pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
+        let group = self.0.map.borrow().placement(shard).ok()?.group;
+        self.0.routes().leaders.get(&group).copied()
+    }
+
+    /// Returns the shard map, including every change that succeeded before this call.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Node::read`] and [`ShardedNode::shard_count`].
+    pub async fn map(&self) -> Result<ShardMap, ReadError> {
+        self.shard_count().await?;
+        self.0.map_node.read(|map| map.0.clone()).await
+    }
+
+    /// Adds a group, removes a group, or moves shards. Returns when the map has recorded the change. The
+    /// shards move afterwards, and [`ShardMap::is_settled`] shows when all have arrived.
+    ///
+    /// # Errors
+    ///
+    /// See [`MapError`].
+    pub async fn change(&self, mut change: MapChange) -> Result<(), MapError> {
+        self.0.known_map().await?;
+        if let MapChange::Join { members, .. } = &mut change {
+            let nodes = self.0.map_node.membership().await;
+            if let Some(node) = members.iter().find(|node| !nodes.contains(**node)) {
+                let reason = format!("node {node} is not in the cluster; add it to group {MAP_GROUP} first");
+                return Err(MapError::Refused(reason));
+            }
+            if members.is_empty() {
+                *members = nodes.voters();
+            }
+        }
+        self.0.map_node.write(MapCommand::Change(change)).await?.map_err(MapError::Refused)
+    }
+}
+
+/// Rejects a request for another shard. Otherwise, it could use another client's session with the same id.
+fn check_shard(named: ShardId, actual: ShardId) -> Result<(), WriteError> {
+    if named == actual {
+        return Ok(());
+    }
+    let reason =
+        format!("the request was sent to shard {named}, but belongs to shard {actual}; send it there");
+    Err(WriteError::Rejected { reason })
+}
+
+impl<S: Sharded> Clone for ShardedNode<S> {
+    fn clone(&self) -> ShardedNode<S> {
+        ShardedNode(self.0.clone())
+    }
+}
+
+impl<S: Sharded> fmt::Debug for ShardedNode<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ShardedNode({})", self.id())
+    }
+}
+
+/// Collects the settings of a [`ShardedNode`], and starts it.
+pub struct ShardedNodeBuilder<S> {
+    groups: Groups,
+    storage: Arc<dyn GroupStorage>,
+    config: Config,
+    initial_groups: u32,
+    shards: u32,
+    joins: bool,
+    machine: PhantomData<fn() -> S>,
+}
+
+impl<S: Sharded> ShardedNodeBuilder<S> {
+    /// Sets the number of data groups of a new cluster, from 1 to 256. They run on all initial nodes, and
+    /// their ids start at 1. An existing cluster ignores this number. Default: 1.
+    pub fn initial_groups(self, initial_groups: u32) -> ShardedNodeBuilder<S> {
+        ShardedNodeBuilder { initial_groups, ..self }
+    }
+
+    /// Sets the number of shards of a new cluster, from 1 to 4,096. An existing cluster ignores this number.
+    /// Default: 256.
+    pub fn shards(self, shards: u32) -> ShardedNodeBuilder<S> {
+        ShardedNodeBuilder { shards, ..self }
+    }
+
+    /// Sets the timeouts and limits of all groups. Default: [`Config::default`].
+    pub fn config(self, config: Config) -> ShardedNodeBuilder<S> {
+        ShardedNodeBuilder { config, ..self }
+    }
+
+    /// Sets whether the node joins an existing cluster. If so, it waits until it is added to [`MAP_GROUP`].
+    /// Default: `false`.
+    pub fn joins(self, joins: bool) -> ShardedNodeBuilder<S> {
+        ShardedNodeBuilder { joins, ..self }
+    }
+
+    /// Starts the group of the map. The data groups start later, when that group has a leader. If one of them
+    /// can't start, the node stops, and [`Groups::stopped`] returns the reason.
+    ///
+    /// # Errors
+    ///
+    /// See [`StartError`].
+    pub async fn start(self) -> Result<ShardedNode<S>, StartError> {
+        self.validate()?;
+        let ShardedNodeBuilder { groups, storage, config, initial_groups, shards, joins, .. } = self;
+        let builder = with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default()).await?;
+        let map_node = if joins { builder.join() } else { builder }.config(config.clone()).start().await?;
+        let node = map_node.clone();
+        map_node.while_leading("shard map", move |leading| {
+            lead_map(node.clone(), leading, shards, initial_groups)
+        });
+
+        let router = Arc::new(Router::new(groups.clone(), config, map_node.clone()));
+        let (runtime, place) = (groups.runtime(), Affinity::Group(MAP_GROUP));
+        let spawn = |name, task: BoxFuture<'static, ()>| {
+            let node = map_node.clone();
+            runtime.spawn(
+                name,
+                place,
+                Box::pin(async move { until(node.stopped(), task).await.unwrap_or(()) }),
+            );
+        };
+        spawn("copy of the shard map", Box::pin(follow_map(router.clone())));
+        spawn("members of groups", Box::pin(report_members(router.clone())));
+        spawn("requests for shards", Box::pin(router.clone().serve_peers(groups.shard_messages())));
+        runtime.spawn("replicas", place, Box::pin(run_replicas(router.clone(), storage)));
+        Ok(ShardedNode(router))
+    }
+
+    fn validate(&self) -> Result<(), ConfigError> {
+        let mut problems = Vec::from_iter(Shard::<S>::check().err().map(|error| error.to_string()));
+        for (name, count, max) in
+            [("groups", self.initial_groups, GROUPS_MAX), ("shards", self.shards, SHARDS_MAX)]
+        {
+            if !(1..=max).contains(&count) {
+                problems.push(format!("the number of {name} must be between 1 and {max}"));
+            }
+        }
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
+    }
+}
+
+/// The task of the map's leader: creates the map of a new cluster, and balances the shards.
+async fn lead_map(node: Node<MapMachine>, leading: Leading<MapMachine>, shards: u32, groups: u32) {
+    loop {
+        let members = node.membership().await.voters();
+        let next = node.wait_for(move |MapMachine(map)| match map.shard_count() {
+            0 => Some(MapCommand::Create { shards, groups, members: members.clone() }),
+            _ => balance::next_step(map),
+        });
+        if let Ok(command) = next.await
+            && let Ok(Ok(())) = leading.write(command).await
+        {
+            continue;
+        }
+        leading.sleep(RETRY_AFTER).await;
+    }
+}

@@ -1,0 +1,159 @@
+//! Requests to other nodes, for the groups that do not run on this one. They use the connections of Raft, so
+//! they work with every transport.
+
+use std::{
+    collections::BTreeMap,
+    future::poll_fn,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::MAP_GROUP;
+use crate::{
+    config::Config,
+    error::WriteError,
+    groups::Groups,
+    membership::Membership,
+    message::{Envelope, Message, ShardMessage},
+    runtime::{Permit, Permits, timeout, until},
+    transport::PeerLink,
+    types::{NodeId, SenderIdentity, Time},
+};
+
+/// A node counts as unresponsive if it has not replied for this long. After [`AVOID_MAX`], it gets another
+/// chance.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+const AVOID_MAX: Duration = Duration::from_secs(10);
+
+pub(super) struct Peers {
+    groups: Groups,
+    request_timeout: Duration,
+    /// Limits the memory of requests and replies.
+    permits: Permits,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The members of [`MAP_GROUP`], which are all nodes.
+    nodes: Membership,
+    /// The requests in flight, by their receiver and their id.
+    waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Bytes>>,
+    /// The time of the first request to each node since its last reply.
+    silent_since: BTreeMap<NodeId, Time>,
+    /// All messages to a node use one link. So together they get the same share of the connection as one
+    /// group, and can't crowd out heartbeats.
+    links: BTreeMap<NodeId, SharedLink>,
+}
+
+type SharedLink = Arc<tokio::sync::Mutex<Option<Box<dyn PeerLink>>>>;
+
+impl Peers {
+    pub(super) fn new(groups: Groups, config: &Config) -> Peers {
+        let permits = Permits::new(config.pending_writes_max, config.pending_write_bytes_max);
+        Peers { groups, request_timeout: config.request_timeout, permits, state: Mutex::default() }
+    }
+
+    pub(super) fn set_nodes(&self, nodes: Membership) {
+        self.lock().nodes = nodes;
+    }
+
+    /// Reserves memory for a request or a reply.
+    pub(super) fn reserve(&self, body: &Bytes) -> Result<Permit, WriteError> {
+        self.permits.try_acquire(body.len() as u64).ok_or(WriteError::Overloaded)
+    }
+
+    pub(super) fn is_unresponsive(&self, node: NodeId) -> bool {
+        let now = self.groups.runtime().now();
+        let mut state = self.lock();
+        state.silent_since.retain(|_, since| now.since(*since) < AVOID_MAX);
+        state.silent_since.get(&node).is_some_and(|since| now.since(*since) > SILENCE_MAX)
+    }
+
+    /// Sends a request once, and returns the reply. The node has not received the request if the error is
+    /// anything but [`WriteError::Unknown`].
+    pub(super) async fn request(&self, to: NodeId, body: Bytes) -> Result<Bytes, WriteError> {
+        let _permit = self.reserve(&body)?;
+        let runtime = self.groups.runtime();
+        // The id is random, so that a reply to an earlier run of this process matches no request.
+        let id = runtime.random();
+        let (reply, replied) = oneshot::channel();
+        let _waiting = Waiting { peers: self, key: (to, id) };
+        self.lock().waiting.insert((to, id), reply);
+        self.lock().silent_since.entry(to).or_insert(runtime.now());
+        // This link only reports the end of the connection.
+        let mut link = self.connect(to).await?;
+        self.send(to, Message::ShardRequest(ShardMessage { id, body })).await?;
+        let replied = until(poll_fn(|task| link.poll_closed(task)), replied);
+        let reply = timeout(runtime, self.request_timeout, replied).await;
+        reply.flatten().and_then(Result::ok).ok_or(WriteError::Unknown)
+    }
+
+    pub(super) async fn reply(&self, to: NodeId, reply: ShardMessage) {
+        // If the reply is lost, the other node reports an unknown outcome.
+        let _ = self.send(to, Message::ShardReply(reply)).await;
+    }
+
+    /// Passes a reply to the task that waits for it. Returns the message if it is a request.
+    pub(super) fn receive(&self, envelope: Envelope) -> Option<ShardMessage> {
+        let mut state = self.lock();
+        if envelope.identity.genesis != state.nodes.genesis() || !state.nodes.contains(envelope.from) {
+            return None;
+        }
+        match envelope.message {
+            Message::ShardRequest(request) => Some(request),
+            Message::ShardReply(reply) => {
+                state.silent_since.remove(&envelope.from);
+                // The task may have stopped waiting. That is not an error.
+                let _ = state.waiting.remove(&(envelope.from, reply.id))?.send(reply.body);
+                None
+            }
+            _ => None,
+        }
+    }
+
+    async fn send(&self, to: NodeId, message: Message) -> Result<(), WriteError> {
+        let identity = SenderIdentity { incarnation: 0, genesis: self.lock().nodes.genesis() };
+        let mut batch = vec![Envelope { group: MAP_GROUP, from: self.groups.id(), to, identity, message }];
+        let link = self.lock().links.entry(to).or_default().clone();
+        let mut link = link.lock().await;
+        if let Some(link) = &mut *link
+            && link.send(&mut batch.clone()).await.is_ok()
+        {
+            return Ok(());
+        }
+        link.insert(self.connect(to).await?).send(&mut batch).await.map_err(unreachable)
+    }
+
+    async fn connect(&self, to: NodeId) -> Result<Box<dyn PeerLink>, WriteError> {
+        let address = self.lock().nodes.address(to).map(str::to_owned);
+        let unknown = || unreachable(format!("node {to} is not a member of group {MAP_GROUP}; add it there"));
+        self.groups.connect(to, &address.ok_or_else(unknown)?).await.map_err(unreachable)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) fn unreachable(reason: impl ToString) -> WriteError {
+    WriteError::Unreachable { reason: reason.to_string() }
+}
+
+/// Forgets a request when its task stops waiting.
+struct Waiting<'a> {
+    peers: &'a Peers,
+    key: (NodeId, u64),
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let reply = self.peers.lock().waiting.remove(&self.key);
+        // Drop it without holding the lock, because this wakes a task.
+        drop(reply);
+    }
+}

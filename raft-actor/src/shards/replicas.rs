@@ -1,0 +1,141 @@
+//! Keeps this node in line with the shard map: starts and stops its replicas of the data groups, and reports
+//! their members back to the map.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use super::{
+    Sharded,
+    data_group::Shards,
+    map::{DataGroup, MapCommand, ShardMap},
+    migration::Migrations,
+    routing::Router,
+};
+use crate::{
+    error::StartError,
+    groups::Groups,
+    node::{AnyNode, NodeBuilder},
+    runtime::{on_worker, sleep, until},
+    state_machine::BatchStateMachine,
+    storage::{GroupStorage, StorageError},
+    types::GroupId,
+};
+
+/// How often the node checks the members and the leaders of its groups.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// Updates the router's copy of the map.
+pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>) {
+    // Catch up first. An old map could start a group that has left, or start it with its initial members
+    // although this node was replaced since then.
+    while router.map_node.read(|_| ()).await.is_err() {
+        sleep(router.runtime(), CHECK_EVERY).await;
+    }
+    router.peers.set_nodes(router.map_node.membership().await);
+    loop {
+        let known = router.map.borrow().revision;
+        match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
+            Ok(map) => drop(router.map.send_replace(Arc::new(map))),
+            Err(_) => sleep(router.runtime(), CHECK_EVERY).await,
+        }
+    }
+}
+
+/// Reports the leaders of the local groups to the router, and changes of their members to the map.
+pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
+    loop {
+        router.peers.set_nodes(router.map_node.membership().await);
+        let (map, replicas) = (router.map.borrow().clone(), router.routes().replicas.clone());
+        for (group, replica) in replicas.into_iter().filter(|(_, replica)| !replica.has_stopped()) {
+            let status = replica.status().await;
+            router.set_leader(group, status.leader);
+            let (members, index) = (status.membership.nodes().collect(), status.membership_log_id.index);
+            let is_new = |known: &DataGroup| known.members != members && known.members_index < Some(index);
+            if index <= status.commit_index && map.groups.get(&group).is_some_and(is_new) {
+                // If the write fails, the next round repeats it.
+                let _ = router.map_node.write(MapCommand::Members { group, members, index }).await;
+            }
+        }
+        sleep(router.runtime(), CHECK_EVERY).await;
+    }
+}
+
+/// Runs the groups that the map assigns to this node. Stops them when the group of the map stops.
+pub(super) async fn run_replicas<S: Sharded>(router: Arc<Router<S>>, storage: Arc<dyn GroupStorage>) {
+    let mut maps = router.map.subscribe();
+    let mut replicas = Replicas { router: router.clone(), storage, deleted: BTreeSet::new() };
+    loop {
+        let map = maps.borrow_and_update().clone();
+        if let Err(reason) = replicas.follow(&map).await {
+            router.map_node.fail(reason);
+        }
+        if until(router.map_node.stopped(), maps.changed()).await.is_none() {
+            break;
+        }
+    }
+    let replicas = router.routes().replicas.clone();
+    for replica in replicas.values() {
+        replica.shutdown().await;
+    }
+}
+
+struct Replicas<S: Sharded> {
+    router: Arc<Router<S>>,
+    storage: Arc<dyn GroupStorage>,
+    /// The former groups whose files this process has already deleted.
+    deleted: BTreeSet<GroupId>,
+}
+
+impl<S: Sharded> Replicas<S> {
+    async fn follow(&mut self, map: &ShardMap) -> Result<(), String> {
+        let router = &self.router;
+        let runs_here = |group: &DataGroup| group.members.contains(&router.groups.id());
+        let running: BTreeSet<GroupId> = router.routes().replicas.keys().copied().collect();
+        for (&id, group) in &map.groups {
+            if runs_here(group) && !running.contains(&id) && !router.map_node.has_stopped() {
+                self.start(id, group).await.map_err(|error| format!("cannot start group {id}: {error}"))?;
+            }
+        }
+        // A removed member keeps its files, because the group may already have added it again.
+        for id in running.into_iter().filter(|id| !map.groups.get(id).is_some_and(runs_here)) {
+            router.routes().replicas.remove(&id);
+            router.groups.remove(id).await;
+        }
+        for &id in &map.former_groups {
+            let storage = self.storage.clone();
+            if self.deleted.insert(id)
+                && let Some(Err(error)) =
+                    on_worker(router.runtime(), "storage", move || storage.remove(id)).await
+            {
+                tracing::warn!(group = %id, %error, "cannot delete the files of a group that has left");
+            }
+        }
+        Ok(())
+    }
+
+    async fn start(&self, id: GroupId, group: &DataGroup) -> Result<(), StartError> {
+        let router = self.router.clone();
+        let nodes = router.map_node.membership().await;
+        let members = group.members.iter().map(|node| (*node, nodes.address(*node).unwrap_or_default()));
+        let members: Vec<_> = members.collect();
+        let builder = with_storage(&router.groups, self.storage.clone(), id, Shards::default()).await?;
+        let builder = builder.members(members).config(router.config.clone());
+        let replica = if group.members_index.is_some() { builder.join() } else { builder }.start().await?;
+        router.routes().replicas.insert(id, replica.clone());
+        replica.clone().while_leading("migrations", move |leading| {
+            Migrations { router: router.clone(), replica: replica.clone(), leading }.run()
+        });
+        Ok(())
+    }
+}
+
+/// Opens the storage of a group, and returns the builder of its node.
+pub(super) async fn with_storage<M: BatchStateMachine>(
+    groups: &Groups,
+    storage: Arc<dyn GroupStorage>,
+    group: GroupId,
+    machine: M,
+) -> Result<NodeBuilder<M>, StorageError> {
+    let opened = on_worker(groups.runtime(), "storage", move || storage.open(group)).await;
+    let storages = opened.ok_or_else(|| StorageError::Refused("the runtime has stopped".to_owned()))??;
+    Ok(groups.node(group, machine).storages(storages))
+}

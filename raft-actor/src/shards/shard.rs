@@ -1,0 +1,110 @@
+//! One shard: an instance of the application's state machine, with its sessions, its index and its time.
+
+use std::io;
+
+use super::Sharded;
+use crate::{
+    entry::SnapshotView,
+    sessions::{SessionCommand, SessionOutput, Sessions},
+    state_machine::{
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Position, RecordChange, Records, StateMachineError,
+    },
+    types::{ClusterTime, LogId, LogIndex, Term},
+};
+
+#[derive(Default)]
+pub(super) struct Shard<S> {
+    pub(super) machine: Sessions<S>,
+    /// The number of entries that the shard has applied, in all its groups.
+    index: LogIndex,
+    /// The time of the shard at the moment when its group had the time `group_time`. Both advance at the same
+    /// speed while the group serves the shard.
+    time: ClusterTime,
+    group_time: ClusterTime,
+}
+
+impl<S: Sharded> Shard<S> {
+    /// Applies an entry of the group. An entry without a command only advances the time, and has no output.
+    pub(super) fn apply(
+        &mut self,
+        generation: u64,
+        at: Position,
+        command: Option<SessionCommand<S::Command>>,
+    ) -> Result<Option<SessionOutput<S::Output>>, StateMachineError> {
+        self.advance(at.time);
+        self.index = self.index.next();
+        let at = Position { id: LogId::new(Term(generation), self.index), time: self.time, ..at };
+        let mut single = SingleEntry { entry: Some((at, command)), output: None };
+        self.machine.apply_batch(&mut Batch::new(&mut single))?;
+        Ok(single.output)
+    }
+
+    /// Adds the time that has passed in the group.
+    pub(super) fn advance(&mut self, group_time: ClusterTime) {
+        self.time = self.time.after(group_time.since(self.group_time));
+        self.group_time = group_time;
+    }
+
+    /// Continues the time of the shard in a new group.
+    pub(super) fn opened_at(self, group_time: ClusterTime) -> Shard<S> {
+        Shard { group_time, ..self }
+    }
+
+    /// Returns the next deadline of the shard, converted to the time of its group.
+    pub(super) fn next_deadline(&self) -> Option<ClusterTime> {
+        Some(self.group_time.after(self.machine.next_deadline()?.since(self.time)))
+    }
+
+    pub(super) fn snapshot(&mut self) -> Result<SnapshotView, StateMachineError> {
+        let missing = "a sharded state machine needs snapshots; implement `snapshot` and `restore`";
+        let machine = self.machine.snapshot()?.ok_or(missing)?;
+        let head = (self.index, self.time, self.group_time);
+        Ok(Box::new(move |writer| {
+            postcard::to_io(&head, &mut *writer).map_err(io::Error::other)?;
+            machine(writer)
+        }))
+    }
+
+    pub(super) fn restore(bytes: &[u8]) -> Result<Shard<S>, StateMachineError> {
+        let ((index, time, group_time), mut rest) = postcard::take_from_bytes(bytes)?;
+        let mut machine = Sessions::default();
+        machine.restore(&Records::new(), &mut rest)?;
+        Ok(Shard { machine, index, time, group_time })
+    }
+
+    /// Checks that an empty shard could move to another group.
+    pub(super) fn check() -> Result<(), StateMachineError> {
+        let mut shard = Shard::<S>::default();
+        if shard.machine.load_records()?.is_some() {
+            return Err("a sharded state machine can't use a database; keep its state in memory".into());
+        }
+        Shard::<S>::restore(&to_bytes(shard.snapshot()?)?).map(drop)
+    }
+}
+
+/// Writes a snapshot into memory.
+pub(super) fn to_bytes(view: SnapshotView) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    view(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// A batch with one entry.
+struct SingleEntry<M: BatchStateMachine> {
+    entry: Option<BatchEntry<M>>,
+    output: Option<M::Output>,
+}
+
+impl<M: BatchStateMachine> BatchSource<M> for SingleEntry<M> {
+    fn next_entry(&mut self) -> Result<Option<BatchEntry<M>>, StateMachineError> {
+        Ok(self.entry.take())
+    }
+
+    fn reply(&mut self, output: M::Output) {
+        self.output = Some(output);
+    }
+
+    fn records(&mut self) -> Vec<RecordChange> {
+        Vec::new()
+    }
+}

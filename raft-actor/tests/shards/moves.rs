@@ -1,0 +1,136 @@
+//! A shard keeps its data, its sessions and its time when it moves.
+
+use std::time::Duration;
+
+use raft_actor::{
+    GroupId, NodeId, ShardId,
+    sessions::{SessionCommand, SessionLimits, SessionOutput},
+    shards::{MapChange, shard_of},
+};
+
+use super::{
+    cluster::{Cluster, SHARDS, join},
+    counters::{
+        Command::{Increment, SetAlarm},
+        RESTORE_FAILS, VERSION,
+    },
+};
+use crate::support::simulate;
+
+/// Returns a key of this shard. Even shards start in group 1, and odd ones in group 2.
+fn key_in(shard: u32) -> u8 {
+    (0..=u8::MAX).find(|key| shard_of(&[*key], SHARDS) == ShardId(shard)).unwrap()
+}
+
+fn move_to(group: u32) -> MapChange {
+    MapChange::Move { shard: ShardId(0), to: GroupId(group) }
+}
+
+#[test]
+fn the_shard_of_a_key_never_changes() {
+    // The check value of CRC-32C is 0xe3069283.
+    assert_eq!(shard_of(b"123456789", 256), ShardId(0x83));
+}
+
+#[test]
+fn a_shard_sees_one_log_without_gaps_while_it_moves_back_and_forth() {
+    simulate(1, async |simulator| {
+        let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
+        for (count, group) in (1..).zip([2, 1, 2, 1]) {
+            assert_eq!(cluster.node(count).write(Increment(key)).await, Ok(count));
+            let (generation, index, _) = cluster.node(5).query(Some(key)).await.unwrap().last;
+            assert_eq!((generation, index), (count, count));
+            cluster.change(move_to(group)).await;
+        }
+    });
+}
+
+#[test]
+fn a_write_that_is_repeated_after_a_move_is_applied_once() {
+    simulate(1, async |simulator| {
+        let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
+        let write = async |command| cluster.node(1).write_to(ShardId(0), command).await.unwrap();
+        let SessionOutput::Opened(session) = write(SessionCommand::Open(SessionLimits::default())).await
+        else {
+            panic!("the session opens");
+        };
+        let first =
+            SessionCommand::InSession { session, sequence: 1, lowest_awaited: 1, command: Increment(key) };
+        assert_eq!(write(first.clone()).await, SessionOutput::Output(1));
+        cluster.change(move_to(2)).await;
+        assert_eq!(write(first).await, SessionOutput::Output(1));
+    });
+}
+
+#[test]
+fn writes_without_a_session_wait_for_a_moving_shard() {
+    simulate(1, async |simulator| {
+        let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
+        cluster.network.delay(Duration::from_millis(5)..=Duration::from_millis(10));
+        cluster.node(1).change(move_to(2)).await.unwrap();
+        for count in 1..=50 {
+            assert_eq!(cluster.node(count % 5 + 1).write(Increment(key)).await, Ok(count));
+        }
+        assert_eq!(cluster.node(1).query(Some(key)).await.unwrap().last.0, 2, "the shard has moved");
+    });
+}
+
+#[test]
+fn a_deadline_keeps_its_remaining_time_in_a_younger_or_older_group() {
+    simulate(1, async |simulator| {
+        let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
+        cluster.sleep(20_000).await;
+        cluster.change(join(3, &[1, 2, 3])).await;
+        cluster.change(move_to(1)).await;
+        let fired = async || cluster.node(1).query(Some(key)).await.unwrap().alarms_fired;
+        for (before, group) in (0..).zip([3, 1]) {
+            cluster.node(1).write(SetAlarm(key, Duration::from_secs(6))).await.unwrap();
+            cluster.sleep(3000).await;
+            cluster.change(move_to(group)).await;
+            cluster.sleep(2500).await;
+            assert_eq!(fired().await, before);
+            cluster.sleep(1000).await;
+            assert_eq!(fired().await, before + 1);
+        }
+    });
+}
+
+#[test]
+fn a_shard_waits_until_its_next_group_is_upgraded() {
+    simulate(1, async |simulator| {
+        let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
+        cluster.sleep(1000).await;
+        VERSION.set(2);
+        cluster.change(join(3, &[1, 2, 3])).await;
+        cluster.change(move_to(3)).await;
+        cluster.node(1).change(move_to(1)).await.unwrap();
+        cluster.sleep(5000).await;
+        assert_eq!(cluster.node(1).map().await.unwrap().shards[0].group, GroupId(3));
+        assert_eq!(cluster.node(1).write(Increment(key)).await, Ok(1));
+
+        for id in 1..=5 {
+            cluster.restart(NodeId(id)).await;
+        }
+        assert_eq!(cluster.settled().await.shards[0].group, GroupId(1));
+    });
+}
+
+#[test]
+fn a_bug_in_restore_blocks_only_the_moving_shard() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let increment = async |shard| cluster.node(1).write(Increment(key_in(shard))).await;
+        assert_eq!(increment(0).await, Ok(1));
+        RESTORE_FAILS.set(true);
+        cluster.node(1).change(move_to(2)).await.unwrap();
+        cluster.sleep(1000).await;
+        let error = increment(0).await.unwrap_err().to_string();
+        assert_eq!(error, "shard 0 is moving to group 2; try again in a moment");
+        assert_eq!((increment(1).await, increment(2).await), (Ok(1), Ok(1)));
+        let error = cluster.node(1).change(move_to(1)).await.unwrap_err().to_string();
+        assert_eq!(error, "shard 0 is moving to group 2; wait until it has arrived");
+
+        RESTORE_FAILS.set(false);
+        assert_eq!(increment(0).await, Ok(2));
+    });
+}

@@ -1,0 +1,161 @@
+//! Groups join and leave, their members change, and mistakes are rejected.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use raft_actor::{
+    ClientConfig, ClientError, GroupId, MembershipChange, NodeId, ReadError, ShardId, ShutdownOutcome,
+    WriteError,
+    sessions::{SessionCommand, SessionLimits},
+    shards::{MapChange, ShardMap, shard_of},
+};
+use raft_actor_testkit::{
+    Network,
+    simulation::{Disk, DiskFault},
+};
+
+use super::{
+    cluster::{Cluster, SHARDS, join, leave},
+    counters::Command::{Increment, WithoutKey},
+};
+use crate::support::simulate;
+
+/// Returns the number of shards in each group, and the number of moves so far.
+fn spread(map: &ShardMap) -> (Vec<(u32, u32)>, u64) {
+    let mut counts = BTreeMap::new();
+    map.shards.iter().for_each(|shard| *counts.entry(shard.group.0).or_default() += 1);
+    (counts.into_iter().collect(), map.shards.iter().map(|shard| shard.generation - 1).sum())
+}
+
+/// Moves all shards into group 3, which runs on these nodes.
+async fn concentrate(cluster: &Cluster, members: &[u64]) {
+    for change in [join(3, members), leave(1), leave(2)] {
+        cluster.change(change).await;
+    }
+}
+
+#[test]
+fn joining_and_leaving_move_as_few_shards_as_possible() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        assert_eq!(spread(&cluster.change(join(3, &[])).await), (vec![(1, 3), (2, 3), (3, 2)], 2));
+        assert_eq!(spread(&cluster.change(join(4, &[])).await), (vec![(1, 2), (2, 2), (3, 2), (4, 2)], 4));
+        assert_eq!(spread(&cluster.change(leave(1)).await), (vec![(2, 3), (3, 3), (4, 2)], 6));
+        for repeated in [leave(1), join(4, &[]), MapChange::Balance] {
+            assert_eq!(spread(&cluster.change(repeated).await).1, 6);
+        }
+    });
+}
+
+#[test]
+fn a_group_that_has_left_is_deleted_even_on_a_node_that_was_down() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        cluster.sleep(1000).await;
+        cluster.crash(NodeId(5));
+        cluster.sleep(2000).await;
+        cluster.change(leave(1)).await;
+        cluster.restart(NodeId(5)).await;
+        cluster.sleep(5000).await;
+        for (id, machine) in &cluster.machines {
+            let groups = cluster.process(id.0).groups;
+            assert!(groups.status().await.keys().eq(&[GroupId(0), GroupId(2)]));
+            assert!(machine.disks.lock().unwrap().keys().eq(&[GroupId(0), GroupId(2)]));
+            assert_eq!(groups.shutdown().await, ShutdownOutcome::Clean);
+        }
+    });
+}
+
+#[test]
+fn nodes_forward_requests_even_while_the_map_has_no_majority() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        concentrate(&cluster, &[2]).await;
+        [3, 4, 5].into_iter().for_each(|id| cluster.crash(NodeId(id)));
+        cluster.sleep(3000).await;
+        assert!(cluster.node(1).map().await.is_err());
+        assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(1));
+        assert_eq!(cluster.node(1).query(Some(7)).await.unwrap().value(7), 1);
+        assert_eq!(cluster.node(1).leader_of(ShardId(0)), Some(NodeId(2)));
+    });
+}
+
+#[test]
+fn a_node_starts_and_stops_a_group_when_the_members_change() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        concentrate(&cluster, &[2]).await;
+        assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(1));
+        let replica = cluster.process(2).groups.nodes()[&GroupId(3)].clone();
+        let add = MembershipChange::new().add_learner(NodeId(4), Network::address(NodeId(4)));
+        for change in [add, MembershipChange::new().promote(NodeId(4)).remove(NodeId(2))] {
+            replica.change_membership(change).await.unwrap();
+            cluster.sleep(3000).await;
+        }
+        assert!(replica.has_stopped());
+        assert_eq!(cluster.node(2).write(Increment(7)).await, Ok(2));
+    });
+}
+
+#[test]
+fn a_node_stops_if_a_group_cannot_start() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let disks = &cluster.machines[&NodeId(5)].disks;
+        disks.lock().unwrap().entry(GroupId(3)).or_default().inject(DiskFault::Full, 0);
+        cluster.node(1).change(join(3, &[])).await.unwrap();
+        let reason = cluster.process(5).groups.stopped().await.unwrap();
+        assert!(reason.contains("cannot start group 3"), "{reason}");
+        assert_eq!(cluster.settled().await.groups.len(), 3);
+    });
+}
+
+#[test]
+fn an_invalid_change_leaves_the_map_as_it_was() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let before = cluster.change(leave(1)).await;
+        for (change, reason) in [
+            (leave(2), "no other group can take the shards of group 2"),
+            (leave(9), "there is no data group 9"),
+            (join(0, &[]), "the cluster has or had a group 0"),
+            (join(1, &[]), "the cluster has or had a group 1"),
+            (join(2, &[1]), "the cluster has or had a group 2"),
+            (join(3, &[1, 6]), "node 6 is not in the cluster"),
+            (MapChange::Move { shard: ShardId(SHARDS), to: GroupId(2) }, "there is no shard 8"),
+            (MapChange::Move { shard: ShardId(0), to: GroupId(1) }, "there is no data group 1"),
+        ] {
+            let error = cluster.node(2).change(change).await.unwrap_err().to_string();
+            assert!(error.starts_with(reason), "{error}");
+        }
+        assert_eq!(cluster.settled().await, before);
+    });
+}
+
+#[test]
+fn a_request_needs_a_routing_key_of_its_shard_unless_it_queries_all_shards() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let client = cluster.client(ClientConfig::default());
+        assert!(matches!(client.write(WithoutKey).await, Err(ClientError::Refused(_))));
+        assert!(matches!(client.query(None).await, Err(ReadError::Rejected { .. })));
+        let other = ShardId((shard_of(&[7], SHARDS).0 + 1) % SHARDS);
+        let misdirected = cluster.node(1).write_to(other, SessionCommand::WithoutSession(Increment(7))).await;
+        assert!(matches!(misdirected, Err(WriteError::Rejected { .. })));
+
+        client.write(Increment(7)).await.unwrap();
+        let shards = client.query_all(None).await.unwrap();
+        assert_eq!((shards.len(), shards.iter().map(|shard| shard.value(7)).sum()), (SHARDS as usize, 1));
+    });
+}
+
+#[test]
+fn the_client_replaces_a_session_that_has_expired() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let limits = SessionLimits::default().with_idle_max(Duration::from_secs(2));
+        let client = cluster.client(ClientConfig::default().with_limits(limits));
+        assert_eq!(client.write(Increment(7)).await, Ok(1));
+        cluster.sleep(5000).await;
+        assert_eq!(client.write(Increment(7)).await, Ok(2));
+    });
+}
