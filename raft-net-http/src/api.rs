@@ -2,11 +2,12 @@
 //!
 //! [`Api`] works for every state machine that implements [`Queries`] and is wrapped in [`Sessions`].
 //! [`raft_actor_client::requests`] describes the requests. `raft_actor_client::connect` returns a client for
-//! them, and `curl` can send them, too.
+//! them, and `curl` can send them, too. [`ShardApi`] has the same routes for a sharded application.
 
 mod answer;
 mod format;
 mod session;
+mod shards;
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use actix_web::{
     web::{self, Bytes},
 };
 use raft_actor::{
-    Consistency,
+    Consistency, ReadError, WriteError,
     node::Node,
     sessions::{SessionCommand, SessionOutput, Sessions},
     state_machine::Queries,
@@ -30,8 +31,9 @@ use raft_actor_client::{
         QUERY_PATH, SESSION_PATH, WRITE_PATH,
     },
 };
+use serde::Serialize;
 
-pub use self::{answer::Failure, session::SessionHeaders};
+pub use self::{answer::Failure, session::SessionHeaders, shards::ShardApi};
 use self::{format::Format, session::header};
 use crate::{Endpoint, RequestGuard};
 
@@ -104,18 +106,7 @@ impl<S: Queries> Shared<S> {
     /// Returns the format of a request, and the node of its group. Fails if the request is meant for another
     /// cluster.
     fn check(&self, request: &HttpRequest) -> Result<(Format, &Node<Sessions<S>>), Failure> {
-        let ours = self.cluster_id;
-        match header(request.headers(), CLUSTER_HEADER).map_err(invalid)? {
-            Some(theirs) if ClusterId(theirs) != ours => {
-                let message = format!(
-                    "the client uses cluster {theirs}, but node {} belongs to cluster {ours}; check its \
-                     address",
-                    self.node_id
-                );
-                Err(ApiError::new(ErrorKind::WrongCluster, message).into())
-            }
-            _ => Ok((Format::of(request)?, self.group(request)?)),
-        }
+        Ok((check(request, self.cluster_id, self.node_id)?, self.group(request)?))
     }
 
     fn group(&self, request: &HttpRequest) -> Result<&Node<Sessions<S>>, Failure> {
@@ -141,8 +132,48 @@ fn invalid(message: impl Into<String>) -> ApiError {
 async fn write<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
     let (format, node) = shared.check(&request)?;
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    let command = session.command(format.decode(body)?);
-    match node.write(command).await.map_err(ApiError::from)? {
+    write_answer(format, node.write(session.command(format.decode(body)?)).await)
+}
+
+async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
+    let (format, node) = shared.check(&request)?;
+    let (consistency, query) = (consistency(&request)?, format.decode(body)?);
+    query_answer(format, node.read_with(consistency, |sessions| sessions.answer(query)).await)
+}
+
+async fn open_session<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
+    let (format, node) = shared.check(&request)?;
+    session_answer(format, shared.cluster_id, node.write(open_command(format.decode(body)?)).await)
+}
+
+/// Returns the format of a request. Fails if the request is meant for another cluster.
+fn check(request: &HttpRequest, ours: ClusterId, node: NodeId) -> Result<Format, Failure> {
+    match header(request.headers(), CLUSTER_HEADER).map_err(invalid)? {
+        Some(theirs) if ClusterId(theirs) != ours => {
+            let message = format!(
+                "the client uses cluster {theirs}, but node {node} belongs to cluster {ours}; check its \
+                 address"
+            );
+            Err(ApiError::new(ErrorKind::WrongCluster, message).into())
+        }
+        _ => Format::of(request),
+    }
+}
+
+fn consistency(request: &HttpRequest) -> Result<Consistency, Failure> {
+    Ok(header(request.headers(), CONSISTENCY_HEADER).map_err(invalid)?.unwrap_or(Consistency::Linearizable))
+}
+
+fn open_command<C>(OpenSession { name, client, limits }: OpenSession) -> SessionCommand<C> {
+    let limits = limits.unwrap_or_default();
+    match name {
+        Some(name) => SessionCommand::OpenNamed { name, client, limits },
+        None => SessionCommand::Open(limits),
+    }
+}
+
+fn write_answer(format: Format, result: Result<SessionOutput<impl Serialize>, WriteError>) -> Answer {
+    match result.map_err(ApiError::from)? {
         SessionOutput::Output(output) => format.answer(&output).map_err(|error| {
             let message = format!("the write was applied, but its output can't be written as JSON: {error}");
             ApiError::new(ErrorKind::AnswerGone, message).into()
@@ -151,32 +182,24 @@ async fn write<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, b
     }
 }
 
-async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
-    let (format, node) = shared.check(&request)?;
-    let consistency = header(request.headers(), CONSISTENCY_HEADER).map_err(invalid)?;
-    let consistency = consistency.unwrap_or(Consistency::Linearizable);
-    let query = format.decode(body)?;
-    let answer = node.read_with(consistency, |sessions| sessions.answer(query)).await;
-    format.answer(&answer.map_err(ApiError::from)?).map_err(|error| {
+fn query_answer(format: Format, result: Result<impl Serialize, ReadError>) -> Answer {
+    format.answer(&result.map_err(ApiError::from)?).map_err(|error| {
         let message = format!("the answer can't be written as JSON: {error}; use postcard");
         ApiError::new(ErrorKind::Unsupported, message).into()
     })
 }
 
-async fn open_session<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
-    let (format, node) = shared.check(&request)?;
-    let OpenSession { name, client, limits } = format.decode(body)?;
-    let limits = limits.unwrap_or_default();
-    let command = match name {
-        Some(name) => SessionCommand::OpenNamed { name, client, limits },
-        None => SessionCommand::Open(limits),
-    };
-    let (session, is_resumed) = match node.write(command).await.map_err(ApiError::from)? {
+fn session_answer<O>(
+    format: Format,
+    cluster_id: ClusterId,
+    result: Result<SessionOutput<O>, WriteError>,
+) -> Answer {
+    let (session, is_resumed) = match result.map_err(ApiError::from)? {
         SessionOutput::Opened(session) => (session, false),
         SessionOutput::Resumed(session) => (session, true),
         other => return Err(unexpected(other)),
     };
-    let opened = OpenedSession { session, is_resumed, cluster_id: shared.cluster_id };
+    let opened = OpenedSession { session, is_resumed, cluster_id };
     format.answer(&opened).map_err(|error| ApiError::new(ErrorKind::Unknown, error).into())
 }
 

@@ -41,7 +41,7 @@ mod tokens;
 pub mod transport;
 pub mod wire;
 
-pub use api::Api;
+pub use api::{Api, ShardApi};
 pub use endpoint::Endpoint;
 pub use guard::RequestGuard;
 pub use handshake::LINK_PATH;

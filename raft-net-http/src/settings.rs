@@ -45,6 +45,7 @@ use raft_actor::{
     groups::Groups,
     node::NodeBuilder,
     runtime::Runtime,
+    shards::{Sharded, ShardedNodeBuilder},
     state_machine::BatchStateMachine,
     types::{ClusterId, NodeId},
 };
@@ -231,6 +232,30 @@ impl Settings {
             .witnesses(self.witnesses.clone())
             .priorities(self.priorities.clone())
             .config(self.raft.clone()))
+    }
+
+    /// Passes the settings to the builder of a sharded node.
+    ///
+    /// # Errors
+    ///
+    /// A sharded node does not support one of the settings.
+    pub fn configure_sharded<S: Sharded>(
+        &self,
+        builder: ShardedNodeBuilder<S>,
+    ) -> Result<ShardedNodeBuilder<S>, Box<dyn Error>> {
+        let unsupported = [
+            ("restore", self.restore.is_some()),
+            ("trace", self.trace.is_some()),
+            ("witness", self.witness),
+            ("witnesses", !self.witnesses.is_empty()),
+            ("priorities", !self.priorities.is_empty()),
+        ];
+        match unsupported.iter().find(|(_, is_set)| *is_set) {
+            Some((name, _)) => {
+                Err(format!("a sharded node does not support the setting `{name}`; remove it").into())
+            }
+            None => Ok(builder.joins(self.join).config(self.raft.clone())),
+        }
     }
 
     /// Prepares several Raft groups, which run on the threads of `runtime`. Pass the builder of each group to

@@ -2,7 +2,8 @@
 //!
 //! # How it is built
 //!
-//! * [`FileLog`] and [`FileSnapshots`] are what a node uses. Everything else supports them.
+//! * [`FileLog`] and [`FileSnapshots`] are what a node uses. [`FileGroupStorage`] opens them for each group
+//!   of a sharded application. Everything else supports them.
 //! * [`inspect`] checks a directory, and [`repair`] repairs it. [`survivor`] turns one surviving node into a
 //!   new
 //!   cluster. The command `raft-storage` uses all three.
@@ -21,6 +22,7 @@ mod error;
 mod file_log;
 mod frame;
 mod frame_index;
+mod groups;
 mod hard_state;
 mod identity;
 pub mod inspect;
@@ -42,6 +44,7 @@ mod store;
 pub mod survivor;
 
 pub use file_log::FileLog;
+pub use groups::FileGroupStorage;
 pub use identity::Identity;
 pub use options::Options;
 pub use snapshots::FileSnapshots;

@@ -3,7 +3,7 @@
 
 use std::{io, time::Duration};
 
-use raft_actor::types::GroupId;
+use raft_actor::types::{GroupId, ShardId};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use ureq::{
@@ -15,7 +15,7 @@ use ureq::{
 
 #[cfg(feature = "tls")]
 use crate::certificates::CredentialError;
-use crate::requests::GROUP_HEADER;
+use crate::requests::{GROUP_HEADER, SHARD_HEADER};
 
 /// The timeout for opening a connection to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,6 +32,7 @@ pub struct HttpClient {
     /// The header that contains the token, if the client has one.
     token: Option<HeaderValue>,
     group: Option<GroupId>,
+    shard: Option<ShardId>,
     nodes: Vec<String>,
 }
 
@@ -73,7 +74,7 @@ impl HttpClient {
     pub fn new(nodes: impl IntoIterator<Item = impl AsRef<str>>, timeout: Duration) -> HttpClient {
         let nodes = nodes.into_iter().map(|node| host_of(node.as_ref())).collect();
         let agent = HttpClient::config(timeout).build().into();
-        HttpClient { agent, has_certificates: false, token: None, group: None, nodes }
+        HttpClient { agent, has_certificates: false, token: None, group: None, shard: None, nodes }
     }
 
     /// Encrypts all connections, and identifies the caller with the certificate in this folder. See
@@ -104,8 +105,14 @@ impl HttpClient {
         self
     }
 
+    /// Sends all requests to one shard.
+    pub(crate) fn with_shard(self, shard: ShardId) -> HttpClient {
+        HttpClient { shard: Some(shard), ..self }
+    }
+
     fn add_headers<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
         let request = self.token.iter().fold(request, |request, token| request.header(AUTHORIZATION, token));
+        let request = self.shard.iter().fold(request, |request, shard| request.header(SHARD_HEADER, shard.0));
         self.group.iter().fold(request, |request, group| request.header(GROUP_HEADER, group.0))
     }
 

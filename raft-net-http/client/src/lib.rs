@@ -40,6 +40,6 @@ pub use http::{ClientError, HttpClient};
 #[cfg(feature = "http")]
 pub use operator::Operator;
 #[cfg(feature = "http")]
-pub use remote::{ConnectOptions, connect, connect_named};
+pub use remote::{ConnectOptions, connect, connect_named, connect_sharded};
 pub use status::NodeStatus;
 pub use summary::summary;

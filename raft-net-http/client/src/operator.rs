@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::{
+    shards::{MapChange, ShardMap},
+    types::{GroupId, NodeId},
+};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -17,8 +20,8 @@ use crate::{
     groups::Overview,
     http::{ClientError, HttpClient},
     requests::{
-        CLUSTER_HEADER, OpenSession, OpenedSession, QUERY_PATH, SEQUENCE_HEADER, SESSION_HEADER,
-        SESSION_PATH, WRITE_PATH,
+        CLUSTER_HEADER, FIND_SHARD_PATH, OpenSession, OpenedSession, QUERY_PATH, SEQUENCE_HEADER,
+        SESSION_HEADER, SESSION_PATH, SHARD_HEADER, SHARDS_PATH, WRITE_PATH,
     },
     status::Members,
 };
@@ -105,6 +108,24 @@ impl Operator {
         Ok(changed.leader)
     }
 
+    /// Returns the shard map of a sharded application.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`] except [`ClientError::Unknown`].
+    pub fn shard_map(&self) -> Result<ShardMap, ClientError> {
+        self.repeat(|| self.http.get(SHARDS_PATH))
+    }
+
+    /// Changes the shard map. The shards move after this method has returned.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`].
+    pub fn change_shard_map(&self, change: &MapChange) -> Result<(), ClientError> {
+        self.post(SHARDS_PATH, change)
+    }
+
     /// Takes a snapshot on every node.
     ///
     /// # Errors
@@ -136,7 +157,16 @@ impl Operator {
     /// Every [`ClientError`].
     pub fn write(&self, command: &Value) -> Result<Value, ClientError> {
         // If the outcome is unknown, there may be another session, which is never used. It does no harm.
-        let opened = self.repeat(|| self.http.read(SESSION_PATH, &OpenSession::default()));
+        let open = |http: &HttpClient| self.repeat(|| http.read(SESSION_PATH, &OpenSession::default()));
+        let mut http = self.http.clone();
+        let opened = match open(&http) {
+            // In a sharded application, the session must belong to the shard of the command.
+            Err(ClientError::Refused { message, .. }) if message.contains(SHARD_HEADER) => {
+                http = http.with_shard(self.repeat(|| self.http.read(FIND_SHARD_PATH, command))?);
+                open(&http)
+            }
+            opened => opened,
+        };
         let OpenedSession { session, cluster_id, .. } = opened?;
         let headers = [
             (CLUSTER_HEADER, cluster_id.to_string()),
@@ -145,7 +175,7 @@ impl Operator {
         ];
         let (start, mut unknown) = (Instant::now(), None);
         loop {
-            match self.http.write_with(WRITE_PATH, &headers, command) {
+            match http.write_with(WRITE_PATH, &headers, command) {
                 Err(error @ ClientError::Unknown { .. }) => unknown = Some(error),
                 // An earlier attempt may have been applied.
                 Err(ClientError::Unavailable { .. } | ClientError::NoResponse { .. })

@@ -5,12 +5,13 @@
 //! can answer with any status after it has passed the request on.
 
 use std::{
+    collections::BTreeMap,
     error::Error,
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
@@ -28,13 +29,13 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 use raft_actor::{
-    BatchStateMachine, Client, ClientConfig, Consistency, Producer, TokioRuntime,
+    BatchStateMachine, Client, ClientConfig, Consistency, Producer, ShardClient, Sharded, TokioRuntime,
     client::{Connection, WriteAnswer},
     error::{ClientError, ReadError, SessionError, WriteError},
-    runtime::SharedRuntime,
+    runtime::{SharedRuntime, sleep, timeout},
     sessions::{SessionCommand, SessionOutput},
     state_machine::Queries,
-    types::{ClusterId, GroupId, NodeId},
+    types::{ClusterId, GroupId, NodeId, ShardId},
 };
 use serde::de::DeserializeOwned;
 
@@ -44,14 +45,18 @@ use crate::{
     error::{ApiError, Done, ErrorKind},
     http::{bearer, host_of, url},
     requests::{
-        CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, LOWEST_AWAITED_HEADER, OpenSession,
-        OpenedSession, POSTCARD, QUERY_PATH, SEQUENCE_HEADER, SESSION_HEADER, SESSION_PATH, WRITE_PATH,
+        CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, LEADER_HEADER, LOWEST_AWAITED_HEADER,
+        OpenSession, OpenedSession, POSTCARD, QUERY_PATH, SEQUENCE_HEADER, SESSION_HEADER, SESSION_PATH,
+        SHARD_COUNT_PATH, SHARD_HEADER, WRITE_PATH,
     },
 };
 
 /// The timeout for opening a connection. It is shorter than that of an attempt, so that the client knows that
 /// the node has not received the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// If the client can't connect to a leader, it lets other nodes forward its requests for this long.
+const AVOID_LEADER_FOR: Duration = Duration::from_secs(10);
 
 /// Opens a session on the cluster whose nodes have these addresses (`host:port`, with or without `http://`).
 /// One node that runs is enough. The nodes must mount `raft_net_http::Api`.
@@ -90,6 +95,42 @@ where
 {
     let (runtime, connections, config) = options.into().connections(addresses);
     Client::open_named_with(runtime, connections, name, config).await
+}
+
+/// Does the same as [`connect`] for a sharded application, whose nodes mount `raft_net_http::ShardApi`.
+///
+/// One address is enough, because nodes forward requests. With the addresses of all nodes, the client sends
+/// each request directly to the leader of its shard.
+///
+/// # Errors
+///
+/// The last error, if no node has answered before the deadline. [`ReadError::Rejected`] is returned
+/// immediately.
+pub async fn connect_sharded<S: Sharded>(
+    addresses: impl IntoIterator<Item = impl AsRef<str>>,
+    options: impl Into<ConnectOptions>,
+) -> Result<ShardClient<S>, ReadError> {
+    let (runtime, nodes, config) = options.into().nodes(addresses);
+    // Shards start with different nodes, so the client soon knows the id of each one.
+    let connect = |shard: ShardId| {
+        let in_turn = nodes.iter().cycle().skip(shard.0 as usize % nodes.len()).take(nodes.len());
+        in_turn.map(|node| Arc::new(node.for_shard(shard)) as Arc<dyn Connection<S>>).collect()
+    };
+    let mut last = ReadError::Unreachable { reason: "the list of addresses is empty".to_owned() };
+    let start = Instant::now();
+    for node in nodes.iter().cycle() {
+        let count =
+            timeout(&runtime, config.attempt_timeout, node.read(SHARD_COUNT_PATH, &[], Ok(Vec::new())));
+        last = match count.await.unwrap_or(Err(ReadError::TimedOut)) {
+            Ok(shards) => return Ok(ShardClient::new(runtime, shards, connect, config)),
+            Err(error) => error,
+        };
+        if matches!(last, ReadError::Rejected { .. }) || start.elapsed() >= config.deadline {
+            break;
+        }
+        sleep(&runtime, start.elapsed().min(config.backoff_max).max(config.backoff_min)).await;
+    }
+    Err(last)
 }
 
 /// How [`connect`] reaches the nodes, and proves to them who the client is.
@@ -156,6 +197,14 @@ impl ConnectOptions {
         self,
         addresses: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> (SharedRuntime, Vec<Arc<dyn Connection<S>>>, ClientConfig) {
+        let (runtime, nodes, config) = self.nodes(addresses);
+        (runtime, nodes.into_iter().map(|node| Arc::new(node) as _).collect(), config)
+    }
+
+    fn nodes(
+        self,
+        addresses: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> (SharedRuntime, Vec<RemoteNode>, ClientConfig) {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -170,11 +219,16 @@ impl ConnectOptions {
         };
         #[cfg(not(feature = "tls"))]
         let http = Http::Plain(builder.build(connector));
-        let shared =
-            Arc::new(Shared { http, token: self.token, group: self.group, cluster: OnceLock::new() });
+        let shared = Arc::new(Shared {
+            http,
+            token: self.token,
+            group: self.group,
+            cluster: OnceLock::new(),
+            unreachable: Mutex::default(),
+        });
         let connect = |address: &str| {
-            let (address, node) = (host_of(address), AtomicU64::new(0));
-            Arc::new(RemoteNode { address, node, shared: shared.clone() }) as Arc<dyn Connection<S>>
+            let (address, node, leader) = (host_of(address), Arc::default(), AtomicU64::new(0));
+            RemoteNode { address, node, shard: None, leader, shared: shared.clone() }
         };
         let connections = addresses.into_iter().map(|address| connect(address.as_ref())).collect();
         (Arc::new(TokioRuntime::current()), connections, self.config)
@@ -210,13 +264,24 @@ struct Shared {
     group: Option<GroupId>,
     /// The cluster that the session belongs to.
     cluster: OnceLock<ClusterId>,
+    /// When the last attempt to connect to each node has failed.
+    unreachable: Mutex<BTreeMap<u64, Instant>>,
+}
+
+impl Shared {
+    fn unreachable(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
+        self.unreachable.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// A node in another process.
 struct RemoteNode {
     address: String,
     /// The id of the node, or 0 until it has answered.
-    node: AtomicU64,
+    node: Arc<AtomicU64>,
+    shard: Option<ShardId>,
+    /// The leader of the shard in the last answer, or 0.
+    leader: AtomicU64,
     shared: Arc<Shared>,
 }
 
@@ -235,6 +300,11 @@ enum Failure {
 }
 
 impl RemoteNode {
+    fn for_shard(&self, shard: ShardId) -> RemoteNode {
+        let (address, node, shared) = (self.address.clone(), self.node.clone(), self.shared.clone());
+        RemoteNode { address, node, shard: Some(shard), leader: AtomicU64::new(0), shared }
+    }
+
     /// Sends a request once. `headers` contains names and values.
     async fn send<T: DeserializeOwned>(
         &self,
@@ -248,7 +318,7 @@ impl RemoteNode {
             let message = format!("cannot encode the request: {error}");
             Failure::Answer(ApiError::new(ErrorKind::Invalid, message))
         })?;
-        let Shared { http, token, group, cluster } = &*self.shared;
+        let Shared { http, token, group, cluster, .. } = &*self.shared;
         let url = url(&self.address, http.is_encrypted(), path).map_err(not_sent)?;
         let mut request = Request::post(url).header(CONTENT_TYPE, POSTCARD);
         if let Some(token) = token {
@@ -260,6 +330,9 @@ impl RemoteNode {
         if let Some(group) = group {
             request = request.header(GROUP_HEADER, group.0);
         }
+        if let Some(shard) = self.shard {
+            request = request.header(SHARD_HEADER, shard.0);
+        }
         for (name, value) in headers {
             request = request.header(*name, value);
         }
@@ -267,6 +340,29 @@ impl RemoteNode {
         let answer = http.send(request).await.map_err(|error| self.failure(&error))?;
         self.remember_node(answer.headers());
         read_answer(answer).await
+    }
+
+    /// Sends a request that changes nothing.
+    async fn read<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        headers: &[(&'static str, String)],
+        body: Result<Vec<u8>, postcard::Error>,
+    ) -> Result<T, ReadError> {
+        self.send(path, headers, body).await.map_err(|failure| match failure {
+            Failure::NotSent(reason) => ReadError::Unreachable { reason },
+            Failure::NoNode(status) if !status.is_server_error() => {
+                ReadError::Rejected { reason: self.unreadable(status) }
+            }
+            Failure::NoHttp => ReadError::Rejected { reason: self.no_http() },
+            Failure::NoNode(_) | Failure::Broken => ReadError::TimedOut,
+            Failure::Answer(ApiError { error, message, leader, .. }) => match error {
+                ErrorKind::Unavailable => ReadError::NotLeader { leader },
+                ErrorKind::Overloaded => ReadError::Overloaded,
+                ErrorKind::Unknown => ReadError::TimedOut,
+                _ => ReadError::Rejected { reason: message },
+            },
+        })
     }
 
     /// Decides what an error proves.
@@ -279,7 +375,10 @@ impl RemoteNode {
         }
         let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
         match cause {
-            _ if error.is_connect() => Failure::NotSent(format!("{}: {}", self.address, cause_of(error))),
+            _ if error.is_connect() => {
+                self.shared.unreachable().insert(self.node.load(Ordering::Relaxed), Instant::now());
+                Failure::NotSent(format!("{}: {}", self.address, cause_of(error)))
+            }
             Some(cause) if cause.is_parse() => Failure::NoHttp,
             _ => Failure::Broken,
         }
@@ -287,8 +386,9 @@ impl RemoteNode {
 
     /// Remembers which node has this address, so that the client finds the leader.
     fn remember_node(&self, headers: &HeaderMap) {
-        let node = headers.get(FROM_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-        if let Some(node) = node {
+        let id = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()?.parse().ok());
+        self.leader.store(id(LEADER_HEADER).unwrap_or(0), Ordering::Relaxed);
+        if let Some(node) = id(FROM_HEADER) {
             self.node.store(node, Ordering::Relaxed);
         }
     }
@@ -297,7 +397,7 @@ impl RemoteNode {
     async fn open<O>(&self, request: OpenSession) -> Result<SessionOutput<O>, WriteError> {
         match self.send::<OpenedSession>(SESSION_PATH, &[], postcard::to_allocvec(&request)).await {
             Ok(OpenedSession { session, is_resumed, cluster_id }) => {
-                // A client opens only one session, so this value is set only once.
+                // All later requests must reach the cluster of the first session.
                 let _ = self.shared.cluster.set(cluster_id);
                 Ok(if is_resumed { SessionOutput::Resumed(session) } else { SessionOutput::Opened(session) })
             }
@@ -320,7 +420,8 @@ impl RemoteNode {
     fn unreadable(&self, status: StatusCode) -> String {
         format!(
             "cannot read the answer of {} (HTTP {}); check the address, mount `raft_net_http::Api` in the \
-             program of the nodes, and build the client and the nodes from the same version",
+             program of the nodes (`ShardApi` for `connect_sharded`), and build the client and the nodes \
+             from the same version",
             self.address,
             status.as_u16()
         )
@@ -331,6 +432,12 @@ impl RemoteNode {
 impl<S: BatchStateMachine> Connection<S> for RemoteNode {
     fn node(&self) -> NodeId {
         NodeId(self.node.load(Ordering::Relaxed))
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        let leader = Some(self.leader.load(Ordering::Relaxed)).filter(|leader| *leader != 0)?;
+        let failed = self.shared.unreachable().get(&leader).copied();
+        failed.is_none_or(|failed| failed.elapsed() > AVOID_LEADER_FOR).then_some(NodeId(leader))
     }
 
     async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S> {
@@ -363,20 +470,7 @@ impl<S: BatchStateMachine> Connection<S> for RemoteNode {
     {
         let headers = [(CONSISTENCY_HEADER, consistency.to_string())];
         let query = postcard::to_allocvec(&query);
-        self.send(QUERY_PATH, &headers, query).await.map_err(|failure| match failure {
-            Failure::NotSent(reason) => ReadError::Unreachable { reason },
-            Failure::NoNode(status) if !status.is_server_error() => {
-                ReadError::Rejected { reason: self.unreadable(status) }
-            }
-            Failure::NoHttp => ReadError::Rejected { reason: self.no_http() },
-            Failure::NoNode(_) | Failure::Broken => ReadError::TimedOut,
-            Failure::Answer(ApiError { error, message, leader, .. }) => match error {
-                ErrorKind::Unavailable => ReadError::NotLeader { leader },
-                ErrorKind::Overloaded => ReadError::Overloaded,
-                ErrorKind::Unknown => ReadError::TimedOut,
-                _ => ReadError::Rejected { reason: message },
-            },
-        })
+        self.read(QUERY_PATH, &headers, query).await
     }
 }
 

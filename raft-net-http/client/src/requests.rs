@@ -16,6 +16,12 @@ pub const WRITE_PATH: &str = "/raft/v1/write";
 pub const QUERY_PATH: &str = "/raft/v1/query";
 /// The path that opens sessions: [`OpenSession`].
 pub const SESSION_PATH: &str = "/raft/v1/session";
+/// The path of the [shard map](raft_actor::shards::ShardMap). `GET` reads it, and `POST` changes it.
+pub const SHARDS_PATH: &str = "/raft/v1/shards";
+/// The path that returns the number of shards.
+pub const SHARD_COUNT_PATH: &str = "/raft/v1/shards/count";
+/// The path that returns the shard of a command, without applying the command.
+pub const FIND_SHARD_PATH: &str = "/raft/v1/shards/find";
 
 /// The content type of JSON.
 pub const JSON: &str = "application/json";
@@ -26,6 +32,10 @@ pub const POSTCARD: &str = "application/postcard";
 pub const CLUSTER_HEADER: &str = "raft-cluster-id";
 /// The Raft group that the client wants to reach. Optional if the node runs only one group.
 pub const GROUP_HEADER: &str = "raft-group";
+/// The shard of a request. Sessions and queries without a routing key need it.
+pub const SHARD_HEADER: &str = "raft-shard";
+/// In an answer from a shard: the leader of its group, if the node knows it.
+pub const LEADER_HEADER: &str = "raft-leader";
 /// The node that has answered.
 pub const FROM_HEADER: &str = "raft-from-node";
 /// The session of a write. Without it, a write that is sent twice is applied twice.

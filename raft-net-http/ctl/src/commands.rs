@@ -8,7 +8,7 @@ use raft_actor::types::{GroupId, NodeId};
 use raft_actor_client::Operator;
 
 use crate::{
-    Failure, application, backup, certs, dev, leader, members, snapshot, status, tokens, trace, watch,
+    Failure, application, backup, certs, dev, leader, members, shards, snapshot, status, tokens, trace, watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -37,6 +37,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
         "status" => status::show(&operator, json, out),
         "watch" => watch::watch(&operator, json, out),
         "health" => status::check(&operator, flags.get_one("wait").copied(), json, out),
+        "shard" => shards::run(&operator, flags, json, out),
         "member" => members::run(&operator, flags, json, out),
         "leader" if flags.subcommand_name() == Some("balance") => {
             leader::balance(&operator, flags, json, out)
@@ -119,6 +120,7 @@ pub fn command_line() -> Command {
         )
         .subcommand(member_command())
         .subcommand(leader_command())
+        .subcommand(shards::command())
         .subcommand(Command::new("snapshot").about("Take a snapshot on every node and shorten its log"))
         .subcommand(backup::command())
         .subcommands(application::commands())

@@ -12,6 +12,7 @@ mod groups;
 mod leader;
 mod members;
 mod replace;
+mod shards;
 mod snapshot;
 mod status;
 pub mod table;
@@ -48,6 +49,9 @@ pub enum Failure {
         /// Whether the outcome is unknown in any group.
         is_unknown: bool,
     },
+    /// The cluster has accepted a change of the shard map, but the command did not see its end.
+    #[error("{0}; the cluster continues the change, so check `raftctl shard list` and `raftctl status`")]
+    Unfinished(String),
     /// The cluster is not healthy. The command has already printed the reason.
     #[error("the cluster is not healthy")]
     Unhealthy,
@@ -77,7 +81,9 @@ impl Failure {
             Failure::Usage(error) if !error.use_stderr() => 0,
             Failure::Usage(_) => 2,
             Failure::Client(ClientError::NoResponse { .. }) => 3,
-            Failure::Client(ClientError::Unknown { .. }) | Failure::Incomplete { is_unknown: true, .. } => 4,
+            Failure::Client(ClientError::Unknown { .. })
+            | Failure::Incomplete { is_unknown: true, .. }
+            | Failure::Unfinished(_) => 4,
             Failure::Unhealthy => 10,
             // The reader of the pipe may have exited, as `head` does. That is not an error.
             Failure::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => 0,

@@ -1,0 +1,143 @@
+//! `raftctl shard`: shows and changes the shard map of a sharded application.
+
+use std::{
+    io::Write,
+    thread,
+    time::{Duration, Instant},
+};
+
+use clap::{Arg, ArgMatches, Command, value_parser};
+use raft_actor::{
+    GroupId, NodeId, ShardId,
+    shards::{GroupState, MapChange, ShardMap, shard_of},
+};
+use raft_actor_client::Operator;
+use serde_json::json;
+
+use crate::{Failure, commands::switch, status::print_json, table::table};
+
+/// How often the command checks whether the shards have arrived.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// The command stops waiting if the map has not changed for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+
+pub(crate) fn command() -> Command {
+    let number = |name, help| Arg::new(name).required(true).value_parser(value_parser!(u32)).help(help);
+    let group = |help| number("id", help).value_name("group");
+    let change = |name, about| {
+        Command::new(name).about(about).arg(switch("no-wait", "Return immediately. The shards move later"))
+    };
+    let members = Arg::new("members")
+        .long("members")
+        .value_name("IDS")
+        .value_delimiter(',')
+        .value_parser(value_parser!(u64).range(1..))
+        .help("Nodes that run the group, such as 4,5,6. Default: the voters of group 0");
+    Command::new("shard")
+        .about("Show and move the shards of a sharded application")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommand(Command::new("list").about("Show the data groups, and how many shards each one has"))
+        .subcommand(
+            Command::new("find")
+                .about("Show the shard and the group of a routing key")
+                .arg(Arg::new("key").required(true).help("Routing key, as the application defines it")),
+        )
+        .subcommand(
+            change("join", "Start a new group, and move shards to it")
+                .args([group("Id that no group has used before"), members]),
+        )
+        .subcommand(
+            change("leave", "Move all shards out of a group, and delete it").arg(group("Id of the group")),
+        )
+        .subcommand(
+            change("move", "Move one shard to another group")
+                .args([number("shard", "Number of the shard"), group("Id of its new group")]),
+        )
+        .subcommand(change("balance", "Spread the shards evenly over the groups"))
+}
+
+pub(crate) fn run(
+    operator: &Operator,
+    flags: &ArgMatches,
+    json: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let Some((command, flags)) = flags.subcommand() else { return Ok(()) };
+    let number = |name| flags.get_one::<u32>(name).copied().unwrap_or_default();
+    let change = match command {
+        "list" => return list(&operator.shard_map()?, json, out),
+        "find" => {
+            let key = flags.get_one::<String>("key").map_or("", String::as_str);
+            return find(&operator.shard_map()?, key, json, out);
+        }
+        "join" => {
+            let members = flags.get_many("members").into_iter().flatten().copied().map(NodeId).collect();
+            MapChange::Join { group: GroupId(number("id")), members }
+        }
+        "leave" => MapChange::Leave { group: GroupId(number("id")) },
+        "move" => MapChange::Move { shard: ShardId(number("shard")), to: GroupId(number("id")) },
+        _ => MapChange::Balance,
+    };
+    operator.change_shard_map(&change)?;
+    let read = || operator.shard_map().map_err(|error| Failure::Unfinished(error.to_string()));
+    let (mut map, mut changed) = (read()?, Instant::now());
+    while !flags.get_flag("no-wait") && !is_complete(&change, &map) {
+        if changed.elapsed() > STALLED_AFTER {
+            list(&map, json, out)?;
+            return Err(Failure::Unfinished(format!("no shard has moved for {STALLED_AFTER:?}")));
+        }
+        thread::sleep(CHECK_EVERY);
+        if std::mem::replace(&mut map, read()?).revision != map.revision {
+            changed = Instant::now();
+        }
+    }
+    list(&map, json, out)
+}
+
+fn is_complete(change: &MapChange, map: &ShardMap) -> bool {
+    match change {
+        MapChange::Move { shard, .. } => {
+            map.placements().all(|(id, it)| id != *shard || it.moving_to.is_none())
+        }
+        _ => map.is_settled(),
+    }
+}
+
+fn list(map: &ShardMap, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
+    if json {
+        return print_json(map, out);
+    }
+    let mut rows = Vec::new();
+    for (&id, group) in &map.groups {
+        let state = match group.state {
+            GroupState::Starting => "starting",
+            GroupState::Active => "active",
+            GroupState::Leaving => "leaving",
+        };
+        let nodes: Vec<String> = group.members.iter().map(NodeId::to_string).collect();
+        let shards = map.shards.iter().filter(|shard| shard.group == id).count();
+        let incoming = map.shards.iter().filter(|shard| shard.moving_to == Some(id)).count();
+        rows.push(vec![
+            id.to_string(),
+            state.to_owned(),
+            nodes.join(","),
+            shards.to_string(),
+            incoming.to_string(),
+        ]);
+    }
+    Ok(write!(out, "{}", table(&["GROUP", "STATE", "NODES", "SHARDS", "INCOMING"], &rows))?)
+}
+
+fn find(map: &ShardMap, key: &str, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
+    let shard = shard_of(key.as_bytes(), map.shard_count());
+    let placement = map.shards.get(shard.0 as usize);
+    let placement = placement.ok_or_else(|| Failure::Refused("the cluster has no shards".to_owned()))?;
+    let (group, moving_to) = (placement.group, placement.moving_to);
+    if json {
+        return print_json(&json!({ "shard": shard, "group": group, "moving_to": moving_to }), out);
+    }
+    let moving = moving_to.map(|to| format!(" It is moving to group {to}.")).unwrap_or_default();
+    Ok(writeln!(out, "The routing key {key} belongs to shard {shard}, in group {group}.{moving}")?)
+}

@@ -1,0 +1,155 @@
+//! The routes of a sharded application.
+
+use actix_web::{
+    HttpRequest, HttpResponse, Resource, guard,
+    http::header::{HeaderName, HeaderValue},
+    middleware::DefaultHeaders,
+    web,
+};
+use raft_actor::{
+    ClusterId, ShardId, Sharded, ShardedNode,
+    sessions::SessionCommand,
+    shards::{MapError, shard_of_command, shard_of_query},
+};
+use raft_actor_client::{
+    ApiError,
+    error::ErrorKind,
+    requests::{
+        FIND_SHARD_PATH, FROM_HEADER, LEADER_HEADER, QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH,
+        SHARD_HEADER, SHARDS_PATH, WRITE_PATH,
+    },
+};
+
+use super::{
+    Answer, Body, Failure, Format, SessionHeaders, check, consistency, header, invalid, open_command,
+    query_answer, session_answer, write_answer,
+};
+use crate::{Endpoint, RequestGuard};
+
+/// The routes of a [`ShardedNode`]: those of [`Api`](super::Api) for clients, and those that `raftctl shard`
+/// uses. `raft_actor_client::connect_sharded` returns a client for them.
+pub struct ShardApi<S: Sharded> {
+    shared: Data<S>,
+    guard: RequestGuard,
+}
+
+struct Shared<S: Sharded> {
+    node: ShardedNode<S>,
+    cluster_id: ClusterId,
+}
+
+type Data<S> = web::Data<Shared<S>>;
+
+impl<S: Sharded> ShardApi<S> {
+    /// Creates the routes of a node, which belongs to the cluster of `endpoint`.
+    ///
+    /// The routes answer only requests from this machine. See [`ShardApi::with_guard`].
+    pub fn new(node: &ShardedNode<S>, endpoint: &Endpoint) -> ShardApi<S> {
+        let shared = Shared { node: node.clone(), cluster_id: endpoint.cluster_id() };
+        ShardApi { shared: web::Data::new(shared), guard: RequestGuard::local() }
+    }
+
+    /// Replaces the guard, like [`Api::with_guard`](super::Api::with_guard). If callers have certificates or
+    /// tokens, only operators can change the shard map.
+    pub fn with_guard(self, guard: RequestGuard) -> ShardApi<S> {
+        ShardApi { guard, ..self }
+    }
+
+    /// Returns the routes for an actix-web application: `App::new().configure(api.routes())`.
+    pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
+        let ShardApi { shared, guard: clients } = self.clone();
+        move |config| {
+            let (id, operators) = (shared.node.id().to_string(), clients.clone().for_operators());
+            let mut add = |callers: &RequestGuard, resource: Resource| {
+                let headers = DefaultHeaders::new().add((FROM_HEADER, id.as_str()));
+                config.service(resource.app_data(shared.clone()).wrap(headers).wrap(callers.clone()));
+            };
+            add(&clients, web::resource(WRITE_PATH).post(write::<S>));
+            add(&clients, web::resource(QUERY_PATH).post(query::<S>));
+            add(&clients, web::resource(SESSION_PATH).post(open_session::<S>));
+            add(&clients, web::resource(SHARD_COUNT_PATH).post(count::<S>));
+            add(&clients, web::resource(FIND_SHARD_PATH).post(find::<S>));
+            add(&clients, web::resource(SHARDS_PATH).guard(guard::Get()).get(map::<S>));
+            add(&operators, web::resource(SHARDS_PATH).post(change::<S>));
+        }
+    }
+}
+
+impl<S: Sharded> Clone for ShardApi<S> {
+    fn clone(&self) -> ShardApi<S> {
+        ShardApi { shared: self.shared.clone(), guard: self.guard.clone() }
+    }
+}
+
+impl<S: Sharded> Shared<S> {
+    /// Returns the format of a request, and the shard that its header names.
+    fn check(&self, request: &HttpRequest) -> Result<(Format, Option<ShardId>), Failure> {
+        let shard = header(request.headers(), SHARD_HEADER).map_err(invalid)?;
+        Ok((check(request, self.cluster_id, self.node.id())?, shard.map(ShardId)))
+    }
+
+    async fn shard_of(&self, command: &S::Command) -> Result<ShardId, ApiError> {
+        Ok(shard_of_command::<S>(command, self.node.shard_count().await?)?)
+    }
+
+    fn add_leader(&self, shard: ShardId, mut answer: HttpResponse) -> HttpResponse {
+        if let Some(leader) = self.node.leader_of(shard) {
+            answer.headers_mut().insert(HeaderName::from_static(LEADER_HEADER), HeaderValue::from(leader.0));
+        }
+        answer
+    }
+}
+
+fn missing_shard() -> ApiError {
+    invalid(format!(
+        "each session belongs to one shard; name it in the header {SHARD_HEADER} ({FIND_SHARD_PATH} returns \
+         the shard of a command)"
+    ))
+}
+
+async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+    let (format, shard) = shared.check(&request)?;
+    let write = SessionHeaders::read(request.headers()).map_err(invalid)?.command(format.decode(body)?);
+    let shard = match (shard, &write) {
+        (None, SessionCommand::WithoutSession(command)) => shared.shard_of(command).await?,
+        _ => shard.ok_or_else(missing_shard)?,
+    };
+    Ok(shared.add_leader(shard, write_answer(format, shared.node.write_to(shard, write).await)?))
+}
+
+async fn query<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+    let (format, shard) = shared.check(&request)?;
+    let (consistency, query) = (consistency(&request)?, format.decode(body)?);
+    let shards = shared.node.shard_count().await.map_err(ApiError::from)?;
+    let shard = shard.map_or_else(|| shard_of_query::<S>(&query, shards), Ok).map_err(ApiError::from)?;
+    let answer = shared.node.query_in(shard, consistency, query).await;
+    Ok(shared.add_leader(shard, query_answer(format, answer)?))
+}
+
+async fn open_session<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+    let (format, shard) = shared.check(&request)?;
+    let (shard, open) = (shard.ok_or_else(missing_shard)?, open_command(format.decode(body)?));
+    session_answer(format, shared.cluster_id, shared.node.write_to(shard, open).await)
+}
+
+async fn count<S: Sharded>(shared: Data<S>, request: HttpRequest) -> Answer {
+    query_answer(shared.check(&request)?.0, shared.node.shard_count().await)
+}
+
+async fn find<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+    let (format, _) = shared.check(&request)?;
+    query_answer(format, Ok(shared.shard_of(&format.decode(body)?).await?))
+}
+
+async fn map<S: Sharded>(shared: Data<S>) -> Answer {
+    query_answer(Format::Json, shared.node.map().await)
+}
+
+async fn change<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+    let (format, _) = shared.check(&request)?;
+    shared.node.change(format.decode(body)?).await.map_err(|error| match error {
+        MapError::Write(error) => ApiError::from(error),
+        refused => ApiError::new(ErrorKind::Conflict, refused.to_string()),
+    })?;
+    query_answer(format, Ok(()))
+}

@@ -1,0 +1,52 @@
+//! The files of several Raft groups, in one directory per group.
+
+use std::{fs, io, path::PathBuf};
+
+use raft_actor::{
+    storage::{GroupStorage, StorageError, Storages},
+    types::GroupId,
+};
+
+use crate::{FileLog, FileSnapshots, Identity, Options, error::io_error};
+
+/// Stores each group in a directory of its own. Group 7 has its log in `group7/raft`, and its snapshots in
+/// `group7/snapshots`.
+#[derive(Clone, Debug)]
+pub struct FileGroupStorage {
+    folder: PathBuf,
+    identity: Identity,
+    options: Options,
+}
+
+impl FileGroupStorage {
+    /// Uses `folder` for all groups of one node. The first group creates the folder if it is missing.
+    pub fn new(folder: impl Into<PathBuf>, identity: Identity) -> FileGroupStorage {
+        FileGroupStorage { folder: folder.into(), identity, options: Options::default() }
+    }
+
+    /// Sets the options of each log.
+    pub fn with_options(self, options: Options) -> FileGroupStorage {
+        FileGroupStorage { options, ..self }
+    }
+
+    fn folder_of(&self, group: GroupId) -> PathBuf {
+        self.folder.join(format!("group{group}"))
+    }
+}
+
+impl GroupStorage for FileGroupStorage {
+    fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
+        let folder = self.folder_of(group);
+        let log = FileLog::open_with(folder.join("raft"), self.identity, self.options.clone())?;
+        let snapshots = FileSnapshots::open(folder.join("snapshots"), self.identity)?;
+        Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
+    }
+
+    fn remove(&self, group: GroupId) -> Result<(), StorageError> {
+        let folder = self.folder_of(group);
+        match fs::remove_dir_all(&folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result.map_err(io_error("delete", &folder)),
+        }
+    }
+}
