@@ -20,6 +20,7 @@ use crate::{
     client::{self, Get},
     logs,
     settings::{Settings, definitions},
+    sharded,
 };
 
 /// The timeout for each node that a command asks.
@@ -41,7 +42,15 @@ pub fn run(
     };
     match matches.subcommand() {
         Some(("serve", flags)) => run_serve(flags, serve),
-        Some(("cluster", flags)) => run_cluster(flags),
+        Some(("cluster", flags)) => run_cluster(flags, &["serve"]),
+        Some(("serve-sharded", flags)) => {
+            let [groups, shards] = sharding(flags);
+            run_serve(flags, async |settings| sharded::serve(settings, groups, shards).await)
+        }
+        Some(("sharded", flags)) => {
+            let [groups, shards] = sharding(flags).map(|count| count.to_string());
+            run_cluster(flags, &["serve-sharded", "--groups", &groups, "--shards", &shards])
+        }
         Some(("check-config", flags)) => check_config(flags),
         Some(("print-config", flags)) => print_config(flags),
         Some((command, flags)) => run_client(command, flags),
@@ -68,6 +77,12 @@ pub fn command_line() -> Command {
             Command::new("cluster")
                 .about("Run a local cluster, one process per node, and restart nodes that exit"),
         ))
+        .subcommand(dev::command(with_sharding(
+            Command::new("sharded").about("Run a local cluster of a store with several Raft groups"),
+        )))
+        .subcommand(with_settings(with_sharding(
+            Command::new("serve-sharded").about("Run one node of a store with several Raft groups"),
+        )))
         .subcommand(with_settings(
             Command::new("check-config").about("Check the configuration and list every problem"),
         ))
@@ -109,6 +124,17 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
 
 fn number(name: &'static str, default: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).default_value(default).value_parser(value_parser!(i64)).help(help)
+}
+
+fn with_sharding(command: Command) -> Command {
+    let up_to = |max| value_parser!(u32).range(1..=max);
+    command
+        .arg(number("groups", "8", "Number of data groups in a new cluster").value_parser(up_to(256)))
+        .arg(number("shards", "256", "Number of shards in a new cluster").value_parser(up_to(4096)))
+}
+
+fn sharding(flags: &ArgMatches) -> [u32; 2] {
+    ["groups", "shards"].map(|name| flags.get_one(name).copied().unwrap_or_default())
 }
 
 fn with_nodes(command: Command) -> Command {
@@ -169,9 +195,12 @@ fn print_config(flags: &ArgMatches) -> ExitCode {
 }
 
 /// Runs several nodes of this program on this machine.
-fn run_cluster(flags: &ArgMatches) -> ExitCode {
+fn run_cluster(flags: &ArgMatches, arguments: &[&str]) -> ExitCode {
     let run = std::env::current_exe().map_err(|error| Failure::Refused(error.to_string()));
-    let run = run.and_then(|program| dev::run(&Plan::new(flags, vec![program.into(), "serve".into()])));
+    let run = run.and_then(|program| {
+        let command = [program.into()].into_iter().chain(arguments.iter().map(OsString::from));
+        dev::run(&Plan::new(flags, command.collect()))
+    });
     run.map_or_else(refuse, |()| ExitCode::SUCCESS)
 }
 

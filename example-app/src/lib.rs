@@ -5,4 +5,5 @@ pub mod client;
 pub mod commands;
 pub mod logs;
 pub mod settings;
+pub mod sharded;
 pub mod store;

@@ -18,6 +18,7 @@ mod membership;
 mod mistakes;
 mod operate;
 mod restarts;
+mod sharded;
 mod snapshots;
 mod witness;
 

@@ -27,6 +27,8 @@ use tempfile::TempDir;
 /// A cluster whose nodes are processes. Dropping it kills all processes that still run.
 pub(crate) struct Cluster {
     program: PathBuf,
+    /// The command of the program that runs a node.
+    pub(crate) subcommand: &'static str,
     directory: TempDir,
     ports: Vec<u16>,
     /// A network in which each node has its own host. Without it, all nodes use the loopback interface.
@@ -41,7 +43,7 @@ pub(crate) struct Cluster {
     /// Whether nodes record the steps of their cores.
     pub(crate) traced: bool,
     /// The number of initial members. Nodes with a higher number join later, and wait until they are added.
-    first_members: usize,
+    pub(crate) first_members: usize,
     pub(crate) agent: ureq::Agent,
 }
 
@@ -50,6 +52,7 @@ impl Cluster {
     pub(crate) fn new(program: impl AsRef<Path>, nodes: usize) -> Cluster {
         Cluster {
             program: program.as_ref().to_owned(),
+            subcommand: "serve",
             directory: tempfile::tempdir().expect("a temporary directory can be created"),
             ports: free_ports(nodes),
             network: None,
@@ -131,7 +134,7 @@ impl Cluster {
         let first = 1..=self.first_members;
         let members: Vec<String> = first.map(|member| format!("{member}={}", self.address(member))).collect();
         let mut words: Vec<String> =
-            ["serve", "--insecure", "--log", "info", "--node-id"].map(str::to_owned).to_vec();
+            [self.subcommand, "--insecure", "--log", "info", "--node-id"].map(str::to_owned).to_vec();
         words.extend([node.to_string(), "--address".to_owned(), self.address(node)]);
         if node > self.first_members {
             words.push("--join".to_owned());

@@ -1,0 +1,178 @@
+//! The sharded store, with real processes.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    thread,
+    time::{Duration, Instant},
+};
+
+use actix_web::rt;
+use example_app::sharded::{Command, Output, Query, Store};
+use futures_util::future::join_all;
+use raft_actor::{ClientConfig, ShardClient, shards::ShardMap};
+use raft_actor_client::connect_sharded;
+use raft_actor_testkit::{
+    linearizability::{self, Model, Timed},
+    seeds,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    PROGRAM,
+    harness::{Cluster, wait_until},
+};
+
+/// Starts `first` nodes, and `joining` more that wait until they are added.
+fn start(first: usize, joining: usize, groups: u32) -> Cluster {
+    let mut cluster = Cluster::new(PROGRAM, first + joining);
+    (cluster.subcommand, cluster.first_members) = ("serve-sharded", first);
+    let flags = format!("--groups {groups} --shards 32 --snapshot-entries 200 --segment-bytes 262144");
+    cluster.flags = flags.split(' ').map(str::to_owned).collect();
+    cluster.nodes().for_each(|node| cluster.start(node));
+    wait_until(Duration::from_secs(30), "the shard map", || raftctl(&cluster, "shard list").is_ok());
+    cluster
+}
+
+fn addresses(cluster: &Cluster) -> Vec<String> {
+    cluster.nodes().map(|node| cluster.address(node)).collect()
+}
+
+fn raftctl(cluster: &Cluster, command: &str) -> Result<String, String> {
+    let (line, mut out) = (format!("raftctl --node {} {command}", addresses(cluster).join(",")), Vec::new());
+    raftctl::commands::run(line.split(' ').map(Into::into), &mut out).map_err(|error| error.to_string())?;
+    Ok(String::from_utf8(out).unwrap())
+}
+
+fn post(cluster: &Cluster, route: &str, body: Value) -> Value {
+    let answer = cluster.agent.post(format!("http://{}/raft/v1/{route}", cluster.address(1))).send_json(body);
+    answer.unwrap().body_mut().read_json().unwrap()
+}
+
+#[test]
+fn keys_with_the_same_routing_key_change_together() {
+    let cluster = start(1, 0, 2);
+    let transaction = |body| post(&cluster, "write", json!({ "transaction": body }));
+    let create = json!({ "expect": { "u/name": null }, "set": { "u/name": "Ada", "u/mail": "a@b" } });
+    assert_eq!(transaction(create.clone()), json!({ "revision": 1 }));
+    assert_eq!(transaction(create), json!({ "conflict": "u/name" }));
+    assert_eq!(transaction(json!({ "set": { "u/name": "Bob", "v/name": "Bob" } }))["error"], "invalid");
+    raftctl(&cluster, r#"write {"delete":{"key":"u/mail"}}"#).unwrap();
+    let range = |prefix| post(&cluster, "query", json!({ "range": { "prefix": prefix } }));
+    assert_eq!(range("u/"), json!({ "values": { "u/name": "Ada" }, "more": false, "revision": 2 }));
+    assert_eq!(range("u")["error"], "invalid");
+    assert_eq!(post(&cluster, "session", json!({}))["error"], "invalid");
+}
+
+#[test]
+fn shards_and_answers_have_a_limited_size() {
+    use raft_actor::{Position, Queries, StateMachine};
+
+    let (mut store, value) = (Store::default(), example_app::sharded::Text::from("x".repeat(1 << 20)));
+    let mut put = |n| {
+        store.apply(
+            Position::default(),
+            Command::Put { key: format!("k/{n:02}").into(), value: value.clone() },
+        )
+    };
+    assert_eq!((1..40).position(|n| matches!(put(n), Output::Rejected(_))), Some(31));
+    assert_eq!(put(1), Output::Revision(32), "a full shard can still replace a value");
+    for (after, next, more) in [("a", "k/01", true), ("k/01", "k/02", true), ("k/30", "k/31", false)] {
+        let page = store.answer(Query::Range { prefix: "k/".into(), after: Some(after.into()) });
+        assert_eq!((Vec::from_iter(page.values.keys().map(|key| &**key)), page.more), (vec![next], more));
+    }
+}
+
+/// One key. A call is either a put, or a get with the value that it has returned.
+struct Register;
+
+#[derive(Debug)]
+enum Call {
+    Put(u64),
+    Get(u64),
+}
+
+impl Model for Register {
+    type State = u64;
+    type Call = Call;
+
+    fn first(&self) -> u64 {
+        0
+    }
+
+    fn step(&self, value: &u64, call: &Call) -> Option<u64> {
+        match *call {
+            Call::Put(new) => Some(new),
+            Call::Get(seen) => (seen == *value).then_some(seen),
+        }
+    }
+}
+
+/// Reads and writes until `is_over`. Then checks the history of each key, and the total number of writes.
+async fn use_store(client: ShardClient<Store>, is_over: impl Fn() -> bool) {
+    let (start, puts, histories) = (Instant::now(), Cell::new(0), RefCell::new(BTreeMap::<_, Vec<_>>::new()));
+    let now = || start.elapsed().as_nanos() as u64;
+    let call = async |number: u64, is_put| {
+        let (key, began) = (number.to_string().into(), now());
+        let call = if is_put {
+            let value = puts.replace(puts.get() + 1) + 1;
+            client.write(Command::Put { key, value: value.to_string().into() }).await.unwrap();
+            Call::Put(value)
+        } else {
+            let mut answer = client.query(Query::Get { key }).await.unwrap();
+            Call::Get(answer.values.pop_first().map_or(0, |(_, value)| value.parse().unwrap()))
+        };
+        histories.borrow_mut().entry(number).or_default().push(Timed { began, ended: Some(now()), call });
+    };
+    join_all((0..8).map(async |_| {
+        while !is_over() {
+            // The keys change over time, so that each history stays short.
+            call(puts.get() / 200 + fastrand::u64(..40), fastrand::bool()).await;
+            rt::time::sleep(Duration::from_millis(5)).await;
+        }
+    }))
+    .await;
+    for key in 0..puts.get() / 200 + 40 {
+        call(key, false).await;
+        assert_eq!(linearizability::check(&Register, &histories.borrow()[&key]), Ok(()), "key {key}");
+    }
+    let shards = client.query_all(Query::Range { prefix: "".into(), after: None }).await.unwrap();
+    let applied: u64 = shards.iter().map(|shard| shard.revision).sum();
+    assert_eq!(applied, puts.get(), "each put was applied exactly once");
+    println!("{applied} puts");
+}
+
+/// Replaces one group after the other, and kills a node while the shards move.
+fn replace_groups(cluster: &mut Cluster, rounds: u64) {
+    for round in 1..=rounds {
+        let members = ["1,2,4", "2,3,4", "1,3,4"][round as usize % 3];
+        raftctl(cluster, &format!("shard join {} --members {members} --no-wait", round + 8)).unwrap();
+        raftctl(cluster, &format!("shard leave {round} --no-wait")).unwrap();
+        let victim = round as usize % 4 + 1;
+        thread::sleep(Duration::from_millis(fastrand::u64(..60)));
+        cluster.kill(victim);
+        thread::sleep(Duration::from_millis(fastrand::u64(..1000)));
+        cluster.start(victim);
+        raftctl(cluster, "shard balance").unwrap();
+    }
+}
+
+#[test]
+fn nothing_is_lost_repeated_or_stale_while_groups_are_replaced_and_nodes_are_killed() {
+    let (mut cluster, rounds) = (start(3, 1, 8), seeds(4));
+    raftctl(&cluster, &format!("member add 4 {} --learner --group 0", cluster.address(4))).unwrap();
+    let (system, config) =
+        (rt::System::new(), ClientConfig::default().with_deadline(Duration::from_secs(90)));
+    let client = system.block_on(connect_sharded(addresses(&cluster), config)).unwrap();
+    thread::scope(|scope| {
+        let operator = scope.spawn(|| replace_groups(&mut cluster, rounds));
+        system.block_on(use_store(client, || operator.is_finished()));
+    });
+    let map: ShardMap = serde_json::from_str(&raftctl(&cluster, "shard list --json").unwrap()).unwrap();
+    assert!(map.groups.keys().map(|group| u64::from(group.0)).eq(rounds + 1..=rounds + 8));
+    println!("{} moves", map.shards.iter().map(|shard| shard.generation - 1).sum::<u64>());
+    let exists =
+        |group: u64| cluster.nodes().any(|node| cluster.data(node).join(format!("group{group}")).exists());
+    wait_until(Duration::from_secs(30), "the deletion of a former group", || !exists(rounds));
+    assert!(exists(rounds + 1));
+}
