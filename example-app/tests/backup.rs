@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use serde_json::json;
+
 use super::{
     PROGRAM,
     harness::{Cluster, load::Load},
@@ -50,4 +52,34 @@ fn a_new_cluster_has_every_write_that_was_acknowledged_before_the_backup() {
     }
     cluster.wait_for_leader(TIMEOUT);
     assert_eq!(cluster.get(1, "after").as_deref(), Some("the restore"));
+}
+
+#[test]
+fn revisions_skip_ahead_once_after_a_restore() {
+    let mut cluster = Cluster::growing(PROGRAM, 1, 1);
+    assert_eq!(cluster.put(1, "a", "1").0, 200);
+    let file = cluster.data(1).with_file_name("store.backup");
+    let path = file.to_str().expect("the path is text");
+    raftctl(&cluster.address(1), &["backup", "save", path]);
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.data(1)).expect("the data can be deleted");
+    cluster.flags = ["--cluster-id", "2", "--restore", path].map(str::to_owned).to_vec();
+    cluster.start(1);
+    cluster.wait_for_leader(TIMEOUT);
+    let revision = |cluster: &Cluster, node| {
+        cluster.post(node, "/v3/kv/range", &json!({ "key": "YQ==" })).1["header"]["revision"].clone()
+    };
+    assert_eq!(revision(&cluster, 1), "1000000002");
+    let (_, old) = cluster.post(1, "/v3/kv/range", &json!({ "key": "YQ==", "revision": 3 }));
+    assert_eq!(old["message"], "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(cluster.put(1, "a", "2").0, 200);
+
+    cluster.flags.truncate(2);
+    cluster.start(2);
+    raftctl(&cluster.address(1), &["member", "add", "2", &cluster.address(2)]);
+    assert_eq!(revision(&cluster, 2), "1000000003", "a new node receives the backup from the leader");
+    assert_eq!(cluster.post(1, "/raft/v1/snapshot", &json!({})).0, 200);
+    cluster.restart();
+    let leader = cluster.wait_for_leader(TIMEOUT);
+    assert_eq!(revision(&cluster, leader), "1000000003", "a later snapshot skips no revisions");
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    membership::Membership,
+    membership::{Membership, digest},
     types::{ClusterTime, HardState, LogId, LogIndex, Term},
 };
 
@@ -255,6 +255,32 @@ pub struct SnapshotMeta {
     /// snapshots. A node whose state machine stores its state itself also writes them, but does not send them
     /// to full members.
     pub without_state: bool,
+}
+
+/// How many terms and log entries a cluster skips when it starts from a backup. The old cluster may have
+/// continued after the backup. Applications use terms and log indexes as ids and as fencing tokens, and so do
+/// sessions. So the new cluster must not use the same ones again.
+pub(crate) const TERMS_SKIPPED: u64 = 1_000_000;
+pub(crate) const ENTRIES_SKIPPED: u64 = 1_000_000_000;
+
+/// The lower half of a genesis.
+pub(crate) const LOWER_HALF: u64 = u32::MAX as u64;
+
+/// Returns the upper half of the genesis of a cluster that starts from a backup. It depends only on the
+/// backup, so a node recognizes this backup even if the members have changed since. The lower half depends on
+/// the initial members.
+pub(crate) fn genesis_of(backup_id: u64, last: LogId) -> u64 {
+    digest([backup_id, last.term.0, last.index.0]) & !LOWER_HALF
+}
+
+impl SnapshotMeta {
+    /// Returns whether this snapshot is the backup from which the cluster has started.
+    pub(crate) fn is_from_backup(&self) -> bool {
+        let term = self.last.term.0.checked_sub(TERMS_SKIPPED).map(Term);
+        let index = self.last.index.0.checked_sub(ENTRIES_SKIPPED).map(LogIndex);
+        let genesis = term.zip(index).map(|(term, index)| genesis_of(self.id, LogId::new(term, index)));
+        self.membership_log_id == self.last && genesis == Some(self.membership.genesis() & !LOWER_HALF)
+    }
 }
 
 /// A function that writes a consistent copy of the state. The function runs on another thread, while the

@@ -241,6 +241,14 @@ pub trait StateMachine: Send + 'static {
         let _ = reader;
         Err("this state machine can't restore snapshots; implement `StateMachine::restore`".into())
     }
+
+    /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).
+    /// Default: does nothing.
+    ///
+    /// The old cluster may have continued after the backup. If the state has a counter whose values must
+    /// never repeat, raise it here. Each time a node restores the backup, it calls this method right after
+    /// [`StateMachine::restore`]. The method must be deterministic, like `apply`.
+    fn start_from_backup(&mut self) {}
 }
 
 /// Answers the queries of clients in other processes.

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{AlarmKind, Command, KeyValue, Response, Store, Versions};
 
+/// How many revisions a cluster skips when it starts from a backup.
+const REVISIONS_SKIPPED: i64 = 1_000_000_000;
+
 impl StateMachine for Store {
     type Command = Command;
     type Output = Response;
@@ -47,6 +50,14 @@ impl StateMachine for Store {
     fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         *self = read_snapshot(reader)?;
         Ok(())
+    }
+
+    /// Clients may have seen later revisions than the backup has, and they rely on revisions that only grow
+    /// (etcd#16028). The compaction cancels their watches, so they read the keys again.
+    fn start_from_backup(&mut self) {
+        self.revision = self.revision.saturating_add(REVISIONS_SKIPPED);
+        // This cannot fail, because the revision is new.
+        let _ = self.compact(self.revision);
     }
 }
 

@@ -11,22 +11,16 @@ use std::path::PathBuf;
 
 use crate::{
     backup::BackupReader,
-    entry::{LogState, LogWrite, SnapshotMeta, SnapshotView},
+    entry::{
+        ENTRIES_SKIPPED, LOWER_HALF, LogState, LogWrite, SnapshotMeta, SnapshotView, TERMS_SKIPPED,
+        genesis_of,
+    },
     error::StartError,
-    membership::{Membership, digest},
+    membership::Membership,
     runtime::{Runtime, on_worker},
     storage::{LogStorage, SnapshotStorage},
     types::{HardState, LogId, LogIndex, Term},
 };
-
-/// How many terms and log entries the new cluster skips. The old cluster may have continued after the backup.
-/// Applications use terms and log indexes as ids and as fencing tokens, and so do sessions. So the new
-/// cluster must not use the same ones again.
-const TERMS_SKIPPED: u64 = 1_000_000;
-const ENTRIES_SKIPPED: u64 = 1_000_000_000;
-
-/// The lower half of a genesis.
-const LOWER_HALF: u64 = u32::MAX as u64;
 
 /// A backup that a node must restore.
 pub(super) struct Restoration {
@@ -99,7 +93,7 @@ impl Restoration {
             // A newer backup, from the cluster that was restored, may have replaced the file.
             let was_restored = state.hard_state.term.0 >= TERMS_SKIPPED;
             let is_own_backup = was_restored && backup.membership.genesis() == genesis;
-            if genesis & !LOWER_HALF != genesis_of(&backup) && !is_own_backup {
+            if genesis & !LOWER_HALF != genesis_of(backup.id, backup.last) && !is_own_backup {
                 return Err(failed(
                     "this node already has other data; to keep this data, start the node without the backup; \
                      to replace it, use an empty directory on every node"
@@ -131,7 +125,7 @@ fn first_snapshot(
     membership: Membership,
     is_witness: bool,
 ) -> SnapshotMeta {
-    let genesis = genesis_of(backup) | membership.genesis_of_voters() & LOWER_HALF;
+    let genesis = genesis_of(backup.id, backup.last) | membership.genesis_of_voters() & LOWER_HALF;
     let membership = membership.with_genesis(genesis).with_version(backup.membership.version());
     SnapshotMeta {
         membership: Box::new(membership),
@@ -142,12 +136,4 @@ fn first_snapshot(
         id: backup.id.wrapping_add(u64::from(is_witness)),
         ..backup.clone()
     }
-}
-
-/// Returns the upper half of the genesis. It depends only on the backup, so a node recognizes a backup from
-/// which its cluster was created, even if the members have changed since. The lower half depends on the
-/// initial members.
-fn genesis_of(backup: &SnapshotMeta) -> u64 {
-    let SnapshotMeta { id, last, .. } = *backup;
-    digest([id, last.term.0, last.index.0]) & !LOWER_HALF
 }

@@ -5,7 +5,10 @@ use std::io;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Position, RecordChange, Records, StateMachine, StateMachineError, decode, encode, fire_if_due};
+use super::{
+    Position, RecordChange, Records, StateMachine, StateMachineError, decode, encode, fire_if_due,
+    position_in,
+};
 use crate::{entry::SnapshotView, types::ClusterTime};
 
 /// A state machine that applies commands in batches.
@@ -188,8 +191,12 @@ impl<M: StateMachine> BatchStateMachine for M {
         Ok(<M as StateMachine>::snapshot(self))
     }
 
-    fn restore(&mut self, _: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        <M as StateMachine>::restore(self, reader)
+    fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        <M as StateMachine>::restore(self, reader)?;
+        if position_in(records)?.is_from_backup() {
+            self.start_from_backup();
+        }
+        Ok(())
     }
 }
 
