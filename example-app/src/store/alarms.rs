@@ -2,13 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Command, LeaseAction, Store, StoreError,
-    json::{self, Named},
-};
+use super::{Command, LeaseAction, Store, StoreError, json};
 
 /// The reason for an alarm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
 pub enum AlarmKind {
     /// Any alarm, in a request.
     #[default]
@@ -19,34 +17,22 @@ pub enum AlarmKind {
     Corrupt,
 }
 
-impl Named for AlarmKind {
-    const NAMES: &'static [(&'static str, AlarmKind)] =
-        &[("NONE", AlarmKind::None), ("NOSPACE", AlarmKind::NoSpace), ("CORRUPT", AlarmKind::Corrupt)];
-}
-
 impl AlarmKind {
     /// Returns etcd's name for this kind.
     pub fn name(self) -> &'static str {
-        AlarmKind::NAMES.iter().find(|(_, kind)| *kind == self).map_or("", |(name, _)| name)
+        ["NONE", "NOSPACE", "CORRUPT"][self as usize]
     }
 }
 
 /// The action of an [`AlarmRequest`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
+#[serde(rename_all = "UPPERCASE")]
 pub enum AlarmAction {
     #[default]
     Get,
     Activate,
     Deactivate,
-}
-
-impl Named for AlarmAction {
-    const NAMES: &'static [(&'static str, AlarmAction)] = &[
-        ("GET", AlarmAction::Get),
-        ("ACTIVATE", AlarmAction::Activate),
-        ("DEACTIVATE", AlarmAction::Deactivate),
-    ];
 }
 
 /// A request about alarms.

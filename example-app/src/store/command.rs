@@ -8,11 +8,7 @@ use std::{cell::Cell, sync::Arc};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use super::{
-    AlarmKind, AlarmRequest, LeaseAction, LeaseReply, LeaseRequest,
-    json::{self, Named},
-    limits::OPERATIONS_MAX,
-};
+use super::{AlarmKind, AlarmRequest, LeaseAction, LeaseReply, LeaseRequest, json, limits::OPERATIONS_MAX};
 
 /// A request that may change the store. Every node executes it, in the order of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +100,7 @@ pub struct Range {
 /// The order of the pairs in a [`RangeReply`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
+#[serde(rename_all = "UPPERCASE")]
 pub enum SortOrder {
     /// Ascending, like [`SortOrder::Ascend`].
     #[default]
@@ -112,14 +109,10 @@ pub enum SortOrder {
     Descend,
 }
 
-impl Named for SortOrder {
-    const NAMES: &'static [(&'static str, SortOrder)] =
-        &[("NONE", SortOrder::None), ("ASCEND", SortOrder::Ascend), ("DESCEND", SortOrder::Descend)];
-}
-
 /// The field of [`KeyValue`] by which the pairs in a [`RangeReply`] are sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are those of the fields")]
+#[serde(rename_all = "UPPERCASE")]
 pub enum SortTarget {
     #[default]
     Key,
@@ -127,16 +120,6 @@ pub enum SortTarget {
     Create,
     Mod,
     Value,
-}
-
-impl Named for SortTarget {
-    const NAMES: &'static [(&'static str, SortTarget)] = &[
-        ("KEY", SortTarget::Key),
-        ("VERSION", SortTarget::Version),
-        ("CREATE", SortTarget::Create),
-        ("MOD", SortTarget::Mod),
-        ("VALUE", SortTarget::Value),
-    ];
 }
 
 /// Deletes a key or a range of keys.
@@ -244,6 +227,7 @@ pub struct Compare {
 /// A comparison operator. The value of the key is on the left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Comparison {
     #[default]
     Equal,
@@ -252,18 +236,10 @@ pub enum Comparison {
     NotEqual,
 }
 
-impl Named for Comparison {
-    const NAMES: &'static [(&'static str, Comparison)] = &[
-        ("EQUAL", Comparison::Equal),
-        ("GREATER", Comparison::Greater),
-        ("LESS", Comparison::Less),
-        ("NOT_EQUAL", Comparison::NotEqual),
-    ];
-}
-
 /// The field of [`Compare`] that is compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are those of the fields")]
+#[serde(rename_all = "UPPERCASE")]
 pub enum CompareTarget {
     #[default]
     Version,
@@ -271,16 +247,6 @@ pub enum CompareTarget {
     Mod,
     Value,
     Lease,
-}
-
-impl Named for CompareTarget {
-    const NAMES: &'static [(&'static str, CompareTarget)] = &[
-        ("VERSION", CompareTarget::Version),
-        ("CREATE", CompareTarget::Create),
-        ("MOD", CompareTarget::Mod),
-        ("VALUE", CompareTarget::Value),
-        ("LEASE", CompareTarget::Lease),
-    ];
 }
 
 impl Command {

@@ -4,11 +4,15 @@
 //! Requests have the same types in JSON and in the log. So the functions that read a field use the format of
 //! etcd only for JSON, and the usual binary format otherwise.
 
-use std::{fmt, marker::PhantomData};
+use std::fmt;
 
 use base64::{Engine, display::Base64Display, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serializer, de};
+use serde::{
+    Deserialize, Deserializer, Serializer,
+    de::{self, IntoDeserializer},
+};
+use serde_json::Value;
 
 /// Reads base64 with the standard alphabet and padding.
 pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
@@ -43,37 +47,15 @@ pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Err
 
 /// Reads a 64-bit integer from a number or a string.
 pub fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
-    struct Visitor;
-
-    impl de::Visitor<'_> for Visitor {
-        type Value = i64;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a 64-bit integer, as a string or a number")
-        }
-
-        fn visit_i64<E>(self, number: i64) -> Result<i64, E> {
-            Ok(number)
-        }
-
-        fn visit_u64<E: de::Error>(self, number: u64) -> Result<i64, E> {
-            i64::try_from(number).map_err(|_| E::invalid_value(de::Unexpected::Unsigned(number), &self))
-        }
-
-        fn visit_str<E: de::Error>(self, text: &str) -> Result<i64, E> {
-            text.parse().map_err(|_| E::invalid_value(de::Unexpected::Str(text), &self))
-        }
-
-        fn visit_unit<E>(self) -> Result<i64, E> {
-            Ok(0)
-        }
+    if !deserializer.is_human_readable() {
+        return i64::deserialize(deserializer);
     }
-
-    if deserializer.is_human_readable() {
-        deserializer.deserialize_any(Visitor)
-    } else {
-        i64::deserialize(deserializer)
-    }
+    let number = match Value::deserialize(deserializer)? {
+        Value::Null => Some(0),
+        Value::String(text) => text.parse().ok(),
+        other => other.as_i64(),
+    };
+    number.ok_or_else(|| de::Error::custom("expected a 64-bit integer, as a string or a number"))
 }
 
 /// Reads a value, or the default from `null`.
@@ -89,48 +71,22 @@ where
     }
 }
 
-/// An enum of etcd's API.
-pub trait Named: Copy + Default + 'static {
-    /// The name and the value of each variant. The position in the list is the number of the variant.
-    const NAMES: &'static [(&'static str, Self)];
-}
-
-/// Reads an enum from its name or its number.
+/// Reads an enum from the name of a variant, or from its position.
 pub fn named<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
-    T: Named + Deserialize<'de>,
+    T: Deserialize<'de> + Default,
 {
-    struct Visitor<T>(PhantomData<T>);
-
-    impl<T: Named> de::Visitor<'_> for Visitor<T> {
-        type Value = T;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("one of")?;
-            T::NAMES.iter().enumerate().try_for_each(|(number, (name, _))| write!(f, " {name} ({number})"))
-        }
-
-        fn visit_u64<E>(self, number: u64) -> Result<T, E> {
-            // Like etcd, this accepts numbers without a meaning.
-            let found = usize::try_from(number).ok().and_then(|number| T::NAMES.get(number));
-            Ok(found.map_or_else(T::default, |(_, value)| *value))
-        }
-
-        fn visit_str<E: de::Error>(self, text: &str) -> Result<T, E> {
-            let found = T::NAMES.iter().find(|(name, _)| *name == text);
-            found.map(|(_, value)| *value).ok_or_else(|| E::invalid_value(de::Unexpected::Str(text), &self))
-        }
-
-        fn visit_unit<E>(self) -> Result<T, E> {
-            Ok(T::default())
-        }
+    if !deserializer.is_human_readable() {
+        return T::deserialize(deserializer);
     }
-
-    if deserializer.is_human_readable() {
-        deserializer.deserialize_any(Visitor(PhantomData))
-    } else {
-        T::deserialize(deserializer)
+    match Value::deserialize(deserializer)? {
+        Value::String(name) => T::deserialize(name.into_deserializer()),
+        other => {
+            let position: u32 = nullable(other).map_err(de::Error::custom)?;
+            // Like etcd, this accepts numbers without a meaning.
+            T::deserialize(position.into_deserializer()).or_else(|_: D::Error| Ok(T::default()))
+        }
     }
 }
 

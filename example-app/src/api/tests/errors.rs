@@ -39,7 +39,7 @@ async fn malformed_requests_are_rejected_and_change_nothing() {
     }
     assert_eq!(get(&keys, "/v3/kv/put").await.0, 405);
     let (_, answer) = post(&keys, "/v3/kv/range", r#"{"key": "YQ==", "sort_order": "UP"}"#).await;
-    assert!(answer["message"].as_str().is_some_and(|text| text.contains("DESCEND (2)")), "{answer}");
+    assert!(answer["message"].as_str().is_some_and(|text| text.contains("DESCEND")), "{answer}");
     assert_eq!(post(&keys, "/v3/maintenance/status", "{}").await.1["header"]["revision"], "1");
 }
 

@@ -3,10 +3,7 @@
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::store::{
-    Filter,
-    json::{self, Named},
-};
+use crate::store::{Filter, json};
 
 /// A request of a client. It has one of these fields.
 #[derive(Default, Deserialize)]
@@ -59,25 +56,22 @@ pub(super) struct Cancel {
 pub(super) struct Progress {}
 
 #[derive(Deserialize)]
-struct Unwanted(#[serde(deserialize_with = "json::named")] Change);
+struct Unwanted(#[serde(deserialize_with = "json::named")] FilterType);
 
 #[derive(Clone, Copy, Default, PartialEq, Deserialize)]
-enum Change {
+#[serde(rename_all = "UPPERCASE")]
+enum FilterType {
     #[default]
-    Put,
-    Delete,
-}
-
-impl Named for Change {
-    const NAMES: &'static [(&'static str, Change)] = &[("NOPUT", Change::Put), ("NODELETE", Change::Delete)];
+    NoPut,
+    NoDelete,
 }
 
 impl Create {
     pub(super) fn filter(self) -> Filter {
         let is_unwanted = |change| self.filters.iter().any(|unwanted| unwanted.0 == change);
         Filter {
-            no_put: is_unwanted(Change::Put),
-            no_delete: is_unwanted(Change::Delete),
+            no_put: is_unwanted(FilterType::NoPut),
+            no_delete: is_unwanted(FilterType::NoDelete),
             prev_kv: self.prev_kv,
             // Like etcd: an empty key stands for the first possible key.
             key: if self.key.is_empty() { Bytes::from_static(b"\0") } else { self.key },
