@@ -2,22 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actix_web::{HttpResponse, rt, web};
+use actix_web::{HttpRequest, rt, web};
 use raft_actor::{Consistency, Node, Sessions, sessions::SessionOutput};
+use raft_actor_client::requests::CONSISTENCY_HEADER;
+use raft_net_http::api::SessionHeaders;
 use tokio::{
     sync::{Mutex, Semaphore},
     time::timeout,
 };
 
 use super::{
-    Api, PREFIXES,
+    Answer, Api,
     body::Body,
-    consistency::Wanted,
     error::ApiError,
-    leases, maintenance,
     outgoing::Outgoing,
-    post,
-    session::{self, InSession},
     space::Space,
     watch::{self, Watches},
 };
@@ -39,49 +37,40 @@ pub struct Keys {
     step: Mutex<()>,
 }
 
-async fn put(keys: web::Data<Keys>, session: InSession, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn put(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let put: Put = body.decode()?;
-    keys.write(session, Command::Put(put)).await
+    keys.write(&http, Command::Put(put)).await
 }
 
-async fn range(keys: web::Data<Keys>, wanted: Wanted, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn range(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let range: Range = body.decode()?;
     range.check()?;
-    let consistency = wanted.or_serializable(range.serializable);
+    let consistency = consistency(&http, range.serializable)?;
     let response = keys.api.unless_rejected(keys.read(range, consistency)).await?;
     keys.answer_read(response).await
 }
 
-async fn delete_range(
-    keys: web::Data<Keys>,
-    session: InSession,
-    body: Body,
-) -> Result<HttpResponse, ApiError> {
+pub(super) async fn delete_range(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let delete: DeleteRange = body.decode()?;
-    keys.write(session, Command::DeleteRange(delete)).await
+    keys.write(&http, Command::DeleteRange(delete)).await
 }
 
-async fn txn(
-    keys: web::Data<Keys>,
-    session: InSession,
-    wanted: Wanted,
-    body: Body,
-) -> Result<HttpResponse, ApiError> {
+pub(super) async fn txn(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let txn: Txn = body.decode()?;
     if !txn.only_reads() {
-        return keys.write(session, Command::Txn(txn)).await;
+        return keys.write(&http, Command::Txn(txn)).await;
     }
-    let consistency = wanted.or_serializable(txn.is_serializable());
+    let consistency = consistency(&http, txn.is_serializable())?;
     let read = keys.node().read_with(consistency, move |store| store.machine().read_txn(&txn));
     let response = keys.api.unless_rejected(read).await?;
     keys.answer_read(response).await
 }
 
 /// Answers when this node has deleted the old versions, regardless of `physical`.
-async fn compaction(keys: web::Data<Keys>, session: InSession, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn compaction(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let compact: Compact = body.decode()?;
     keys.compact_before(compact.revision).await?;
-    keys.write(session, Command::Compact(compact)).await
+    keys.write(&http, Command::Compact(compact)).await
 }
 
 impl Keys {
@@ -105,7 +94,9 @@ impl Keys {
         &self.api.node
     }
 
-    pub(super) async fn write(&self, session: InSession, command: Command) -> Result<HttpResponse, ApiError> {
+    /// Submits a command, in the session that the headers name, if any.
+    pub(super) async fn write(&self, http: &HttpRequest, command: Command) -> Answer {
+        let session = SessionHeaders::read(http.headers()).map_err(ApiError::invalid)?;
         command.check()?;
         self.check_space(&command).await?;
         match self.api.unless_rejected(self.node().write(session.command(command))).await? {
@@ -139,37 +130,17 @@ impl Keys {
         Ok(self.node().read_with(consistency, step).await??)
     }
 
-    pub(super) async fn answer_read(&self, response: Response) -> Result<HttpResponse, ApiError> {
+    pub(super) async fn answer_read(&self, response: Response) -> Answer {
         self.outgoing.send(self.api.header(response.revision), response.result?).await
     }
 }
 
-/// Adds the routes for keys.
-pub fn routes(keys: web::Data<Keys>) -> impl FnOnce(&mut web::ServiceConfig) {
-    move |config| {
-        config.app_data(keys).configure(session::routes);
-        config.configure(leases::routes).configure(maintenance::routes).configure(watch::routes);
-        for prefix in PREFIXES {
-            config
-                .service(post(&format!("{prefix}/kv/put"), put))
-                .service(post(&format!("{prefix}/kv/range"), range))
-                .service(post(&format!("{prefix}/kv/deleterange"), delete_range))
-                .service(post(&format!("{prefix}/kv/txn"), txn))
-                .service(post(&format!("{prefix}/kv/compaction"), compaction));
-        }
-    }
-}
-
-/// A witness has no keys. It rejects all requests for keys with status 503, so that clients ask another node.
-pub fn witness_routes(config: &mut web::ServiceConfig) {
-    let reject = || async {
-        let words = "this node is a witness: it votes, but stores no keys; ask another member";
-        Err::<HttpResponse, _>(ApiError::unavailable(words))
+/// Returns the consistency of a read. The header `Raft-Consistency` overrides `serializable` in the body.
+fn consistency(http: &HttpRequest, serializable: bool) -> Result<Consistency, ApiError> {
+    let Some(value) = http.headers().get(CONSISTENCY_HEADER) else {
+        return Ok(if serializable { Consistency::Local } else { Consistency::Linearizable });
     };
-    for prefix in PREFIXES {
-        for group in ["kv", "lease", "watch"] {
-            config.service(web::resource(format!("{prefix}/{group}{{rest:.*}}")).to(reject));
-        }
-    }
-    config.service(web::resource("/raft/session").to(reject));
+    let invalid =
+        |advice| ApiError::invalid(format!("the header {CONSISTENCY_HEADER} is not valid: {advice}"));
+    value.to_str().unwrap_or_default().trim().parse().map_err(invalid)
 }

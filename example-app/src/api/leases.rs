@@ -2,23 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse, web};
 use raft_actor::{
     Sessions,
     error::WriteError,
     sessions::{SessionCommand, SessionOutput},
 };
-use serde::Serialize;
+use serde_json::json;
 
-use super::{
-    Keys, PREFIXES,
-    body::Body,
-    error::ApiError,
-    json, post,
-    response::{self, Header},
-    session::InSession,
-};
-use crate::store::{Command, LeaseAction, LeaseRequest, Response, Store, json::write_number};
+use super::{Answer, Keys, body::Body, error::ApiError, response};
+use crate::store::{Command, LeaseAction, LeaseRequest, Response, Store};
 
 /// How long a node tries to renew a lease while the cluster changes its leader.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,46 +19,27 @@ const RENEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two attempts.
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) fn routes(config: &mut web::ServiceConfig) {
-    for prefix in PREFIXES {
-        config
-            .service(post(&format!("{prefix}/lease/grant"), grant))
-            .service(post(&format!("{prefix}/lease/keepalive"), keep_alive));
-        // etcd has these routes twice.
-        for group in ["lease", "kv/lease"] {
-            config
-                .service(post(&format!("{prefix}/{group}/timetolive"), time_to_live))
-                .service(post(&format!("{prefix}/{group}/revoke"), revoke))
-                .service(post(&format!("{prefix}/{group}/leases"), leases));
-        }
-    }
-}
-
-async fn grant(keys: web::Data<Keys>, session: InSession, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn grant(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let mut request: LeaseRequest = body.decode()?;
     if request.id == 0 {
         // The id is random, so that a client with an old id can't renew the lease of another client, even if
         // the cluster was restored from a backup. JavaScript and Lua can represent numbers below 2^53.
         request.id = fastrand::i64(1..1 << 53);
     }
-    keys.write(session, Command::Lease(LeaseAction::Grant, request)).await
+    keys.write(&http, Command::Lease(LeaseAction::Grant, request)).await
 }
 
-async fn time_to_live(
-    keys: web::Data<Keys>,
-    session: InSession,
-    body: Body,
-) -> Result<HttpResponse, ApiError> {
-    keys.write(session, Command::Lease(LeaseAction::TimeToLive, body.decode()?)).await
+pub(super) async fn time_to_live(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
+    keys.write(&http, Command::Lease(LeaseAction::TimeToLive, body.decode()?)).await
 }
 
-async fn revoke(keys: web::Data<Keys>, session: InSession, body: Body) -> Result<HttpResponse, ApiError> {
-    keys.write(session, Command::Lease(LeaseAction::Revoke, body.decode()?)).await
+pub(super) async fn revoke(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
+    keys.write(&http, Command::Lease(LeaseAction::Revoke, body.decode()?)).await
 }
 
 /// Renews one lease after the other. If that fails, returns an error with a status, because clients would
 /// take an answer without a TTL for a lease that has expired.
-async fn keep_alive(keys: web::Data<Keys>, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn keep_alive(keys: web::Data<Keys>, body: Body) -> Answer {
     let mut lines = String::new();
     for request in body.decode_all::<LeaseRequest>()? {
         let Response { revision, result } = keys.api.unless_rejected(keys.renew(request)).await?;
@@ -75,22 +49,11 @@ async fn keep_alive(keys: web::Data<Keys>, body: Body) -> Result<HttpResponse, A
     Ok(HttpResponse::Ok().content_type("application/json").body(lines))
 }
 
-async fn leases(keys: web::Data<Keys>) -> Result<HttpResponse, ApiError> {
-    #[derive(Serialize)]
-    struct LeasesJson {
-        header: Header,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
-        leases: Vec<LeaseJson>,
-    }
-    #[derive(Serialize)]
-    struct LeaseJson {
-        #[serde(rename = "ID", serialize_with = "write_number")]
-        id: i64,
-    }
+pub(super) async fn leases(keys: web::Data<Keys>) -> Answer {
     let read = |store: &Sessions<Store>| (store.machine().summary().revision, store.machine().leases());
     let (revision, ids) = keys.api.unless_rejected(keys.node().read(read)).await?;
-    let leases = ids.into_iter().map(|id| LeaseJson { id }).collect();
-    Ok(json(&LeasesJson { header: keys.api.header(revision), leases }))
+    let leases: Vec<_> = ids.iter().map(|id| json!({ "ID": id.to_string() })).collect();
+    Ok(keys.api.answer(revision, json!({ "leases": leases })))
 }
 
 impl Keys {

@@ -1,4 +1,4 @@
-//! Membership changes: etcd's routes `/v3/cluster/member/add`, `promote`, `remove` and `update`.
+//! The routes under `/v3/cluster/member/`, and the route that transfers leadership.
 //!
 //! etcd generates the id of a new member. Here, the id is also stored in the node's directory, so a request
 //! may set it (`ID`). By default, it is the highest id of all members plus 1. Start the new node with this id
@@ -7,37 +7,17 @@
 //! A new node gets a vote only after it has caught up. If it is added as a voter, it starts as a learner and
 //! is promoted automatically.
 
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use raft_actor::{
     membership::MembershipChange, node::Node, state_machine::BatchStateMachine, status::Status, types::NodeId,
 };
-use raft_net_http::RequestGuard;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::json;
 
-use super::{
-    Api, PREFIXES,
-    body::Body,
-    cluster::{MemberJson, member},
-    error::ApiError,
-    json, post,
-    response::Header,
-};
+use super::{Answer, Api, body::Body, error::ApiError, response::without_defaults};
 use crate::store::json as scalars;
 
-/// Adds the routes, which only operators may use.
-pub(super) fn routes<S: BatchStateMachine>(operators: &RequestGuard) -> impl FnOnce(&mut web::ServiceConfig) {
-    move |config| {
-        for prefix in PREFIXES {
-            let path = |name: &str| format!("{prefix}/cluster/member/{name}");
-            config
-                .service(post(&path("add"), add::<S>).wrap(operators.clone()))
-                .service(post(&path("promote"), promote::<S>).wrap(operators.clone()))
-                .service(post(&path("remove"), remove::<S>).wrap(operators.clone()))
-                .service(post(&path("update"), update::<S>).wrap(operators.clone()));
-        }
-    }
-}
-
+/// The fields of all requests in this file.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct MemberBody {
@@ -50,6 +30,11 @@ struct MemberBody {
     /// Whether the node is a witness. etcd does not have this field.
     #[serde(rename = "isWitness", alias = "is_witness", deserialize_with = "scalars::nullable")]
     is_witness: bool,
+    #[serde(deserialize_with = "scalars::nullable")]
+    linearizable: bool,
+    /// The new leader. 0 selects the most up-to-date node, which etcd does not support.
+    #[serde(rename = "targetID", alias = "target_id", deserialize_with = "scalars::number")]
+    target: i64,
 }
 
 impl MemberBody {
@@ -74,15 +59,15 @@ fn is_address(text: &str) -> bool {
     })
 }
 
-#[derive(Serialize)]
-struct MembersJson {
-    header: Header,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    member: Option<MemberJson>,
-    members: Vec<MemberJson>,
+pub(super) async fn list<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
+    // By default, clients can find the other nodes even while there is no leader.
+    if body.decode::<MemberBody>()?.linearizable {
+        api.barrier().await?;
+    }
+    api.answer_members(None).await
 }
 
-async fn add<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn add<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let request: MemberBody = body.decode()?;
     let address = request.address()?;
     let members = api.members_now().await?.membership;
@@ -102,25 +87,25 @@ async fn add<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Result
     if !request.is_learner {
         promote_when_ready(api.node.clone(), node);
     }
-    api.answer_members(Some(node)).await
+    api.answer_change(Some(node)).await
 }
 
-async fn promote<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn promote<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let node = body.decode::<MemberBody>()?.node()?;
     if api.members_now().await?.membership.voters().contains(&node) {
         return Err(ApiError::not_a_learner());
     }
     api.node.change_membership(MembershipChange::new().promote(node)).await?;
-    api.answer_members(None).await
+    api.answer_change(None).await
 }
 
-async fn remove<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn remove<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let node = body.decode::<MemberBody>()?.node()?;
     api.node.change_membership(MembershipChange::new().remove(node)).await?;
-    api.answer_members(None).await
+    api.answer_change(None).await
 }
 
-async fn update<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn update<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let request: MemberBody = body.decode()?;
     let (node, address) = (request.node()?, request.address()?);
     let members = api.members_now().await?.membership;
@@ -128,7 +113,15 @@ async fn update<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Res
         return Err(ApiError::peer_urls_exist());
     }
     api.node.change_membership(MembershipChange::new().set_address(node, address)).await?;
-    api.answer_members(None).await
+    api.answer_change(None).await
+}
+
+/// Only the leader can do this, as in etcd.
+pub(super) async fn transfer_leadership<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
+    let target = u64::try_from(body.decode::<MemberBody>()?.target);
+    let target = target.map_err(|_| ApiError::invalid("etcdserver: targetID must not be negative"))?;
+    api.node.transfer_leadership((target > 0).then_some(NodeId(target))).await?;
+    Ok(api.answer(api.summary().await?.revision, json!({})))
 }
 
 /// Promotes a new member as soon as it has caught up. Returns immediately.
@@ -156,21 +149,29 @@ impl<S: BatchStateMachine> Api<S> {
         Ok(self.node.status().await)
     }
 
-    /// Returns the status after a change. If this node cannot confirm that it is up to date, returns what it
-    /// knows.
-    async fn members_after_change(&self) -> Status {
-        match self.members_now().await {
-            Ok(status) => status,
-            Err(_) => self.node.status().await,
-        }
+    async fn answer_change(&self, added: Option<NodeId>) -> Answer {
+        // The change has succeeded. If this node cannot catch up, it returns the members that it knows.
+        let _ = self.members_now().await;
+        self.answer_members(added).await
     }
 
-    async fn answer_members(&self, added: Option<NodeId>) -> Result<HttpResponse, ApiError> {
-        let status = self.members_after_change().await;
-        let summary = self.summary().await?;
-        let members = status.membership.nodes().map(|node| member(self, &status, node)).collect();
-        let header = self.header(summary.revision);
-        let member = added.map(|node| member(self, &status, node));
-        Ok(json(&MembersJson { header, member, members }))
+    async fn answer_members(&self, added: Option<NodeId>) -> Answer {
+        let members = self.node.status().await.membership;
+        let member = |node: NodeId| {
+            let peer = members.address(node).unwrap_or_default();
+            let client = self.client_addresses.get(&node).map_or(peer, String::as_str);
+            without_defaults(json!({
+                "ID": node.0.to_string(),
+                "name": format!("node{node}"),
+                "peerURLs": [format!("{}://{peer}", self.scheme)],
+                "clientURLs": [format!("{}://{client}", self.scheme)],
+                "isLearner": members.learners().contains(&node),
+                "isWitness": members.is_witness(node),
+                "priority": members.priorities().get(&node),
+            }))
+        };
+        let all: Vec<_> = members.nodes().map(member).collect();
+        Ok(self
+            .answer(self.summary().await?.revision, json!({ "member": added.map(member), "members": all })))
     }
 }

@@ -4,18 +4,17 @@
 //! the routes for the key-value store.
 
 mod body;
-mod cluster;
-mod consistency;
 mod error;
-mod health;
 mod keys;
 mod leases;
 mod maintenance;
 mod members;
 mod outgoing;
 mod response;
+mod routes;
 mod session;
 mod space;
+mod status;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -29,7 +28,7 @@ use std::{
     time::Duration,
 };
 
-use actix_web::{FromRequest, Handler, HttpResponse, Resource, Responder, ResponseError, rt, web};
+use actix_web::{HttpResponse, rt};
 use raft_actor::{
     error::ReadError,
     events::{EventKind, Events},
@@ -40,23 +39,23 @@ use raft_actor::{
     types::{ClusterId, NodeId},
 };
 use raft_net_http::RequestGuard;
-use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use self::{error::ApiError, response::Header};
 use crate::store::Summary;
 
 pub use self::{
-    keys::{Keys, routes as key_routes, witness_routes},
+    keys::Keys,
+    routes::{key_routes, routes, witness_routes},
     space::compact_automatically,
 };
 
 /// The version of etcd that this API is compatible with. Clients use it to find out which features exist.
 pub const API_VERSION: &str = "3.5.0";
 
-/// The path prefixes of the routes that etcd has, too. etcd 3.5 has only the first two, and old clients use
-/// the last one.
-const PREFIXES: [&str; 3] = ["/v3", "/v3beta", "/v3alpha"];
+/// The result of a handler.
+type Answer = Result<HttpResponse, ApiError>;
 
 /// If a request has no answer after this time, check whether the other nodes reject this node.
 const REJECTED_AFTER: Duration = Duration::from_millis(500);
@@ -154,9 +153,10 @@ impl<S: BatchStateMachine> Api<S> {
         self.node.read_with(Consistency::Local, self.summary).await
     }
 
-    /// Returns the revision of this node's own store, or 0 if the node has stopped.
-    async fn revision(&self) -> i64 {
-        self.summary().await.map_or(0, |summary| summary.revision)
+    /// Adds the header to the fields of an answer, and omits those that are zero, false or empty.
+    fn answer(&self, revision: i64, mut fields: Value) -> HttpResponse {
+        fields["header"] = json!(self.header(revision));
+        HttpResponse::Ok().json(response::without_defaults(fields))
     }
 
     fn header(&self, revision: i64) -> Header {
@@ -176,42 +176,4 @@ async fn follow_term(mut events: Events, term: Arc<AtomicU64>) {
         };
         term.fetch_max(new.0, Ordering::Relaxed);
     }
-}
-
-/// Adds the routes about a node and its cluster.
-pub fn routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut web::ServiceConfig) {
-    move |config| {
-        config
-            .app_data(api.clone())
-            .configure(cluster::routes::<S>(&api.operators))
-            .configure(members::routes::<S>(&api.operators))
-            .configure(health::routes::<S>)
-            .default_service(web::to(|| async { ApiError::not_found().error_response() }));
-    }
-}
-
-fn post<F, Args>(path: &str, handler: F) -> Resource
-where
-    F: Handler<Args>,
-    Args: FromRequest + 'static,
-    F::Output: Responder + 'static,
-{
-    web::resource(path).route(web::post().to(handler)).default_service(web::to(wrong_method))
-}
-
-fn get<F, Args>(path: &str, handler: F) -> Resource
-where
-    F: Handler<Args>,
-    Args: FromRequest + 'static,
-    F::Output: Responder + 'static,
-{
-    web::resource(path).route(web::get().to(handler)).default_service(web::to(wrong_method))
-}
-
-async fn wrong_method() -> HttpResponse {
-    ApiError::method_not_allowed().error_response()
-}
-
-fn json(answer: &impl Serialize) -> HttpResponse {
-    HttpResponse::Ok().content_type("application/json").body(response::json(answer))
 }

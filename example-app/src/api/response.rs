@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::store::{
     AlarmKind, KeyValue, Reply,
@@ -57,6 +58,16 @@ pub(super) fn size_of(reply: &Reply) -> usize {
 pub(super) fn json(answer: &impl Serialize) -> String {
     // This fails only for maps with keys that are not strings, and answers contain none.
     serde_json::to_string(answer).expect("answers consist of strings, numbers and lists")
+}
+
+/// Removes the fields of an object that are zero, false or empty. Frequent answers have structs instead,
+/// because those are faster.
+pub(super) fn without_defaults(mut object: Value) -> Value {
+    let defaults = [Value::Null, json!(false), json!("0"), json!([])];
+    if let Value::Object(fields) = &mut object {
+        fields.retain(|_, value| !defaults.contains(value));
+    }
+    object
 }
 
 /// A version of a key. If it deleted the key, most fields are 0.

@@ -12,21 +12,17 @@ use actix_ws::{AggregatedMessage, AggregatedMessageStream, Session};
 use futures_util::stream::unfold;
 
 use self::{requests::WatchRequest, stream::WatchStream};
-use super::{Keys, PREFIXES, body, body::Body, error::ApiError, wrong_method};
+use super::{
+    Answer, Keys,
+    body::{self, Body},
+};
 
 pub(super) use self::notifier::{Watches, notify};
 
 /// The maximum size of a request on a WebSocket, in bytes.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-pub(super) fn routes(config: &mut web::ServiceConfig) {
-    for prefix in PREFIXES {
-        let resource = web::resource(format!("{prefix}/watch")).default_service(web::to(wrong_method));
-        config.service(resource.route(web::post().to(watch)).route(web::get().to(open_socket)));
-    }
-}
-
-async fn watch(keys: web::Data<Keys>, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn watch(keys: web::Data<Keys>, body: Body) -> Answer {
     let mut stream = WatchStream::new(keys);
     for request in body.decode_all()? {
         stream.request(Ok(request)).await;
@@ -39,7 +35,7 @@ async fn watch(keys: web::Data<Keys>, body: Body) -> Result<HttpResponse, ApiErr
     Ok(HttpResponse::Ok().content_type("application/json").streaming(lines))
 }
 
-async fn open_socket(
+pub(super) async fn open_socket(
     keys: web::Data<Keys>,
     request: HttpRequest,
     payload: web::Payload,
