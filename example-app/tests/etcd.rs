@@ -69,6 +69,26 @@ fn the_answers_equal_those_of_etcd() {
     assert_eq!(answers.lines().count(), recorded.lines().count());
 }
 
+#[test]
+fn the_metrics_include_those_of_etcds_alert_rules() {
+    let cluster = Cluster::started(PROGRAM, 1);
+    for value in ["1", "2"] {
+        assert_eq!(cluster.put(1, "a", value).0, 200);
+    }
+    let mut answer = begin(&cluster.address(1), "GET /metrics");
+    let text = answer.body_mut().read_to_string().expect("the answer is text");
+    for expected in [
+        "etcd_server_has_leader 1",
+        "etcd_server_leader_changes_seen_total 1",
+        "etcd_server_quota_backend_bytes 2147483648",
+        "etcd_mvcc_db_total_size_in_bytes 404",
+        "etcd_mvcc_db_total_size_in_use_in_bytes 202",
+        "raft_leader_changes_total 1",
+    ] {
+        assert!(text.lines().any(|line| line == expected), "{expected} is missing: {text}");
+    }
+}
+
 fn is_request(line: &str) -> bool {
     ["GET ", "POST ", "STREAM "].iter().any(|method| line.trim_start().starts_with(method))
 }

@@ -2,6 +2,7 @@
 
 use actix_web::{FromRequest, Handler, HttpResponse, Resource, Responder, ResponseError, web};
 use raft_actor::BatchStateMachine;
+use raft_actor_admin::metrics::AppMetrics;
 
 use super::{Api, Keys, error::ApiError, keys, leases, maintenance, members, session, status, watch};
 
@@ -36,7 +37,8 @@ pub fn key_routes(keys: web::Data<Keys>) -> impl FnOnce(&mut web::ServiceConfig)
                 post(prefix, "auth/authenticate", maintenance::authenticate),
             ]);
         }
-        config.app_data(keys).service(post("/raft", "session", session::open));
+        config.app_data(keys.clone()).service(post("/raft", "session", session::open));
+        config.app_data(AppMetrics::new(move || status::metrics(keys.clone())));
     }
 }
 

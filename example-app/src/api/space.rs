@@ -28,7 +28,7 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The limits of the store.
 pub(super) struct Space {
-    bytes_max: u64,
+    pub(super) bytes_max: u64,
     revisions: i64,
     /// How many bytes this node can accept before the next check.
     unchecked_bytes: AtomicU64,

@@ -1,11 +1,11 @@
-//! The routes that describe a node: its version, its health and its status.
+//! The routes that describe a node: its version, its health, its status and its metrics.
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use raft_actor::{BatchStateMachine, error::ReadError};
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::{API_VERSION, Answer, Api, body::Body, error::ApiError};
+use super::{API_VERSION, Answer, Api, Keys, body::Body, error::ApiError};
 use crate::store::AlarmKind;
 
 pub(super) async fn version() -> HttpResponse {
@@ -54,4 +54,20 @@ pub(super) async fn status<S: BatchStateMachine>(api: web::Data<Api<S>>, body: B
         "isLearner": status.membership.learners().contains(&status.id),
     });
     Ok(api.answer(summary.revision, fields))
+}
+
+/// Returns the metrics that etcd's alert rules use, in the text format of Prometheus.
+pub(super) async fn metrics(keys: web::Data<Keys>) -> String {
+    let has_leader = keys.node().status().await.leader.is_some();
+    let leader_changes = keys.node().meters().await.unwrap_or_default().leader_changes;
+    let mut metrics = vec![
+        ("etcd_server_has_leader", "gauge", u64::from(has_leader)),
+        ("etcd_server_leader_changes_seen_total", "counter", leader_changes),
+        ("etcd_server_quota_backend_bytes", "gauge", keys.space.bytes_max),
+    ];
+    if let Ok(summary) = keys.api.summary().await {
+        metrics.push(("etcd_mvcc_db_total_size_in_bytes", "gauge", summary.bytes));
+        metrics.push(("etcd_mvcc_db_total_size_in_use_in_bytes", "gauge", summary.live_bytes));
+    }
+    metrics.iter().map(|(name, kind, value)| format!("# TYPE {name} {kind}\n{name} {value}\n")).collect()
 }

@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, fmt, ops::AddAssign};
 
 use actix_web::{HttpResponse, web};
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, prometheus_text},
@@ -25,7 +25,7 @@ use raft_actor_client::{Cluster, NodeStatus, cluster::NodeReport};
 
 use crate::Shared;
 
-pub(crate) async fn metrics(shared: web::Data<Shared>) -> HttpResponse {
+pub(crate) async fn metrics(shared: web::Data<Shared>, app: Option<web::Data<AppMetrics>>) -> HttpResponse {
     let reports = shared.process.statuses().await.into_iter().map(async |(node, status)| Report {
         cluster_id: shared.process.cluster_id,
         is_in_groups: shared.process.groups().is_some(),
@@ -36,7 +36,7 @@ pub(crate) async fn metrics(shared: web::Data<Shared>) -> HttpResponse {
     let report = Reports(join_all(reports).await);
     let mut registry = Registry::default();
     registry.register_collector(Box::new(report));
-    let mut text = String::new();
+    let mut text = if let Some(app) = app { app.get_ref().0().await } else { String::new() };
     match prometheus_text::encode(&mut text, &registry) {
         Ok(()) => HttpResponse::Ok().content_type(prometheus_text::CONTENT_TYPE).body(text),
         Err(error) => {
@@ -55,6 +55,18 @@ pub struct Report {
     meters: Meters,
     /// When this node has last sent a complete backup, in seconds since 1970.
     last_backup: Option<u64>,
+}
+
+/// The metrics of your application. Pass them to `app_data` of actix-web, and `GET /metrics` includes them.
+pub struct AppMetrics(Box<dyn Fn() -> LocalBoxFuture<'static, String>>);
+
+impl AppMetrics {
+    /// Calls `read` for each request. It must return complete lines in the text format of Prometheus.
+    pub fn new<F: Future<Output = String> + 'static>(
+        read: impl Fn() -> F + 'static,
+    ) -> web::Data<AppMetrics> {
+        web::Data::new(AppMetrics(Box::new(move || Box::pin(read()))))
+    }
 }
 
 /// A metric of a node.
