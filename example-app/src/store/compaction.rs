@@ -37,6 +37,10 @@ impl Store {
     /// Returns the revisions at which to compact before `revision`, so that no compaction handles more than
     /// about [`COMPACTION_STEP`] changes. Other commands wait for each compaction.
     pub fn compaction_steps(&self, revision: i64) -> Vec<i64> {
+        if revision > self.revision {
+            // The compaction will fail, so it must delete nothing.
+            return Vec::new();
+        }
         let steps = (COMPACTION_STEP..self.history.len()).step_by(COMPACTION_STEP);
         steps.map(|at| self.history[at].mod_revision).take_while(|step| *step < revision).collect()
     }

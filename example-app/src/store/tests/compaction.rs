@@ -40,6 +40,7 @@ fn a_long_compaction_has_several_steps() {
     let steps = store.compaction_steps(last);
     assert_eq!(steps, [COMPACTION_STEP as i64 + 2]);
     assert!(store.compaction_steps(1000).is_empty());
+    assert!(store.compaction_steps(last + 1).is_empty(), "a rejected compaction deletes nothing");
     for step in steps {
         compact(&mut store, step);
     }
