@@ -5,7 +5,7 @@
 
 use std::{error::Error, process::ExitCode};
 
-use actix_web::{rt, web};
+use actix_web::web;
 use example_app::{
     api::{self, Api, Keys},
     commands,
@@ -39,7 +39,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
     let api = web::Data::new(api);
     let (bytes_max, revisions) = (settings.quota_backend_bytes, settings.auto_compaction_retention);
     let keys = web::Data::new(Keys::new(api.clone(), bytes_max, revisions));
-    rt::spawn(api::compact_automatically(keys.clone()));
+    api::compact_automatically(&keys);
     let routes = move |app: &mut web::ServiceConfig| {
         app.configure(api::key_routes(keys.clone())).configure(api::routes(api.clone()));
     };

@@ -16,7 +16,7 @@ use super::{
     body::Body,
     error::ApiError,
     outgoing::Outgoing,
-    space::Space,
+    space::{Space, compact_before},
     watch::{self, Watches},
 };
 use crate::store::{Command, Compact, DeleteRange, Put, Range, Response, Scan, Store, Txn};
@@ -69,7 +69,7 @@ pub(super) async fn txn(keys: web::Data<Keys>, http: HttpRequest, body: Body) ->
 /// Answers when this node has deleted the old versions, regardless of `physical`.
 pub(super) async fn compaction(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let compact: Compact = body.decode()?;
-    keys.compact_before(compact.revision).await?;
+    compact_before(keys.node(), compact.revision).await?;
     keys.write(&http, Command::Compact(compact)).await
 }
 

@@ -1,30 +1,24 @@
 //! Keeps the store within its quota.
 //!
-//! If old versions need too much memory, the leader deletes the older ones. If the store is full anyway,
-//! nodes reject writes that need space before these writes enter the log. Deletions still work.
+//! If old versions need too much memory, the leader deletes the older ones. If a write does not fit anyway,
+//! its node rejects it and raises the alarm `NOSPACE`, as in etcd. Deletions still work.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-use actix_web::web;
-use raft_actor::{
-    error::{ReadError, WriteError},
-    node::Consistency,
-    sessions::{SessionCommand, SessionOutput, Sessions},
-    types::Role,
-};
+use raft_actor::{Consistency, Node, Sessions, error::WriteError, sessions::SessionCommand};
 
 use super::{Keys, error::ApiError};
-use crate::store::{Command, Compact, Response, Store, StoreError};
+use crate::store::{AlarmAction, AlarmKind, AlarmRequest, Command, Compact, Store, StoreError};
 
 /// How many bytes of writes a node accepts before it checks the size of the store again. So the store can
 /// exceed the quota by this size per node, plus the writes in flight.
 const STEP_BYTES: u64 = 16 << 20;
 
 /// How often the leader checks whether old versions need too much memory.
-pub(super) const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The limits of the store.
 pub(super) struct Space {
@@ -41,65 +35,79 @@ impl Space {
     }
 }
 
-/// Deletes old versions when this is due, if this node is the leader. Returns when the node has stopped.
-pub async fn compact_automatically(keys: web::Data<Keys>) {
+/// Starts a task that deletes old versions whenever this node is the leader.
+pub fn compact_automatically(keys: &Keys) {
     let Space { bytes_max, revisions, .. } = keys.space;
-    loop {
-        tokio::time::sleep(CHECK_EVERY).await;
-        let due = move |store: &Sessions<Store>| store.machine().due_compaction(bytes_max, revisions);
-        let revision = match keys.node().read_with(Consistency::Local, due).await {
-            Ok(Some(revision)) => revision,
-            Err(ReadError::Stopped) => return,
-            _ => continue,
-        };
-        if keys.node().status().await.role != Role::Leader {
-            continue;
-        }
-        match keys.compact(revision).await {
-            Ok(SessionOutput::Output(Response { result: Ok(_), .. })) => {
-                tracing::info!(revision, "deleted old versions of keys");
+    let node = keys.node().clone();
+    let due = move |store: &Sessions<Store>| store.machine().due_compaction(bytes_max, revisions);
+    keys.node().while_leading("compaction", move |leading| {
+        let node = node.clone();
+        async move {
+            loop {
+                if let Ok(Some(revision)) = node.read_with(Consistency::Local, due).await {
+                    match compact(&node, revision).await {
+                        Ok(()) => tracing::info!(revision, "deleted old versions of keys"),
+                        Err(error) => tracing::warn!(%error, "cannot delete old versions; will retry"),
+                    }
+                }
+                leading.sleep(CHECK_EVERY).await;
             }
-            // A client has compacted a later revision in the meantime.
-            Ok(_) => {}
-            Err(error) => tracing::warn!(revision, %error, "cannot delete old versions of keys; will retry"),
         }
+    });
+}
+
+async fn compact(node: &Node<Sessions<Store>>, revision: i64) -> Result<(), WriteError> {
+    compact_before(node, revision).await?;
+    write(node, Command::Compact(Compact { revision })).await
+}
+
+/// Compacts up to a revision shortly before `revision`, in several commands. Other writes can run between
+/// them. After this, compacting at `revision` itself takes only some milliseconds.
+pub(super) async fn compact_before(node: &Node<Sessions<Store>>, revision: i64) -> Result<(), WriteError> {
+    let steps = move |store: &Sessions<Store>| store.machine().compaction_steps(revision);
+    for revision in node.read_with(Consistency::Local, steps).await.unwrap_or_default() {
+        write(node, Command::Compact(Compact { revision })).await?;
     }
+    Ok(())
+}
+
+/// Ignores the output of the command, because another node or a client may have done the same already.
+async fn write(node: &Node<Sessions<Store>>, command: Command) -> Result<(), WriteError> {
+    node.write(SessionCommand::WithoutSession(command)).await.map(drop)
 }
 
 impl Keys {
-    async fn compact(&self, revision: i64) -> Result<SessionOutput<Response>, WriteError> {
-        self.compact_before(revision).await?;
-        self.write_compact(revision).await
-    }
-
-    /// Compacts up to a revision shortly before `revision`, in several commands. Other writes can run between
-    /// them. After this, compacting at `revision` itself takes only some milliseconds.
-    pub(super) async fn compact_before(&self, revision: i64) -> Result<(), WriteError> {
-        let steps = move |store: &Sessions<Store>| store.machine().compaction_steps(revision);
-        for step in self.node().read_with(Consistency::Local, steps).await.unwrap_or_default() {
-            self.write_compact(step).await?;
-        }
-        Ok(())
-    }
-
-    async fn write_compact(&self, revision: i64) -> Result<SessionOutput<Response>, WriteError> {
-        self.node().write(SessionCommand::WithoutSession(Command::Compact(Compact { revision }))).await
-    }
-
     /// Returns an error if the command needs space and the store is full.
     pub(super) async fn check_space(&self, command: &Command) -> Result<(), ApiError> {
         let bytes = command.bytes();
-        let Space { bytes_max, unchecked_bytes, .. } = &self.space;
+        let Space { bytes_max, ref unchecked_bytes, .. } = self.space;
         let subtract = |left: u64| left.checked_sub(bytes);
         if unchecked_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract).is_ok() {
             return Ok(());
         }
-        // A linearizable read, because this node may be behind, and its store smaller than that of the
-        // others.
-        let size =
-            self.api.unless_rejected(self.node().read(|store| store.machine().summary().bytes)).await?;
-        let left = bytes_max.saturating_sub(size).checked_sub(bytes).ok_or(StoreError::NoSpace)?;
-        unchecked_bytes.store(left.min(STEP_BYTES), Ordering::Relaxed);
-        Ok(())
+        let read = move |store: &Sessions<Store>| {
+            (store.machine().summary(), store.machine().due_compaction(bytes_max, 0))
+        };
+        loop {
+            // A linearizable read, because this node may be behind.
+            let (summary, due) = self.api.unless_rejected(self.node().read(read)).await?;
+            if let Some(left) = bytes_max.checked_sub(summary.bytes + bytes) {
+                unchecked_bytes.store(left.min(STEP_BYTES), Ordering::Relaxed);
+                return Ok(());
+            }
+            match due {
+                _ if summary.alarm.is_some() => return Err(StoreError::NoSpace.into()),
+                // Fast writers can fill the store between two checks of the leader.
+                Some(revision) => compact(self.node(), revision).await?,
+                None => self.raise_alarm().await?,
+            }
+        }
+    }
+
+    async fn raise_alarm(&self) -> Result<(), WriteError> {
+        tracing::warn!("the store is full; delete keys, compact the store, and deactivate the alarm NOSPACE");
+        let member = self.node().id().0.cast_signed();
+        let alarm = AlarmRequest { action: AlarmAction::Activate, member, alarm: AlarmKind::NoSpace };
+        write(self.node(), Command::Alarm(alarm)).await
     }
 }
