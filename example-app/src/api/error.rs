@@ -203,10 +203,9 @@ impl From<TransferError> for ApiError {
     fn from(error: TransferError) -> ApiError {
         match error {
             TransferError::NotLeader { .. } => ApiError::precondition(format!("etcdserver: {error}")),
-            TransferError::AlreadyLeader(_)
-            | TransferError::NotAVoter(_)
-            | TransferError::Witness(_)
-            | TransferError::PriorityZero(_) => ApiError::precondition("etcdserver: bad leader transferee"),
+            TransferError::NotAVoter(_) | TransferError::Witness(_) | TransferError::PriorityZero(_) => {
+                ApiError::precondition("etcdserver: bad leader transferee")
+            }
             TransferError::Stopped => ApiError::stopped(),
             // No leader responds, or the new leader was not elected in time.
             _ => ApiError::unavailable(format!("etcdserver: leadership was not transferred: {error}")),

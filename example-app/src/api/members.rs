@@ -9,7 +9,11 @@
 
 use actix_web::web;
 use raft_actor::{
-    membership::MembershipChange, node::Node, state_machine::BatchStateMachine, status::Status, types::NodeId,
+    membership::{MembershipChange, TransferError},
+    node::Node,
+    state_machine::BatchStateMachine,
+    status::Status,
+    types::NodeId,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -120,8 +124,12 @@ pub(super) async fn update<S: BatchStateMachine>(api: web::Data<Api<S>>, body: B
 pub(super) async fn transfer_leadership<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let target = u64::try_from(body.decode::<MemberBody>()?.target);
     let target = target.map_err(|_| ApiError::invalid("etcdserver: targetID must not be negative"))?;
-    api.node.transfer_leadership((target > 0).then_some(NodeId(target))).await?;
-    Ok(api.answer(api.summary().await?.revision, json!({})))
+    match api.node.transfer_leadership((target > 0).then_some(NodeId(target))).await {
+        Ok(_) | Err(TransferError::AlreadyLeader(_)) => {
+            Ok(api.answer(api.summary().await?.revision, json!({})))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Promotes a new member as soon as it has caught up. Returns immediately.
@@ -164,7 +172,7 @@ impl<S: BatchStateMachine> Api<S> {
                 "ID": node.0.to_string(),
                 "name": format!("node{node}"),
                 "peerURLs": [format!("{}://{peer}", self.scheme)],
-                "clientURLs": [format!("{}://{client}", self.scheme)],
+                "clientURLs": (!members.is_witness(node)).then(|| [format!("{}://{client}", self.scheme)]),
                 "isLearner": members.learners().contains(&node),
                 "isWitness": members.is_witness(node),
                 "priority": members.priorities().get(&node),

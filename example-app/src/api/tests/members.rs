@@ -42,6 +42,7 @@ async fn members_can_be_added_changed_and_removed() {
     let witness = json!({ "ID": "9", "peerURLs": url(7003), "isLearner": true, "isWitness": true });
     let (_, answer) = change(&keys, "/v3/cluster/member/add", witness).await;
     assert_eq!(answer["members"][2]["isWitness"], true);
+    assert_eq!(answer["members"][2].get("clientURLs"), None, "clients must not use a witness");
     let (_, answer) =
         change(&keys, "/v3/cluster/member/update", json!({ "ID": "9", "peerURLs": url(2409) })).await;
     assert_eq!(answer["members"][2]["peerURLs"], url(2409));
@@ -103,4 +104,11 @@ async fn a_follower_catches_up_before_it_answers_about_members() {
         (400, &json!("etcdserver: Peer URLs already exists")),
         "{answer}"
     );
+}
+
+#[actix_web::test]
+async fn a_transfer_to_the_current_leader_succeeds() {
+    let keys = start().await;
+    keys.api.barrier().await.expect("the node leads");
+    assert_eq!(change(&keys, "/v3/maintenance/transfer-leadership", json!({ "targetID": 1 })).await.0, 200);
 }
