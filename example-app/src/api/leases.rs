@@ -1,8 +1,12 @@
 //! The routes for leases: grant, keepalive, timetolive, revoke and leases.
 
-use std::time::{Duration, Instant};
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
 
 use actix_web::{HttpRequest, HttpResponse, web};
+use futures_util::stream;
 use raft_actor::{
     Sessions,
     error::WriteError,
@@ -40,13 +44,13 @@ pub(super) async fn revoke(keys: web::Data<Keys>, http: HttpRequest, body: Body)
 /// Renews one lease after the other. If that fails, returns an error with a status, because clients would
 /// take an answer without a TTL for a lease that has expired.
 pub(super) async fn keep_alive(keys: web::Data<Keys>, body: Body) -> Answer {
-    let mut lines = String::new();
+    let mut lines = Vec::new();
     for request in body.decode_all::<LeaseRequest>()? {
         let Response { revision, result } = keys.api.unless_rejected(keys.renew(request)).await?;
-        lines += &response::message(keys.api.header(revision), &result?);
-        lines.push('\n');
+        let line = response::message(keys.api.header(revision), &result?) + "\n";
+        lines.push(Ok::<_, Infallible>(web::Bytes::from(line)));
     }
-    Ok(HttpResponse::Ok().content_type("application/json").body(lines))
+    Ok(HttpResponse::Ok().content_type("application/json").streaming(stream::iter(lines)))
 }
 
 pub(super) async fn leases(keys: web::Data<Keys>) -> Answer {

@@ -1,4 +1,4 @@
-//! Watches over HTTP. `tests/etcd.rs` compares their answers with those of etcd.
+//! Streams over HTTP. `tests/etcd.rs` compares their answers with those of etcd.
 
 use std::{future::poll_fn, pin::Pin};
 
@@ -23,6 +23,10 @@ impl Messages {
         let created = messages.next().await.expect("there is an answer");
         assert_eq!(created["result"]["created"], true, "{created}");
         messages
+    }
+
+    async fn result(&mut self) -> Value {
+        self.next().await.expect("there is another message")["result"].take()
     }
 
     /// Waits for the next message. Returns `None` after the last one.
@@ -113,4 +117,13 @@ async fn watches_end_with_an_error_when_the_node_stops() {
     let message = messages.next().await.expect("there is a last message");
     assert_eq!(message["error"]["grpc_code"], 14, "{message}");
     assert_eq!(messages.next().await, None);
+}
+
+#[actix_web::test]
+async fn each_answer_to_a_keepalive_is_one_chunk() {
+    let request = TestRequest::post().uri("/v3/lease/keepalive").set_payload(r#"{"ID":1}{"ID":2}"#);
+    let mut messages = Messages(Box::pin(call(&start().await, request).await.into_body()));
+    for id in ["1", "2"] {
+        assert_eq!(messages.result().await["ID"], id);
+    }
 }
