@@ -7,8 +7,8 @@ mod leases;
 mod order;
 
 use example_app::store::{
-    Command, Compact, Compare, Comparison, DeleteRange, Event, Filter, Operation as Step, Page, Put, Range,
-    Reply, Response, Store, Txn,
+    Command, Compact, Compare, Comparison, DeleteRange, Filter, Operation as Step, Page, Put, Range, Reply,
+    Response, Store, Txn,
 };
 use raft_actor_testkit::{
     Chance, Operation, Workload,
@@ -30,7 +30,7 @@ pub(crate) enum Query {
 pub(crate) enum Answer {
     Range(Response),
     /// If the changes were compacted, the revision of the compaction.
-    Watch(Result<Page<Event>, i64>),
+    Watch(Result<Page, i64>),
 }
 
 pub(crate) struct Shop {

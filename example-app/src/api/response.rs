@@ -42,8 +42,7 @@ pub(super) struct Message<T> {
 
 /// Returns the total size of all keys and values in an answer, in bytes.
 pub(super) fn size_of(reply: &Reply) -> usize {
-    let size_of_pairs =
-        |pairs: &[Arc<KeyValue>]| pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum::<usize>();
+    let size_of_pairs = |pairs: &[Arc<KeyValue>]| pairs.iter().map(|pair| pair.size()).sum::<usize>();
     match reply {
         Reply::Put(reply) => size_of_pairs(reply.prev_kv.as_slice()),
         Reply::Range(reply) => size_of_pairs(&reply.kvs),

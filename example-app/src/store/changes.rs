@@ -51,58 +51,82 @@ pub struct Event {
     pub prev_kv: Option<Arc<KeyValue>>,
 }
 
+impl KeyValue {
+    /// Returns the size of the key and the value, in bytes.
+    pub fn size(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+}
+
+impl Event {
+    /// Returns the size of the keys and values in the event, in bytes.
+    pub fn size(&self) -> usize {
+        self.kv.size() + self.prev_kv.as_deref().map_or(0, KeyValue::size)
+    }
+}
+
 /// A part of the history. It contains all changes of each revision, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page<T> {
+pub struct Page {
     /// The changes, oldest first.
-    pub changes: Vec<T>,
+    pub changes: Vec<Event>,
     /// The last revision of this part. It can be later than the last change.
     pub revision: i64,
 }
 
 /// Reads a page of a history from revision `first` on, but nothing after revision `last`.
-pub fn read_page<'a, T>(
-    history: &'a VecDeque<Arc<KeyValue>>,
+pub fn read_page(
+    history: &VecDeque<Arc<KeyValue>>,
     first: i64,
     last: i64,
-    select: impl FnMut(&'a Arc<KeyValue>) -> Option<T>,
-) -> Page<T> {
+    select: impl Fn(&Arc<KeyValue>) -> Option<Event>,
+) -> Page {
     let start = history.partition_point(|change| change.mod_revision < first);
-    let (mut end, mut bytes) = (start, 0);
-    let mut revision = last;
-    while let Some(change) = history.get(end).filter(|change| change.mod_revision <= last) {
-        let is_full = end - start >= PAGE_CHANGES || bytes >= PAGE_BYTES;
-        if is_full && change.mod_revision > history[end - 1].mod_revision {
-            revision = history[end - 1].mod_revision;
-            break;
+    let (mut changes, mut bytes, mut revision) = (Vec::new(), 0, 0);
+    for (count, change) in history.range(start..).take_while(|change| change.mod_revision <= last).enumerate()
+    {
+        if (count >= PAGE_CHANGES || bytes >= PAGE_BYTES) && change.mod_revision > revision {
+            return Page { changes, revision };
         }
-        bytes += change.key.len() + change.value.len();
-        end += 1;
+        revision = change.mod_revision;
+        changes.extend(select(change).inspect(|event| bytes += event.size()));
     }
-    Page { changes: history.range(start..end).filter_map(select).collect(), revision }
+    Page { changes, revision: last }
 }
 
 impl Store {
     /// Returns a page of the history from revision `first` on, or `None` if there is no such revision yet.
     /// If some of the changes were deleted, or if `first` is 0, returns the current revision as an error.
-    pub fn changes(&self, first: i64) -> Option<Result<Page<Arc<KeyValue>>, i64>> {
+    pub fn changes(&self, first: i64) -> Option<Result<Page, i64>> {
         if first < self.compacted.max(1) {
             return Some(Err(self.revision));
         }
-        let page = || read_page(&self.history, first, self.revision, |change| Some(change.clone()));
+        let page = || {
+            read_page(&self.history, first, self.revision, |kv| Some(Event { kv: kv.clone(), prev_kv: None }))
+        };
         (first <= self.revision).then(|| Ok(page()))
     }
 
     /// Returns a page for a watch, from revision `first` to revision `last`. If changes before that were
     /// deleted, returns the revision of the compaction as an error.
-    pub fn events(&self, first: i64, last: i64, filter: &Filter) -> Result<Page<Event>, i64> {
+    pub fn events(&self, first: i64, last: i64, filter: &Filter) -> Result<Page, i64> {
         if first < self.compacted {
             return Err(self.compacted);
         }
-        Ok(read_page(&self.history, first, last, |change| {
-            let previous = || version_at(self.keys.get(&change.key)?, change.mod_revision - 1);
-            let prev_kv = if filter.prev_kv { previous().cloned() } else { None };
-            filter.matches(change).then(|| Event { kv: change.clone(), prev_kv })
+        let history = if filter.range_end.is_empty() {
+            // The versions of a single key are much fewer than all changes.
+            let Some(versions) = self.keys.get(&filter.key) else {
+                return Ok(Page { changes: Vec::new(), revision: last });
+            };
+            versions
+        } else {
+            &self.history
+        };
+        Ok(read_page(history, first, last, |kv| {
+            let previous = || version_at(self.keys.get(&kv.key)?, kv.mod_revision - 1).cloned();
+            filter
+                .matches(kv)
+                .then(|| Event { kv: kv.clone(), prev_kv: filter.prev_kv.then(previous).flatten() })
         }))
     }
 }

@@ -3,7 +3,7 @@
 use std::{future::poll_fn, pin::Pin};
 
 use actix_web::{
-    body::{BoxBody, MessageBody},
+    body::{BoxBody, MessageBody, to_bytes},
     test::TestRequest,
     web,
 };
@@ -126,4 +126,35 @@ async fn each_answer_to_a_keepalive_is_one_chunk() {
     for id in ["1", "2"] {
         assert_eq!(messages.result().await["ID"], id);
     }
+}
+
+#[actix_web::test]
+async fn previous_values_count_towards_the_size_of_a_message() {
+    let keys = start().await;
+    let key = |number: u8| STANDARD.encode([b'a', number]);
+    let value = STANDARD.encode(vec![0; 400_000]);
+    for (path, value) in [("/v3/kv/put", value.as_str()), ("/v3/kv/deleterange", "")] {
+        for number in 0..5 {
+            assert_eq!(post(&keys, path, json!({ "key": key(number), "value": value })).await.0, 200);
+        }
+    }
+    let mut messages = Messages::open(&keys, watch(json!({ "start_revision": 7, "prev_kv": true }))).await;
+    assert_eq!(messages.result().await["events"].as_array().map(Vec::len), Some(3));
+}
+
+#[actix_web::test]
+async fn a_websocket_reads_no_requests_while_many_answers_wait() {
+    let text = r#"{"progress_request":{}}"#.repeat(1_500);
+    // A text frame with a mask of zeros, and a frame that closes the connection.
+    let length = (text.len() as u16).to_be_bytes();
+    let frames = [&[0x81, 0xfe], &length[..], &[0; 4], text.as_bytes(), &[0x88, 0x80, 0, 0, 0, 0]].concat();
+    let request = TestRequest::get()
+        .uri("/v3/watch")
+        .insert_header(("connection", "upgrade"))
+        .insert_header(("upgrade", "websocket"))
+        .insert_header(("sec-websocket-version", "13"))
+        .insert_header(("sec-websocket-key", STANDARD.encode([0; 16])))
+        .set_payload(frames);
+    let body = to_bytes(call(&start().await, request).await.into_body()).await.expect("the body is complete");
+    assert!(String::from_utf8_lossy(&body).matches(r#"{"result":"#).count() >= 500);
 }

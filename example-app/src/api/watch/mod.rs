@@ -49,7 +49,7 @@ pub(super) async fn open_socket(
 async fn serve_socket(mut stream: WatchStream, mut session: Session, mut messages: AggregatedMessageStream) {
     loop {
         let sent = tokio::select! {
-            received = messages.recv() => match received {
+            received = messages.recv(), if !stream.is_full() => match received {
                 Some(Ok(AggregatedMessage::Text(text))) => {
                     for request in body::decode(text.as_bytes()) {
                         stream.request(request).await;

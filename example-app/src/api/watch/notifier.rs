@@ -15,11 +15,11 @@ use bytes::Bytes;
 use raft_actor::{Node, Sessions};
 use tokio::sync::{Notify, watch};
 
-use crate::store::{Event, Filter, KeyValue, Page, Store, read_page};
+use crate::store::{Event, Filter, KeyValue, Page, Store, limits::VERSION_BYTES, read_page};
 
-/// The maximum size of the changes in [`State::recent`], in bytes of keys and values. It is small in tests,
-/// so that watches also have to read the store.
-const RECENT_BYTES: usize = if cfg!(test) { 100 } else { 4 << 20 };
+/// The maximum memory for the changes in [`State::recent`]. It is small in tests, so that watches also have
+/// to read the store.
+const RECENT_BYTES: usize = if cfg!(test) { 1_000 } else { 4 << 20 };
 
 /// The revision after the node has stopped.
 pub(super) const STOPPED: i64 = i64::MAX;
@@ -112,7 +112,7 @@ impl Watches {
     }
 
     /// Reads recent changes, or returns `None` if the caller has to read them from the store.
-    pub(super) fn read(&self, first: i64, filter: &Filter) -> Option<Page<Event>> {
+    pub(super) fn read(&self, first: i64, filter: &Filter) -> Option<Page> {
         let state = self.lock();
         if filter.prev_kv || first < state.first {
             return None;
@@ -123,7 +123,7 @@ impl Watches {
 
     /// Handles what [`Store::changes`] has returned for revision `next`. Returns the next revision to ask
     /// for.
-    fn receive(&self, next: i64, found: Result<Page<Arc<KeyValue>>, i64>) -> i64 {
+    fn receive(&self, next: i64, found: Result<Page, i64>) -> i64 {
         let revision = match &found {
             Ok(page) => page.revision,
             Err(current) => *current,
@@ -136,10 +136,10 @@ impl Watches {
     }
 
     /// Stores new changes, and wakes the watches that want to see them.
-    fn publish(&self, page: Page<Arc<KeyValue>>) {
+    fn publish(&self, page: Page) {
         let mut woken = Vec::new();
         let mut state = self.lock();
-        for change in page.changes {
+        for Event { kv: change, .. } in page.changes {
             state.signals(&change).filter(|signal| signal.set(change.mod_revision)).for_each(|signal| {
                 woken.push(Arc::clone(&signal.wake));
             });
@@ -248,7 +248,7 @@ fn common_prefix(filter: &Filter) -> Bytes {
 }
 
 fn size(change: &KeyValue) -> usize {
-    change.key.len() + change.value.len()
+    change.size() + VERSION_BYTES as usize
 }
 
 #[cfg(test)]

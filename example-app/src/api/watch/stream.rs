@@ -134,6 +134,11 @@ impl WatchStream {
         done.unwrap_or_else(|error| self.fail(&error));
     }
 
+    /// Returns whether the client must read some answers before the node accepts more requests.
+    pub(super) fn is_full(&self) -> bool {
+        self.ready.len() + self.progress.len() > WATCHES_MAX
+    }
+
     /// Returns whether there is nothing to wait for.
     pub(super) fn is_idle(&self) -> bool {
         !self.has_failed && self.watches.is_empty() && self.progress.is_empty() && self.ready.is_empty()
@@ -232,7 +237,7 @@ impl WatchStream {
     }
 
     /// Handles a page of the history that a watch has read.
-    fn receive(&mut self, id: i64, last: i64, page: Result<Page<Event>, i64>) {
+    fn receive(&mut self, id: i64, last: i64, page: Result<Page, i64>) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let page = match page {
             Ok(page) => page,
@@ -247,7 +252,7 @@ impl WatchStream {
         watch.subscription.advance(page.revision, last);
         let mut bytes = 0;
         let is_same_message = |_: &Event, next: &Event| {
-            bytes += next.kv.key.len() + next.kv.value.len();
+            bytes += next.size();
             let fits = !watch.fragment || bytes <= FRAGMENT_BYTES;
             bytes = if fits { bytes } else { 0 };
             fits

@@ -128,6 +128,13 @@ impl Run {
     }
 }
 
+#[test]
+fn small_changes_count_with_all_their_memory() {
+    let mut run = Run::new();
+    (0..50).flat_map(|_| [Step::Put(b'a'), Step::Notify]).for_each(|step| run.step(step));
+    assert!(run.watches.lock().recent.len() <= RECENT_BYTES / VERSION_BYTES as usize);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: seeds(300) as u32,
