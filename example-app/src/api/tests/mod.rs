@@ -57,7 +57,7 @@ async fn start_with_quota(bytes_max: u64) -> web::Data<Keys> {
     keys_of(&node.await.expect("the node can start"), bytes_max)
 }
 
-fn keys_of(node: &Node<Sessions<Store>>, bytes_max: u64) -> web::Data<Keys> {
+pub(super) fn keys_of(node: &Node<Sessions<Store>>, bytes_max: u64) -> web::Data<Keys> {
     let addresses = BTreeMap::from([(NodeId(1), "127.0.0.1:1234".to_owned())]);
     let api = Api::new(node.clone(), ClusterId(77), addresses, |store| store.machine().summary());
     web::Data::new(Keys::new(web::Data::new(api), bytes_max, 0))

@@ -1,9 +1,10 @@
 //! Streams over HTTP. `tests/etcd.rs` compares their answers with those of etcd.
 
-use std::{future::poll_fn, pin::Pin};
+use std::{future::poll_fn, pin::Pin, time::Duration};
 
 use actix_web::{
     body::{BoxBody, MessageBody, to_bytes},
+    rt,
     test::TestRequest,
     web,
 };
@@ -17,7 +18,7 @@ use crate::api::Keys;
 struct Messages(Pin<Box<BoxBody>>);
 
 impl Messages {
-    async fn open(keys: &web::Data<Keys>, request: Value) -> Messages {
+    async fn open(keys: &web::Data<Keys>, request: impl ToString) -> Messages {
         let request = TestRequest::post().uri("/v3/watch").set_payload(request.to_string());
         let mut messages = Messages(Box::pin(call(keys, request).await.into_body()));
         let created = messages.next().await.expect("there is an answer");
@@ -157,4 +158,38 @@ async fn a_websocket_reads_no_requests_while_many_answers_wait() {
         .set_payload(frames);
     let body = to_bytes(call(&start().await, request).await.into_body()).await.expect("the body is complete");
     assert!(String::from_utf8_lossy(&body).matches(r#"{"result":"#).count() >= 500);
+}
+
+#[actix_web::test]
+async fn a_new_watch_never_gets_the_id_of_a_canceled_one() {
+    let (create, cancel) = (watch(json!({})), json!({ "cancel_request": { "watch_id": 0 } }));
+    let mut messages = Messages::open(&start().await, format!("{create}{cancel}{create}")).await;
+    assert_eq!(messages.result().await["canceled"], true);
+    assert_eq!(messages.result().await["watch_id"], "1");
+}
+
+#[actix_web::test]
+async fn progress_has_the_current_revision_even_without_a_watch() {
+    let keys = start().await;
+    put(&keys, 1).await;
+    let (_, answer) = post(&keys, "/v3/watch", json!({ "progress_request": {} })).await;
+    assert_eq!(answer["result"]["header"]["revision"], "2");
+}
+
+#[actix_web::test]
+async fn a_quiet_watch_reports_progress_next_to_a_busy_one() {
+    let keys = start().await;
+    let quiet = watch(json!({ "watch_id": 7, "filters": ["NOPUT"], "progress_notify": true }));
+    let mut messages = Messages::open(&keys, format!("{quiet}{}", watch(json!({})))).await;
+    assert_eq!(messages.result().await["created"], true);
+    for _ in 0..300 {
+        let write = async {
+            rt::time::sleep(Duration::from_millis(10)).await;
+            put(&keys, 1).await;
+        };
+        if tokio::join!(messages.result(), write).0["watch_id"] == "7" {
+            return;
+        }
+    }
+    panic!("the quiet watch has received nothing");
 }

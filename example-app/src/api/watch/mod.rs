@@ -4,6 +4,8 @@
 mod notifier;
 mod requests;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 use std::convert::Infallible;
 

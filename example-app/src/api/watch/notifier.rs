@@ -203,6 +203,11 @@ impl Subscription {
         (self.next, self.is_behind) = (first, first <= revision);
     }
 
+    /// Returns whether the client already knows a later revision than this one.
+    pub(super) fn is_ahead_of(&self, revision: i64) -> bool {
+        self.next - 1 > revision
+    }
+
     /// Returns the next revision to read, or `None` if there is nothing new. The changes that this call knows
     /// about are not later than [`Watches::revision`] after the call.
     pub(super) fn unread(&mut self) -> Option<i64> {

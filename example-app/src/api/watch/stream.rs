@@ -11,7 +11,7 @@ use raft_actor::{Sessions, node::Consistency};
 use serde::Serialize;
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep_until},
+    time::{Instant, timeout_at},
 };
 
 use super::{
@@ -31,8 +31,8 @@ use crate::{
     },
 };
 
-/// After this time without an event, a client with `progress_notify` gets the current revision.
-const PROGRESS_EVERY: Duration = Duration::from_secs(600);
+/// After this time without an event, a watch with `progress_notify` gets the current revision.
+const PROGRESS_EVERY: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 600_000 });
 
 /// With `fragment`, the maximum size of the keys and values in a message.
 const FRAGMENT_BYTES: usize = 1 << 20;
@@ -53,14 +53,16 @@ pub(super) struct WatchStream {
     ready: VecDeque<String>,
     /// The `watch_id` of each message about progress that is due.
     progress: VecDeque<i64>,
-    last_event: Instant,
+    /// The lowest id that the node may still choose for a watch.
+    next_id: i64,
     /// Set after an error, which is the last message.
     has_failed: bool,
 }
 
 struct Watch {
     subscription: Subscription,
-    progress_notify: bool,
+    /// When to report progress, if the client has set `progress_notify`.
+    progress_due: Option<Instant>,
     fragment: bool,
 }
 
@@ -108,7 +110,7 @@ impl WatchStream {
             wake: Arc::default(),
             ready: VecDeque::new(),
             progress: VecDeque::new(),
-            last_event: Instant::now(),
+            next_id: 0,
             has_failed: false,
         }
     }
@@ -124,10 +126,7 @@ impl WatchStream {
                 }
                 Ok(())
             }
-            Ok(WatchRequest { progress_request: Some(_), .. }) => {
-                self.progress.push_back(NO_WATCH);
-                Ok(())
-            }
+            Ok(WatchRequest { progress_request: Some(_), .. }) => self.request_progress().await,
             Ok(_) => Ok(()),
             Err(error) => Err(error),
         };
@@ -160,11 +159,34 @@ impl WatchStream {
         self.has_failed = true;
     }
 
+    async fn request_progress(&mut self) -> Result<(), ApiError> {
+        let revision = self.keys.api.summary().await?.revision;
+        if self.watches.is_empty() {
+            self.report_progress(NO_WATCH, revision);
+        } else {
+            self.keys.watches.reach(revision).await;
+            self.progress.push_back(NO_WATCH);
+        }
+        Ok(())
+    }
+
+    /// Sends nothing if the client is ahead of this node. If it resumed from `revision`, it would receive
+    /// some events twice.
+    fn report_progress(&mut self, watch_id: i64, revision: i64) {
+        let mut affected = self.watches.iter().filter(|(id, _)| watch_id == NO_WATCH || watch_id == **id);
+        if !affected.any(|(_, watch)| watch.subscription.is_ahead_of(revision)) {
+            let header = self.keys.api.header(revision);
+            self.ready.push_back(message(WatchJson { header, watch_id, ..WatchJson::default() }));
+        }
+    }
+
     async fn create(&mut self, create: Create) -> Result<(), ApiError> {
-        let next_id = self.watches.last_key_value().map_or(0, |(last, _)| last.saturating_add(1).max(0));
-        let id = if create.watch_id == 0 { next_id } else { create.watch_id };
-        let (start, progress_notify, fragment) =
-            (create.start_revision, create.progress_notify, create.fragment);
+        while self.watches.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        let id = if create.watch_id == 0 { self.next_id } else { create.watch_id };
+        let (start, fragment) = (create.start_revision, create.fragment);
+        let progress_due = create.progress_notify.then(|| Instant::now() + PROGRESS_EVERY);
         let filter = create.filter();
         let problem = if filter.is_empty() {
             "mvcc: watcher range is empty"
@@ -189,7 +211,8 @@ impl WatchStream {
         self.keys.watches.reach(revision).await;
         let next = if start > 0 { start } else { revision + 1 };
         subscription.start(next, revision);
-        self.watches.insert(id, Watch { subscription, progress_notify, fragment });
+        self.watches.insert(id, Watch { subscription, progress_due, fragment });
+        self.next_id += i64::from(id == self.next_id);
         self.ready.push_back(message(WatchJson { watch_id: id, ..answer }));
         if next < compacted {
             self.receive(id, revision, Err(compacted));
@@ -220,17 +243,17 @@ impl WatchStream {
             self.receive(id, last, page);
         } else if let Some(watch_id) = self.progress.pop_front() {
             // No watch is behind, so the client has everything up to this revision.
-            let header = self.keys.api.header(revision);
-            self.ready.push_back(message(WatchJson { header, watch_id, ..WatchJson::default() }));
+            self.report_progress(watch_id, revision);
         } else {
-            let interested = self.watches.iter().filter(|(_, watch)| watch.progress_notify);
-            let interested: Vec<i64> = interested.map(|(id, _)| *id).collect();
-            tokio::select! {
-                () = self.wake.notified() => {}
-                () = sleep_until(self.last_event + PROGRESS_EVERY), if !interested.is_empty() => {
-                    self.last_event = Instant::now();
-                    self.progress.extend(interested);
-                }
+            let timers =
+                self.watches.iter_mut().filter_map(|(id, watch)| Some((watch.progress_due.as_mut()?, *id)));
+            let Some((due, id)) = timers.min() else {
+                self.wake.notified().await;
+                return Ok(());
+            };
+            if timeout_at(*due, self.wake.notified()).await.is_err() {
+                *due = Instant::now() + PROGRESS_EVERY;
+                self.progress.push_back(id);
             }
         }
         Ok(())
@@ -263,7 +286,7 @@ impl WatchStream {
             let (events, fragment) = (events.collect(), parts.peek().is_some());
             let answer = WatchJson { header, watch_id: id, events, fragment, ..WatchJson::default() };
             self.ready.push_back(message(answer));
-            self.last_event = Instant::now();
+            watch.progress_due = watch.progress_due.map(|_| Instant::now() + PROGRESS_EVERY);
         }
     }
 
