@@ -235,6 +235,8 @@ proptest! {
         let restored = restored(&snapshot_of(&store));
         prop_assert_eq!(restored.summary(), store.summary());
         for revision in 0..=model.revision() {
+            let hash = |store: &Store| store.hash(revision).map(|hash| hash());
+            prop_assert_eq!(hash(&restored), hash(&store));
             for (key, end) in [("\0", "\0"), ("a", ""), ("ab", "c"), ("b", "a")] {
                 let range = Range { revision, ..super::range(key, end) };
                 let expected = model.read(&range);

@@ -21,6 +21,8 @@ enum Step {
 /// A watch, and everything that it should have seen.
 struct Client {
     subscription: Subscription,
+    /// The first and the last revision of a read that is in progress.
+    reading: Option<(i64, i64)>,
     seen: Vec<i64>,
     first: i64,
 }
@@ -74,11 +76,12 @@ impl Run {
             }
             Step::Open(key, end, ago) => {
                 let range_end = if end > key { vec![end].into() } else { Bytes::new() };
-                let filter = Filter { key: vec![key].into(), range_end, ..Filter::default() };
+                let filter =
+                    Filter { key: vec![key].into(), range_end, prev_kv: ago % 2 == 0, ..Filter::default() };
                 let mut subscription = self.watches.add(filter, &Arc::default());
                 let next = (revision + 1 - ago).max(self.store.summary().compacted).max(1);
                 subscription.start(next, revision);
-                self.clients.push(Client { subscription, seen: Vec::new(), first: next });
+                self.clients.push(Client { subscription, reading: None, seen: Vec::new(), first: next });
             }
             Step::Read(client) => self.read(client),
             Step::Close(client) if client < self.clients.len() => drop(self.clients.remove(client)),
@@ -86,11 +89,13 @@ impl Run {
         }
     }
 
-    /// Does the same as `WatchStream::prepare`. A watch that missed a compacted change ends.
+    /// Does the same as `WatchStream::prepare`, in two steps. A watch that missed a compacted change ends.
     fn read(&mut self, number: usize) {
         let Some(client) = self.clients.get_mut(number) else { return };
-        let Some(next) = client.subscription.unread() else { return };
-        let last = self.watches.revision();
+        let Some((next, last)) = client.reading.take() else {
+            client.reading = client.subscription.unread().map(|next| (next, self.watches.revision()));
+            return;
+        };
         let filter = client.subscription.filter();
         let page = self.watches.read(next, filter);
         match page.map_or_else(|| self.store.events(next, last, filter), Ok) {
@@ -111,8 +116,8 @@ impl Run {
             self.next = self.watches.receive(self.next, found);
         }
         for client in (0..self.clients.len()).rev() {
-            // The second step reads what was unread before the first one.
-            (0..3).for_each(|_| self.read(client));
+            // A watch first completes its current read, and then notices the later changes.
+            (0..6).for_each(|_| self.read(client));
         }
         for client in &self.clients {
             let wanted = |key: u8| {
