@@ -11,6 +11,7 @@ mod fuzz;
 #[cfg_attr(not(feature = "long-tests"), allow(dead_code, reason = "the long tests use more of it"))]
 mod harness;
 mod leader_loss;
+mod leases;
 #[cfg(feature = "long-tests")]
 mod long;
 mod lost_disk;

@@ -11,14 +11,14 @@ use raft_actor_testkit::{
     simulation::{Call, Operation, Outcome},
 };
 
-use super::{Answer, Query, Shop};
+use super::{Answer, Query, Shop, leases::lease_of};
 
 /// The maximum number of calls to check. If many outcomes are unknown, the search takes a long time.
 const CALLS_MAX: usize = 300;
 
 /// Checks the first calls of a run against the model.
 pub(super) fn check_order(calls: &[Call<Shop>]) -> Result<(), String> {
-    let mut by_begin: Vec<&Call<Shop>> = calls.iter().collect();
+    let mut by_begin: Vec<&Call<Shop>> = calls.iter().filter(|call| lease_of(call).is_none()).collect();
     by_begin.sort_by_key(|call| call.began);
     by_begin.truncate(CALLS_MAX);
     let last = by_begin.last().map_or(0, |call| call.began.0);
@@ -83,7 +83,7 @@ impl Model for Shelf {
             }
             // The model has no revisions, because the comparison with the log checks them. So a compaction
             // does not change the model, and a read at an old revision says nothing about its state.
-            (Operation::Write(Command::Compact(_) | Command::Lease(..)), Some(_)) => true,
+            (Operation::Write(Command::Compact(_)), Some(_)) => true,
             (Operation::Read(Query::Range(range)), Some(_)) if range.revision > 0 => true,
             (Operation::Read(Query::Range(range)), Some(Ok(Reply::Range(reply)))) => {
                 let end = if range.range_end.is_empty() { Some(&range.key) } else { None };

@@ -64,7 +64,7 @@ impl Workload for Shop {
                 revision: 1 + chance.below(400) as i64,
                 ..range(chance)
             })),
-            10..12 => Operation::Write(leases::some_request(chance)),
+            10..12 => leases::some_request(chance),
             12 => Operation::Read(Query::Watch(chance.below(400) as i64)),
             _ => Operation::Read(Query::Range(range(chance))),
         }
