@@ -16,9 +16,9 @@ use crate::{
 
 /// Both systems use the default timeouts of this service. etcd chooses its election timeouts randomly between
 /// one and two times the configured value.
-const OURS: [&str; 6] =
+pub(crate) const OURS: [&str; 6] =
     ["--heartbeat-interval-ms", "50", "--election-timeout-min-ms", "300", "--election-timeout-max-ms", "600"];
-const ETCD: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "300"];
+pub(crate) const ETCD: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "300"];
 
 /// The time between two writes, which is also the precision of the measurement.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -1,6 +1,6 @@
 //! Benchmarks of real processes on this machine, compared with etcd if it is installed.
 //!
-//! `cargo run --release -p example-app --example bench -- http` (or `failover`, or `watch`)
+//! `cargo run --release -p example-app --example bench -- http` (`--help` lists the other benchmarks)
 //!
 //! Every run uses new directories, and flushes to a real disk. Within a round, the systems are measured one
 //! after the other. The table shows medians and ranges. Ratios are calculated within each round, because
@@ -9,9 +9,11 @@
 
 mod failover;
 mod http;
+mod leases;
 mod machine;
 mod nodes;
 mod report;
+mod store;
 mod watch;
 mod writers;
 mod wrk;
@@ -55,6 +57,9 @@ fn run(name: &str, flags: &ArgMatches) -> Result<(), Failure> {
         match name {
             "http" => http::round(&stage, &http::Course::new(flags), round, &mut report)?,
             "watch" => watch::round(&stage, flags, round, &mut report)?,
+            "leases" => leases::round(&stage, flags, round, &mut report)?,
+            "memory" => store::many_puts(&stage, flags, round, &mut report)?,
+            "large" => store::many_keys(&stage, flags, round, &mut report)?,
             _ => failover::round(&stage, flags, round, &mut report)?,
         }
         if let Some(file) = flags.get_one::<PathBuf>("json") {
@@ -94,6 +99,23 @@ fn command_line() -> Command {
                 .about("Measure writes, memory and delays while clients watch a key. Needs the program wrk")
                 .arg(number("watches", "10000", "Number of clients that watch"))
                 .arg(number("seconds", "5", "Duration of each measurement of writes")),
+        ))
+        .subcommand(with_flags(
+            Command::new("leases")
+                .about("Measure how late a lease expires if the leader is killed")
+                .arg(number("times", "5", "Number of kills per round, each with and without other writes")),
+        ))
+        .subcommand(with_flags(
+            Command::new("memory").about("Measure the memory of a node after many puts").arg(number(
+                "puts",
+                "300000",
+                "Number of puts",
+            )),
+        ))
+        .subcommand(with_flags(
+            Command::new("large")
+                .about("Measure the memory of a large store, and how long writes wait for its maintenance")
+                .arg(number("keys", "1000000", "Number of keys")),
         ))
 }
 

@@ -275,6 +275,12 @@ impl Cluster {
         ask(&self.agent, &format!("http://{}{path}", self.address(node)), body)
     }
 
+    /// Sets a key. Returns the revision of the change.
+    pub(crate) fn put(&self, node: usize, body: &Value) -> Result<i64, Failure> {
+        let answer = self.ask(node, "/v3/kv/put", body).ok_or("a put has failed")?;
+        Ok(answer["header"]["revision"].as_str().unwrap_or_default().parse()?)
+    }
+
     /// Returns the leader, if there is one.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leads = |node: &usize| {
