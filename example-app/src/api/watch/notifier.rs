@@ -248,6 +248,10 @@ fn common_prefix(filter: &Filter) -> Bytes {
     if filter.range_end.is_empty() {
         return filter.key.clone();
     }
+    if filter.range_end[..] == [0] {
+        // The range has no end.
+        return Bytes::new();
+    }
     let length = filter.key.iter().zip(&filter.range_end).take_while(|(one, other)| one == other).count();
     filter.key.slice(..length)
 }
