@@ -153,9 +153,9 @@ pub struct Compact {
 pub struct Txn {
     #[serde(deserialize_with = "json::nullable")]
     pub compare: Vec<Compare>,
-    #[serde(deserialize_with = "json::nullable")]
+    #[serde(deserialize_with = "operations")]
     pub success: Vec<Operation>,
-    #[serde(deserialize_with = "json::nullable")]
+    #[serde(deserialize_with = "operations")]
     pub failure: Vec<Operation>,
 }
 
@@ -163,18 +163,42 @@ pub struct Txn {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the types of the fields explain the operations")]
 pub enum Operation {
-    #[serde(rename = "request_range", alias = "requestRange")]
     Range(Range),
-    #[serde(rename = "request_put", alias = "requestPut")]
     Put(Put),
-    #[serde(rename = "request_delete_range", alias = "requestDeleteRange")]
     DeleteRange(DeleteRange),
     /// Its comparisons see the state before the outermost transaction.
-    #[serde(rename = "request_txn", alias = "requestTxn")]
     Txn(#[serde(deserialize_with = "nested")] Txn),
 }
 
-/// Reads a nested transaction. Rejects deeply nested ones, because they would overflow the stack.
+/// Reads a list of operations. In JSON, each one is an object that can also have unknown fields.
+fn operations<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Operation>, D::Error> {
+    #[derive(Deserialize)]
+    struct Fields {
+        #[serde(alias = "requestRange")]
+        request_range: Option<Box<Range>>,
+        #[serde(alias = "requestPut")]
+        request_put: Option<Box<Put>>,
+        #[serde(alias = "requestDeleteRange")]
+        request_delete_range: Option<Box<DeleteRange>>,
+        #[serde(alias = "requestTxn")]
+        request_txn: Option<Box<Txn>>,
+    }
+    if !deserializer.is_human_readable() {
+        return Vec::deserialize(deserializer);
+    }
+    let operation =
+        |it: Fields| match (it.request_range, it.request_put, it.request_delete_range, it.request_txn) {
+            (Some(range), None, None, None) => Ok(Operation::Range(*range)),
+            (None, Some(put), None, None) => Ok(Operation::Put(*put)),
+            (None, None, Some(delete), None) => Ok(Operation::DeleteRange(*delete)),
+            (None, None, None, Some(txn)) => Ok(Operation::Txn(*txn)),
+            _ => Err(de::Error::custom("an operation must contain exactly one request, such as request_put")),
+        };
+    json::nullable::<D, Vec<Fields>>(deserializer)?.into_iter().map(operation).collect()
+}
+
+/// Reads a nested transaction from the log. Rejects deeply nested ones, because they would overflow the
+/// stack. The JSON parser has its own limit.
 fn nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Txn, D::Error> {
     thread_local! {
         static DEPTH: Cell<usize> = const { Cell::new(0) };

@@ -14,7 +14,7 @@ use serde::{
 };
 use serde_json::Value;
 
-/// Reads base64 with the standard alphabet and padding.
+/// Reads base64 with the standard alphabet and padding. Ignores line breaks, as etcd does.
 pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     struct Visitor;
 
@@ -26,7 +26,8 @@ pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Err
         }
 
         fn visit_str<E: de::Error>(self, text: &str) -> Result<Bytes, E> {
-            STANDARD.decode(text).map(Bytes::from).map_err(|error| {
+            let decoded = STANDARD.decode(text).or_else(|_| STANDARD.decode(text.replace(['\r', '\n'], "")));
+            decoded.map(Bytes::from).map_err(|error| {
                 E::custom(format_args!(
                     "illegal base64 (the standard alphabet with padding is expected): {error}"
                 ))

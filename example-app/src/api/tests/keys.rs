@@ -69,3 +69,15 @@ async fn reads_have_the_consistency_of_the_header() {
         assert_eq!(status, expected, "{value}: {answer}");
     }
 }
+
+#[actix_web::test]
+async fn base64_can_contain_line_breaks() {
+    assert_eq!(post(&start().await, "/v3/kv/put", json!({ "key": "YWJj\r\nZA==\n" })).await.0, 200);
+}
+
+#[actix_web::test]
+async fn an_operation_can_have_unknown_and_empty_fields() {
+    let operation = json!({ "comment": 1, "request_range": null, "request_put": { "key": "YQ==" } });
+    let (_, answer) = post(&start().await, "/v3/kv/txn", json!({ "success": [operation] })).await;
+    assert_eq!(answer["header"]["revision"], "2", "{answer}");
+}
