@@ -17,10 +17,10 @@ impl Store {
             return Err(StoreError::Compacted);
         }
         let last = if revision > 0 { revision } else { self.revision };
-        let keys = self.keys.clone();
+        let keys: Vec<_> = self.keys.values().cloned().collect();
         Ok(move || {
             let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
-            let versions = keys.values().flat_map(|versions| versions.iter());
+            let versions = keys.iter().flat_map(|versions| versions.iter());
             for kv in versions.filter(|kv| kv.mod_revision <= last) {
                 let numbers = [kv.mod_revision, kv.create_revision, kv.version, kv.lease];
                 numbers.iter().for_each(|number| digest.update(&number.to_le_bytes()));

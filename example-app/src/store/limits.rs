@@ -24,7 +24,7 @@ pub const COMMAND_ANSWER_BYTES_MAX: u64 = 4 << 20;
 pub const READ_ANSWER_BYTES_MAX: u64 = 16 << 20;
 
 /// How many changes one compaction handles. This takes some milliseconds, and other commands wait for it.
-pub const COMPACTION_STEP: usize = 50_000;
+pub const COMPACTION_STEP: usize = 10_000;
 
 /// The approximate memory for a version of a key, in addition to the key and its value.
 pub const VERSION_BYTES: u64 = 200;

@@ -1,7 +1,7 @@
 //! Makes the store a state machine: applies the commands from the log, writes snapshots, and restores them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io::{self, BufReader, BufWriter, Read, Write},
     sync::Arc,
 };
@@ -31,7 +31,7 @@ impl StateMachine for Store {
         self.expire(at.time);
     }
 
-    /// Copies the map of keys, which shares all versions with the store. Another thread writes the snapshot.
+    /// Copies one pointer per key, and shares all versions with the store. Another thread writes the snapshot.
     fn snapshot(&self) -> Option<SnapshotView> {
         let mut header = Header {
             revision: self.revision,
@@ -40,9 +40,9 @@ impl StateMachine for Store {
             leases: self.leases.list(),
             alarms: self.alarms.clone(),
         };
-        let keys = self.keys.clone();
+        let keys: Vec<_> = self.keys.values().cloned().collect();
         Some(Box::new(move |writer| {
-            header.versions = keys.values().map(|versions| versions.len() as u64).sum();
+            header.versions = keys.iter().map(|versions| versions.len() as u64).sum();
             write_snapshot(writer, &header, &keys)
         }))
     }
@@ -72,14 +72,10 @@ struct Header {
     alarms: BTreeSet<(i64, AlarmKind)>,
 }
 
-fn write_snapshot(
-    writer: &mut dyn Write,
-    header: &Header,
-    keys: &BTreeMap<Bytes, Arc<Versions>>,
-) -> io::Result<()> {
+fn write_snapshot(writer: &mut dyn Write, header: &Header, keys: &[Arc<Versions>]) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(64 << 10, writer);
     write_record(&mut writer, header)?;
-    for version in keys.values().flat_map(|versions| versions.iter()) {
+    for version in keys.iter().flat_map(|versions| versions.iter()) {
         write_record(&mut writer, &**version)?;
     }
     writer.flush()
