@@ -8,11 +8,7 @@ use std::{cell::Cell, sync::Arc};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use super::{
-    AlarmKind, AlarmRequest, LeaseAction, LeaseReply, LeaseRequest,
-    json::{self, Named},
-    limits::OPERATIONS_MAX,
-};
+use super::{AlarmKind, AlarmRequest, LeaseAction, LeaseReply, LeaseRequest, json, limits::OPERATIONS_MAX};
 
 /// A request that may change the store. Every node executes it, in the order of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +100,7 @@ pub struct Range {
 /// The order of the pairs in a [`RangeReply`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
+#[serde(rename_all = "UPPERCASE")]
 pub enum SortOrder {
     /// Ascending, like [`SortOrder::Ascend`].
     #[default]
@@ -112,14 +109,10 @@ pub enum SortOrder {
     Descend,
 }
 
-impl Named for SortOrder {
-    const NAMES: &'static [(&'static str, SortOrder)] =
-        &[("NONE", SortOrder::None), ("ASCEND", SortOrder::Ascend), ("DESCEND", SortOrder::Descend)];
-}
-
 /// The field of [`KeyValue`] by which the pairs in a [`RangeReply`] are sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are those of the fields")]
+#[serde(rename_all = "UPPERCASE")]
 pub enum SortTarget {
     #[default]
     Key,
@@ -127,16 +120,6 @@ pub enum SortTarget {
     Create,
     Mod,
     Value,
-}
-
-impl Named for SortTarget {
-    const NAMES: &'static [(&'static str, SortTarget)] = &[
-        ("KEY", SortTarget::Key),
-        ("VERSION", SortTarget::Version),
-        ("CREATE", SortTarget::Create),
-        ("MOD", SortTarget::Mod),
-        ("VALUE", SortTarget::Value),
-    ];
 }
 
 /// Deletes a key or a range of keys.
@@ -170,9 +153,9 @@ pub struct Compact {
 pub struct Txn {
     #[serde(deserialize_with = "json::nullable")]
     pub compare: Vec<Compare>,
-    #[serde(deserialize_with = "json::nullable")]
+    #[serde(deserialize_with = "operations")]
     pub success: Vec<Operation>,
-    #[serde(deserialize_with = "json::nullable")]
+    #[serde(deserialize_with = "operations")]
     pub failure: Vec<Operation>,
 }
 
@@ -180,18 +163,42 @@ pub struct Txn {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the types of the fields explain the operations")]
 pub enum Operation {
-    #[serde(rename = "request_range", alias = "requestRange")]
     Range(Range),
-    #[serde(rename = "request_put", alias = "requestPut")]
     Put(Put),
-    #[serde(rename = "request_delete_range", alias = "requestDeleteRange")]
     DeleteRange(DeleteRange),
     /// Its comparisons see the state before the outermost transaction.
-    #[serde(rename = "request_txn", alias = "requestTxn")]
     Txn(#[serde(deserialize_with = "nested")] Txn),
 }
 
-/// Reads a nested transaction. Rejects deeply nested ones, because they would overflow the stack.
+/// Reads a list of operations. In JSON, each one is an object that can also have unknown fields.
+fn operations<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Operation>, D::Error> {
+    #[derive(Deserialize)]
+    struct Fields {
+        #[serde(alias = "requestRange")]
+        request_range: Option<Box<Range>>,
+        #[serde(alias = "requestPut")]
+        request_put: Option<Box<Put>>,
+        #[serde(alias = "requestDeleteRange")]
+        request_delete_range: Option<Box<DeleteRange>>,
+        #[serde(alias = "requestTxn")]
+        request_txn: Option<Box<Txn>>,
+    }
+    if !deserializer.is_human_readable() {
+        return Vec::deserialize(deserializer);
+    }
+    let operation =
+        |it: Fields| match (it.request_range, it.request_put, it.request_delete_range, it.request_txn) {
+            (Some(range), None, None, None) => Ok(Operation::Range(*range)),
+            (None, Some(put), None, None) => Ok(Operation::Put(*put)),
+            (None, None, Some(delete), None) => Ok(Operation::DeleteRange(*delete)),
+            (None, None, None, Some(txn)) => Ok(Operation::Txn(*txn)),
+            _ => Err(de::Error::custom("an operation must contain exactly one request, such as request_put")),
+        };
+    json::nullable::<D, Vec<Fields>>(deserializer)?.into_iter().map(operation).collect()
+}
+
+/// Reads a nested transaction from the log. Rejects deeply nested ones, because they would overflow the
+/// stack. The JSON parser has its own limit.
 fn nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Txn, D::Error> {
     thread_local! {
         static DEPTH: Cell<usize> = const { Cell::new(0) };
@@ -244,6 +251,7 @@ pub struct Compare {
 /// A comparison operator. The value of the key is on the left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Comparison {
     #[default]
     Equal,
@@ -252,18 +260,10 @@ pub enum Comparison {
     NotEqual,
 }
 
-impl Named for Comparison {
-    const NAMES: &'static [(&'static str, Comparison)] = &[
-        ("EQUAL", Comparison::Equal),
-        ("GREATER", Comparison::Greater),
-        ("LESS", Comparison::Less),
-        ("NOT_EQUAL", Comparison::NotEqual),
-    ];
-}
-
 /// The field of [`Compare`] that is compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names are those of the fields")]
+#[serde(rename_all = "UPPERCASE")]
 pub enum CompareTarget {
     #[default]
     Version,
@@ -271,16 +271,6 @@ pub enum CompareTarget {
     Mod,
     Value,
     Lease,
-}
-
-impl Named for CompareTarget {
-    const NAMES: &'static [(&'static str, CompareTarget)] = &[
-        ("VERSION", CompareTarget::Version),
-        ("CREATE", CompareTarget::Create),
-        ("MOD", CompareTarget::Mod),
-        ("VALUE", CompareTarget::Value),
-        ("LEASE", CompareTarget::Lease),
-    ];
 }
 
 impl Command {

@@ -1,7 +1,7 @@
 //! Makes the store a state machine: applies the commands from the log, writes snapshots, and restores them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io::{self, BufReader, BufWriter, Read, Write},
     sync::Arc,
 };
@@ -11,6 +11,9 @@ use raft_actor::{ClusterTime, Position, SnapshotView, StateMachine, StateMachine
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{AlarmKind, Command, KeyValue, Response, Store, Versions};
+
+/// How many revisions a cluster skips when it starts from a backup.
+const REVISIONS_SKIPPED: i64 = 1_000_000_000;
 
 impl StateMachine for Store {
     type Command = Command;
@@ -28,7 +31,7 @@ impl StateMachine for Store {
         self.expire(at.time);
     }
 
-    /// Copies the map of keys, which shares all versions with the store. Another thread writes the snapshot.
+    /// Copies one pointer per key, and shares all versions with the store. Another thread writes the snapshot.
     fn snapshot(&self) -> Option<SnapshotView> {
         let mut header = Header {
             revision: self.revision,
@@ -37,9 +40,9 @@ impl StateMachine for Store {
             leases: self.leases.list(),
             alarms: self.alarms.clone(),
         };
-        let keys = self.keys.clone();
+        let keys: Vec<_> = self.keys.values().cloned().collect();
         Some(Box::new(move |writer| {
-            header.versions = keys.values().map(|versions| versions.len() as u64).sum();
+            header.versions = keys.iter().map(|versions| versions.len() as u64).sum();
             write_snapshot(writer, &header, &keys)
         }))
     }
@@ -47,6 +50,14 @@ impl StateMachine for Store {
     fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         *self = read_snapshot(reader)?;
         Ok(())
+    }
+
+    /// Clients may have seen later revisions than the backup has, and they rely on revisions that only grow
+    /// (etcd#16028). The compaction cancels their watches, so they read the keys again.
+    fn start_from_backup(&mut self) {
+        self.revision = self.revision.saturating_add(REVISIONS_SKIPPED);
+        // This cannot fail, because the revision is new.
+        let _ = self.compact(self.revision);
     }
 }
 
@@ -61,14 +72,10 @@ struct Header {
     alarms: BTreeSet<(i64, AlarmKind)>,
 }
 
-fn write_snapshot(
-    writer: &mut dyn Write,
-    header: &Header,
-    keys: &BTreeMap<Bytes, Arc<Versions>>,
-) -> io::Result<()> {
+fn write_snapshot(writer: &mut dyn Write, header: &Header, keys: &[Arc<Versions>]) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(64 << 10, writer);
     write_record(&mut writer, header)?;
-    for version in keys.values().flat_map(|versions| versions.iter()) {
+    for version in keys.iter().flat_map(|versions| versions.iter()) {
         write_record(&mut writer, &**version)?;
     }
     writer.flush()

@@ -1,9 +1,10 @@
-//! Watches over HTTP. `tests/etcd.rs` compares their answers with those of etcd.
+//! Streams over HTTP. `tests/etcd.rs` compares their answers with those of etcd.
 
-use std::{future::poll_fn, pin::Pin};
+use std::{future::poll_fn, pin::Pin, time::Duration};
 
 use actix_web::{
-    body::{BoxBody, MessageBody},
+    body::{BoxBody, MessageBody, to_bytes},
+    rt,
     test::TestRequest,
     web,
 };
@@ -17,12 +18,16 @@ use crate::api::Keys;
 struct Messages(Pin<Box<BoxBody>>);
 
 impl Messages {
-    async fn open(keys: &web::Data<Keys>, request: Value) -> Messages {
+    async fn open(keys: &web::Data<Keys>, request: impl ToString) -> Messages {
         let request = TestRequest::post().uri("/v3/watch").set_payload(request.to_string());
         let mut messages = Messages(Box::pin(call(keys, request).await.into_body()));
         let created = messages.next().await.expect("there is an answer");
         assert_eq!(created["result"]["created"], true, "{created}");
         messages
+    }
+
+    async fn result(&mut self) -> Value {
+        self.next().await.expect("there is another message")["result"].take()
     }
 
     /// Waits for the next message. Returns `None` after the last one.
@@ -113,4 +118,78 @@ async fn watches_end_with_an_error_when_the_node_stops() {
     let message = messages.next().await.expect("there is a last message");
     assert_eq!(message["error"]["grpc_code"], 14, "{message}");
     assert_eq!(messages.next().await, None);
+}
+
+#[actix_web::test]
+async fn each_answer_to_a_keepalive_is_one_chunk() {
+    let request = TestRequest::post().uri("/v3/lease/keepalive").set_payload(r#"{"ID":1}{"ID":2}"#);
+    let mut messages = Messages(Box::pin(call(&start().await, request).await.into_body()));
+    for id in ["1", "2"] {
+        assert_eq!(messages.result().await["ID"], id);
+    }
+}
+
+#[actix_web::test]
+async fn previous_values_count_towards_the_size_of_a_message() {
+    let keys = start().await;
+    let key = |number: u8| STANDARD.encode([b'a', number]);
+    let value = STANDARD.encode(vec![0; 400_000]);
+    for (path, value) in [("/v3/kv/put", value.as_str()), ("/v3/kv/deleterange", "")] {
+        for number in 0..5 {
+            assert_eq!(post(&keys, path, json!({ "key": key(number), "value": value })).await.0, 200);
+        }
+    }
+    let mut messages = Messages::open(&keys, watch(json!({ "start_revision": 7, "prev_kv": true }))).await;
+    assert_eq!(messages.result().await["events"].as_array().map(Vec::len), Some(3));
+}
+
+#[actix_web::test]
+async fn a_websocket_reads_no_requests_while_many_answers_wait() {
+    let text = r#"{"progress_request":{}}"#.repeat(1_500);
+    // A text frame with a mask of zeros, and a frame that closes the connection.
+    let length = (text.len() as u16).to_be_bytes();
+    let frames = [&[0x81, 0xfe], &length[..], &[0; 4], text.as_bytes(), &[0x88, 0x80, 0, 0, 0, 0]].concat();
+    let request = TestRequest::get()
+        .uri("/v3/watch")
+        .insert_header(("connection", "upgrade"))
+        .insert_header(("upgrade", "websocket"))
+        .insert_header(("sec-websocket-version", "13"))
+        .insert_header(("sec-websocket-key", STANDARD.encode([0; 16])))
+        .set_payload(frames);
+    let body = to_bytes(call(&start().await, request).await.into_body()).await.expect("the body is complete");
+    assert!(String::from_utf8_lossy(&body).matches(r#"{"result":"#).count() >= 500);
+}
+
+#[actix_web::test]
+async fn a_new_watch_never_gets_the_id_of_a_canceled_one() {
+    let (create, cancel) = (watch(json!({})), json!({ "cancel_request": { "watch_id": 0 } }));
+    let mut messages = Messages::open(&start().await, format!("{create}{cancel}{create}")).await;
+    assert_eq!(messages.result().await["canceled"], true);
+    assert_eq!(messages.result().await["watch_id"], "1");
+}
+
+#[actix_web::test]
+async fn progress_has_the_current_revision_even_without_a_watch() {
+    let keys = start().await;
+    put(&keys, 1).await;
+    let (_, answer) = post(&keys, "/v3/watch", json!({ "progress_request": {} })).await;
+    assert_eq!(answer["result"]["header"]["revision"], "2");
+}
+
+#[actix_web::test]
+async fn a_quiet_watch_reports_progress_next_to_a_busy_one() {
+    let keys = start().await;
+    let quiet = watch(json!({ "watch_id": 7, "filters": ["NOPUT"], "progress_notify": true }));
+    let mut messages = Messages::open(&keys, format!("{quiet}{}", watch(json!({})))).await;
+    assert_eq!(messages.result().await["created"], true);
+    for _ in 0..300 {
+        let write = async {
+            rt::time::sleep(Duration::from_millis(10)).await;
+            put(&keys, 1).await;
+        };
+        if tokio::join!(messages.result(), write).0["watch_id"] == "7" {
+            return;
+        }
+    }
+    panic!("the quiet watch has received nothing");
 }

@@ -4,6 +4,8 @@
 mod notifier;
 mod requests;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 use std::convert::Infallible;
 
@@ -12,21 +14,17 @@ use actix_ws::{AggregatedMessage, AggregatedMessageStream, Session};
 use futures_util::stream::unfold;
 
 use self::{requests::WatchRequest, stream::WatchStream};
-use super::{Keys, PREFIXES, body, body::Body, error::ApiError, wrong_method};
+use super::{
+    Answer, Keys,
+    body::{self, Body},
+};
 
 pub(super) use self::notifier::{Watches, notify};
 
 /// The maximum size of a request on a WebSocket, in bytes.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-pub(super) fn routes(config: &mut web::ServiceConfig) {
-    for prefix in PREFIXES {
-        let resource = web::resource(format!("{prefix}/watch")).default_service(web::to(wrong_method));
-        config.service(resource.route(web::post().to(watch)).route(web::get().to(open_socket)));
-    }
-}
-
-async fn watch(keys: web::Data<Keys>, body: Body) -> Result<HttpResponse, ApiError> {
+pub(super) async fn watch(keys: web::Data<Keys>, body: Body) -> Answer {
     let mut stream = WatchStream::new(keys);
     for request in body.decode_all()? {
         stream.request(Ok(request)).await;
@@ -39,7 +37,7 @@ async fn watch(keys: web::Data<Keys>, body: Body) -> Result<HttpResponse, ApiErr
     Ok(HttpResponse::Ok().content_type("application/json").streaming(lines))
 }
 
-async fn open_socket(
+pub(super) async fn open_socket(
     keys: web::Data<Keys>,
     request: HttpRequest,
     payload: web::Payload,
@@ -53,7 +51,7 @@ async fn open_socket(
 async fn serve_socket(mut stream: WatchStream, mut session: Session, mut messages: AggregatedMessageStream) {
     loop {
         let sent = tokio::select! {
-            received = messages.recv() => match received {
+            received = messages.recv(), if !stream.is_full() => match received {
                 Some(Ok(AggregatedMessage::Text(text))) => {
                     for request in body::decode(text.as_bytes()) {
                         stream.request(request).await;

@@ -1,0 +1,73 @@
+//! The routes that describe a node: its version, its health, its status and its metrics.
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use raft_actor::{BatchStateMachine, error::ReadError};
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::{API_VERSION, Answer, Api, Keys, body::Body, error::ApiError};
+use crate::store::AlarmKind;
+
+pub(super) async fn version() -> HttpResponse {
+    HttpResponse::Ok().json(json!({ "etcdserver": API_VERSION, "etcdcluster": API_VERSION }))
+}
+
+/// Reports whether a linearizable read succeeds, and whether there is an alarm. With `serializable=true`, the
+/// node asks no other node. With `exclude=NOSPACE`, it ignores that alarm.
+pub(super) async fn health<S: BatchStateMachine>(
+    api: web::Data<Api<S>>,
+    request: HttpRequest,
+) -> HttpResponse {
+    let is_set = |option: &str| request.query_string().split('&').any(|found| found == option);
+    let problem = async {
+        if !is_set("serializable=true") {
+            api.barrier().await?;
+        }
+        let alarm = api.summary().await?.alarm.map(AlarmKind::name);
+        let alarm = alarm.filter(|alarm| !is_set(&format!("exclude={alarm}")));
+        Ok::<_, ReadError>(alarm.map(|alarm| format!("ALARM {alarm}")))
+    };
+    match problem.await.unwrap_or_else(|error| Some(ApiError::from(error).to_string())) {
+        None => HttpResponse::Ok().json(json!({ "health": "true", "reason": "" })),
+        Some(reason) => {
+            HttpResponse::ServiceUnavailable().json(json!({ "health": "false", "reason": reason }))
+        }
+    }
+}
+
+pub(super) async fn status<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
+    body.decode::<IgnoredAny>()?;
+    let status = api.node.status().await;
+    let summary = api.summary().await?;
+    let mut errors: Vec<String> = status.failure.iter().cloned().collect();
+    errors.extend(status.leader.is_none().then(|| "etcdserver: no leader".to_owned()));
+    errors.extend(summary.alarm.map(|alarm| format!("alarm:{}", alarm.name())));
+    let fields = json!({
+        "version": API_VERSION,
+        "dbSize": summary.bytes.to_string(),
+        "dbSizeInUse": summary.live_bytes.to_string(),
+        "leader": status.leader.map(|leader| leader.0.to_string()),
+        "raftIndex": status.commit_index.0.to_string(),
+        "raftTerm": status.term.0.to_string(),
+        "raftAppliedIndex": status.applied_index.0.to_string(),
+        "errors": errors,
+        "isLearner": status.membership.learners().contains(&status.id),
+    });
+    Ok(api.answer(summary.revision, fields))
+}
+
+/// Returns the metrics that etcd's alert rules use, in the text format of Prometheus.
+pub(super) async fn metrics(keys: web::Data<Keys>) -> String {
+    let has_leader = keys.node().status().await.leader.is_some();
+    let leader_changes = keys.node().meters().await.unwrap_or_default().leader_changes;
+    let mut metrics = vec![
+        ("etcd_server_has_leader", "gauge", u64::from(has_leader)),
+        ("etcd_server_leader_changes_seen_total", "counter", leader_changes),
+        ("etcd_server_quota_backend_bytes", "gauge", keys.space.bytes_max),
+    ];
+    if let Ok(summary) = keys.api.summary().await {
+        metrics.push(("etcd_mvcc_db_total_size_in_bytes", "gauge", summary.bytes));
+        metrics.push(("etcd_mvcc_db_total_size_in_use_in_bytes", "gauge", summary.live_bytes));
+    }
+    metrics.iter().map(|(name, kind, value)| format!("# TYPE {name} {kind}\n{name} {value}\n")).collect()
+}
