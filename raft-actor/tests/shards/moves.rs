@@ -76,6 +76,30 @@ fn writes_without_a_session_wait_for_a_moving_shard() {
 }
 
 #[test]
+fn only_the_new_group_serves_a_shard_although_the_map_still_names_the_old_one() {
+    simulate(1, async |simulator| {
+        let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
+        for change in [join(3, &[1]), join(4, &[2]), move_to(3)] {
+            cluster.change(change).await;
+        }
+        assert_eq!(cluster.node(1).write(Increment(key)).await, Ok(1));
+        // The move can't finish until the map has lost its majority.
+        RESTORE_FAILS.set(true);
+        cluster.node(1).change(move_to(4)).await.unwrap();
+        cluster.sleep(1000).await;
+        [3, 4, 5].into_iter().for_each(|id| cluster.crash(NodeId(id)));
+        RESTORE_FAILS.set(false);
+
+        assert_eq!(cluster.node(1).write(Increment(key)).await, Ok(2));
+        // The leader of the new group retries the move in the meantime.
+        cluster.sleep(20_000).await;
+        assert_eq!(cluster.node(1).query(Some(key)).await.unwrap().value(key), 2);
+        cluster.restart(NodeId(3)).await;
+        assert_eq!(cluster.settled().await.shards[0].group, GroupId(4));
+    });
+}
+
+#[test]
 fn a_deadline_keeps_its_remaining_time_in_a_younger_or_older_group() {
     simulate(1, async |simulator| {
         let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
