@@ -13,6 +13,7 @@ mod leases;
 mod machine;
 mod nodes;
 mod report;
+mod shards;
 mod store;
 mod watch;
 mod writers;
@@ -60,6 +61,9 @@ fn run(name: &str, flags: &ArgMatches) -> Result<(), Failure> {
             "leases" => leases::round(&stage, flags, round, &mut report)?,
             "memory" => store::many_puts(&stage, flags, round, &mut report)?,
             "large" => store::many_keys(&stage, flags, round, &mut report)?,
+            "groups" => shards::throughput(&stage, flags, round, &mut report)?,
+            "move" => shards::moves(&stage, flags, round, &mut report)?,
+            "endurance" => shards::endurance(&stage, flags, round, &mut report)?,
             _ => failover::round(&stage, flags, round, &mut report)?,
         }
         if let Some(file) = flags.get_one::<PathBuf>("json") {
@@ -117,6 +121,26 @@ fn command_line() -> Command {
                 .about("Measure the memory of a large store, and how long writes wait for its maintenance")
                 .arg(number("keys", "1000000", "Number of keys")),
         ))
+        .subcommands(shard_commands().map(with_flags))
+}
+
+fn shard_commands() -> [Command; 3] {
+    let writers = || number("writers", "256", "Number of writes in flight");
+    [
+        Command::new("groups")
+            .about("Compare the throughput of the sharded store with few and many groups")
+            .args([list("groups", "1,8,64", "Numbers of groups"), writers()])
+            .arg(number("seconds", "5", "Duration of each measurement")),
+        Command::new("move").about("Measure how long writes wait while a shard of 16 MiB moves").arg(number(
+            "times",
+            "20",
+            "Number of moves per round",
+        )),
+        Command::new("endurance")
+            .about("Count the elections of many groups under load, and then kill a node")
+            .args([number("groups", "64", "Number of groups"), writers()])
+            .arg(number("seconds", "60", "Duration of the load in each round")),
+    ]
 }
 
 fn with_flags(command: Command) -> Command {

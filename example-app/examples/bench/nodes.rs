@@ -121,6 +121,7 @@ impl Stage {
         Ok(Cluster {
             system,
             program: self.program.clone(),
+            subcommand: "serve",
             directory,
             token,
             ports: free_ports(nodes * 2)?,
@@ -158,6 +159,8 @@ fn build() -> Result<(), Failure> {
 pub(crate) struct Cluster {
     system: System,
     program: PathBuf,
+    /// The command of the example application that runs a node.
+    pub(crate) subcommand: &'static str,
     directory: TempDir,
     /// The token of clients, if the nodes have certificates.
     token: Option<String>,
@@ -224,7 +227,7 @@ impl Cluster {
         let member = |node| format!("{}={}", node + 1, self.address(node));
         let members: Vec<String> = (0..self.len()).map(member).collect();
         let mut command = Command::new(&self.program);
-        command.args(["serve", "--log", "warn", "--node-id", &(node + 1).to_string()]);
+        command.args([self.subcommand, "--log", "warn", "--node-id", &(node + 1).to_string()]);
         command.args(["--address", &self.address(node), "--members", &members.join(",")]);
         command.arg("--data").arg(self.data(node));
         if self.token.is_some() {
