@@ -20,6 +20,14 @@ fn the_groups_of_the_guide_count_on_every_node() {
     check_session(env!("CARGO_BIN_EXE_groups"), &session_of(&read("docs/src/guides/groups.md").text));
 }
 
+/// The guide begins with the example application, which has its own tests.
+#[test]
+fn the_sharded_counters_of_the_guide_keep_their_values_when_shards_move() {
+    let page = read("docs/src/guides/shards.md").text;
+    let (_, own) = page.split_once("## Build your own").expect("the guide has this section");
+    check_session(env!("CARGO_BIN_EXE_shards"), &session_of(own));
+}
+
 #[test]
 fn the_queue_of_chapter_1_keeps_its_jobs_after_a_crash() {
     check_session(env!("CARGO_BIN_EXE_tutorial-1"), &session_of(&read("docs/src/tutorial/queue.md").text));
@@ -115,7 +123,7 @@ fn unexpected_output_is_reported() {
 fn every_crate_in_a_manifest_on_a_page_exists() {
     let tutorial =
         ["queue", "break-it", "clients", "three-machines"].map(|page| format!("docs/src/tutorial/{page}.md"));
-    let others = ["README.md", "docs/src/guides/sqlite.md"].map(str::to_owned);
+    let others = ["README.md", "docs/src/guides/sqlite.md", "docs/src/guides/shards.md"].map(str::to_owned);
     for page in tutorial.iter().chain(&others).map(|page| read(page)) {
         let manifests = fences_of(&page.text).into_iter().filter(|fence| fence.language == "toml");
         let text: String = manifests.map(|fence| fence.text).collect();
