@@ -65,6 +65,16 @@ fn keys_with_the_same_routing_key_change_together() {
 }
 
 #[test]
+fn a_node_stays_in_the_cluster_if_a_data_group_refuses_to_remove_it() {
+    let cluster = start(1, 1, 1);
+    raftctl(&cluster, &format!("member add 2 {} --learner --group 0", cluster.address(2))).unwrap();
+    raftctl(&cluster, "shard join 2 --members 2").unwrap();
+    assert!(raftctl(&cluster, "member remove 2").unwrap_err().starts_with("group 2: "));
+    assert!(raftctl(&cluster, "status --group 0").unwrap().contains("learner"));
+    raftctl(&cluster, "shard leave 2").unwrap();
+}
+
+#[test]
 fn shards_and_answers_have_a_limited_size() {
     use raft_actor::{Position, Queries, StateMachine};
 

@@ -11,7 +11,10 @@ use std::{
 };
 
 use clap::ArgMatches;
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::{
+    shards::MAP_GROUP,
+    types::{GroupId, NodeId},
+};
 use raft_actor_client::{
     Cluster, Operator, changes::MembersChange, cluster::Problem, groups::count_of_groups,
 };
@@ -49,13 +52,19 @@ pub(crate) fn run(
         if groups.values().any(|group| leaves_no_spare(group, &change)) {
             eprintln!("without node {node}, a group stops if another voter fails");
         }
-        let members = change_each(operator, &groups, |operator, _| {
+        let change_group = |operator: &Operator, _: &Cluster| {
             let members = operator.change_members(&change)?;
             if waits {
                 wait_for_vote(operator);
             }
             Ok(members)
-        })?;
+        };
+        // In a sharded cluster, the other nodes can reach a node's shards only while it is in the group of
+        // the map. So remove it from that group last, and only if it has left all others.
+        let (last, first): (Groups, Groups) =
+            groups.into_iter().partition(|(group, _)| command == "remove" && *group == MAP_GROUP);
+        let mut members = change_each(operator, &first, change_group)?;
+        members.extend(change_each(operator, &last, change_group)?);
         if json {
             return print_json(&members, out);
         }
