@@ -53,7 +53,7 @@ fn once(cluster: &mut Cluster, is_busy: bool) -> Result<Duration, Failure> {
     cluster.kill(leader);
     cluster.wait("a leader", || cluster.leader().is_some())?;
     let without_leader = killed.elapsed();
-    watch.wait_for("DELETE")?;
+    watch.wait_for("\"DELETE\"")?;
     let late = granted.elapsed().checked_sub(TTL).ok_or("a lease has expired early")?;
     writers.map(Writers::stop);
     cluster.start(leader)?;
