@@ -31,7 +31,7 @@ impl StateMachine for Store {
         self.expire(at.time);
     }
 
-    /// Copies one pointer per key, and shares all versions with the store. Another thread writes the snapshot.
+    /// Copies only one pointer per key. Another thread writes the snapshot.
     fn snapshot(&self) -> Option<SnapshotView> {
         let mut header = Header {
             revision: self.revision,
