@@ -133,11 +133,13 @@ pub(crate) fn moves(
             .flat_map(|n| [(format!("large/{batch}/{n}"), 1024), (format!("{}", batch * 256 + n), 128)]);
         system.block_on(try_join_all(keys.map(|(key, bytes)| put(client, key, bytes))))?;
     }
-    let (mut pauses, mut before, mut during) = (Vec::new(), Vec::new(), Vec::new());
+    // The disks are still busy with the data for a moment.
+    thread::sleep(Duration::from_secs(2));
+    let start = Instant::now();
+    let (_, mut before) = system.block_on(steady_load(client, shard, || start.elapsed().as_secs() >= 3))?;
+    let (mut pauses, mut during) = (Vec::new(), Vec::new());
     for _ in 0..number(flags, "times") {
-        thread::sleep(Duration::from_millis(300));
-        let start = Instant::now();
-        before.extend(system.block_on(steady_load(client, shard, || start.elapsed().as_millis() > 500))?.1);
+        thread::sleep(Duration::from_millis(500));
         let operator = operator.clone();
         let mover = thread::spawn(move || move_shard(&operator, shard));
         let (own, others) = system.block_on(steady_load(client, shard, || mover.is_finished()))?;
@@ -150,7 +152,7 @@ pub(crate) fn moves(
         [("median pause ms", percentile(&mut pauses, 50)), ("p99 pause ms", percentile(&mut pauses, 99))];
     report.add(sample("moving shard".to_owned(), round, &pause));
     let others =
-        [("p99 ms between moves", before), ("p99 ms during moves", during), ("ratio", during / before)];
+        [("p99 ms before moves", before), ("p99 ms during moves", during), ("ratio", during / before)];
     report.add(sample("other shards".to_owned(), round, &others));
     Ok(())
 }

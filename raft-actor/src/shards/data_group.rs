@@ -308,11 +308,16 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
         if let GroupCommand::Write(_, write) = command { Sessions::<S>::since(write) } else { 1 }
     }
 
-    /// Lets the application encode its own commands.
+    /// Lets the application encode its own commands. Puts the part of a shard last, so that decoding does not
+    /// copy it.
     fn encode_command(command: &Self::Command) -> Result<Bytes, StateMachineError> {
         match command {
             GroupCommand::Write(shard, write) => {
                 encode(&GroupCommand::Write(*shard, ()), &Sessions::<S>::encode_command(write)?)
+            }
+            &GroupCommand::Step(shard, generation, Step::Install { is_first, ref part }) => {
+                let head = Step::Install { is_first, part: Bytes::new() };
+                encode(&GroupCommand::<()>::Step(shard, generation, head), part)
             }
             other => encode(other, &[]),
         }
@@ -322,6 +327,9 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
         Ok(match postcard::take_from_bytes(bytes)? {
             (GroupCommand::Write(shard, ()), write) => {
                 GroupCommand::Write(shard, Sessions::<S>::decode_command(&bytes.slice_ref(write))?)
+            }
+            (GroupCommand::Step(shard, generation, Step::Install { is_first, .. }), part) => {
+                GroupCommand::Step(shard, generation, Step::Install { is_first, part: bytes.slice_ref(part) })
             }
             (GroupCommand::Create(shards), _) => GroupCommand::Create(shards),
             (GroupCommand::Step(shard, generation, step), _) => GroupCommand::Step(shard, generation, step),

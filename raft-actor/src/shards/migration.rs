@@ -13,12 +13,13 @@ use super::{
     shard::Shard,
 };
 use crate::{
+    error::WriteError,
     node::{Leading, Node},
     runtime::{Backoff, on_worker},
     types::{NodeId, ShardId},
 };
 
-/// The size of the parts in which a shard enters the log. Writes to other shards wait for at most one part.
+/// The size of the parts in which a shard is copied. Writes to other shards can run between two parts.
 const PART_BYTES: u64 = 256 << 10;
 
 /// The limits for the delay after a step has failed.
@@ -116,8 +117,13 @@ impl<S: Sharded> Migrations<S> {
             return Err("a membership change is in progress".into());
         }
         let freeze = Request::Freeze { to: self.replica.group(), version: status.membership.version() };
-        let (node, reply) = self.router.send_to_group(source, freeze).await?;
-        step_result(reply).map(|()| node)
+        match self.router.send_to_group(source, freeze).await {
+            Ok((node, reply)) => step_result(reply).map(|()| node),
+            Err(WriteError::Unknown | WriteError::NotLeader { .. }) => {
+                Err("that group does not respond; check that it has a leader".into())
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Copies a frozen shard into the log of this group, and opens it.
@@ -128,8 +134,7 @@ impl<S: Sharded> Migrations<S> {
         let copy = bytes.clone();
         let trial = move || Shard::<S>::restore(&copy).map(drop);
         on_worker(self.router.runtime(), "check of a shard", trial).await.ok_or("the node has stopped")??;
-        let part_bytes = PART_BYTES.min(self.router.config.command_bytes_max.div_ceil(2));
-        for (number, part) in bytes.chunks(part_bytes as usize).enumerate() {
+        for (number, part) in bytes.chunks(self.part_bytes() as usize).enumerate() {
             let install = Step::Install { is_first: number == 0, part: bytes.slice_ref(part) };
             self.step(shard, generation, install).await?;
         }
@@ -141,14 +146,18 @@ impl<S: Sharded> Migrations<S> {
     /// Returns a frozen shard and its checksum. All parts must come from the same node, because two nodes may
     /// encode the same state differently.
     async fn download(&self, node: NodeId, source: Target) -> Result<(Bytes, u32), Error> {
+        let bytes_max = if node == self.replica.id() { u64::MAX } else { self.part_bytes() };
         let mut bytes = BytesMut::new();
         loop {
-            let request = Request::Export { offset: bytes.len() as u64 };
+            let request = Request::Export { offset: bytes.len() as u64, bytes_max };
             let Reply::Part { part, size, checksum } =
                 self.router.send_to_node(node, source, request).await?
             else {
                 return Err("unexpected reply".into());
             };
+            if part.len() as u64 == size {
+                return Ok((part, checksum));
+            }
             bytes.extend_from_slice(&part);
             if bytes.len() as u64 >= size {
                 if super::checksum(&bytes) != checksum {
@@ -157,6 +166,10 @@ impl<S: Sharded> Migrations<S> {
                 return Ok((bytes.freeze(), checksum));
             }
         }
+    }
+
+    fn part_bytes(&self) -> u64 {
+        PART_BYTES.min(self.router.config.command_bytes_max.div_ceil(2))
     }
 
     async fn step(&self, shard: ShardId, generation: u64, step: Step) -> Result<(), Error> {

@@ -38,9 +38,6 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 /// The maximum size of a reply to another node. A larger one would delay the heartbeats behind it.
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
-/// The size of the parts in which a frozen shard is sent to another node.
-const EXPORT_PART_BYTES: usize = 1 << 20;
-
 /// A request for one shard.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
@@ -48,7 +45,7 @@ pub(super) enum Request<S: Sharded> {
     Write(SessionCommand<S::Command>),
     Query(Consistency, S::Query),
     Freeze { to: GroupId, version: u32 },
-    Export { offset: u64 },
+    Export { offset: u64, bytes_max: u64 },
 }
 
 impl<S: Sharded> Clone for Request<S> {
@@ -57,7 +54,7 @@ impl<S: Sharded> Clone for Request<S> {
             Request::Write(write) => Request::Write(write.clone()),
             Request::Query(consistency, query) => Request::Query(*consistency, query.clone()),
             &Request::Freeze { to, version } => Request::Freeze { to, version },
-            &Request::Export { offset } => Request::Export { offset },
+            &Request::Export { offset, bytes_max } => Request::Export { offset, bytes_max },
         }
     }
 }
@@ -230,7 +227,7 @@ impl<S: Sharded> Router<S> {
             Request::Freeze { to, version } => {
                 replica.write(GroupCommand::Step(shard, generation, Step::Freeze { to, version })).await
             }
-            Request::Export { offset } => {
+            Request::Export { offset, bytes_max } => {
                 // This replica may not have applied the freeze yet.
                 let export = replica.wait_for(move |shards| shards.export(shard, generation));
                 let export = timeout(self.runtime(), self.config.request_timeout, export).await;
@@ -238,9 +235,9 @@ impl<S: Sharded> Router<S> {
                 let written = on_worker(self.runtime(), "export of a shard", move || export.bytes()).await;
                 let written = written.ok_or(WriteError::Stopped)?;
                 let (bytes, checksum) = written.map_err(|reason| WriteError::Rejected { reason })?;
-                let start = offset.min(bytes.len() as u64) as usize;
-                let part = bytes.slice(start..bytes.len().min(start + EXPORT_PART_BYTES));
-                Ok(Reply::Part { part, size: bytes.len() as u64, checksum })
+                let size = bytes.len() as u64;
+                let [start, end] = [offset, offset.saturating_add(bytes_max)].map(|at| at.min(size) as usize);
+                Ok(Reply::Part { part: bytes.slice(start..end), size, checksum })
             }
         }
     }
