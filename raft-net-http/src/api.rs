@@ -45,6 +45,8 @@ pub struct Api<S: Queries> {
 
 struct Shared<S: Queries> {
     groups: BTreeMap<GroupId, Node<Sessions<S>>>,
+    /// The group of requests that name none.
+    default_group: Option<GroupId>,
     node_id: NodeId,
     cluster_id: ClusterId,
 }
@@ -59,14 +61,23 @@ impl<S: Queries> Api<S> {
     ///
     /// The routes answer only requests from this machine. See [`Api::with_guard`].
     pub fn new(node: &Node<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
-        Api::for_groups([node.clone()], endpoint)
+        Api::with_default([node.clone()], Some(node.group()), endpoint)
     }
 
     /// Creates the routes of several Raft groups. Each request must name its group in the header
     /// [`GROUP_HEADER`].
     pub fn for_groups(groups: impl IntoIterator<Item = Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
+        Api::with_default(groups, None, endpoint)
+    }
+
+    fn with_default(
+        groups: impl IntoIterator<Item = Node<Sessions<S>>>,
+        default_group: Option<GroupId>,
+        endpoint: &Endpoint,
+    ) -> Api<S> {
         let groups = groups.into_iter().map(|node| (node.group(), node)).collect();
-        let shared = Shared { groups, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
+        let shared =
+            Shared { groups, default_group, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
         Api { shared: web::Data::new(shared), guard: RequestGuard::local() }
     }
 
@@ -111,8 +122,7 @@ impl<S: Queries> Shared<S> {
 
     fn group(&self, request: &HttpRequest) -> Result<&Node<Sessions<S>>, Failure> {
         let named = header(request.headers(), GROUP_HEADER).map_err(invalid)?.map(GroupId);
-        let only = self.groups.first_key_value().filter(|_| self.groups.len() == 1);
-        let Some(group) = named.or(only.map(|(group, _)| *group)) else {
+        let Some(group) = named.or(self.default_group) else {
             let message =
                 format!("this program has several Raft groups; name one in the header {GROUP_HEADER}");
             return Err(invalid(message).into());

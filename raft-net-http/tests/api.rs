@@ -132,6 +132,11 @@ async fn a_request_reaches_the_group_that_it_names() {
     assert!(answer.contains("400") && answer.contains("name one in the header raft-group"), "{answer}");
     let answer = post(&server, "write", &format!("{JSON}raft-group: 5\r\n"), add);
     assert!(answer.contains("503") && answer.contains("node 2 does not run group 5"), "{answer}");
+
+    // The request may be meant for a group on other nodes.
+    let api = Api::for_groups([nodes[0].clone()], &Endpoint::new(CLUSTER, TWO, groups.inbox()));
+    let server = Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes());
+    assert_eq!(parts(&post(&server, "write", JSON, add)).0, "400");
     groups.shutdown().await;
 }
 

@@ -30,7 +30,7 @@ pub const POSTCARD: &str = "application/postcard";
 
 /// The cluster that the client wants to reach. Optional.
 pub const CLUSTER_HEADER: &str = "raft-cluster-id";
-/// The Raft group that the client wants to reach. Optional if the node runs only one group.
+/// The Raft group that the client wants to reach. Optional if the program has only one group.
 pub const GROUP_HEADER: &str = "raft-group";
 /// The shard of a request. Sessions and queries without a routing key need it.
 pub const SHARD_HEADER: &str = "raft-shard";
