@@ -19,6 +19,7 @@ fn needed(route: &str) -> Role {
         "/raft/v1/members",
         "/raft/v1/leader",
         "/raft/v1/snapshot",
+        "/raft/v1/shards",
         "/v3/cluster/member/add",
         "/v3/cluster/member/promote",
         "/v3/cluster/member/remove",
@@ -69,7 +70,16 @@ fn statuses(address: &str, caller: &[String], routes: &BTreeSet<String>) -> Vec<
 
 #[test]
 fn each_route_needs_a_certificate_or_a_token_with_its_role() {
-    let cluster = Cluster::start_all(&[super::PROGRAM, "serve"], true);
+    let (for_shards, others): (BTreeSet<_>, BTreeSet<_>) =
+        routes().into_iter().partition(|route| route.contains("/shards"));
+    assert!(others.len() >= 25 && others.contains("POST /raft/v1/write"), "{others:?}");
+    assert!(for_shards.contains("POST /raft/v1/shards"), "{for_shards:?}");
+    check_roles(&[super::PROGRAM, "serve"], &others);
+    check_roles(&[super::PROGRAM, "serve-sharded", "--groups", "1"], &for_shards);
+}
+
+fn check_roles(program: &[&str], routes: &BTreeSet<String>) {
+    let cluster = Cluster::start_all(program, true);
     let file = |name: &str| cluster.credential(name).display().to_string();
     let with_certificate = |holder: &str| {
         let (certificate, key) = (format!("{holder}/cert.pem"), format!("{holder}/key.pem"));
@@ -91,10 +101,8 @@ fn each_route_needs_a_certificate_or_a_token_with_its_role() {
         ("a token of an operator", with_token("operator"), Role::Operator),
         ("a viewer's certificate and a client's token", both, Role::Client),
     ];
-    let routes = routes();
-    assert!(routes.len() >= 25 && routes.contains("POST /raft/v1/write"), "{routes:?}");
     for (caller, options, role) in callers {
-        let statuses = statuses(&cluster.addresses[0], &options, &routes);
+        let statuses = statuses(&cluster.addresses[0], &options, routes);
         assert_eq!(statuses.len(), routes.len(), "{caller}");
         for (route, status) in routes.iter().zip(statuses) {
             let is_rejected = status == 401 || status == 403;

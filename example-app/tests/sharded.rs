@@ -75,6 +75,25 @@ fn a_node_stays_in_the_cluster_if_a_data_group_refuses_to_remove_it() {
 }
 
 #[test]
+fn the_tools_protect_a_group_that_runs_only_on_other_nodes() {
+    let mut cluster = start(1, 2, 1);
+    raftctl(&cluster, &format!("member add 2 {} --learner --group 0", cluster.address(2))).unwrap();
+    raftctl(&cluster, "shard join 2 --members 2").unwrap();
+    let refusal = raftctl(&cluster, "member remove 2 --group 0").unwrap_err();
+    assert!(refusal.contains("node 2 is still a member of data group 2"), "{refusal}");
+    let backup = format!("backup save --group 1 {}/backup", cluster.data(1).display());
+    assert!(raftctl(&cluster, &backup).unwrap_err().contains("can't be restored"));
+
+    raftctl(&cluster, &format!("member replace 2 3 {}", cluster.address(3))).unwrap();
+    cluster.kill(2);
+    raftctl(&cluster, "health --wait 30s").unwrap();
+    cluster.kill(3);
+    assert!(raftctl(&cluster, "health").is_err());
+    let status = raftctl(&cluster, "status").unwrap();
+    assert!(status.starts_with("1 of 3 groups has no leader.") && status.contains("group 2"), "{status}");
+}
+
+#[test]
 fn shards_and_answers_have_a_limited_size() {
     use raft_actor::{Position, Queries, StateMachine};
 

@@ -9,13 +9,13 @@ mod runtime;
 mod transport;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, PoisonError},
     time::Duration,
 };
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use self::{
     runtime::GroupRuntime,
@@ -88,6 +88,7 @@ pub struct Groups {
     runtime: SharedRuntime,
     transport: Arc<SharedTransport>,
     running: Arc<RunningGroups>,
+    data_groups: watch::Sender<Option<BTreeSet<GroupId>>>,
 }
 
 impl Groups {
@@ -104,7 +105,13 @@ impl Groups {
         let runtime: SharedRuntime = Arc::new(runtime);
         let addresses = addresses.into_iter().map(|(node, address)| (node, address.into())).collect();
         let transport = SharedTransport::new(id, addresses, Arc::new(transport), runtime.clone());
-        Groups { id, runtime, transport: Arc::new(transport), running: Arc::new(RunningGroups::new()) }
+        Groups {
+            id,
+            runtime,
+            transport: Arc::new(transport),
+            running: Arc::new(RunningGroups::new()),
+            data_groups: watch::Sender::default(),
+        }
     }
 
     /// Returns the id of this node. It is the same in all groups.
@@ -242,6 +249,16 @@ impl Groups {
 
 /// The parts that a [`ShardedNode`](crate::shards::ShardedNode) shares with its groups.
 impl Groups {
+    /// Returns the data groups of a sharded cluster, including those on other nodes. The set is empty until
+    /// this node has the shard map. Returns `None` if the application is not sharded.
+    pub fn data_groups(&self) -> Option<BTreeSet<GroupId>> {
+        self.data_groups.borrow().clone()
+    }
+
+    pub(crate) fn set_data_groups(&self, groups: BTreeSet<GroupId>) {
+        self.data_groups.send_replace(Some(groups));
+    }
+
     pub(crate) fn runtime(&self) -> &SharedRuntime {
         &self.runtime
     }

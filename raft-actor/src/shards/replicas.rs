@@ -34,7 +34,10 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>) {
     loop {
         let known = router.map.borrow().revision;
         match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
-            Ok(map) => drop(router.map.send_replace(Arc::new(map))),
+            Ok(map) => {
+                router.groups.set_data_groups(map.groups.keys().copied().collect());
+                router.map.send_replace(Arc::new(map));
+            }
             Err(_) => sleep(router.runtime(), CHECK_EVERY).await,
         }
     }

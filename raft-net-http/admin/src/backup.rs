@@ -37,6 +37,10 @@ pub(crate) async fn save(
     target: Target,
     wanted: Result<web::Query<Wanted>, actix_web::Error>,
 ) -> Result<HttpResponse, Failure> {
+    if target.shared.process.is_sharded() {
+        let message = "a sharded cluster can't be restored from backups; export its data with queries";
+        return Err(ApiError::new(ErrorKind::Conflict, message).into());
+    }
     let invalid = |error: actix_web::Error| ApiError::new(ErrorKind::Invalid, error.to_string());
     let consistency =
         if wanted.map_err(invalid)?.stale { Consistency::Local } else { Consistency::Linearizable };

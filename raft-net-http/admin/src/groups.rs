@@ -11,7 +11,13 @@ use crate::{Shared, peers::Question};
 
 pub(crate) async fn overview(shared: web::Data<Shared>) -> web::Json<Option<Overview>> {
     match shared.process.groups() {
-        Some(_) => web::Json(Some(shared.overview().await)),
+        Some(groups) => {
+            let mut overview = shared.overview().await;
+            if let Some(expected) = groups.data_groups() {
+                overview.expect_data_groups(&expected);
+            }
+            web::Json(Some(overview))
+        }
         None => web::Json(None),
     }
 }
@@ -19,7 +25,7 @@ pub(crate) async fn overview(shared: web::Data<Shared>) -> web::Json<Option<Over
 impl Shared {
     /// Asks all known nodes for the status of their groups. If these groups have further members, asks them
     /// too.
-    async fn overview(&self) -> Overview {
+    pub(crate) async fn overview(&self) -> Overview {
         let mut addresses = self.process.groups().map(Groups::addresses).unwrap_or_default();
         let mut answers = BTreeMap::from([(self.process.id(), Ok(self.process.report().await))]);
         loop {

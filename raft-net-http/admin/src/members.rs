@@ -6,8 +6,10 @@ use actix_web::{
     rt,
     web::{self, Bytes},
 };
-use raft_actor::{membership::MembershipChange, node::AnyNode, types::NodeId};
-use raft_actor_client::{ApiError, Cluster, changes::MembersChange, error::ErrorKind, status::Members};
+use raft_actor::{membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, types::NodeId};
+use raft_actor_client::{
+    ApiError, Cluster, changes::MembersChange, error::ErrorKind, groups::Overview, status::Members,
+};
 
 use crate::{
     answer::{Answer, Failure, change_error, parse},
@@ -23,6 +25,9 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
     let takes_votes = !request.remove.is_empty() || !request.demote.is_empty();
     if takes_votes && !request.force {
         check_voters(&target.cluster().await?, &request)?;
+        if target.shared.process.is_sharded() && target.group == Some(MAP_GROUP) {
+            check_data_groups(&target.shared.overview().await, &request.remove)?;
+        }
     }
     let member = target.member().await?;
     if member.id == target.shared.process.id() {
@@ -53,12 +58,28 @@ fn check_voters(cluster: &Cluster, change: &MembersChange) -> Result<(), Failure
     if is_harmless || after.failures_tolerated(None).is_some() {
         return Ok(());
     }
+    if after.members.voters.is_empty() {
+        let message = "this change would leave no voter; add another voter first";
+        return Err(ApiError::new(ErrorKind::Conflict, message).into());
+    }
     let message = format!(
         "after this change, too few voters respond, so the cluster would stop; start the other voters first, \
          or use `force`. {}",
         cluster.summary
     );
     Err(ApiError::new(ErrorKind::Conflict, message).into())
+}
+
+/// Returns an error if one of these nodes still runs a data group. The other nodes can reach its shards only
+/// while it is in the group of the shard map.
+fn check_data_groups(overview: &Overview, removed: &[NodeId]) -> Result<(), ApiError> {
+    for (id, group) in overview.groups.iter().filter(|(id, _)| **id != MAP_GROUP) {
+        if let Some(node) = removed.iter().find(|node| group.members.addresses.contains_key(node)) {
+            let message = format!("node {node} is still a member of data group {id}; remove it there first");
+            return Err(ApiError::new(ErrorKind::Conflict, message));
+        }
+    }
+    Ok(())
 }
 
 fn steps(request: MembersChange) -> Result<MembershipChange, ApiError> {

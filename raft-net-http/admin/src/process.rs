@@ -54,6 +54,10 @@ impl Process {
         }
     }
 
+    pub(crate) fn is_sharded(&self) -> bool {
+        self.groups().and_then(Groups::data_groups).is_some()
+    }
+
     /// Returns the groups that the dashboard offers.
     pub(crate) fn running_groups(&self) -> Vec<GroupId> {
         let nodes = self.groups().into_iter().flat_map(Groups::nodes);

@@ -66,8 +66,29 @@ impl Overview {
         overview
     }
 
+    /// Compares the groups that have responded with the [data groups](raft_actor::Groups::data_groups) of a
+    /// sharded cluster. If one is missing, the cluster is not healthy.
+    pub fn expect_data_groups(&mut self, expected: &BTreeSet<GroupId>) {
+        let missing = expected.iter().filter(|group| !self.groups.contains_key(group));
+        let missing: Vec<String> = missing.map(GroupId::to_string).collect();
+        let problem = match missing.as_slice() {
+            _ if expected.is_empty() => "The node that answers has no shard map yet.".to_owned(),
+            [] => return,
+            [group] => format!("No member of group {group} responds."),
+            _ => format!("No member of the groups {} responds.", missing.join(", ")),
+        };
+        self.is_healthy = false;
+        self.group_count += missing.len();
+        let others = if self.leaderless() > 0 { self.sentences() } else { Vec::new() };
+        self.summary = [others, vec![problem]].concat().join(" ");
+    }
+
+    fn leaderless(&self) -> usize {
+        self.group_count - self.groups.values().filter(|group| group.leader.is_some()).count()
+    }
+
     fn sentences(&self) -> Vec<String> {
-        let leaderless = self.groups.values().filter(|group| group.leader.is_none()).count();
+        let leaderless = self.leaderless();
         let mut sentences = vec![match (leaderless, self.group_count) {
             (_, 0) => return vec!["No group has started yet.".to_owned()],
             (0, 1) => "The only group has a leader.".to_owned(),

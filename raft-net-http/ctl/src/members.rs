@@ -135,7 +135,7 @@ fn change_of(command: &str, flags: &ArgMatches) -> (MembersChange, String) {
     (change, done)
 }
 
-type Groups = BTreeMap<GroupId, Cluster>;
+pub(crate) type Groups = BTreeMap<GroupId, Cluster>;
 
 /// Returns all groups if the program has several and the command line names none.
 pub(crate) fn all_groups(operator: &Operator, flags: &ArgMatches) -> Result<Option<Groups>, Failure> {
@@ -202,7 +202,7 @@ impl Progress {
 
 fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> String {
     if cluster.problem(node) == Some(Problem::Silent) {
-        return format!("waiting for node {node}: start it with the setting `join`");
+        return format!("waiting for node {node}: if it does not run yet, start it with the setting `join`");
     }
     match cluster.progress(node) {
         Some(progress) if with_numbers => match progress.snapshot {

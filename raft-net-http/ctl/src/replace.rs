@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::ArgMatches;
-use raft_actor::{status::PeerState, types::NodeId};
+use raft_actor::{shards::MAP_GROUP, status::PeerState, types::NodeId};
 use raft_actor_client::{
     Cluster, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
 };
@@ -12,7 +12,7 @@ use crate::{
     Failure,
     commands::node,
     groups::change_each,
-    members::{Progress, all_groups, groups_of},
+    members::{Groups, Progress, all_groups, groups_of},
     status::print_json,
 };
 
@@ -35,7 +35,14 @@ pub(crate) fn run(
     };
     let (members, place) = match all_groups(operator, flags)? {
         Some(groups) => {
-            let members = change_each(operator, &groups_of(old, groups)?, replace)?;
+            // In a sharded cluster, a node needs the group of the map for as long as it runs any other group.
+            let (map, others): (Groups, Groups) =
+                groups_of(old, groups)?.into_iter().partition(|(group, _)| *group == MAP_GROUP);
+            change_each(operator, &map, |operator, map| {
+                add_successor(operator, &map.members, old, (new, &address))
+            })?;
+            let mut members = change_each(operator, &others, replace)?;
+            members.extend(change_each(operator, &map, replace)?);
             (serde_json::json!(members), format!(" in {}", count_of_groups(members.len())))
         }
         None => (serde_json::json!(replace(operator, &operator.cluster()?)?), String::new()),
@@ -55,6 +62,22 @@ fn replace(
     (new, address): (NodeId, &str),
     progress: &Progress,
 ) -> Result<Members, Failure> {
+    add_successor(operator, members, old, (new, address))?;
+    progress.wait(operator, new, |cluster| {
+        cluster.problem(new).is_none()
+            && cluster.progress(new).is_some_and(|peer| peer.state == PeerState::Replicate)
+    });
+    let promote = if members.voters.contains(&old) { vec![new] } else { Vec::new() };
+    Ok(operator.change_members(&MembersChange { promote, remove: vec![old], ..MembersChange::default() })?)
+}
+
+/// Adds the new node as a learner, with the priority of the old node.
+fn add_successor(
+    operator: &Operator,
+    members: &Members,
+    old: NodeId,
+    (new, address): (NodeId, &str),
+) -> Result<(), Failure> {
     if !members.addresses.contains_key(&old) {
         return Err(Failure::Refused(format!("node {old} is not a member of the cluster")));
     }
@@ -69,10 +92,5 @@ fn replace(
         let priorities = [(new, *priority)].into();
         operator.change_members(&MembersChange { priorities, ..MembersChange::default() })?;
     }
-    progress.wait(operator, new, |cluster| {
-        cluster.problem(new).is_none()
-            && cluster.progress(new).is_some_and(|peer| peer.state == PeerState::Replicate)
-    });
-    let promote = if members.voters.contains(&old) { vec![new] } else { Vec::new() };
-    Ok(operator.change_members(&MembersChange { promote, remove: vec![old], ..MembersChange::default() })?)
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! `raftctl shard`: shows and changes the shard map of a sharded application.
 
 use std::{
-    io::Write,
+    io::{IsTerminal, Write, stderr},
     thread,
     time::{Duration, Instant},
 };
@@ -88,12 +88,21 @@ pub(crate) fn run(
             list(&map, json, out)?;
             return Err(Failure::Unfinished(format!("no shard has moved for {STALLED_AFTER:?}")));
         }
+        let moving = map.shards.iter().filter(|shard| shard.moving_to.is_some()).count();
+        show_progress(&format!("shards left to move: {moving}"));
         thread::sleep(CHECK_EVERY);
+        show_progress("");
         if std::mem::replace(&mut map, read()?).revision != map.revision {
             changed = Instant::now();
         }
     }
     list(&map, json, out)
+}
+
+fn show_progress(text: &str) {
+    if stderr().is_terminal() {
+        eprint!("\r\x1b[K{text}");
+    }
 }
 
 fn is_complete(change: &MapChange, map: &ShardMap) -> bool {

@@ -69,7 +69,7 @@ impl<S: Sharded> ShardApi<S> {
             add(&clients, web::resource(SESSION_PATH).post(open_session::<S>));
             add(&clients, web::resource(SHARD_COUNT_PATH).post(count::<S>));
             add(&clients, web::resource(FIND_SHARD_PATH).post(find::<S>));
-            add(&clients, web::resource(SHARDS_PATH).guard(guard::Get()).get(map::<S>));
+            add(&clients, web::resource(SHARDS_PATH).guard(guard::Not(guard::Post())).get(map::<S>));
             add(&operators, web::resource(SHARDS_PATH).post(change::<S>));
         }
     }
