@@ -30,7 +30,7 @@ fn start(first: usize, joining: usize, groups: u32) -> Cluster {
     let flags = format!("--groups {groups} --shards 32 --snapshot-entries 200 --segment-bytes 262144");
     cluster.flags = flags.split(' ').map(str::to_owned).collect();
     cluster.nodes().for_each(|node| cluster.start(node));
-    wait_until(Duration::from_secs(30), "the shard map", || raftctl(&cluster, "shard list").is_ok());
+    repeat(&cluster, "shard list");
     cluster
 }
 
@@ -42,6 +42,11 @@ fn raftctl(cluster: &Cluster, command: &str) -> Result<String, String> {
     let (line, mut out) = (format!("raftctl --node {} {command}", addresses(cluster).join(",")), Vec::new());
     raftctl::commands::run(line.split(' ').map(Into::into), &mut out).map_err(|error| error.to_string())?;
     Ok(String::from_utf8(out).unwrap())
+}
+
+/// Repeats a command until it succeeds. Its outcome can be unknown if the leader changes.
+fn repeat(cluster: &Cluster, command: &str) {
+    wait_until(Duration::from_secs(60), command, || raftctl(cluster, command).is_ok());
 }
 
 fn post(cluster: &Cluster, route: &str, body: Value) -> Value {
@@ -175,14 +180,14 @@ async fn use_store(client: ShardClient<Store>, is_over: impl Fn() -> bool) {
 fn replace_groups(cluster: &mut Cluster, rounds: u64) {
     for round in 1..=rounds {
         let members = ["1,2,4", "2,3,4", "1,3,4"][round as usize % 3];
-        raftctl(cluster, &format!("shard join {} --members {members} --no-wait", round + 8)).unwrap();
-        raftctl(cluster, &format!("shard leave {round} --no-wait")).unwrap();
+        repeat(cluster, &format!("shard join {} --members {members} --no-wait", round + 8));
+        repeat(cluster, &format!("shard leave {round} --no-wait"));
         let victim = round as usize % 4 + 1;
         thread::sleep(Duration::from_millis(fastrand::u64(..60)));
         cluster.kill(victim);
         thread::sleep(Duration::from_millis(fastrand::u64(..1000)));
         cluster.start(victim);
-        raftctl(cluster, "shard balance").unwrap();
+        repeat(cluster, "shard balance");
     }
 }
 

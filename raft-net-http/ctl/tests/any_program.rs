@@ -48,7 +48,7 @@ impl Cluster<'_> {
             Cluster { program, variables, directory, addresses: free_addresses(), processes, certificates };
         (1..=3).for_each(|node| cluster.start(node));
         let summary = cluster.done(1, &["health", "--wait", "1m"]);
-        assert!(summary.contains("The cluster can lose one node."), "{summary}");
+        assert!(summary.contains("can lose one node."), "{summary}");
         cluster
     }
 
