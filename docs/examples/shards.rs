@@ -8,12 +8,16 @@ use std::{error::Error, process::ExitCode};
 use counters::Counters;
 use raft_actor::{ActixRuntime, ShardedNode};
 use raft_actor_admin::Admin;
-use raft_net_http::{Endpoint, Settings, ShardApi, run};
+use raft_net_http::{Endpoint, Settings, ShardApi, cannot_start, run};
 use raft_storage_file::{FileGroupStorage, Identity};
 
 #[actix_web::main]
-async fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let settings = Settings::of_this_process();
+async fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_ansi(false).init();
+    serve(&Settings::of_this_process()).await.unwrap_or_else(cannot_start)
+}
+
+async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
     let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
     // The groups run on two threads.
     let groups = settings.groups(ActixRuntime::new(2)?);
@@ -24,7 +28,7 @@ async fn main() -> Result<ExitCode, Box<dyn Error>> {
     let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, groups.inbox());
     let api = ShardApi::new(&node, &endpoint).with_guard(settings.admin_guard());
     let admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
-    Ok(run(&groups, &endpoint, &settings, move |app| {
+    Ok(run(&groups, &endpoint, settings, move |app| {
         app.configure(api.routes()).configure(admin.routes());
     })
     .await)

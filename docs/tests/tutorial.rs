@@ -16,6 +16,11 @@ fn the_counter_of_the_readme_survives_the_loss_of_a_node() {
 }
 
 #[test]
+fn the_template_reserves_seats() {
+    check_session(env!("CARGO_BIN_EXE_template"), &session_of(&read("example-app/template/README.md").text));
+}
+
+#[test]
 fn the_groups_of_the_guide_count_on_every_node() {
     check_session(env!("CARGO_BIN_EXE_groups"), &session_of(&read("docs/src/guides/groups.md").text));
 }

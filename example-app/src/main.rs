@@ -1,7 +1,6 @@
 //! A complete node of a replicated service.
 //!
-//! To build a service of your own, copy this file, `store/machine.rs` and a handler such as `put` in
-//! `api/keys.rs`. Then replace [`Store`] with your state machine, and [`Keys`] with your routes.
+//! To build a service of your own, copy the folder `example-app/template`, which is much smaller.
 
 use std::{error::Error, process::ExitCode};
 
@@ -69,6 +68,7 @@ async fn start<S: BatchStateMachine>(
     let options = Options::default().with_segment_bytes(settings.segment_bytes);
     let mut config = settings.node.raft.clone();
     // `store/limits.rs` limits the work of each command and read, so a worker thread would only cost time.
+    // Without such limits, remove this line: a slow command would delay the heartbeats.
     config.apply_inline = true;
     let node = settings
         .node

@@ -20,7 +20,7 @@ use raft_actor::{
     Consistency, ReadError, WriteError,
     node::Node,
     sessions::{SessionCommand, SessionOutput, Sessions},
-    state_machine::Queries,
+    state_machine::{BatchStateMachine, Queries},
     types::{ClusterId, GroupId, NodeId},
 };
 use raft_actor_client::{
@@ -135,14 +135,28 @@ impl<S: Queries> Shared<S> {
     }
 }
 
+/// Submits a command from a handler of your own, and returns its output. If the request has
+/// [`SessionHeaders`], the command is applied only once, however often the client retries.
+///
+/// # Errors
+///
+/// The same JSON errors as the routes of [`Api`]. They say whether the command may have been applied.
+pub async fn submit<S: BatchStateMachine>(
+    node: &Node<Sessions<S>>,
+    request: &HttpRequest,
+    command: S::Command,
+) -> Result<S::Output, Failure> {
+    let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
+    output_of(node.write(session.command(command)).await?)
+}
+
 fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::Invalid, message)
 }
 
 async fn write<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
     let (format, node) = shared.check(&request)?;
-    let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    write_answer(format, node.write(session.command(format.decode(body)?)).await)
+    write_answer(format, &submit(node, &request, format.decode(body)?).await?)
 }
 
 async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
@@ -182,18 +196,22 @@ fn open_command<C>(OpenSession { name, client, limits }: OpenSession) -> Session
     }
 }
 
-fn write_answer(format: Format, result: Result<SessionOutput<impl Serialize>, WriteError>) -> Answer {
-    match result.map_err(ApiError::from)? {
-        SessionOutput::Output(output) => format.answer(&output).map_err(|error| {
-            let message = format!("the write was applied, but its output can't be written as JSON: {error}");
-            ApiError::new(ErrorKind::AnswerGone, message).into()
-        }),
+fn output_of<O>(output: SessionOutput<O>) -> Result<O, Failure> {
+    match output {
+        SessionOutput::Output(output) => Ok(output),
         other => Err(unexpected(other)),
     }
 }
 
+fn write_answer(format: Format, output: &impl Serialize) -> Answer {
+    format.answer(output).map_err(|error| {
+        let message = format!("the write was applied, but its output can't be written as JSON: {error}");
+        ApiError::new(ErrorKind::AnswerGone, message).into()
+    })
+}
+
 fn query_answer(format: Format, result: Result<impl Serialize, ReadError>) -> Answer {
-    format.answer(&result.map_err(ApiError::from)?).map_err(|error| {
+    format.answer(&result?).map_err(|error| {
         let message = format!("the answer can't be written as JSON: {error}; use postcard");
         ApiError::new(ErrorKind::Unsupported, message).into()
     })
@@ -204,7 +222,7 @@ fn session_answer<O>(
     cluster_id: ClusterId,
     result: Result<SessionOutput<O>, WriteError>,
 ) -> Answer {
-    let (session, is_resumed) = match result.map_err(ApiError::from)? {
+    let (session, is_resumed) = match result? {
         SessionOutput::Opened(session) => (session, false),
         SessionOutput::Resumed(session) => (session, true),
         other => return Err(unexpected(other)),

@@ -22,7 +22,7 @@ use raft_actor_client::{
 
 use super::{
     Answer, Body, Failure, Format, SessionHeaders, check, consistency, header, invalid, open_command,
-    query_answer, session_answer, write_answer,
+    output_of, query_answer, session_answer, write_answer,
 };
 use crate::{Endpoint, RequestGuard};
 
@@ -114,14 +114,15 @@ async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) ->
         (None, SessionCommand::WithoutSession(command)) => shared.shard_of(command).await?,
         _ => shard.ok_or_else(missing_shard)?,
     };
-    Ok(shared.add_leader(shard, write_answer(format, shared.node.write_to(shard, write).await)?))
+    let output = output_of(shared.node.write_to(shard, write).await?)?;
+    Ok(shared.add_leader(shard, write_answer(format, &output)?))
 }
 
 async fn query<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, shard) = shared.check(&request)?;
     let (consistency, query) = (consistency(&request)?, format.decode(body)?);
-    let shards = shared.node.shard_count().await.map_err(ApiError::from)?;
-    let shard = shard.map_or_else(|| shard_of_query::<S>(&query, shards), Ok).map_err(ApiError::from)?;
+    let shards = shared.node.shard_count().await?;
+    let shard = shard.map_or_else(|| shard_of_query::<S>(&query, shards), Ok)?;
     let answer = shared.node.query_in(shard, consistency, query).await;
     Ok(shared.add_leader(shard, query_answer(format, answer)?))
 }
