@@ -246,8 +246,8 @@ pub trait StateMachine: Send + 'static {
     /// Default: does nothing.
     ///
     /// The old cluster may have continued after the backup. If the state has a counter whose values must
-    /// never repeat, raise it here. Each time a node restores the backup, it calls this method right after
-    /// [`StateMachine::restore`]. The method must be deterministic, like `apply`.
+    /// never repeat, raise it here. The node calls this method whenever [`StateMachine::restore`] has loaded
+    /// the backup. The method must be deterministic, like `apply`.
     fn start_from_backup(&mut self) {}
 }
 

@@ -295,7 +295,7 @@ enum Failure {
     NoNode(StatusCode),
     /// The answer is not HTTP.
     NoHttp,
-    /// The connection has broken before there was an answer.
+    /// The connection broke before the answer arrived.
     Broken,
 }
 

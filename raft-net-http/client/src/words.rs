@@ -83,7 +83,7 @@ pub struct Action {
     pub label: String,
     /// What will happen.
     pub effect: String,
-    /// Why this is not possible now.
+    /// The reason why the action is unavailable, or `None` if it is available.
     pub obstacle: Option<String>,
 }
 

@@ -207,7 +207,7 @@ mod kind {
     pub(super) const FORWARD_MEMBERSHIP_CHANGE: u8 = 17;
     pub(super) const FORWARD_MEMBERSHIP_CHANGE_REPLY: u8 = 18;
     pub(super) const IDENTITY_MISMATCH: u8 = 19;
-    /// For node heartbeats, `Quiesce`, its reply, and `Wake`.
+    /// Reserved for future messages that let idle groups stop their heartbeats. This version skips them.
     pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=23;
     pub(super) const SHARD_REQUEST: u8 = 24;
     pub(super) const SHARD_REPLY: u8 = 25;
