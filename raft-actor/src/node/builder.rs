@@ -47,6 +47,9 @@ const TO_REPLICATOR_MAX: usize = 8192;
 /// clients have their own limit.
 const TO_CONSENSUS_MAX: usize = 8192;
 
+/// The hard state of an initial member until the first election.
+const FIRST_TERM: HardState = HardState { term: Term(1), voted_for: None, fence: None };
+
 /// Collects the parts of a node, and starts it.
 ///
 /// [`NodeBuilder::storage`] and [`NodeBuilder::transport`] are required. Without the feature `actix`,
@@ -273,7 +276,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, &*runtime).await?;
         let Recovered { state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state } =
             recovered;
-        if state.is_new() && !self.joins {
+        // A storage may write the term before the entry, so a crash can leave half of the first write.
+        let is_torn = state.hard_state == FIRST_TERM && state.last() == LogId::ZERO && self.backup.is_none();
+        if (state.is_new() || is_torn) && !self.joins {
             // Don't combine this line with the `await`. The future would then hold a reference to the
             // builder, and could not move between threads.
             let first = self.bootstrap(&mut state)?;
@@ -332,10 +337,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         let genesis = membership.genesis_of_voters();
         let membership = Payload::Membership(Box::new(membership.with_genesis(genesis)));
         let entries = vec![Entry::new(LogId::new(Term(1), LogIndex(1)), membership)];
-        let hard_state = HardState { term: Term(1), voted_for: None, fence: None };
         let incarnation = state.incarnation;
-        *state = LogState { incarnation, ..LogState::from_entries(hard_state, entries) };
-        Ok(LogWrite { hard_state: Some(hard_state), entries: state.tail.clone(), ..LogWrite::default() })
+        *state = LogState { incarnation, ..LogState::from_entries(FIRST_TERM, entries) };
+        Ok(LogWrite { hard_state: Some(FIRST_TERM), entries: state.tail.clone(), ..LogWrite::default() })
     }
 
     /// Returns the members of a new cluster, without a genesis.
