@@ -40,12 +40,12 @@ pub enum WriteError {
         /// The limit, `command_bytes_max`.
         bytes_max: u64,
     },
-    /// The write was rejected: this node could not encode the command, or the leader could not decode it.
-    /// What to do: Run the same version of the application on every node. Test that the command type can
-    /// decode what it encodes.
+    /// The write was rejected: the command could not be encoded or decoded.
+    /// What to do: Find the reason in the log of this node, or call `state_machine::check_command`. If this
+    /// node can decode the command, run the same version of the application on every node.
     #[error(
-        "this node cannot encode the command, or the leader cannot decode it; \
-         run the same version of the application on all nodes"
+        "the command cannot be encoded or decoded; see the log of this node for the reason, and check that \
+         all nodes run the same version of the application"
     )]
     Malformed,
     /// The write was rejected: the command belongs to a newer version of the application, which some members
@@ -78,7 +78,8 @@ pub enum WriteError {
         /// The address of the node, and the problem.
         reason: String,
     },
-    /// The write was rejected for another reason. This happens only with remote or sharded nodes.
+    /// The write was rejected for another reason. For example, the leader cannot decode the command, or the
+    /// command has no routing key.
     /// What to do: Follow the advice in `reason`.
     #[error("{reason}")]
     Rejected {

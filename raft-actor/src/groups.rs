@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use self::{
     runtime::GroupRuntime,
@@ -24,7 +24,7 @@ use self::{
 use crate::{
     message::Envelope,
     node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::RunningGroups},
-    runtime::{Runtime, SharedRuntime},
+    runtime::{Runtime, SharedRuntime, Watch},
     state_machine::{BatchStateMachine, Witness},
     status::{PeerState, Status},
     transport::{Inbox, PeerLink, Transport, TransportError},
@@ -88,7 +88,7 @@ pub struct Groups {
     runtime: SharedRuntime,
     transport: Arc<SharedTransport>,
     running: Arc<RunningGroups>,
-    data_groups: watch::Sender<Option<BTreeSet<GroupId>>>,
+    data_groups: Arc<Watch<Option<BTreeSet<GroupId>>>>,
 }
 
 impl Groups {
@@ -110,7 +110,7 @@ impl Groups {
             runtime,
             transport: Arc::new(transport),
             running: Arc::new(RunningGroups::new()),
-            data_groups: watch::Sender::default(),
+            data_groups: Arc::default(),
         }
     }
 
@@ -252,11 +252,11 @@ impl Groups {
     /// Returns the data groups of a sharded cluster, including those on other nodes. The set is empty until
     /// this node has the shard map. Returns `None` if the application is not sharded.
     pub fn data_groups(&self) -> Option<BTreeSet<GroupId>> {
-        self.data_groups.borrow().clone()
+        self.data_groups.get()
     }
 
     pub(crate) fn set_data_groups(&self, groups: BTreeSet<GroupId>) {
-        self.data_groups.send_replace(Some(groups));
+        self.data_groups.set(Some(groups));
     }
 
     pub(crate) fn runtime(&self) -> &SharedRuntime {

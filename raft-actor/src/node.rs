@@ -13,7 +13,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::{
@@ -21,7 +20,7 @@ use crate::{
         messages::{ToApplier, ToConsensus},
         peers::ExpectedPeers,
         reads::Read,
-        writes::{Waiter, WriteResult},
+        writes::WriteResult,
     },
     backup::Backup,
     config::Config,
@@ -33,7 +32,7 @@ use crate::{
     message::Envelope,
     meters::Meters,
     runtime::{
-        Permit, Permits, SharedRuntime,
+        Permits, SharedRuntime,
         mailbox::{Addr, SendError},
         sleep,
     },
@@ -44,6 +43,7 @@ use crate::{
     types::{GroupId, LogId, NodeId},
 };
 
+mod admission;
 mod any;
 mod builder;
 mod leading;
@@ -191,7 +191,9 @@ impl<S: BatchStateMachine> Node<S> {
     ///   not forward writes ([`Config::forward_writes`]).
     /// * [`WriteError::Overloaded`]: too many writes are in progress.
     /// * [`WriteError::TooLarge`]: the encoded command exceeds [`Config::command_bytes_max`].
-    /// * [`WriteError::Malformed`]: the command can't be encoded here, or the leader can't decode it.
+    /// * [`WriteError::Rejected`]: this node is the leader, and can't decode the encoded command.
+    /// * [`WriteError::Malformed`]: any other failure to encode or decode the command.
+    ///   [`check_command`](crate::state_machine::check_command) returns the reason.
     /// * [`WriteError::NotYet`]: some members cannot apply this command yet.
     /// * [`WriteError::Stopped`]: this node has stopped.
     ///
@@ -214,33 +216,6 @@ impl<S: BatchStateMachine> Node<S> {
         let (reply, result) = oneshot::channel();
         self.submit_with_reply(&command, reply);
         result
-    }
-
-    /// Encodes and submits a command. The result arrives through `reply`.
-    pub(crate) fn submit_with_reply(&self, command: &S::Command, reply: oneshot::Sender<WriteResult<S>>) {
-        match self.admit(command) {
-            Ok((encoded, permit)) => {
-                let waiter = Waiter::local(reply, permit);
-                let write = ToConsensus::Write { command: encoded, since: S::since(command), waiter };
-                if let Err(ToConsensus::Write { waiter, .. }) = self.0.consensus.send_or_return(write) {
-                    waiter.answer(Err(WriteError::Stopped));
-                }
-            }
-            // The caller may have stopped waiting. That is not an error.
-            Err(error) => drop(reply.send(Err(error))),
-        }
-    }
-
-    /// Encodes a command, and reserves room for it within the limits for writes in progress.
-    fn admit(&self, command: &S::Command) -> Result<(Bytes, Permit), WriteError> {
-        let Shared { config, write_permits, .. } = &*self.0;
-        let command = S::encode_command(command).map_err(|_| WriteError::Malformed)?;
-        let (bytes, bytes_max) = (command.len() as u64, config.command_bytes_max);
-        if bytes > bytes_max {
-            return Err(WriteError::TooLarge { bytes, bytes_max });
-        }
-        let permit = write_permits.try_acquire(bytes).ok_or(WriteError::Overloaded)?;
-        Ok((command, permit))
     }
 
     /// Reads the state, including every write that succeeded before the read began (a linearizable read).

@@ -3,7 +3,6 @@
 use std::io;
 
 use bytes::Bytes;
-use postcard::experimental::serialized_size;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -12,9 +11,12 @@ use crate::{
 };
 
 mod batch;
+mod encoding;
 mod records;
 
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
+pub use encoding::check_command;
+pub(crate) use encoding::{check_decodable, decode, encode, encode_or_explain};
 pub use records::{RecordChange, Records};
 pub(crate) use records::{position_in, position_record};
 
@@ -211,8 +213,9 @@ pub trait StateMachine: Send + 'static {
     ///
     /// The effect of an error depends on where the command comes from:
     ///
-    /// * If another node has forwarded the command to the leader, the write fails with
-    ///   [`WriteError::Malformed`](crate::error::WriteError::Malformed).
+    /// * If a client has submitted the command, it does not reach the log. The write fails with
+    ///   [`WriteError::Rejected`](crate::error::WriteError::Rejected) on the leader, and with
+    ///   [`WriteError::Malformed`](crate::error::WriteError::Malformed) on other nodes.
     /// * If the leader has replicated the command to this node, the node does not accept the entry, and
     ///   reports the error in [`Status::replication_error`](crate::status::Status::replication_error).
     /// * If the command is already in the log of this node, the node stops.
@@ -308,24 +311,6 @@ pub trait Queries: BatchStateMachine {
 pub(crate) fn fire_if_due<M: StateMachine>(machine: &mut M, at: Position) {
     if machine.next_deadline().is_some_and(|deadline| deadline <= at.time) {
         machine.fire(at);
-    }
-}
-
-/// Encodes `value` with postcard, and appends `behind`. Allocates exactly as much memory as needed, because
-/// the log cache keeps the result for a while.
-pub(crate) fn encode(value: &impl Serialize, behind: &[u8]) -> Result<Bytes, StateMachineError> {
-    let bytes = serialized_size(value)? + behind.len();
-    let mut encoded = postcard::to_extend(value, Vec::with_capacity(bytes))?;
-    encoded.extend_from_slice(behind);
-    Ok(encoded.into())
-}
-
-/// Decodes a value that [`encode`] has written. Also fails if there are more bytes, because then another
-/// version of the type wrote them.
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StateMachineError> {
-    match postcard::take_from_bytes(bytes)? {
-        (value, []) => Ok(value),
-        (_, rest) => Err(format!("the command has {} unexpected bytes", rest.len()).into()),
     }
 }
 

@@ -92,7 +92,10 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
         &[
             "raft-actor/src/core/",
             "raft-actor/src/actors/",
+            "raft-actor/src/client",
+            "raft-actor/src/groups",
             "raft-actor/src/node",
+            "raft-actor/src/sessions",
             "raft-actor/src/shards",
             "raft-actor/testkit/src/simul",
         ],

@@ -7,7 +7,8 @@ use raft_actor::{
     error::WriteError,
     runtime::SharedRuntime,
     sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput, Sessions},
-    state_machine::{BatchStateMachine, Position, StateMachine, StateMachineError},
+    state_machine::{BatchStateMachine, Position, StateMachine, StateMachineError, check_command},
+    storage::LogStorage,
     types::{HardState, LogId, LogIndex, NodeId, Term},
 };
 use raft_actor_testkit::Cluster;
@@ -96,9 +97,64 @@ fn commands_that_cannot_be_encoded_or_decoded_are_rejected() {
         assert_eq!(write(leader, CANNOT_BE_ENCODED).await, Err(WriteError::Malformed));
         assert_eq!(write(follower, CANNOT_BE_ENCODED).await, Err(WriteError::Malformed));
         assert_eq!(write(follower, CANNOT_BE_DECODED).await, Err(WriteError::Malformed));
+        let reason = format!("cannot decode the encoded command: {CANNOT_BE_DECODED:?} is wrong");
+        assert_eq!(write(leader, CANNOT_BE_DECODED).await, Err(WriteError::Rejected { reason }));
         assert_eq!(write(follower, "good").await, Ok("good".len()));
         assert_eq!(commands(&cluster, leader), ["good"]);
         cluster.shutdown().await;
+    });
+}
+
+/// Postcard encodes all of these, but can decode only a `Note` with a value.
+#[derive(Clone, Serialize, Deserialize)]
+enum Order {
+    Note {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        note: Option<u8>,
+    },
+    Json(serde_json::Value),
+    Tagged(Tagged),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Tagged {
+    Cancel { id: u64 },
+}
+
+struct Orders;
+
+impl StateMachine for Orders {
+    type Command = Order;
+    type Output = ();
+
+    fn apply(&mut self, _: Position, _: Order) {}
+}
+
+#[test]
+fn a_serde_attribute_that_postcard_cannot_read_blocks_no_other_write() {
+    simulate_on_one_machine(5, async |runtime| {
+        let (cluster, leader, follower) = cluster(runtime, || Orders).await;
+        for (order, cause) in [
+            (Order::Note { note: None }, postcard::Error::DeserializeUnexpectedEnd),
+            (Order::Json(1.into()), postcard::Error::WontImplement),
+            (Order::Tagged(Tagged::Cancel { id: 1 }), postcard::Error::WontImplement),
+        ] {
+            let reason = check_command::<Orders>(&order).unwrap_err().to_string();
+            assert!(reason.contains(&cause.to_string()) && reason.contains("`encode_command`"), "{reason}");
+            let rejected = Err(WriteError::Rejected { reason });
+            assert_eq!(cluster.node(leader).write(order.clone()).await, rejected);
+            assert_eq!(cluster.node(follower).write(order.clone()).await, Err(WriteError::Malformed));
+
+            let (report, mut results) = tokio::sync::mpsc::channel(1);
+            cluster.node(leader).while_leading("order", move |leading| {
+                let (order, report) = (order.clone(), report.clone());
+                async move { report.send(leading.write(order).await).await.unwrap() }
+            });
+            assert_eq!(results.recv().await, Some(rejected));
+        }
+        assert_eq!(cluster.node(follower).write(Order::Note { note: Some(1) }).await, Ok(()));
+        assert_eq!(commands(&cluster, leader).len(), 1);
     });
 }
 
@@ -106,13 +162,16 @@ fn commands_that_cannot_be_encoded_or_decoded_are_rejected() {
 fn a_committed_entry_that_cannot_be_decoded_stops_the_node() {
     simulate_on_one_machine(5, async |runtime| {
         // A cluster of one, because other nodes would reject the entry, and it would never be committed.
-        let cluster = Cluster::start(runtime, 1, Default::default(), Text::default).await;
-        let cluster = cluster.expect("the cluster starts");
-        let node = cluster.node(NodeId(1));
-        node.write(Append("good".to_owned())).await.expect("the write succeeds");
-        assert_eq!(node.write(Append(CANNOT_BE_DECODED.to_owned())).await, Err(WriteError::Unknown));
-        let reason = node.stopped().await.expect("the node has failed");
-        let place = node.status().await.last_log_id;
+        let cluster = Cluster::start(runtime.clone(), 1, Default::default(), Text::default).await;
+        let (mut cluster, id) = (cluster.expect("the cluster starts"), NodeId(1));
+        cluster.node(id).write(Append("good".to_owned())).await.unwrap();
+        cluster.forget_node(id).unwrap().shutdown().await;
+        let last = cluster.log(id).state().last();
+        let place = LogId::new(last.term, last.index.next());
+        let entries = vec![Entry::new(place, Payload::Command(CANNOT_BE_DECODED.into()))].into();
+        cluster.log(id).write(&[LogWrite { entries, ..LogWrite::default() }]).await.unwrap();
+        cluster.start_node(id, runtime).await.expect("the node starts");
+        let reason = cluster.node(id).stopped().await.expect("the node has failed");
         assert!(reason.contains(&format!("cannot decode the command at {place}")), "{reason}");
         assert!(reason.contains("is wrong"), "{reason}");
     });

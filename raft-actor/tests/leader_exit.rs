@@ -20,7 +20,7 @@ use raft_actor::{
     types::{GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
 };
 use raft_actor_testkit::{MemoryLog, SimRuntime};
-use tokio::sync::watch;
+use tokio::sync::SetOnce;
 
 use crate::support::Sum;
 
@@ -31,8 +31,8 @@ const LEADER: NodeId = NodeId(3);
 #[derive(Clone)]
 struct Others {
     runtime: SharedRuntime,
-    /// Becomes true when the leader exits, which closes its connections.
-    exited: watch::Receiver<bool>,
+    /// Is set when the leader exits, which closes its connections.
+    exited: Arc<SetOnce<()>>,
     /// How many more connections the leader accepts and immediately closes, before it stops listening.
     accepted_yet: Arc<AtomicU32>,
     /// The times at which node 1 sent vote requests.
@@ -51,16 +51,14 @@ fn disconnected(peer: NodeId) -> TransportError {
 #[async_trait]
 impl Transport for Others {
     async fn connect(&self, to: NodeId, _: &str) -> Result<Box<dyn PeerLink>, TransportError> {
-        if to == LEADER && *self.exited.borrow() {
+        if to == LEADER && self.exited.initialized() {
             let left = self.accepted_yet.fetch_sub(1, Ordering::Relaxed);
             let not_listening = || TransportError::NotListening { peer: to, address: String::new() };
             return Err(if left > 0 { disconnected(to) } else { not_listening() });
         }
-        let mut exited = self.exited.clone();
-        let closed = async move {
-            let has_exited = exited.wait_for(|exited| *exited && to == LEADER).await.is_ok();
-            assert!(has_exited, "the test ends after its connections");
-        };
+        let exited = self.exited.clone();
+        let closed =
+            async move { if to == LEADER { *exited.wait().await } else { std::future::pending().await } };
         Ok(Box::new(Link { others: self.clone(), closed: Box::pin(closed) }))
     }
 }
@@ -110,7 +108,7 @@ fn a_follower_starts_an_election_soon_after_the_leaders_process_has_exited() {
     for seed in 0..10 {
         let simulator = SimRuntime::new(seed);
         let runtime: SharedRuntime = Arc::new(simulator.node("machine"));
-        let (exit, exited) = watch::channel(false);
+        let exited = Arc::default();
         let (accepted_yet, vote_requests) = (Arc::new(AtomicU32::new(2)), Arc::default());
         let others = Others { runtime: runtime.clone(), exited, accepted_yet, vote_requests };
         let waited = simulator.run_until({
@@ -134,7 +132,7 @@ fn a_follower_starts_an_election_soon_after_the_leaders_process_has_exited() {
                     []
                 );
                 let exit_time = runtime.now();
-                exit.send_replace(true);
+                others.exited.set(()).expect("the leader exits once");
                 sleep(&*runtime, Duration::from_millis(250)).await;
                 let vote_requests =
                     others.vote_requests.lock().expect("no thread panics while it holds the lock").clone();

@@ -20,7 +20,7 @@ use raft_actor::{
     Consistency, ReadError, WriteError,
     node::Node,
     sessions::{SessionCommand, SessionOutput, Sessions},
-    state_machine::{BatchStateMachine, Queries},
+    state_machine::{BatchStateMachine, Queries, check_command},
     types::{ClusterId, GroupId, NodeId},
 };
 use raft_actor_client::{
@@ -147,7 +147,13 @@ pub async fn submit<S: BatchStateMachine>(
     command: S::Command,
 ) -> Result<S::Output, Failure> {
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    output_of(node.write(session.command(command)).await?)
+    output_of(node.write(session.command(checked::<S>(command)?)).await?)
+}
+
+/// Rejects a command that cannot be encoded and decoded. A follower would reject it without the reason.
+fn checked<S: BatchStateMachine>(command: S::Command) -> Result<S::Command, ApiError> {
+    check_command::<S>(&command).map_err(|reason| invalid(reason.to_string()))?;
+    Ok(command)
 }
 
 fn invalid(message: impl Into<String>) -> ApiError {

@@ -26,6 +26,11 @@ use crate::support::{CLUSTER, ONE, PATIENCE, Server, TWO, certificates, tls};
 enum Command {
     Add(String),
     Clear,
+    /// Postcard cannot decode this variant without its note.
+    Note {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+    },
 }
 
 #[derive(Default)]
@@ -39,6 +44,7 @@ impl StateMachine for Words {
         match command {
             Command::Add(word) => self.0.push(word),
             Command::Clear => self.0.clear(),
+            Command::Note { note } => self.0.extend(note),
         }
         self.0.len()
     }
@@ -90,6 +96,19 @@ fn parts(answer: &str) -> (&str, &str) {
 }
 
 const JSON: &str = "content-type: application/json\r\n";
+
+#[tokio::test]
+async fn a_follower_tells_a_client_why_its_command_cannot_be_decoded() {
+    let builder = Node::builder(TWO, Sessions::new(Words::default())).join().storage(MemoryLog::new());
+    let node = builder.transport(HttpTransport::new(CLUSTER, TWO)).start().await.unwrap();
+    let api = Api::new(&node, &Endpoint::new(CLUSTER, TWO, node.inbox()));
+    let server = Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes());
+    let answer = post(&server, "write", JSON, r#"{"Note":{}}"#);
+    let (status, body) = parts(&answer);
+    assert_eq!(status, "400");
+    assert!(body.contains("Hit the end of buffer") && body.contains(r#""done":"no""#), "{body}");
+    node.shutdown().await;
+}
 
 #[tokio::test]
 async fn commands_and_queries_can_be_sent_as_json() {

@@ -127,7 +127,9 @@ impl From<WriteError> for ApiError {
             WriteError::Overloaded => ApiError::overloaded(),
             WriteError::TooLarge { .. } => ApiError::invalid("etcdserver: request is too large"),
             WriteError::Stopped => ApiError::stopped(),
-            WriteError::NotYet { .. } => ApiError::invalid(error.to_string()),
+            WriteError::NotYet { .. } | WriteError::Malformed | WriteError::Rejected { .. } => {
+                ApiError::invalid(error.to_string())
+            }
             // For an unknown outcome, and for variants that a later version may add.
             _ => ApiError::timed_out(),
         }

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::{
     forwarding::{ChangeClient, ChangeResult, Forwarding, accept_writes},
@@ -30,7 +30,7 @@ use crate::{
     meters::Meters,
     observer::{Observer, Step},
     runtime::{
-        Permits,
+        Permits, Watch,
         actor::{Actor, Context},
         mailbox::Addr,
     },
@@ -54,7 +54,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     transfer_clients: Vec<oneshot::Sender<Result<(), TransferError>>>,
     snapshot_clients: Vec<oneshot::Sender<Result<SnapshotMeta, SnapshotError>>>,
     /// Each task that runs while this node leads watches its term here.
-    leader_tasks: Vec<watch::Sender<Option<Term>>>,
+    leader_tasks: Vec<Watch<Option<Term>>>,
     unusable: UnusableData,
     /// When [`Consensus::check_clients`] is due.
     next_check: Time,
@@ -201,6 +201,11 @@ impl<S: BatchStateMachine> Consensus<S> {
                     waiter.answer(Err(WriteError::NotLeader { leader: self.raft.leader() }));
                 }
             }
+            ToConsensus::Undecodable { reason, waiter } => waiter.answer(Err(match self.raft.role() {
+                Role::Leader => WriteError::Rejected { reason },
+                // Released programs expect this variant from a follower.
+                _ => WriteError::Malformed,
+            })),
             ToConsensus::Read(read) => self.new_reads.push(read),
             ToConsensus::ChangeMembership { change, reply } => self.change_membership(change, reply, now),
             ToConsensus::TransferLeadership { to, reply } => {
@@ -510,8 +515,8 @@ impl<S: BatchStateMachine> Consensus<S> {
     /// Starts and ends the tasks of [`Node::while_leading`](crate::Node::while_leading).
     fn inform_leader_tasks(&self) {
         let term = self.raft.leading_term();
-        for watcher in &self.leader_tasks {
-            watcher.send_if_modified(|known| std::mem::replace(known, term) != term);
+        for watcher in self.leader_tasks.iter().filter(|known| known.get() != term) {
+            watcher.set(term);
         }
     }
 

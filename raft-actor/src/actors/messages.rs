@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::{
     forwarding::ChangeResult,
@@ -18,7 +18,7 @@ use crate::{
     membership::{MembershipChange, TransferError},
     message::{Envelope, Message},
     meters::Meters,
-    runtime::mailbox::Addr,
+    runtime::{Watch, mailbox::Addr},
     state_machine::BatchStateMachine,
     status::Status,
     types::{LogId, LogIndex, NodeId, SenderIdentity, Term},
@@ -40,6 +40,11 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
         since: u32,
         waiter: Waiter<S>,
     },
+    /// A write that must fail, because this node cannot decode its own encoding of the command.
+    Undecodable {
+        reason: String,
+        waiter: Waiter<S>,
+    },
     Read(Read<S>),
     ChangeMembership {
         change: MembershipChange,
@@ -57,7 +62,7 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
     Meters(oneshot::Sender<Meters>),
     Subscribe(Subscriber),
     /// Report here whether this node leads: see `Raft::leading_term`.
-    WatchLeadership(watch::Sender<Option<Term>>),
+    WatchLeadership(Watch<Option<Term>>),
     /// Finish the writes in progress, transfer leadership, and stop the node.
     Shutdown,
 

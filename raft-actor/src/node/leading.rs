@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::Node;
 use crate::{
-    actors::{messages::ToConsensus, writes::Waiter},
+    actors::messages::ToConsensus,
     error::{ReadError, WriteError},
-    runtime::{Affinity, Runtime as _, actor::catch_panic, sleep},
+    runtime::{Affinity, Runtime as _, Watch, Watcher, actor::catch_panic, sleep},
     state_machine::BatchStateMachine,
     types::Term,
 };
@@ -61,8 +61,9 @@ impl<S: BatchStateMachine> Node<S> {
         name: &'static str,
         task: impl FnMut(Leading<S>) -> T + Send + 'static,
     ) {
-        let (watcher, leadership) = watch::channel(None);
-        self.0.consensus.send(ToConsensus::WatchLeadership(watcher));
+        let term = Watch::default();
+        let leadership = term.watcher();
+        self.0.consensus.send(ToConsensus::WatchLeadership(term));
         let place = Affinity::Group(self.0.group);
         self.0.runtime.spawn(name, place, Box::pin(run(self.clone(), name, leadership, task)));
     }
@@ -72,11 +73,11 @@ impl<S: BatchStateMachine> Node<S> {
 async fn run<S: BatchStateMachine, T: Future<Output = ()> + Send>(
     node: Node<S>,
     name: &'static str,
-    mut leadership: watch::Receiver<Option<Term>>,
+    leadership: Watcher<Option<Term>>,
     mut task: impl FnMut(Leading<S>) -> T + Send,
 ) {
-    // An error means that the node has stopped.
-    while let Ok(Some(term)) = leadership.wait_for(Option::is_some).await.map(|term| *term) {
+    // `None` means that the node has stopped.
+    while let Some(Some(term)) = leadership.wait_for(Option::is_some).await {
         let leading = Leading { node: node.clone(), term };
         let mut work = pin!(async {
             if let Err(message) = catch_panic(async { task(leading).await }).await {
@@ -87,7 +88,7 @@ async fn run<S: BatchStateMachine, T: Future<Output = ()> + Send>(
         });
         let mut end = pin!(leadership.wait_for(|now| *now != Some(term)));
         let is_running = poll_fn(|context| {
-            let end = end.as_mut().poll(context).map(|end| end.is_ok());
+            let end = end.as_mut().poll(context).map(|end| end.is_some());
             if end.is_pending() {
                 let _ = work.as_mut().poll(context);
             }
@@ -116,14 +117,9 @@ impl<S: BatchStateMachine> Leading<S> {
     /// The same as [`Node::write`]. [`WriteError::NotLeader`] comes immediately, because this method waits
     /// for no other leader. After [`WriteError::Unknown`], the next leader may still commit the command.
     pub async fn write(&self, command: S::Command) -> Result<S::Output, WriteError> {
-        let (encoded, permit) = self.node.admit(&command)?;
         let (reply, result) = oneshot::channel();
-        let (term, since, waiter) = (self.term, S::since(&command), Waiter::leader_task(reply, permit));
+        self.node.submit_in(Some(self.term), &command, reply);
         drop(command);
-        let write = ToConsensus::WriteInTerm { term, command: encoded, since, waiter };
-        if self.node.0.consensus.send_or_return(write).is_err() {
-            return Err(WriteError::Stopped);
-        }
         result.await.unwrap_or(Err(WriteError::Unknown)).map(|(_, output)| output)
     }
 

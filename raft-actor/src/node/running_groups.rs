@@ -6,13 +6,13 @@ use std::{
 };
 
 use async_trait::async_trait;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::{AnyNode, Node};
 use crate::{
     error::StartError,
     message::{Envelope, Message},
-    runtime::Permits,
+    runtime::{Permits, Watch},
     state_machine::BatchStateMachine,
     transport::Inbox,
     types::{GroupId, NodeId},
@@ -27,7 +27,7 @@ pub(crate) struct RunningGroups {
     /// `None` for a group that is starting, or is being removed.
     groups: RwLock<BTreeMap<GroupId, Option<Running>>>,
     /// Also wakes its receivers when a group has started.
-    is_closed: watch::Sender<bool>,
+    is_closed: Watch<bool>,
     /// The permits for the writes and for the reads of all groups.
     pub(super) permits: OnceLock<(Permits, Permits)>,
     /// Receives the requests for shards and their replies. If it is full, they are dropped and time out.
@@ -38,7 +38,7 @@ impl RunningGroups {
     pub(crate) fn new() -> RunningGroups {
         RunningGroups {
             groups: RwLock::default(),
-            is_closed: watch::Sender::new(false),
+            is_closed: Watch::default(),
             permits: OnceLock::new(),
             for_shards: RwLock::default(),
         }
@@ -65,12 +65,11 @@ impl RunningGroups {
 
     /// Waits until there is a group, or until [`RunningGroups::close`] is called.
     pub(crate) async fn started_or_closed(&self) {
-        // This can't fail, because `self` owns the sender.
-        let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed || !self.all().is_empty()).await;
+        self.is_closed.wait_for(|is_closed| *is_closed || !self.all().is_empty()).await;
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        *self.is_closed.borrow()
+        self.is_closed.get()
     }
 
     /// Returns all groups that have started, including those that have stopped since.
@@ -88,7 +87,7 @@ impl RunningGroups {
 
     /// Makes the transport close its connections.
     pub(crate) fn close(&self) {
-        self.is_closed.send_replace(true);
+        self.is_closed.set(true);
     }
 }
 
@@ -116,8 +115,7 @@ impl Inbox for RunningGroups {
     }
 
     async fn closed(&self) {
-        // An error means that there are no groups any more.
-        let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+        self.is_closed.wait_for(|is_closed| *is_closed).await;
     }
 }
 
@@ -134,7 +132,7 @@ impl Reservation {
         let mut groups = self.groups.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(self.group, Some((Arc::new(node), inbox)));
         drop(groups);
-        self.groups.is_closed.send_modify(|_| {});
+        self.groups.is_closed.wake();
     }
 }
 

@@ -10,6 +10,7 @@ mod permits;
 mod time;
 #[cfg(feature = "tokio")]
 pub mod tokio;
+mod watch;
 mod worker;
 
 use std::{
@@ -24,13 +25,16 @@ use crate::types::{GroupId, Time};
 
 #[cfg(feature = "actix")]
 pub use self::actix::ActixRuntime;
-pub(crate) use self::time::until;
 #[cfg(feature = "tokio")]
 pub use self::tokio::TokioRuntime;
 pub use self::{
     permits::{Permit, Permits},
     time::{Backoff, sleep, sleep_until, timeout},
     worker::on_worker,
+};
+pub(crate) use self::{
+    time::until,
+    watch::{Watch, Watcher},
 };
 
 /// A boxed task.

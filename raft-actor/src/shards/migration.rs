@@ -36,17 +36,15 @@ pub(super) struct Migrations<S: Sharded> {
 
 impl<S: Sharded> Migrations<S> {
     pub(super) async fn run(self) {
-        let mut maps = self.router.map.subscribe();
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut logged = None;
         loop {
-            let map = maps.borrow_and_update().clone();
+            let map = self.router.map.get();
             match self.follow(&map).await.map_err(|error| error.to_string()) {
                 Ok(()) => {
                     backoff.reset();
                     logged = None;
-                    // This can't fail, because the router owns the sender.
-                    let _ = maps.changed().await;
+                    self.router.map_changed(&map).await;
                 }
                 Err(error) => {
                     if logged.replace(error.clone()).as_ref() != Some(&error) {

@@ -145,7 +145,7 @@ impl<S: Sharded> ShardedNode<S> {
 
     /// Returns the leader of a shard's group, as far as this node knows. Requests are fastest there.
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
-        let group = self.0.map.borrow().placement(shard).ok()?.group;
+        let group = self.0.map.get().placement(shard).ok()?.group;
         self.0.routes().leaders.get(&group).copied()
     }
 

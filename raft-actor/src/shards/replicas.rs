@@ -17,7 +17,7 @@ use crate::{
     runtime::{on_worker, sleep, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
-    types::GroupId,
+    types::{GroupId, LogIndex},
 };
 
 /// How often the node checks the members and the leaders of its groups.
@@ -32,11 +32,11 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>) {
     }
     router.peers.set_nodes(router.map_node.membership().await);
     loop {
-        let known = router.map.borrow().revision;
+        let known = router.map.get().revision;
         match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
             Ok(map) => {
                 router.groups.set_data_groups(map.groups.keys().copied().collect());
-                router.map.send_replace(Arc::new(map));
+                router.map.set(Arc::new(map));
             }
             Err(_) => sleep(router.runtime(), CHECK_EVERY).await,
         }
@@ -47,13 +47,15 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>) {
 pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
     loop {
         router.peers.set_nodes(router.map_node.membership().await);
-        let (map, replicas) = (router.map.borrow().clone(), router.routes().replicas.clone());
+        let (map, replicas) = (router.map.get(), router.routes().replicas.clone());
         for (group, replica) in replicas.into_iter().filter(|(_, replica)| !replica.has_stopped()) {
             let status = replica.status().await;
             router.set_leader(group, status.leader);
             let (members, index) = (status.membership.nodes().collect(), status.membership_log_id.index);
             let is_new = |known: &DataGroup| known.members != members && known.members_index < Some(index);
-            if index <= status.commit_index && map.groups.get(&group).is_some_and(is_new) {
+            // A replica with an empty log knows no members.
+            let is_committed = (LogIndex(1)..=status.commit_index).contains(&index);
+            if is_committed && map.groups.get(&group).is_some_and(is_new) {
                 // If the write fails, the next round repeats it.
                 let _ = router.map_node.write(MapCommand::Members { group, members, index }).await;
             }
@@ -64,14 +66,13 @@ pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
 
 /// Runs the groups that the map assigns to this node. Stops them when the group of the map stops.
 pub(super) async fn run_replicas<S: Sharded>(router: Arc<Router<S>>, storage: Arc<dyn GroupStorage>) {
-    let mut maps = router.map.subscribe();
     let mut replicas = Replicas { router: router.clone(), storage, deleted: BTreeSet::new() };
     loop {
-        let map = maps.borrow_and_update().clone();
+        let map = router.map.get();
         if let Err(reason) = replicas.follow(&map).await {
             router.map_node.fail(reason);
         }
-        if until(router.map_node.stopped(), maps.changed()).await.is_none() {
+        if until(router.map_node.stopped(), router.map_changed(&map)).await.is_none() {
             break;
         }
     }
@@ -91,7 +92,10 @@ struct Replicas<S: Sharded> {
 impl<S: Sharded> Replicas<S> {
     async fn follow(&mut self, map: &ShardMap) -> Result<(), String> {
         let router = &self.router;
-        let runs_here = |group: &DataGroup| group.members.contains(&router.groups.id());
+        // Release 9cbe1214 can record a group without members. Then every node starts a replica that joins,
+        // and those with the log of the group report its real members.
+        let runs_here =
+            |group: &DataGroup| group.members.contains(&router.groups.id()) || group.members.is_empty();
         let running: BTreeSet<GroupId> = router.routes().replicas.keys().copied().collect();
         for (&id, group) in &map.groups {
             if runs_here(group) && !running.contains(&id) && !router.map_node.has_stopped() {

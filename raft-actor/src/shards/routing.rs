@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::{
     Sharded,
@@ -22,9 +22,9 @@ use crate::{
     groups::Groups,
     message::{Envelope, ShardMessage},
     node::{AnyNode, Consistency, Node},
-    runtime::{Affinity, Backoff, SharedRuntime, on_worker, sleep, timeout},
+    runtime::{Affinity, Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
     sessions::{SessionCommand, SessionOutput},
-    state_machine::encode,
+    state_machine::{decode, encode},
     types::{GroupId, NodeId, ShardId},
 };
 
@@ -78,7 +78,7 @@ pub(super) struct Router<S: Sharded> {
     pub(super) map_node: Node<MapMachine>,
     /// This node's copy of the map. It is empty until the node has caught up after its start. An outdated
     /// copy only causes redirects.
-    pub(super) map: watch::Sender<Arc<ShardMap>>,
+    pub(super) map: Watch<Arc<ShardMap>>,
     pub(super) peers: Peers,
     routes: Mutex<Routes<S>>,
 }
@@ -94,7 +94,7 @@ pub(super) struct Routes<S: Sharded> {
 impl<S: Sharded> Router<S> {
     pub(super) fn new(groups: Groups, config: Config, map_node: Node<MapMachine>) -> Router<S> {
         let peers = Peers::new(groups.clone(), &config);
-        Router { groups, config, map_node, map: watch::Sender::default(), peers, routes: Mutex::default() }
+        Router { groups, config, map_node, map: Watch::default(), peers, routes: Mutex::default() }
     }
 
     pub(super) fn runtime(&self) -> &SharedRuntime {
@@ -108,14 +108,18 @@ impl<S: Sharded> Router<S> {
 
     /// Returns this node's copy of the map. After a start, waits for the first copy.
     pub(super) async fn known_map(&self) -> Result<Arc<ShardMap>, WriteError> {
-        if self.map.borrow().shards.is_empty() {
-            let mut map = self.map.subscribe();
-            let known = async { drop(map.wait_for(|map| !map.shards.is_empty()).await) };
+        if self.map.get().shards.is_empty() {
+            let known = self.map.wait_for(|map| !map.shards.is_empty());
             timeout(self.runtime(), self.config.request_timeout, known).await.ok_or_else(|| {
                 unreachable("this node has not received the shard map yet; check that group 0 has a leader")
             })?;
         }
-        Ok(self.map.borrow().clone())
+        Ok(self.map.get())
+    }
+
+    /// Waits until this node has a newer map than `known`.
+    pub(super) async fn map_changed(&self, known: &ShardMap) {
+        self.map.wait_for(|map| map.revision > known.revision).await;
     }
 
     /// Sends a request to the group that serves the shard. Repeats it only if it certainly had no effect.
@@ -175,7 +179,7 @@ impl<S: Sharded> Router<S> {
 
     /// Returns the other nodes of a group, in the order in which to try them.
     fn other_members(&self, group: GroupId) -> Vec<NodeId> {
-        let map = self.map.borrow().clone();
+        let map = self.map.get();
         let members = map.groups.get(&group).into_iter().flat_map(|group| &group.members);
         let mut members: Vec<NodeId> = members.copied().filter(|node| *node != self.groups.id()).collect();
         let leader = self.routes().leaders.get(&group).copied();
@@ -264,7 +268,7 @@ impl<S: Sharded> Router<S> {
     /// Carries out the request of another node, and returns the encoded reply.
     async fn respond(&self, request: &[u8]) -> Option<Bytes> {
         let reply = |leader: Option<NodeId>, outcome: Outcome<S>| encode(&(leader, outcome), &[]).ok();
-        let Ok((target, request)) = postcard::from_bytes::<(Target, Request<S>)>(request) else {
+        let Ok((target, request)) = decode::<(Target, Request<S>)>(request) else {
             return reply(None, Err(WriteError::Malformed));
         };
         let outcome = self.execute(target, request).await;

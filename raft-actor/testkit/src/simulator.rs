@@ -481,8 +481,10 @@ impl State {
     /// Removes a random task from the ready tasks. Returns `None` if this task no longer exists, or if its
     /// machine is paused.
     fn pick(&mut self) -> Option<Next> {
+        // The choice must not depend on the order of the wake-ups, which is random in some libraries.
+        self.ready.sort();
         let place = self.order.usize(..self.ready.len());
-        let number = self.ready.swap_remove(place);
+        let number = self.ready.remove(place);
         let next = if number == MAIN {
             Next::Main
         } else {

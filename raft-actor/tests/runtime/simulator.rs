@@ -361,3 +361,20 @@ fn dropping_the_simulator_drops_its_tasks() {
     drop(simulator);
     assert_eq!(Arc::strong_count(&alive), 1);
 }
+
+#[test]
+fn the_order_in_which_a_library_wakes_tasks_does_not_change_the_run() {
+    let run = |order: [usize; 4]| {
+        let simulator = SimRuntime::new(1);
+        let mut senders = order.map(|_| {
+            let (sender, woken) = tokio::sync::oneshot::channel::<()>();
+            simulator.spawn("waiter", Affinity::Any, Box::pin(async { _ = woken.await }));
+            Some(sender)
+        });
+        simulator.run_for(Duration::from_secs(1));
+        order.into_iter().for_each(|task| senders[task] = None);
+        simulator.run_for(Duration::from_secs(1));
+        simulator.trace_hash()
+    };
+    assert_eq!(run([0, 1, 2, 3]), run([3, 0, 2, 1]));
+}

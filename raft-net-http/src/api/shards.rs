@@ -21,8 +21,8 @@ use raft_actor_client::{
 };
 
 use super::{
-    Answer, Body, Failure, Format, SessionHeaders, check, consistency, header, invalid, open_command,
-    output_of, query_answer, session_answer, write_answer,
+    Answer, Body, Failure, Format, SessionHeaders, check, checked, consistency, header, invalid,
+    open_command, output_of, query_answer, session_answer, write_answer,
 };
 use crate::{Endpoint, RequestGuard};
 
@@ -109,7 +109,8 @@ fn missing_shard() -> ApiError {
 
 async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, shard) = shared.check(&request)?;
-    let write = SessionHeaders::read(request.headers()).map_err(invalid)?.command(format.decode(body)?);
+    let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
+    let write = session.command(checked::<S>(format.decode(body)?)?);
     let shard = match (shard, &write) {
         (None, SessionCommand::WithoutSession(command)) => shared.shard_of(command).await?,
         _ => shard.ok_or_else(missing_shard)?,

@@ -79,6 +79,7 @@ fn each_error_of_a_node_has_the_status_and_text_of_etcd() {
         (WriteError::Overloaded.into(), 429, busy),
         (WriteError::Unknown.into(), 503, timed_out),
         (WriteError::TooLarge { bytes: 2, bytes_max: 1 }.into(), 400, "etcdserver: request is too large"),
+        (WriteError::Rejected { reason: "cannot decode".into() }.into(), 400, "cannot decode"),
         (WriteError::Stopped.into(), 503, stopped),
         (ReadError::NotLeader { leader: None }.into(), 503, no_leader),
         (ReadError::Overloaded.into(), 429, busy),
