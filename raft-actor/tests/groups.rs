@@ -25,6 +25,8 @@ use raft_actor_testkit::{
 
 use crate::support::{Sum, simulate};
 
+mod random;
+
 const ALL: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// A process with several groups, on its own machine.

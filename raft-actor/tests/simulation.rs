@@ -14,6 +14,8 @@ use raft_actor_testkit::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::replay::assert_replays;
+
 /// A deliberate bug, as an application might have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
@@ -241,11 +243,10 @@ fn no_rule_is_broken_while_nodes_are_upgraded_and_lose_their_databases() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
-    let simulation = simulation(Bug::None).duration(Duration::from_secs(5));
-    let hash = |seed| simulation.run(seed).expect("no rule is broken").hash;
-    assert_eq!(hash(1), hash(1));
-    assert_ne!(hash(1), hash(2));
+fn the_same_seed_gives_the_same_run_in_another_process() {
+    let faults = Faults::default().every(Duration::from_secs(1));
+    let simulation = simulation(Bug::None).faults(faults).duration(Duration::from_secs(10));
+    assert_replays(|seed| simulation.run(seed).expect("no rule is broken").hash);
 }
 
 /// Returns a simulation that restarts nodes all the time, and takes many snapshots.

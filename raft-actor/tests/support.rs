@@ -15,9 +15,9 @@ use raft_actor::{
 use raft_actor_testkit::{Cluster, MemoryLog, SimNode, SimRuntime};
 
 /// Runs a test in the simulator.
-pub(crate) fn simulate(seed: u64, test: impl AsyncFnOnce(Arc<SimRuntime>)) {
+pub(crate) fn simulate<T>(seed: u64, test: impl AsyncFnOnce(Arc<SimRuntime>) -> T) -> T {
     let simulator = Arc::new(SimRuntime::new(seed));
-    simulator.run_until(test(simulator.clone()));
+    simulator.run_until(test(simulator.clone()))
 }
 
 /// Runs a test in the simulator, with all nodes on one machine.

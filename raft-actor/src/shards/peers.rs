@@ -2,7 +2,7 @@
 //! they work with every transport.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet, VecDeque},
     future::poll_fn,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -28,6 +28,9 @@ use crate::{
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 const AVOID_MAX: Duration = Duration::from_secs(10);
 
+/// How many requests of other nodes are remembered, to detect duplicates.
+const RECEIVED_MAX: usize = 1 << 16;
+
 pub(super) struct Peers {
     groups: Groups,
     request_timeout: Duration,
@@ -47,6 +50,28 @@ struct State {
     /// All messages to a node use one link. So together they get the same share of the connection as one
     /// group, and can't crowd out heartbeats.
     links: BTreeMap<NodeId, SharedLink>,
+    received: Received,
+}
+
+/// The senders and ids of the latest requests. The ids are random, so the highest one would say nothing.
+#[derive(Default)]
+struct Received {
+    all: BTreeSet<(NodeId, u64)>,
+    oldest_first: VecDeque<(NodeId, u64)>,
+}
+
+impl Received {
+    /// Records a request, and returns whether it is new.
+    fn insert(&mut self, request: (NodeId, u64)) -> bool {
+        if !self.all.insert(request) {
+            return false;
+        }
+        if let Some(oldest) = self.oldest_first.pop_front_if(|_| self.all.len() > RECEIVED_MAX) {
+            self.all.remove(&oldest);
+        }
+        self.oldest_first.push_back(request);
+        true
+    }
 }
 
 type SharedLink = Arc<tokio::sync::Mutex<Option<Box<dyn PeerLink>>>>;
@@ -97,14 +122,16 @@ impl Peers {
         let _ = self.send(to, Message::ShardReply(reply)).await;
     }
 
-    /// Passes a reply to the task that waits for it. Returns the message if it is a request.
+    /// Passes a reply to the task that waits for it. Returns the message if it is a new request.
     pub(super) fn receive(&self, envelope: Envelope) -> Option<ShardMessage> {
         let mut state = self.lock();
         if envelope.identity.genesis != state.nodes.genesis() || !state.nodes.contains(envelope.from) {
             return None;
         }
         match envelope.message {
-            Message::ShardRequest(request) => Some(request),
+            Message::ShardRequest(request) => {
+                state.received.insert((envelope.from, request.id)).then_some(request)
+            }
             Message::ShardReply(reply) => {
                 state.silent_since.remove(&envelope.from);
                 // The task may have stopped waiting. That is not an error.

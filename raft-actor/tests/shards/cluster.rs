@@ -2,18 +2,22 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use async_trait::async_trait;
 use raft_actor::{
-    ClientConfig, Config, Consistency, GroupId, Groups, NodeId, ReadError, ShardClient, ShardId, ShardedNode,
-    WriteError,
+    ClientConfig, Config, Consistency, GroupId, Groups, Membership, MembershipChange, NodeId, ReadError,
+    Role, ShardClient, ShardId, Sharded, ShardedNode, Status, WriteError,
     client::{Connection, WriteAnswer},
+    node::AnyNode,
     runtime::{Affinity, Runtime, SharedRuntime, sleep, timeout},
     sessions::SessionCommand,
-    shards::{MapChange, ShardMap},
+    shards::{MAP_GROUP, MapChange, ShardMap},
     storage::{GroupStorage, StorageError, Storages},
 };
 use raft_actor_testkit::{
@@ -22,7 +26,7 @@ use raft_actor_testkit::{
 };
 use tokio::sync::oneshot;
 
-use super::counters::{APPLIED, Command, Counters};
+use super::counters::{APPLIED, Command, Counters, TAGGED};
 
 pub(super) const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
 pub(super) const SHARDS: u32 = 8;
@@ -38,6 +42,7 @@ pub(super) struct Machine {
     id: NodeId,
     pub(super) tasks: SimNode,
     pub(super) disks: Arc<Mutex<BTreeMap<GroupId, MemoryDisk>>>,
+    joins: Arc<AtomicBool>,
     process: Arc<Mutex<Option<Process>>>,
 }
 
@@ -49,12 +54,9 @@ pub(super) struct Process {
 
 impl GroupStorage for Machine {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
-        self.disks
-            .lock()
-            .unwrap()
-            .entry(group)
-            .or_default()
-            .open(self.id, &(Arc::new(self.tasks.clone()) as _))
+        let new = || MemoryDisk::new().with_incarnation(self.tasks.random() | 1);
+        let disk = self.disks.lock().unwrap().entry(group).or_insert_with(new).clone();
+        disk.open(self.id, &(Arc::new(self.tasks.clone()) as _))
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
@@ -79,14 +81,7 @@ impl Machine {
 impl Cluster {
     /// Starts all nodes, with the data groups 1 and 2.
     pub(super) async fn start(simulator: &SimRuntime) -> Cluster {
-        APPLIED.take();
-        let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
-        let machines = NODES.map(|id| {
-            let tasks = simulator.node(&format!("machine {id}"));
-            (id, Machine { id, tasks, disks: Arc::default(), process: Arc::default() })
-        });
-        let network = Network::new(runtime.clone(), simulator.seed());
-        let cluster = Cluster { runtime, network, machines: machines.into() };
+        let cluster = Cluster::new(simulator);
         for id in NODES {
             cluster.restart(id).await;
         }
@@ -94,7 +89,26 @@ impl Cluster {
         cluster
     }
 
+    /// Creates the machines without starting their nodes.
+    pub(super) fn new(simulator: &SimRuntime) -> Cluster {
+        APPLIED.take();
+        TAGGED.take();
+        let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
+        let machines = NODES.map(|id| {
+            let tasks = simulator.node(&format!("machine {id}"));
+            (id, Machine { id, tasks, disks: Arc::default(), joins: Arc::default(), process: Arc::default() })
+        });
+        let network = Network::new(runtime.clone(), simulator.seed());
+        Cluster { runtime, network, machines: machines.into() }
+    }
+
     pub(super) async fn restart(&self, id: NodeId) {
+        let (groups, node) = self.restart_as(id).await;
+        *self.machines[&id].process.lock().unwrap() = Some(Process { groups, node });
+    }
+
+    /// Restarts a machine with any application.
+    pub(super) async fn restart_as<S: Sharded>(&self, id: NodeId) -> (Groups, ShardedNode<S>) {
         self.crash(id);
         let machine = &self.machines[&id];
         machine.disks.lock().unwrap().values().for_each(Disk::end_faults);
@@ -104,9 +118,63 @@ impl Cluster {
         let mut config = Config::default();
         (config.command_bytes_max, config.snapshot_entries, config.trailing_entries) = (128, 15, 5);
         let builder = ShardedNode::builder(&groups, machine.clone()).config(config);
+        let builder = builder.joins(machine.joins.load(Ordering::Relaxed));
         let node = builder.initial_groups(2).shards(SHARDS).start().await.expect("the node starts");
         self.network.attach(id, groups.inbox());
-        *machine.process.lock().unwrap() = Some(Process { groups, node });
+        (groups, node)
+    }
+
+    /// Restarts a machine with an empty disk, as a node that joins.
+    pub(super) async fn lose_disk(&self, id: NodeId) {
+        self.crash(id);
+        self.machines[&id].disks.lock().unwrap().clear();
+        self.machines[&id].joins.store(true, Ordering::Relaxed);
+        self.restart(id).await;
+    }
+
+    /// Returns the status of a group's leader, with its replica.
+    pub(super) async fn leader(&self, group: GroupId) -> Option<(Status, Arc<dyn AnyNode>)> {
+        for id in NODES {
+            let Some(replica) = self.process(id.0).groups.nodes().remove(&group) else { continue };
+            let status = replica.status().await;
+            if status.role == Role::Leader {
+                return Some((status, replica));
+            }
+        }
+        None
+    }
+
+    /// Removes a node from its groups and adds it again, as an operator does after a lost disk.
+    pub(super) async fn add_again(&self, id: NodeId, data_groups: &[GroupId]) {
+        let new = MembershipChange::new;
+        for &group in data_groups.iter().chain(&[MAP_GROUP]) {
+            self.change_members(group, new().remove(id), |members| !members.contains(id)).await;
+        }
+        for &group in [MAP_GROUP].iter().chain(data_groups) {
+            let add = new().add_learner(id, Network::address(id));
+            self.change_members(group, add, |members| members.contains(id)).await;
+            self.change_members(group, new().promote(id), |members| members.is_voter(id)).await;
+        }
+    }
+
+    /// Repeats a change until the group has committed it.
+    async fn change_members(
+        &self,
+        group: GroupId,
+        change: MembershipChange,
+        is_done: impl Fn(&Membership) -> bool,
+    ) {
+        let mut last = None;
+        for _ in 0..200 {
+            if let Some((status, leader)) = self.leader(group).await {
+                if is_done(&status.membership) && status.membership_log_id.index <= status.commit_index {
+                    return;
+                }
+                last = Some((leader.change_membership(change.clone()).await, status));
+            }
+            self.sleep(100).await;
+        }
+        panic!("group {group} does not carry out {change:?}: {last:?}");
     }
 
     pub(super) fn crash(&self, id: NodeId) {

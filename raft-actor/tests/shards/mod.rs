@@ -5,3 +5,4 @@ mod counters;
 mod moves;
 mod operations;
 mod random;
+mod upgrades;

@@ -5,8 +5,11 @@ use std::{collections::BTreeMap, time::Duration};
 use raft_actor::{
     ClientConfig, ClientError, GroupId, MembershipChange, NodeId, ReadError, ShardId, ShutdownOutcome,
     WriteError,
+    entry::{Entry, LogWrite, Payload},
     sessions::{SessionCommand, SessionLimits},
-    shards::{MapChange, ShardMap, shard_of},
+    shards::{MAP_GROUP, MapChange, ShardMap, shard_of},
+    storage::GroupStorage,
+    types::{HardState, LogId, LogIndex, Term},
 };
 use raft_actor_testkit::{
     Network,
@@ -14,7 +17,7 @@ use raft_actor_testkit::{
 };
 
 use super::{
-    cluster::{Cluster, SHARDS, join, leave},
+    cluster::{Cluster, NODES, SHARDS, join, leave},
     counters::Command::{Increment, WithoutKey},
 };
 use crate::support::simulate;
@@ -93,6 +96,79 @@ fn a_node_starts_and_stops_a_group_when_the_members_change() {
         }
         assert!(replica.has_stopped());
         assert_eq!(cluster.node(2).write(Increment(7)).await, Ok(2));
+    });
+}
+
+#[test]
+fn a_duplicated_request_from_another_node_is_applied_once() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        concentrate(&cluster, &[2]).await;
+        cluster.network.duplicate(1.0);
+        assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(1));
+        cluster.sleep(2000).await;
+        assert_eq!(cluster.node(1).query(Some(7)).await.unwrap().value(7), 1);
+    });
+}
+
+#[test]
+fn a_node_with_an_empty_disk_is_rejected_until_it_is_added_again() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        concentrate(&cluster, &[1, 2, 3]).await;
+        assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(1));
+        cluster.sleep(2000).await;
+        cluster.lose_disk(NodeId(3)).await;
+        assert!(cluster.node(3).query(Some(7)).await.is_err());
+        cluster.add_again(NodeId(3), &[GroupId(3)]).await;
+        cluster.crash(NodeId(2));
+        cluster.sleep(3000).await;
+        assert_eq!(cluster.node(3).write(Increment(7)).await, Ok(2));
+    });
+}
+
+#[test]
+fn a_replica_with_an_empty_log_does_not_empty_its_group_in_the_map() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let mut log = cluster.machines[&NodeId(3)].open(GroupId(3)).unwrap().log;
+        let hard_state = Some(HardState { term: Term(2), ..HardState::default() });
+        log.write(&[LogWrite { hard_state, ..LogWrite::default() }]).await.unwrap();
+        [4, 5].into_iter().for_each(|id| cluster.crash(NodeId(id)));
+        cluster.sleep(3000).await;
+        cluster.node(1).change(join(3, &[3, 4, 5])).await.unwrap();
+        cluster.sleep(3000).await;
+        assert_eq!(cluster.node(1).map().await.unwrap().groups[&GroupId(3)].members.len(), 3);
+    });
+}
+
+/// Release 9cbe1214 can store such a map.
+#[test]
+fn a_group_that_has_no_members_in_the_map_returns_with_its_data() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        concentrate(&cluster, &[2, 3, 4]).await;
+        assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(1));
+        cluster.sleep(3000).await;
+        let before = cluster.settled().await;
+        NODES.into_iter().for_each(|id| cluster.crash(id));
+        for machine in cluster.machines.values() {
+            let mut log = machine.open(MAP_GROUP).unwrap().log;
+            let last = log.recover().await.unwrap().last();
+            // `MapCommand::Members` for group 3, without members, at index 0.
+            let report = Payload::Command(vec![3, 3, 0, 0].into());
+            let entries = vec![Entry::new(LogId::new(last.term, last.index.next()), report)].into();
+            log.write(&[LogWrite { entries, ..LogWrite::default() }]).await.unwrap();
+        }
+        for id in NODES {
+            cluster.restart(id).await;
+        }
+        cluster.sleep(10_000).await;
+        assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(2));
+        let group = &cluster.settled().await.groups[&GroupId(3)];
+        assert_eq!(group.members, before.groups[&GroupId(3)].members);
+        assert!(group.members_index > Some(LogIndex(0)), "the group has reported its members");
+        assert!(cluster.process(1).groups.nodes().keys().eq(&[MAP_GROUP]));
     });
 }
 

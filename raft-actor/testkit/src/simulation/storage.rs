@@ -83,12 +83,19 @@ struct Content {
     nodes: BTreeMap<NodeId, (MemoryLog, MemorySnapshots)>,
     failing: Option<io::ErrorKind>,
     fails_once: bool,
+    incarnation: u64,
 }
 
 impl MemoryDisk {
     /// Creates an empty disk.
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
+    }
+
+    /// Sets the incarnation of new logs on this disk. See [`MemoryLog::with_incarnation`].
+    pub fn with_incarnation(self, incarnation: u64) -> MemoryDisk {
+        self.content().incarnation = incarnation;
+        self
     }
 
     fn content(&self) -> MutexGuard<'_, Content> {
@@ -113,7 +120,8 @@ impl MemoryDisk {
 
 impl Disk for MemoryDisk {
     fn open(&self, node: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
-        let (log, snapshots) = self.content().nodes.entry(node).or_default().clone();
+        let new = (MemoryLog::new().with_incarnation(self.content().incarnation), MemorySnapshots::new());
+        let (log, snapshots) = self.content().nodes.entry(node).or_insert(new).clone();
         let log = GradualLog { log, disk: self.clone(), runtime: runtime.clone(), failed: None };
         Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
     }
