@@ -26,7 +26,7 @@ impl Raft {
     /// latest membership. If the latest membership removes this node and is not committed yet, the previous
     /// one decides. All other logs may be behind, so this node may still have to lead, although its own vote
     /// does not count (thesis §4.2.2).
-    fn own_membership(&self) -> &Membership {
+    pub(super) fn own_membership(&self) -> &Membership {
         let (log_id, membership) = self.log.membership();
         let is_committed = log_id.index <= self.commit_index;
         if is_committed || membership.is_voter(self.id) { membership } else { self.log.previous_membership() }

@@ -118,7 +118,10 @@ impl Raft {
     /// recorded, or no incarnation is recorded yet and the node is one of the initial members.
     fn is_recorded(&self) -> bool {
         let own = self.identity.incarnation;
-        match self.membership().incarnation(self.id) {
+        // A node keeps its record until its removal is committed, because it may have to lead until then.
+        let latest = self.membership();
+        let membership = if latest.contains(self.id) { latest } else { self.own_membership() };
+        match membership.incarnation(self.id) {
             0 => !self.identity.is_joining,
             recorded => recorded == own || own == 0,
         }

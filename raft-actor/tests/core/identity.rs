@@ -201,3 +201,31 @@ fn clusters_with_different_initial_members_reject_each_other() {
     }
     assert_eq!(rejected(effects(&mut cores, ONE)).len(), 63);
 }
+
+/// The other voter still has the joint configuration, so only the node that leaves can win an election.
+#[test]
+fn a_node_that_has_joined_can_finish_its_own_removal_after_a_crash() {
+    let mut cores = start(&voters(1), &Config::default());
+    place(&mut cores, ONE, 11);
+    hold(cores.join(TWO, Config::default(), 2));
+    place(&mut cores, TWO, 12);
+    pass(&mut cores, 2000);
+    change(&mut cores, ONE, 1, MembershipChange::new().add_learner(TWO, "b:2"));
+    pass(&mut cores, 1000);
+    change(&mut cores, ONE, 2, MembershipChange::new().promote(TWO));
+    pass(&mut cores, 1000);
+    hold(cores.input(ONE, Input::Transfer { to: Some(TWO) }));
+    pass(&mut cores, 1000);
+
+    hold(cores.input(TWO, Input::ChangeMembership { id: 3, change: MembershipChange::new().remove(TWO) }));
+    while cores.raft(TWO).expect("the node runs").membership().contains(TWO) {
+        hold(cores.deliver(0));
+        [ONE, TWO].into_iter().for_each(|node| while hold(cores.flush(node)) {});
+    }
+    [ONE, TWO].into_iter().for_each(|node| cores.crash(node));
+    pass(&mut cores, 1000);
+    [ONE, TWO].into_iter().for_each(|node| hold(cores.restart(node)));
+    assert!(cores.raft(ONE).expect("the node runs").membership().is_joint());
+    pass(&mut cores, 5000);
+    assert_eq!(recorded(&cores), [11]);
+}

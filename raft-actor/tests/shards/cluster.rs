@@ -215,8 +215,18 @@ impl Cluster {
                 last = self.node(1).map().await.ok();
             }
         });
-        assert!(settled.await.is_some(), "all changes come to an end: {last:?}");
+        if settled.await.is_none() {
+            self.print_replicas().await;
+            panic!("the changes do not end: {last:?}");
+        }
         last.unwrap()
+    }
+
+    async fn print_replicas(&self) {
+        for machine in self.machines.values() {
+            let statuses = machine.call(|process| async move { process.groups.status().await }).await;
+            statuses.iter().flatten().for_each(|(group, status)| println!("group {group}: {status:?}"));
+        }
     }
 
     pub(super) async fn sleep(&self, milliseconds: u64) {
