@@ -95,8 +95,11 @@ pub(crate) fn role_for(request: &RequestHead) -> Option<CallerRole> {
 /// Returns whether a path belongs to a file of the dashboard. These files contain no data, and a browser
 /// can't send a token when it loads them.
 fn is_page(path: &str) -> bool {
-    let is_name = |file: &str| file.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
-    path == "/raft" || path.strip_prefix(RAFT_ROUTES).is_some_and(is_name)
+    // A name without an extension, such as `/raft/status`, is a route of the application.
+    let is_file = |name: &str| {
+        name.contains('.') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
+    };
+    path == "/raft" || path == RAFT_ROUTES || path.strip_prefix(RAFT_ROUTES).is_some_and(is_file)
 }
 
 #[cfg(test)]
@@ -143,6 +146,7 @@ mod tests {
         assert_eq!(role(Method::GET, "/raft"), None);
         assert_eq!(role(Method::GET, "/raft/"), None);
         assert_eq!(role(Method::GET, "/raft/page.js"), None);
+        assert_eq!(role(Method::GET, "/raft/status"), Some(CallerRole::Viewer));
         assert_eq!(role(Method::POST, "/raft/"), Some(CallerRole::Client));
         assert_eq!(role(Method::GET, "/raft/%76%31/cluster"), Some(CallerRole::Viewer));
         assert_eq!(role(Method::POST, "/readyz"), Some(CallerRole::Client));
