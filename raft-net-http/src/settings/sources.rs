@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::{Arg, ArgMatches, Command, value_parser};
-use config::{Environment, File, FileFormat, Value};
+use config::{Environment, File, FileFormat, Source, Value};
 
 use super::{Definition, Values};
 
@@ -106,7 +106,8 @@ impl Sources {
         for (name, value) in &self.flags {
             builder = builder.set_override(name, value.as_str()).map_err(failed)?;
         }
-        builder.build().and_then(config::Config::try_deserialize).map_err(failed)
+        // Unlike `try_deserialize`, `collect` keeps the origin of each value.
+        builder.build().and_then(|merged| merged.collect()).map_err(failed)
     }
 }
 

@@ -148,7 +148,10 @@ impl Values {
                     self.report(format!("{name}: node id 0 is reserved; number the nodes from 1"))
                 }
                 Some((Ok(id), address)) if is_address(address) => {
-                    if let Some((other, _)) = addresses.iter().find(|(_, taken)| *taken == address) {
+                    // Nodes may share an address for clients, such as that of a load balancer.
+                    if name == "members"
+                        && let Some((other, _)) = addresses.iter().find(|(_, taken)| *taken == address)
+                    {
                         self.report(format!("{name}: nodes {other} and {id} have the same address"));
                     }
                     if addresses.insert(NodeId(id), address.to_owned()).is_some() {
