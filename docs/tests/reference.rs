@@ -134,7 +134,7 @@ fn http_errors() -> String {
 
 /// Returns all commands with their full names, in the order of the help text.
 fn commands(root: &Command) -> Vec<(String, &Command)> {
-    root.get_subcommands().fold(Vec::new(), |mut all, command| {
+    root.get_subcommands().filter(|command| !command.is_hide_set()).fold(Vec::new(), |mut all, command| {
         let name = command.get_name();
         match command.has_subcommands() {
             true => {
@@ -165,7 +165,8 @@ fn usages(root: &Command) -> String {
 fn options(root: &Command, shared: &[&str]) -> String {
     let mut rows = Vec::new();
     for (name, command) in commands(root) {
-        for option in command.get_opts().filter(|option| !shared.contains(&option.get_id().as_str())) {
+        let visible = command.get_opts().filter(|option| !option.is_hide_set());
+        for option in visible.filter(|option| !shared.contains(&option.get_id().as_str())) {
             let long = option.get_long().unwrap_or_default();
             rows.push([format!("`{name}`"), format!("`--{long}`"), meaning(option)]);
         }

@@ -5,7 +5,7 @@ use std::{
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use raft_actor_client::{ClientError, HttpClient};
+use raft_actor_client::{ClientError, HttpClient, certificates::CredentialError};
 use raft_net_http::{
     cannot_start,
     run::EXIT_REFUSED,
@@ -18,7 +18,7 @@ use raftctl::{
 
 use crate::{
     client::{self, Get},
-    logs,
+    first_release, logs,
     settings::{Settings, definitions},
     sharded,
 };
@@ -40,6 +40,9 @@ pub fn run(
             return if refused { ExitCode::from(EXIT_REFUSED) } else { ExitCode::SUCCESS };
         }
     };
+    if let Some(code) = first_release::commands::run(&matches) {
+        return code;
+    }
     match matches.subcommand() {
         Some(("serve", flags)) => run_serve(flags, serve),
         Some(("cluster", flags)) => run_cluster(flags, &["serve"]),
@@ -59,11 +62,15 @@ pub fn run(
 }
 
 fn with_settings(command: Command) -> Command {
-    command_with_settings(command, &definitions())
+    first_release::commands::with_setting_aliases(command_with_settings(command, &definitions()))
 }
 
-/// All commands.
+/// All commands, including hidden aliases.
 pub fn command_line() -> Command {
+    first_release::commands::with_aliases(current_commands())
+}
+
+fn current_commands() -> Command {
     Command::new("example-app")
         .about("A replicated key-value store with etcd's v3 JSON API")
         .version(env!("CARGO_PKG_VERSION"))
@@ -118,7 +125,7 @@ pub fn command_line() -> Command {
         )
 }
 
-fn switch(name: &'static str, help: &'static str) -> Arg {
+pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
@@ -137,8 +144,8 @@ fn sharding(flags: &ArgMatches) -> [u32; 2] {
     ["groups", "shards"].map(|name| flags.get_one(name).copied().unwrap_or_default())
 }
 
-fn with_nodes(command: Command) -> Command {
-    command
+pub(crate) fn with_nodes(command: Command) -> Command {
+    let command = command
         .arg(
             Arg::new("node")
                 .long("node")
@@ -154,11 +161,16 @@ fn with_nodes(command: Command) -> Command {
                 .value_parser(value_parser!(PathBuf))
                 .help("Folder with your certificate, such as certs/client, if the nodes have certificates"),
         )
-        .arg(switch("json", "Print JSON"))
+        .arg(switch("json", "Print JSON"));
+    first_release::commands::with_client_aliases(command)
 }
 
+/// Returns the sources of the settings, and warns about deprecated names.
 fn sources(flags: &ArgMatches) -> Sources {
-    Sources::from_matches(flags, &definitions())
+    let sources =
+        Sources::from_matches(flags, &[definitions(), first_release::settings::definitions()].concat());
+    first_release::settings::warn(&sources);
+    sources
 }
 
 fn load(flags: &ArgMatches) -> Result<Settings, ExitCode> {
@@ -188,7 +200,7 @@ fn print_config(flags: &ArgMatches) -> ExitCode {
     if flags.get_flag("reference") {
         return say(settings::reference(&definitions()));
     }
-    match sources(flags).describe(&definitions()) {
+    match first_release::settings::describe(&sources(flags), &definitions()) {
         Ok(text) => say(text),
         Err(error) => refuse(error),
     }
@@ -199,24 +211,35 @@ fn run_cluster(flags: &ArgMatches, arguments: &[&str]) -> ExitCode {
     let run = std::env::current_exe().map_err(|error| Failure::Refused(error.to_string()));
     let run = run.and_then(|program| {
         let command = [program.into()].into_iter().chain(arguments.iter().map(OsString::from));
-        dev::run(&Plan::new(flags, command.collect()))
+        dev::run(&first_release::commands::apply_base_port(Plan::new(flags, command.collect()), flags))
     });
     run.map_or_else(refuse, |()| ExitCode::SUCCESS)
 }
 
 fn run_client(command: &str, flags: &ArgMatches) -> ExitCode {
-    let nodes = flags.get_many::<String>("node").into_iter().flatten();
-    let mut client = HttpClient::new(nodes, TIMEOUT);
-    if let Some(folder) = flags.get_one::<PathBuf>("certs") {
-        client = match client.with_certificates(folder) {
-            Ok(client) => client,
-            Err(error) => return refuse(error),
-        };
+    match client_for(nodes(flags), flags) {
+        Ok(client) => ask(&client, command, flags).map_or_else(refuse, say),
+        Err(error) => refuse(error),
     }
-    ask(&client, command, flags).map_or_else(refuse, say)
 }
 
-fn refuse(error: impl Display) -> ExitCode {
+pub(crate) fn nodes(flags: &ArgMatches) -> impl Iterator<Item = &String> {
+    flags.get_many("node").into_iter().flatten()
+}
+
+/// Returns a client for `nodes`, with the certificate and the timeout from the flags.
+pub(crate) fn client_for<'a>(
+    nodes: impl IntoIterator<Item = &'a String>,
+    flags: &ArgMatches,
+) -> Result<HttpClient, CredentialError> {
+    let client = HttpClient::new(nodes, first_release::commands::timeout(flags).unwrap_or(TIMEOUT));
+    match flags.get_one::<PathBuf>("certs") {
+        Some(folder) => client.with_certificates(folder),
+        None => Ok(client),
+    }
+}
+
+pub(crate) fn refuse(error: impl Display) -> ExitCode {
     eprintln!("{error}");
     ExitCode::from(EXIT_REFUSED)
 }
@@ -243,7 +266,7 @@ fn ask(client: &HttpClient, command: &str, flags: &ArgMatches) -> Result<String,
 }
 
 /// Writes to standard output. The reader of the pipe may have exited, as `head` does. That is not an error.
-fn say(text: String) -> ExitCode {
+pub(crate) fn say(text: String) -> ExitCode {
     let _ = std::io::stdout().write_all(text.as_bytes());
     ExitCode::SUCCESS
 }

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
+use crate::first_release;
+
 /// The directories inside the data directory of a node.
 pub(crate) const LOG_DIRECTORY: &str = "raft";
 pub(crate) const SNAPSHOTS_DIRECTORY: &str = "snapshots";
@@ -59,7 +61,7 @@ pub fn definitions() -> Vec<Definition> {
 impl Settings {
     /// Reads and checks all settings.
     pub fn read(sources: &Sources) -> Result<Settings, SettingsError> {
-        let mut values = sources.read(&definitions())?;
+        let mut values = first_release::settings::read(sources, &definitions())?;
         let settings = Settings {
             node: settings::Settings::read(&mut values),
             quota_backend_bytes: values.number("quota_backend_bytes", 1),

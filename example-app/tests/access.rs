@@ -30,12 +30,12 @@ fn needed(route: &str) -> Role {
         ("GET", "/livez" | "/readyz" | "/raft/") => Role::Nobody,
         ("GET", "/raft/v1/backup") => Role::Operator,
         ("GET", path) if path.starts_with("/raft/") || path == "/metrics" => Role::Viewer,
-        ("POST", path) if controls.contains(&path) => Role::Operator,
+        ("POST", path) if controls.contains(&path) || path.starts_with("/raft/admin/") => Role::Operator,
         _ => Role::Client,
     }
 }
 
-/// Returns all routes in the tables of the reference page, such as `GET /livez`.
+/// Returns all routes in the tables of the reference page, such as `GET /livez`, and the hidden aliases.
 fn routes() -> BTreeSet<String> {
     let page = include_str!("../../docs/src/reference/http-api.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
@@ -46,7 +46,7 @@ fn routes() -> BTreeSet<String> {
         Some(("GET" | "POST", _)) => Some(code.to_owned()),
         _ => None,
     });
-    routes.collect()
+    routes.chain(super::first_release::ROUTES.map(str::to_owned)).collect()
 }
 
 /// Sends a request to each route, and returns the statuses.

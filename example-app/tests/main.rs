@@ -7,9 +7,11 @@ mod clients;
 mod cluster_command;
 mod compaction;
 mod etcd;
+mod first_release;
 mod fuzz;
 #[cfg_attr(not(feature = "long-tests"), allow(dead_code, reason = "the long tests use more of it"))]
 mod harness;
+mod interface;
 mod leader_loss;
 mod leases;
 #[cfg(feature = "long-tests")]

@@ -6,6 +6,7 @@ mod disk_errors;
 mod format;
 mod fuzz;
 mod identity;
+mod interface;
 mod new_cluster;
 mod nodes;
 mod preallocation;

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use super::error::ApiError;
 
 /// The bytes of a request body within the size limit.
-pub(super) struct Body(web::Bytes);
+pub(crate) struct Body(web::Bytes);
 
 impl FromRequest for Body {
     type Error = ApiError;
@@ -22,7 +22,7 @@ impl FromRequest for Body {
 
 impl Body {
     /// Parses the first JSON object in the body. If there is none, all fields have their defaults.
-    pub(super) fn decode<T: DeserializeOwned + Default>(&self) -> Result<T, ApiError> {
+    pub(crate) fn decode<T: DeserializeOwned + Default>(&self) -> Result<T, ApiError> {
         decode(&self.0).next().unwrap_or_else(|| Ok(T::default()))
     }
 

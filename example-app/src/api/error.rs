@@ -14,13 +14,13 @@ use crate::store::StoreError;
 
 /// An error response.
 #[derive(Debug)]
-pub(super) struct ApiError {
-    status: StatusCode,
+pub(crate) struct ApiError {
+    pub(crate) status: StatusCode,
     /// The gRPC status code.
-    code: u8,
-    text: String,
+    pub(crate) code: u8,
+    pub(crate) text: String,
     /// Whether the request may have been carried out.
-    is_unknown: bool,
+    pub(crate) is_unknown: bool,
 }
 
 impl ApiError {
@@ -29,7 +29,7 @@ impl ApiError {
     }
 
     /// The request is invalid.
-    pub(super) fn invalid(text: impl Into<String>) -> ApiError {
+    pub(crate) fn invalid(text: impl Into<String>) -> ApiError {
         ApiError::new(StatusCode::BAD_REQUEST, 3, text)
     }
 
@@ -49,7 +49,7 @@ impl ApiError {
     }
 
     /// The node cannot handle the request now.
-    pub(super) fn unavailable(text: impl Into<String>) -> ApiError {
+    pub(crate) fn unavailable(text: impl Into<String>) -> ApiError {
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, 14, text)
     }
 

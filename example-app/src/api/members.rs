@@ -55,7 +55,7 @@ impl MemberBody {
     }
 }
 
-fn is_address(text: &str) -> bool {
+pub(crate) fn is_address(text: &str) -> bool {
     let parts = text.rsplit_once(':');
     parts.is_some_and(|(host, port)| {
         let is_host = |c: char| c.is_ascii_alphanumeric() || "-._[]:".contains(c);
@@ -148,7 +148,7 @@ impl<S: BatchStateMachine> Api<S> {
     /// Waits until this node has applied all membership changes acknowledged before this call. Then returns
     /// its status. If this node is not a member, it cannot get newer information, so this method returns the
     /// current status at once.
-    async fn members_now(&self) -> Result<Status, ApiError> {
+    pub(crate) async fn members_now(&self) -> Result<Status, ApiError> {
         let status = self.node.status().await;
         if !status.membership.contains(status.id) {
             return Ok(status);

@@ -3,15 +3,15 @@
 //! [`Api`] has etcd's routes about a node and its cluster. They work for every state machine. [`Keys`] has
 //! the routes for the key-value store.
 
-mod body;
-mod error;
+pub(crate) mod body;
+pub(crate) mod error;
 mod keys;
 mod leases;
 mod maintenance;
-mod members;
+pub(crate) mod members;
 mod outgoing;
 mod response;
-mod routes;
+pub(crate) mod routes;
 mod session;
 mod space;
 mod status;
@@ -55,21 +55,21 @@ pub use self::{
 pub const API_VERSION: &str = "3.5.0";
 
 /// The result of a handler.
-type Answer = Result<HttpResponse, ApiError>;
+pub(crate) type Answer = Result<HttpResponse, ApiError>;
 
 /// If a request has no answer after this time, check whether the other nodes reject this node.
 const REJECTED_AFTER: Duration = Duration::from_millis(500);
 
 /// The data that the routes about a node and its cluster share.
 pub struct Api<S: BatchStateMachine> {
-    node: Node<S>,
-    cluster_id: ClusterId,
+    pub(crate) node: Node<S>,
+    pub(crate) cluster_id: ClusterId,
     client_addresses: BTreeMap<NodeId, String>,
     summary: fn(&S) -> Summary,
     /// The scheme in the URLs of the members: `http` or `https`.
     scheme: &'static str,
-    /// The guard of the routes that control the cluster.
-    operators: RequestGuard,
+    /// The guard of the routes that observe or control the cluster.
+    pub(crate) guard: RequestGuard,
     /// The current term of the node.
     term: Arc<AtomicU64>,
     /// Whether the other nodes rejected this node at the last check.
@@ -94,7 +94,7 @@ impl<S: BatchStateMachine> Api<S> {
             client_addresses,
             summary,
             scheme: "http",
-            operators: RequestGuard::local().for_operators(),
+            guard: RequestGuard::local(),
             term,
             was_rejected: AtomicBool::new(false),
         }
@@ -109,7 +109,7 @@ impl<S: BatchStateMachine> Api<S> {
     /// Replaces the guard of the routes that control the cluster. By default, they answer only requests from
     /// this machine.
     pub fn with_guard(mut self, guard: RequestGuard) -> Api<S> {
-        self.operators = guard.for_operators();
+        self.guard = guard;
         self
     }
 
@@ -149,7 +149,7 @@ impl<S: BatchStateMachine> Api<S> {
     }
 
     /// Returns the revision and the size of this node's own store.
-    async fn summary(&self) -> Result<Summary, ReadError> {
+    pub(crate) async fn summary(&self) -> Result<Summary, ReadError> {
         self.node.read_with(Consistency::Local, self.summary).await
     }
 

@@ -5,6 +5,7 @@ use raft_actor::BatchStateMachine;
 use raft_actor_admin::metrics::AppMetrics;
 
 use super::{Api, Keys, error::ApiError, keys, leases, maintenance, members, session, status, watch};
+use crate::first_release;
 
 /// The path prefixes of the routes that etcd has, too. etcd 3.5 has only the first two, and old clients use
 /// the last one.
@@ -69,9 +70,10 @@ pub fn routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut 
                 post(prefix, "cluster/member/update", members::update::<S>),
                 post(prefix, "maintenance/transfer-leadership", members::transfer_leadership::<S>),
             ] {
-                config.service(route.wrap(api.operators.clone()));
+                config.service(route.wrap(api.guard.clone().for_operators()));
             }
         }
+        first_release::routes::add(config, &api);
         config
             .app_data(api)
             .service(resource("/version").get(status::version))
@@ -88,6 +90,6 @@ where
     resource(&format!("{prefix}/{path}")).post(handler)
 }
 
-fn resource(path: &str) -> Resource {
+pub(crate) fn resource(path: &str) -> Resource {
     web::resource(path).default_service(web::to(|| async { ApiError::method_not_allowed().error_response() }))
 }

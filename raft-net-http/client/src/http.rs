@@ -152,6 +152,15 @@ impl HttpClient {
         self.call(true, |node| self.to_get(node, path)?.call())
     }
 
+    /// Like [`HttpClient::get`], but returns the body as a stream without a timeout.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`] except [`ClientError::Unknown`].
+    pub fn get_stream(&self, path: &str) -> Result<impl io::BufRead + use<>, ClientError> {
+        Ok(io::BufReader::new(self.open(path)?.1.into_reader()))
+    }
+
     /// Posts a request that changes nothing to one node after the other, until one responds.
     ///
     /// # Errors

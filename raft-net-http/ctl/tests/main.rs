@@ -6,6 +6,7 @@ mod commands;
 mod dev;
 mod errors;
 mod groups;
+mod interface;
 #[path = "../../admin/tests/support.rs"]
 #[allow(dead_code, reason = "the tests of raft-actor-admin use more of it")]
 mod support;

@@ -93,7 +93,7 @@ fn with_folder(command: Command) -> Command {
     )
 }
 
-fn command_line() -> Command {
+pub(crate) fn command_line() -> Command {
     let yes = || {
         let yes = Arg::new("yes").long("yes").action(ArgAction::SetTrue);
         yes.help("Make the changes. Without this option, the command only shows what it would do")
