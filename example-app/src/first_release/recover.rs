@@ -29,7 +29,7 @@ pub(super) fn run(flags: &ArgMatches) -> Result<String, Box<dyn Error>> {
     };
     let outcome = match survivor.new_cluster_from {
         Some(log_id) => format!(
-            "Done: from entry {log_id} on, node {node} is the cluster, alone. Start it with its usual command.\n\
+            "Done: from entry {log_id} on, node {node} is the cluster, alone. Start it as usual.\n\
              Never start the other nodes with their old data. Delete that data, and add them as new nodes."
         ),
         None => format!(
