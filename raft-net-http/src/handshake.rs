@@ -95,6 +95,12 @@ pub enum HandshakeError {
     /// The node is shutting down.
     #[error("this node is shutting down")]
     ShuttingDown,
+    /// The sender runs the first release, which uses the same protocol version for other encodings.
+    #[error(
+        "the request has neither the header {CHANNEL_HEADER} nor {PROCESS_HEADER}, like those of the first \
+         release, which cannot share a cluster with this one; stop all nodes, and upgrade them together"
+    )]
+    FirstRelease,
 }
 
 impl HandshakeError {
@@ -103,6 +109,7 @@ impl HandshakeError {
         match self {
             HandshakeError::Header { .. } | HandshakeError::Channel => StatusCode::BAD_REQUEST,
             HandshakeError::Version { .. }
+            | HandshakeError::FirstRelease
             | HandshakeError::Cluster { .. }
             | HandshakeError::SameId { .. }
             | HandshakeError::IdInUse { .. } => StatusCode::CONFLICT,
@@ -129,6 +136,7 @@ impl Channel {
     /// Reads the header. Without it, the link carries all messages.
     pub(crate) fn read(headers: &HeaderMap) -> Result<Channel, HandshakeError> {
         match headers.get(CHANNEL_HEADER).map(HeaderValue::as_bytes) {
+            None if !headers.contains_key(PROCESS_HEADER) => Err(HandshakeError::FirstRelease),
             None | Some(b"main") => Ok(Channel::Main),
             Some(b"elections") => Ok(Channel::Elections),
             Some(_) => Err(HandshakeError::Channel),
