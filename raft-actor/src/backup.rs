@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     entry::{SnapshotMeta, SnapshotView},
-    membership::Membership,
+    membership::{FirstMembership, Membership},
+    stored::decode_exact,
     types::{ClusterId, ClusterTime, LogId, NodeId},
 };
 
@@ -257,11 +258,26 @@ struct Body {
     without_state: bool,
 }
 
+impl Body {
+    /// Both layouts end with a membership and a `bool`, so the membership tells them apart.
+    fn of_first_layout(bytes: &[u8]) -> Option<Body> {
+        let (cluster_id, node_id, id, last, membership_log_id, membership, without_state) =
+            decode_exact(bytes)?;
+        let (time, membership) = (ClusterTime(0), Box::new(FirstMembership::convert(membership)?));
+        Some(Body { cluster_id, node_id, id, last, time, membership_log_id, membership, without_state })
+    }
+}
+
 /// Why a header can't be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
     /// A newer version of the program has written the file.
-    #[error("the file has format {0}, but this program reads format {FORMAT_MAJOR}; use the newer version")]
+    #[error(
+        "the file has {}format {}, but this program reads format {FORMAT_MAJOR}.{FORMAT_MINOR}; use the \
+         newer version",
+        if *.0 == FORMAT_MAJOR { "an unknown variant of " } else { "" },
+        .0
+    )]
     Newer(u16),
     /// The file is damaged, or it is another kind of file.
     #[error("{problem}")]
@@ -330,13 +346,20 @@ impl Header {
     ///
     /// # Errors
     ///
-    /// The header is damaged.
+    /// The header is damaged, or has an unknown format.
     pub fn decode(prefix: &[u8; PREFIX_BYTES], body: &[u8]) -> Result<Header, HeaderError> {
         if checksum_of([&prefix[..16], body]) != u32_at(prefix, 16) {
             return Err(HeaderError::damaged(16, "the checksum of the header is wrong"));
         }
-        let body: Body =
-            postcard::from_bytes(body).map_err(|error| HeaderError::damaged(20, error.to_string()))?;
+        let [major, minor] = [4, 6].map(|at| u16::from_le_bytes([prefix[at], prefix[at + 1]]));
+        let body = match (major, minor) {
+            (FORMAT_MAJOR, FORMAT_MINOR) => decode_exact(body).or_else(|| Body::of_first_layout(body)),
+            // A later minor version can append fields.
+            (FORMAT_MAJOR, _) => postcard::from_bytes(body).ok(),
+            _ => None,
+        };
+        // The checksum is correct, so this is no damage.
+        let body = body.ok_or(HeaderError::Newer(major))?;
         let Body { cluster_id, node_id, id, last, time, membership_log_id, membership, without_state } = body;
         let size_bytes = 0;
         let snapshot =

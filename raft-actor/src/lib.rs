@@ -30,6 +30,7 @@
 pub mod entry;
 pub mod membership;
 pub mod message;
+mod stored;
 pub mod types;
 
 // Plain data.

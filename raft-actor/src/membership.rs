@@ -12,6 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{LogIndex, NodeId};
 
+mod first_layout;
+
+pub(crate) use first_layout::FirstMembership;
+
 /// The priority of members for which no priority was set.
 const PRIORITY_DEFAULT: u8 = 1;
 
@@ -23,7 +27,7 @@ pub struct Membership {
     genesis: u64,
     /// See [`Membership::is_changed`].
     changed: bool,
-    /// See [`Membership::version`]. 0 until it is raised for the first time.
+    /// See [`Membership::version`]. 0 until it is raised for the first time. Also marks the first layout.
     version: u32,
 }
 
@@ -627,7 +631,7 @@ impl Membership {
     /// Returns the version of the application's commands that is in force. All members can apply it. A new
     /// cluster has version 1.
     pub fn version(&self) -> u32 {
-        self.version.max(1)
+        if self.is_first_layout() { 1 } else { self.version.max(1) }
     }
 
     /// Returns this membership with another [`version`](Membership::version).

@@ -60,8 +60,8 @@ use crate::{
     entry::SnapshotView,
     error::SessionError,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Position, Queries, RecordChange, Records,
-        StateMachine, StateMachineError, encode, fire_if_due,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Layout, Position, Queries, RecordChange, Records,
+        StateMachine, StateMachineError, encode, fire_if_due, position_in,
     },
     types::ClusterTime,
 };
@@ -316,7 +316,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     type Output = SessionOutput<S::Output>;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Sessions<S>>) -> Result<(), StateMachineError> {
-        let mut commands = NewCommands { batch, table: &mut self.table, write: None };
+        let mut commands = NewCommands { batch, table: &mut self.table, write: None, first_layout: None };
         self.machine.apply_batch(&mut Batch::new(&mut commands))?;
         self.table.end_batch();
         Ok(())
@@ -357,6 +357,11 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         head.around(|| S::decode_command(&bytes.slice_ref(command)))
     }
 
+    fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
+        let (head, command) = SessionCommand::take_first_layout(bytes)?;
+        head.around(|| S::decode_first_layout(&bytes.slice_ref(command)))
+    }
+
     /// Writes the sessions with their outputs, followed by the wrapped state machine.
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         let Some(machine) = self.machine.snapshot()? else { return Ok(None) };
@@ -368,7 +373,10 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        let table = SessionTable::read_from(reader)?;
+        let table = match position_in(records)?.membership.is_first_layout() {
+            true => SessionTable::read_first_layout(reader)?,
+            false => SessionTable::read_from(reader)?,
+        };
         let records = records.clone().into_iter().chain(table.records()).collect();
         self.machine.restore(&records, reader)?;
         self.table = table;
@@ -392,15 +400,21 @@ struct NewCommands<'a, 'b, S: BatchStateMachine> {
     table: &'a mut SessionTable,
     /// The session and the sequence number of the last command.
     write: Option<WriteId>,
+    /// The position of the last command, if it is in the first layout.
+    first_layout: Option<Position>,
 }
 
 impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
     fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
         let Some((at, command)) = self.batch.next_entry()? else { return Ok(None) };
+        if at.layout == Layout::EndOfFirst {
+            self.table.end_first_layout(|output| S::convert_first_layout_output(output).unwrap_or_default());
+        }
         let Some(command) = command else { return Ok(Some((at, None))) };
         match self.table.admit(at, command) {
             Admission::Apply { command, write } => {
                 self.write = write;
+                self.first_layout = at.is_first_layout().then_some(at);
                 Ok(Some((at, Some(command))))
             }
             Admission::Answered(output) => {
@@ -411,7 +425,13 @@ impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
     }
 
     fn reply(&mut self, output: S::Output) {
-        self.table.applied(self.write.take(), &output);
+        match (self.write.take(), self.first_layout) {
+            (Some(write), Some(at)) => {
+                let answer = S::encode_first_layout_output(at, &output).unwrap_or_default();
+                self.table.applied_first_layout(write, answer);
+            }
+            (write, _) => self.table.applied(write, &output),
+        }
         self.batch.reply(SessionOutput::Output(output));
     }
 

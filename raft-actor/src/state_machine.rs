@@ -30,13 +30,24 @@ pub struct Position {
     pub time: ClusterTime,
     /// The version of the application that is in force. See [`StateMachine::version`].
     pub version: u32,
+    pub(crate) layout: Layout,
+}
+
+/// Which release has written an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Layout {
+    First,
+    /// The entry that ends the first layout. It has no command.
+    EndOfFirst,
+    #[default]
+    Second,
 }
 
 impl Position {
     /// Creates a position at the time 0, with version 1. Nodes do this themselves, so you only need it in
     /// tests.
     pub fn new(id: LogId) -> Position {
-        Position { id, time: ClusterTime(0), version: 1 }
+        Position { id, time: ClusterTime(0), version: 1, layout: Layout::Second }
     }
 
     /// Sets the time.
@@ -47,6 +58,12 @@ impl Position {
     /// Sets the version.
     pub fn with_version(self, version: u32) -> Position {
         Position { version, ..self }
+    }
+
+    /// Returns whether the first release of raft-actor wrote this entry. See
+    /// [`StateMachine::decode_first_layout`].
+    pub fn is_first_layout(&self) -> bool {
+        self.layout == Layout::First
     }
 }
 
@@ -252,6 +269,34 @@ pub trait StateMachine: Send + 'static {
     /// never repeat, raise it here. The node calls this method whenever [`StateMachine::restore`] has loaded
     /// the backup. The method must be deterministic, like `apply`.
     fn start_from_backup(&mut self) {}
+
+    /// Decodes a command that your application wrote with the first release of raft-actor. Default:
+    /// [`StateMachine::decode_command`].
+    ///
+    /// You need this method and the next three only if your own encodings have changed since that release. A
+    /// state machine that wraps another one must forward them.
+    fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
+        Self::decode_command(bytes)
+    }
+
+    /// Restores a snapshot that your application wrote with the first release. Default:
+    /// [`StateMachine::restore`].
+    fn restore_first_layout(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(self, reader)
+    }
+
+    /// Encodes an output as the sessions of the first release stored it. Its size decided which later writes
+    /// they accepted. `None` means that the output is gone. Default: Postcard.
+    fn encode_first_layout_output(at: Position, output: &Self::Output) -> Option<Bytes> {
+        let _ = at;
+        encode(output, &[]).ok()
+    }
+
+    /// Converts such an output to the Postcard encoding of [`StateMachine::Output`]. `None` means that the
+    /// output is gone. Default: returns it unchanged.
+    fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
+        Some(output.clone())
+    }
 }
 
 /// Answers the queries of clients in other processes.

@@ -14,7 +14,8 @@ struct Layer {
     reason: &'static str,
 }
 
-const DATA: &[&str] = &["types", "entry", "membership", "message", "config", "status", "meters", "error"];
+const DATA: &[&str] =
+    &["types", "entry", "membership", "message", "config", "status", "meters", "error", "stored"];
 const TRAITS: &[&str] = &["storage", "state_machine", "transport", "runtime"];
 const CORE: &[&str] = &["core"];
 const BACKUP: &[&str] = &["backup"];
@@ -23,7 +24,7 @@ const EVENTS: &[&str] = &["events", "shutdown"];
 
 const LAYERS: &[Layer] = &[
     Layer {
-        modules: &["types", "entry", "membership", "message", "config", "status", "meters"],
+        modules: &["types", "entry", "membership", "message", "config", "status", "meters", "stored"],
         imports: &[DATA],
         reason: "basic types and plain data do not depend on the rest",
     },

@@ -15,6 +15,14 @@ pub(crate) fn corrupt(path: &Path, offset: u64, detail: impl Into<String>) -> St
     StorageError::Corrupt { path: path.to_owned(), offset, detail: detail.into() }
 }
 
+/// Reports intact data that this program does not understand.
+pub(crate) fn unknown_format(path: &Path, detail: impl std::fmt::Display) -> StorageError {
+    StorageError::Refused(format!(
+        "{} has an unknown format: {detail}; start the program version that wrote the directory",
+        path.display()
+    ))
+}
+
 /// Describes data that the disk can't read.
 pub(crate) fn unreadable(source: &io::Error) -> String {
     format!("the disk cannot read it: {source}")

@@ -154,6 +154,10 @@ impl LogStorage for FileLog {
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.with_store(move |store| store.purge(through)).await
     }
+
+    async fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
+        self.with_store(Store::exclude_older_releases).await
+    }
 }
 
 /// A log whose directory is locked. It may not be recovered yet. After an error, it rejects all further

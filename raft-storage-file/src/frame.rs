@@ -47,6 +47,26 @@ pub(crate) enum Kind {
     Seal = 4,
 }
 
+/// Why the entries of a frame cannot be read.
+#[derive(Debug)]
+pub(crate) enum EntryError {
+    Damaged(String),
+    /// The checksums are correct, so another release has written the entry.
+    UnknownFormat(String),
+}
+
+impl From<String> for EntryError {
+    fn from(detail: String) -> EntryError {
+        EntryError::Damaged(detail)
+    }
+}
+
+impl From<EntryError> for String {
+    fn from((EntryError::Damaged(detail) | EntryError::UnknownFormat(detail)): EntryError) -> String {
+        detail
+    }
+}
+
 /// The position of a frame, which is part of its checksum.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FramePosition {
@@ -121,6 +141,16 @@ impl FrameHeader {
         let crc = header_crc(&bytes, position);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
         bytes
+    }
+
+    /// Describes the header at the start of `bytes` if it is intact, but has an unknown version or kind.
+    pub(crate) fn unknown_format(bytes: &[u8], position: FramePosition) -> Option<String> {
+        let bytes: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
+        let (kind, version) = (bytes[56], u16::from_le_bytes([bytes[58], bytes[59]]));
+        let is_known = version == VERSION && (Kind::Append as u8..=Kind::Seal as u8).contains(&kind);
+        let is_intact =
+            u32_at(bytes, 0) == MAGIC ^ position.salt && u32_at(bytes, 4) == header_crc(bytes, position);
+        (is_intact && !is_known).then(|| format!("a frame has version {version} and kind {kind}"))
     }
 
     /// Reads the header at the start of `bytes`. Returns `None` if it is damaged or belongs to another
@@ -310,25 +340,25 @@ impl Descriptor {
     }
 
     /// Returns the payload, or an error if it is damaged. The payload starts at offset `at` in `bytes`.
-    fn check<'a>(&self, bytes: &'a [u8], at: u64) -> Result<&'a [u8], String> {
+    fn check<'a>(&self, bytes: &'a [u8], at: u64) -> Result<&'a [u8], EntryError> {
         let payload = bytes.get(at as usize..at as usize + self.length as usize);
         let payload = payload.ok_or_else(|| format!("entry {} is longer than its frame", self.id))?;
         if entry_crc(self.id, self.kind, payload) != self.crc {
-            return Err(format!("entry {} does not match its checksum", self.id));
+            return Err(format!("entry {} does not match its checksum", self.id).into());
         }
         match self.kind {
             0..=2 => Ok(payload),
-            kind => Err(format!("entry {} has the unknown kind {kind}", self.id)),
+            kind => Err(EntryError::UnknownFormat(format!("entry {} has the kind {kind}", self.id))),
         }
     }
 
-    fn membership(&self, payload: &[u8]) -> Result<Membership, String> {
-        postcard::from_bytes(payload)
-            .map_err(|error| format!("entry {} contains no valid membership: {error}", self.id))
+    fn membership(&self, payload: &[u8]) -> Result<Membership, EntryError> {
+        let unknown = || format!("the membership in entry {} has neither of the known layouts", self.id);
+        Membership::from_stored(payload).ok_or_else(|| EntryError::UnknownFormat(unknown()))
     }
 
     /// Decodes the entry. Its payload starts at offset `at` in `bytes`.
-    pub(crate) fn entry(&self, bytes: &Bytes, at: u64) -> Result<Entry, String> {
+    pub(crate) fn entry(&self, bytes: &Bytes, at: u64) -> Result<Entry, EntryError> {
         let payload = self.check(bytes, at)?;
         let payload = match self.kind {
             0 => Payload::Noop,
@@ -370,7 +400,7 @@ pub(crate) struct FrameSummary {
 }
 
 /// Checks a whole frame, and unscrambles it in position.
-pub(crate) fn check_frame(header: &FrameHeader, frame: &mut [u8]) -> Result<FrameSummary, String> {
+pub(crate) fn check_frame(header: &FrameHeader, frame: &mut [u8]) -> Result<FrameSummary, EntryError> {
     let descriptors = open_frame(header, frame)?;
     let mut memberships = Vec::new();
     for descriptor in &descriptors {
@@ -385,7 +415,7 @@ pub(crate) fn check_frame(header: &FrameHeader, frame: &mut [u8]) -> Result<Fram
 }
 
 /// Decodes all entries of a frame.
-pub(crate) fn decode_entries(header: &FrameHeader, mut frame: Vec<u8>) -> Result<Vec<Entry>, String> {
+pub(crate) fn decode_entries(header: &FrameHeader, mut frame: Vec<u8>) -> Result<Vec<Entry>, EntryError> {
     let descriptors = open_frame(header, &mut frame)?;
     let bytes = Bytes::from(frame);
     let entry = |descriptor: &Descriptor| descriptor.entry(&bytes, payloads_at(header) + descriptor.start);

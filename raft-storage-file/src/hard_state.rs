@@ -21,7 +21,7 @@ use raft_actor::{
 use crate::{
     disk::{Disk, DiskFile},
     encoding::{crc32c_of, is_zero, u32_at, u64_at},
-    error::{ADVICE, corrupt, io_error},
+    error::{ADVICE, corrupt, io_error, unknown_format},
 };
 
 const MAGIC: u32 = 0x5448_5246;
@@ -90,6 +90,10 @@ impl HardStateFile {
             let mut block = vec![0; SLOT_BYTES];
             // Treat an unreadable copy like a damaged one: the other copy may be valid.
             let read = file.read_at(*offset, &mut block);
+            let flags = u64_at(&block, 32);
+            if read.is_ok() && flags > HAS_VOTE | HAS_FENCE && u32_at(&block, 4) == crc(&block, slot) {
+                return Err(unknown_format(&path, format!("a record has the flags {flags:#x}")));
+            }
             slots[slot] = read.ok().and_then(|()| decode(&block, incarnation, slot));
         }
         let newest_of = |pair: usize| newer(slots[pair * 2], slots[pair * 2 + 1]);

@@ -9,15 +9,18 @@ use raft_actor::{
 };
 
 use crate::{
-    disk::{Disk, RealDisk},
+    disk::{Disk, DiskFile, RealDisk},
     encoding::{crc32c, is_zero, u32_at, u64_at, u128_at},
-    error::{ADVICE, corrupt, io_error},
+    error::{ADVICE, corrupt, io_error, unknown_format},
     layout::{FORMAT_MAJOR, FORMAT_MINOR, Layout},
 };
 
 const MAGIC: u32 = 0x544d_5246;
 const COPY_BYTES: usize = 4096;
 const RECORD_BYTES: usize = 64;
+/// The major version of META if the log can contain both layouts of format 1. Older releases would call such
+/// a log corrupt, and their repair would truncate it. They refuse this version instead.
+const MIXED_MAJOR: u16 = 2;
 
 /// The node that owns a directory. The owner of a directory never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +48,8 @@ pub(crate) struct Meta {
     pub(crate) incarnation: u128,
     /// Whether the creation of the directory is complete. Before that, the node has acknowledged nothing.
     pub(crate) is_complete: bool,
+    /// Whether META has the version [`MIXED_MAJOR`].
+    pub(crate) is_mixed: bool,
 }
 
 impl Meta {
@@ -78,6 +83,7 @@ impl Meta {
     fn copies(disk: &dyn Disk, path: &Path) -> Result<(Option<Meta>, Option<Meta>), StorageError> {
         let file = disk.open(path).map_err(io_error("open", path))?;
         file.sync_data().map_err(io_error("flush", path))?;
+        check_version(&*file, path)?;
         let size = file.size().map_err(io_error("read the size of", path))?;
         if size != 2 * COPY_BYTES as u64 {
             let detail = format!("the file has {size} bytes instead of {}; {ADVICE}", 2 * COPY_BYTES);
@@ -86,9 +92,9 @@ impl Meta {
         let copy = |offset: u64| {
             let mut bytes = [0; COPY_BYTES];
             // Treat an unreadable copy like a damaged one: the other copy may be valid.
-            file.read_at(offset, &mut bytes).map_or(Ok(None), |()| decode(&bytes, path))
+            file.read_at(offset, &mut bytes).ok().and_then(|()| decode(&bytes))
         };
-        match (copy(0)?, copy(COPY_BYTES as u64)?) {
+        match (copy(0), copy(COPY_BYTES as u64)) {
             (None, None) => Err(corrupt(path, 0, format!("both copies of META are damaged; {ADVICE}"))),
             (Some(one), Some(other)) if one != other => {
                 Err(corrupt(path, COPY_BYTES as u64, format!("the copies of META differ; {ADVICE}")))
@@ -132,7 +138,7 @@ impl Meta {
         let mut bytes = vec![0; COPY_BYTES];
         let mut put = |at: usize, value: &[u8]| bytes[at..at + value.len()].copy_from_slice(value);
         put(0, &MAGIC.to_le_bytes());
-        put(8, &FORMAT_MAJOR.to_le_bytes());
+        put(8, &if self.is_mixed { MIXED_MAJOR } else { FORMAT_MAJOR }.to_le_bytes());
         put(10, &FORMAT_MINOR.to_le_bytes());
         put(12, &u32::from(self.is_complete).to_le_bytes());
         put(16, &self.incarnation.to_le_bytes());
@@ -144,26 +150,44 @@ impl Meta {
     }
 }
 
-fn decode(bytes: &[u8], path: &Path) -> Result<Option<Meta>, StorageError> {
+/// Rejects an unknown version. This check comes first, because the size of the file and the checksum can
+/// change with the version. A number is no damage if its checksum is correct, or if both copies agree on it.
+fn check_version(file: &dyn DiskFile, path: &Path) -> Result<(), StorageError> {
+    let copies = [0, COPY_BYTES as u64].map(|offset| {
+        let mut bytes = [0; RECORD_BYTES];
+        file.read_at(offset, &mut bytes).ok().map(|()| bytes).filter(|bytes| u32_at(bytes, 0) == MAGIC)
+    });
+    for bytes in copies.iter().flatten() {
+        let major = major_of(bytes);
+        let is_intact = copies[0] == copies[1] || u32_at(bytes, 4) == crc32c(&bytes[8..]);
+        if is_intact && ![FORMAT_MAJOR, MIXED_MAJOR].contains(&major) {
+            let detail = format!(
+                "it has format {major}, but this program reads format {FORMAT_MAJOR} and {MIXED_MAJOR}"
+            );
+            return Err(unknown_format(path, detail));
+        }
+    }
+    Ok(())
+}
+
+fn major_of(bytes: &[u8]) -> u16 {
+    u16::from_le_bytes([bytes[8], bytes[9]])
+}
+
+fn decode(bytes: &[u8]) -> Option<Meta> {
+    let is_later_minor = bytes[10..12] != FORMAT_MINOR.to_le_bytes();
     if u32_at(bytes, 0) != MAGIC
         || u32_at(bytes, 4) != crc32c(&bytes[8..RECORD_BYTES])
-        || !is_zero(&bytes[RECORD_BYTES..])
+        || !(is_later_minor || is_zero(&bytes[RECORD_BYTES..]))
     {
-        return Ok(None);
+        return None;
     }
-    let major = u16::from_le_bytes([bytes[8], bytes[9]]);
-    if major != FORMAT_MAJOR {
-        return Err(StorageError::Refused(format!(
-            "{} has format {major}, but this program reads format {FORMAT_MAJOR}; start the program version \
-             that wrote the directory",
-            path.display()
-        )));
-    }
-    Ok(Some(Meta {
+    Some(Meta {
         identity: Identity { cluster_id: ClusterId(u64_at(bytes, 32)), node_id: NodeId(u64_at(bytes, 40)) },
         incarnation: u128_at(bytes, 16),
         is_complete: u32_at(bytes, 12) != 0,
-    }))
+        is_mixed: major_of(bytes) == MIXED_MAJOR,
+    })
 }
 
 /// Rejects a directory that has no META but contains other files. Leftovers of an interrupted first start are

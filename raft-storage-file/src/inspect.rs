@@ -20,7 +20,7 @@ use crate::{
     disk::Disk,
     encoding::is_zero,
     error::{io_error, unreadable},
-    frame::{FrameHeader, HEADER_BYTES, Kind, decode_entries},
+    frame::{EntryError, FrameHeader, HEADER_BYTES, Kind, decode_entries},
     identity::{Identity, Meta},
     layout::{BLOCK_BYTES, Layout, LogName},
     read_only_disk::ReadOnlyDisk,
@@ -46,13 +46,17 @@ pub fn inspect(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Report, StorageErr
 ///
 /// # Errors
 ///
-/// The same as for [`inspect`].
+/// The same as for [`inspect`], and [`StorageError::Refused`] if a file has an unknown format.
 pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -> Result<(), StorageError> {
     for log in DataFolder::find(&**disk, folder)?.logs {
         let disk = ReadOnlyDisk::new(disk);
+        if let Err(error @ StorageError::Refused(_)) = Meta::read_from(&disk, &Layout::of(&log).meta()) {
+            return Err(error);
+        }
         for (path, name) in segments_of(&disk, &Layout::of(&log)) {
             match Segment::open(&disk, path.clone(), name, None) {
-                Ok(segment) => dump_segment(&segment, &mut each),
+                Ok(segment) => dump_segment(&segment, &mut each)?,
+                Err(error @ StorageError::Refused(_)) => return Err(error),
                 Err(error) => {
                     each(Record::Damage { file: path, offset: 0, bytes: 0, what: error.to_string() })
                 }
@@ -128,9 +132,14 @@ pub(crate) fn inspect_log(disk: &Arc<dyn Disk>, folder: &Path) -> LogReport {
         segments: Vec::new(),
         changes: Vec::new(),
     };
+    let mut unknown_format = None;
     for (path, name) in segments_of(&disk, &layout) {
-        report.segments.push(match Segment::open(&disk, path.clone(), name, None) {
-            Ok(segment) => inspect_segment(&segment),
+        let segment = Segment::open(&disk, path.clone(), name, None).and_then(|it| inspect_segment(&it));
+        if let Err(StorageError::Refused(detail)) = &segment {
+            unknown_format.get_or_insert_with(|| detail.clone());
+        }
+        report.segments.push(match segment {
+            Ok(segment) => segment,
             Err(error) => SegmentReport {
                 file: path,
                 first_index: name.0,
@@ -148,6 +157,10 @@ pub(crate) fn inspect_log(disk: &Arc<dyn Disk>, folder: &Path) -> LogReport {
         }
         Err(error) => error.into(),
     };
+    // A node stops at the first damage. A repair would also remove the unknown data behind it.
+    if let (Verdict::Damaged { .. }, Some(detail)) = (&report.verdict, unknown_format) {
+        report.verdict = Verdict::Unknown { detail };
+    }
     report.changes = disk.changes();
     report
 }
@@ -204,8 +217,8 @@ enum Piece {
     Damage(u64, u64, String),
 }
 
-/// Passes all parts up to `end` to `each`, except for the zeros at the end.
-fn for_each_piece(segment: &Segment, end: u64, each: &mut dyn FnMut(Piece)) {
+/// Passes all parts up to `end` to `each`, except for the zeros at the end. Fails at an unknown format.
+fn for_each_piece(segment: &Segment, end: u64, each: &mut dyn FnMut(Piece)) -> Result<(), StorageError> {
     let mut offset = BLOCK_BYTES;
     let mut bad: Option<(u64, String)> = None;
     let mut zeros = 0;
@@ -213,7 +226,7 @@ fn for_each_piece(segment: &Segment, end: u64, each: &mut dyn FnMut(Piece)) {
         let found = find_frame(segment, offset, end);
         let step = match &found {
             Found::Frame(header, _) => header.extent(),
-            Found::Zeros | Found::Damage(_) => BLOCK_BYTES,
+            Found::Zeros | Found::Damage(_) | Found::UnknownFormat(_) => BLOCK_BYTES,
         };
         match found {
             Found::Frame(header, entries) => {
@@ -222,6 +235,7 @@ fn for_each_piece(segment: &Segment, end: u64, each: &mut dyn FnMut(Piece)) {
                 }
                 each(Piece::Frame(offset, header, entries));
             }
+            Found::UnknownFormat(detail) => return Err(segment.unknown_format(offset, &detail)),
             Found::Damage(what) => {
                 bad.get_or_insert((offset, what));
             }
@@ -240,12 +254,14 @@ fn for_each_piece(segment: &Segment, end: u64, each: &mut dyn FnMut(Piece)) {
     {
         each(Piece::Damage(start, offset - zeros - start, what));
     }
+    Ok(())
 }
 
 enum Found {
     Frame(FrameHeader, Vec<Entry>),
     Zeros,
     Damage(String),
+    UnknownFormat(String),
 }
 
 fn find_frame(segment: &Segment, offset: u64, end: u64) -> Found {
@@ -256,6 +272,8 @@ fn find_frame(segment: &Segment, offset: u64, end: u64) -> Found {
     let Some(header) = FrameHeader::decode(&frame[..HEADER_BYTES], segment.position(offset)) else {
         return if is_zero(&frame) {
             Found::Zeros
+        } else if let Some(detail) = FrameHeader::unknown_format(&frame, segment.position(offset)) {
+            Found::UnknownFormat(detail)
         } else {
             Found::Damage("there is no valid frame".to_owned())
         };
@@ -270,20 +288,24 @@ fn find_frame(segment: &Segment, offset: u64, end: u64) -> Found {
     }
     match decode_entries(&header, frame) {
         Ok(entries) => Found::Frame(header, entries),
-        Err(what) => Found::Damage(what),
+        Err(EntryError::Damaged(what)) => Found::Damage(what),
+        Err(EntryError::UnknownFormat(detail)) => Found::UnknownFormat(detail),
     }
 }
 
 /// Returns the seal, if there is one, and the offset where the frames end.
-fn end_of_frames(segment: &Segment) -> (Option<FrameHeader>, u64) {
-    let seal = segment.read_seal().ok().flatten();
+fn end_of_frames(segment: &Segment) -> Result<(Option<FrameHeader>, u64), StorageError> {
+    let seal = match segment.read_seal() {
+        Err(StorageError::Corrupt { .. }) => None,
+        seal => seal?,
+    };
     let end = seal.as_ref().map_or(segment.seal_offset(), |seal| seal.valid_length);
-    (seal, end.min(segment.seal_offset()))
+    Ok((seal, end.min(segment.seal_offset())))
 }
 
 /// Counts the frames and entries of a segment, and lists the damage.
-fn inspect_segment(segment: &Segment) -> SegmentReport {
-    let (seal, end) = end_of_frames(segment);
+fn inspect_segment(segment: &Segment) -> Result<SegmentReport, StorageError> {
+    let (seal, end) = end_of_frames(segment)?;
     let header = &segment.header;
     let mut report = SegmentReport {
         file: segment.path.clone(),
@@ -308,19 +330,19 @@ fn inspect_segment(segment: &Segment) -> SegmentReport {
         Piece::Damage(offset, bytes, what) => {
             open = Some(Damage { offset, bytes, what, first_lost: next, last_lost: None });
         }
-    });
+    })?;
     if let Some(damage) = open {
         report.damaged.push(match &seal {
             Some(seal) => damage.up_to(seal.first_index),
             None => damage,
         });
     }
-    report
+    Ok(report)
 }
 
 /// Passes every frame, entry and damaged place to `each`.
-fn dump_segment(segment: &Segment, each: &mut dyn FnMut(Record)) {
-    let (_, end) = end_of_frames(segment);
+fn dump_segment(segment: &Segment, each: &mut dyn FnMut(Record)) -> Result<(), StorageError> {
+    let (_, end) = end_of_frames(segment)?;
     for_each_piece(segment, end, &mut |piece| match piece {
         Piece::Frame(offset, header, entries) => {
             each(Record::Frame {
@@ -343,7 +365,7 @@ fn dump_segment(segment: &Segment, each: &mut dyn FnMut(Record)) {
         Piece::Damage(offset, bytes, what) => {
             each(Record::Damage { file: segment.path.clone(), offset, bytes, what });
         }
-    });
+    })
 }
 
 fn record_of(path: &Path, offset: u64, entry: &Entry) -> Record {
@@ -399,7 +421,7 @@ pub enum Verdict {
         /// A description of the damage, the affected entries, and what to do.
         detail: String,
     },
-    /// It could not be checked, for example because it is in use.
+    /// It could not be checked, for example because it is in use or has an unknown format.
     #[allow(missing_docs, reason = "the names are self-explanatory")]
     Unknown { detail: String },
 }

@@ -9,7 +9,7 @@ use raft_actor::types::LogIndex;
 pub const BLOCK_BYTES: u64 = 4096;
 /// The size of a sector in bytes. A disk writes a sector completely or not at all.
 pub const SECTOR_BYTES: usize = 512;
-/// The major version of the file format. This crate rejects directories with another major version.
+/// The major version of the file format. This crate rejects files with an unknown major version.
 pub const FORMAT_MAJOR: u16 = 1;
 /// The minor version of the file format. It increases with changes that older versions of this crate can
 /// ignore.

@@ -108,7 +108,7 @@ impl RangeRead {
         let bytes = bytes.map_err(|source| damaged(segment, frame, unreadable(&source)))?;
         for descriptor in &wanted {
             let entry = descriptor.entry(&bytes, descriptor.start - first.start);
-            self.entries.push(entry.map_err(|detail| damaged(segment, frame, detail))?);
+            self.entries.push(entry.map_err(|error| damaged(segment, frame, error.into()))?);
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use crate::{
     disk::{Disk, Lock},
     encoding::is_zero,
     error::{ADVICE, corrupt, io_error, unreadable},
-    frame::{FrameHeader, FrameSummary, HEADER_BYTES, Kind, check_frame},
+    frame::{EntryError, FrameHeader, FrameSummary, HEADER_BYTES, Kind, check_frame},
     frame_index::{FrameIndex, IndexedFrame},
     hard_state::HardStateFile,
     identity::{Identity, Meta, check_set_aside},
@@ -59,8 +59,12 @@ impl LockedLog {
             None => check_set_aside(&*disk, &layout, identity)?,
         }
         let mut random = options.seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed);
-        let meta =
-            meta.unwrap_or_else(|| Meta { identity, incarnation: random.u128(..), is_complete: false });
+        let meta = meta.unwrap_or_else(|| Meta {
+            identity,
+            incarnation: random.u128(..),
+            is_complete: false,
+            is_mixed: false,
+        });
         let folder = LogFolder { disk, layout, options, incarnation: meta.incarnation };
         if !meta.is_complete {
             create(&folder, meta)?;
@@ -101,6 +105,7 @@ impl LockedLog {
         let log = CheckedLog { folder, lock, hard_state, segments, scan, end };
         log.check_start()?;
         log.check_hard_state()?;
+        remove_spares(&log.folder)?;
         Ok(log)
     }
 }
@@ -150,9 +155,7 @@ fn open_segments(folder: &LogFolder) -> Result<VecDeque<Segment>, StorageError> 
         let path = path.join(&name);
         match LogName::parse(&name) {
             LogName::Segment { first, id } => names.push((id, first, path)),
-            // It contains no data: a file gets the name of a segment before its first frame.
-            LogName::Spare => disk.remove(&path).map_err(io_error("remove", &path))?,
-            LogName::PutAside => {}
+            LogName::Spare | LogName::PutAside => {}
             LogName::Unknown => tracing::warn!(path = %path.display(), "ignoring an unknown file"),
         }
     }
@@ -179,6 +182,17 @@ fn open_segments(folder: &LogFolder) -> Result<VecDeque<Segment>, StorageError> 
         return Err(corrupt(&path, 0, format!("all segments are missing; {ADVICE}")));
     }
     Ok(segments)
+}
+
+/// Spares contain no data: a file gets the name of a segment before its first frame.
+fn remove_spares(folder: &LogFolder) -> Result<(), StorageError> {
+    let log = folder.layout.log();
+    let names = folder.disk.list(&log).map_err(io_error("list", &log))?;
+    for name in names.iter().filter(|name| LogName::parse(name) == LogName::Spare) {
+        let path = log.join(name);
+        folder.disk.remove(&path).map_err(io_error("remove", &path))?;
+    }
+    Ok(())
 }
 
 /// Returns the name of the segment after this one, as far as it is known.
@@ -378,6 +392,8 @@ enum Found {
     },
     /// A sector of zeros.
     Zeros,
+    /// An intact frame that this program does not understand.
+    UnknownFormat(String),
     /// Any other data.
     NoFrame,
 }
@@ -499,7 +515,10 @@ impl Scan {
 
     fn next_frame(&mut self, segment: &Segment) -> Result<Found, StorageError> {
         let found = find_frame(&mut self.buffer, segment, segment.length, self.last_seq + 1);
-        found.map_err(|source| self.damaged(segment, &unreadable(&source)))
+        match found.map_err(|source| self.damaged(segment, &unreadable(&source)))? {
+            Found::UnknownFormat(detail) => Err(segment.unknown_format(segment.length, &detail)),
+            found => Ok(found),
+        }
     }
 
     /// Adds a valid frame to the log.
@@ -547,7 +566,7 @@ impl Scan {
 impl Found {
     fn detail(&self) -> &str {
         match self {
-            Found::DamagedEntries { detail, .. } => detail,
+            Found::DamagedEntries { detail, .. } | Found::UnknownFormat(detail) => detail,
             Found::Zeros => "zeros instead of a frame",
             Found::Frame(..) | Found::NoFrame => "there is no valid frame",
         }
@@ -572,6 +591,9 @@ fn read_valid_frames(segment: &Segment, end: u64) -> Vec<(FrameHeader, FrameSumm
 fn find_frame(buffer: &mut ReadBuffer, segment: &Segment, offset: u64, seq: u64) -> io::Result<Found> {
     let block = buffer.read(segment, offset, BLOCK_BYTES, segment.header.capacity)?;
     let Some(header) = FrameHeader::decode(&block[..HEADER_BYTES], segment.position(offset)) else {
+        if let Some(detail) = FrameHeader::unknown_format(block, segment.position(offset)) {
+            return Ok(Found::UnknownFormat(detail));
+        }
         return Ok(if is_zero(&block[..SECTOR_BYTES]) { Found::Zeros } else { Found::NoFrame });
     };
     let extent = header.extent();
@@ -581,7 +603,8 @@ fn find_frame(buffer: &mut ReadBuffer, segment: &Segment, offset: u64, seq: u64)
     let frame = buffer.read(segment, offset, extent, segment.header.capacity)?;
     match check_frame(&header, frame) {
         Ok(summary) => Ok(Found::Frame(header, summary)),
-        Err(detail) => {
+        Err(EntryError::UnknownFormat(detail)) => Ok(Found::UnknownFormat(detail)),
+        Err(EntryError::Damaged(detail)) => {
             // The check has unscrambled the bytes in the buffer, so read them again.
             let sector_missing = segment.read(offset, extent)?.chunks(SECTOR_BYTES).any(is_zero);
             Ok(Found::DamagedEntries { detail, sector_missing })
@@ -612,6 +635,7 @@ impl Rest {
                 if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
                     rest.data_end = offset + last as u64 + 1;
                 }
+                segment.check_format(block, offset)?;
                 let frame = FrameHeader::decode(&block[..HEADER_BYTES], segment.position(offset));
                 if let Some(frame) = frame.filter(|frame| frame.durable_seq >= expected_seq) {
                     rest.evidence = rest.evidence.or(Some((offset, frame.seq)));

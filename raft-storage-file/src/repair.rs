@@ -84,7 +84,7 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
             log.display()
         ));
     };
-    let (covered, damaged_snapshots) = check_snapshots(&*disk, &found);
+    let (covered, damaged_snapshots) = check_snapshots(&*disk, &found)?;
     let folder = LogFolder { disk, layout, options: Options::for_tools(), incarnation: meta.incarnation };
     let mut repair = Repair::new(folder, covered)?;
     if is_log_damaged || repair.kept.is_empty() {
@@ -115,16 +115,17 @@ fn disk_for(disk: &Arc<dyn Disk>, really: bool) -> Arc<dyn Disk> {
 }
 
 /// Returns the last index that a valid snapshot covers, and the files of damaged snapshots.
-fn check_snapshots(disk: &dyn Disk, folder: &DataFolder) -> (LogIndex, Vec<PathBuf>) {
+fn check_snapshots(disk: &dyn Disk, folder: &DataFolder) -> Result<(LogIndex, Vec<PathBuf>), StorageError> {
     let (mut covered, mut damaged) = (LogIndex(0), Vec::new());
     for path in &folder.snapshots {
         let report = inspect_snapshot(disk, path);
         match report.verdict {
             Verdict::Damaged { .. } => damaged.push(path.clone()),
+            Verdict::Unknown { detail } => return refuse(detail),
             _ => covered = covered.max(report.last.unwrap_or_default().index),
         }
     }
-    (covered, damaged)
+    Ok((covered, damaged))
 }
 
 /// A repair in progress.
@@ -407,7 +408,7 @@ pub fn skip_command(
     };
     // This locks the directory until the function returns.
     let log = LockedLog::open_for_tool(disk.clone(), log, &meta)?.check()?;
-    let (covered, _) = check_snapshots(&*disk, &found);
+    let (covered, _) = check_snapshots(&*disk, &found)?;
     if index <= covered {
         return refuse(format!(
             "a snapshot covers all entries up to {covered}, so this node does not apply entry {index} again"

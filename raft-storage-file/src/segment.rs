@@ -3,7 +3,11 @@
 //! A file gets the name of a segment only after its header was flushed. So every segment has a complete
 //! header. The last block is reserved for the seal, so its position is always known.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use raft_actor::{
     storage::StorageError,
@@ -13,7 +17,7 @@ use raft_actor::{
 use crate::{
     disk::{Disk, DiskFile},
     encoding::{crc32c, u32_at, u64_at, u128_at},
-    error::{ADVICE, corrupt, io_error, unreadable},
+    error::{ADVICE, corrupt, io_error, unknown_format, unreadable},
     frame::{FrameHeader, FramePosition, HEADER_BYTES, Kind, encode_frame},
     layout::{BLOCK_BYTES, FORMAT_MAJOR, FORMAT_MINOR, Layout},
     preallocation::PreparedSegment,
@@ -72,15 +76,14 @@ impl SegmentHeader {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Result<SegmentHeader, String> {
+    fn decode(bytes: &[u8], path: &Path) -> Result<SegmentHeader, StorageError> {
         if u32_at(bytes, 0) != MAGIC || u32_at(bytes, 4) != crc32c(&bytes[8..]) {
-            return Err("the checksum of the segment's header is wrong".to_owned());
+            return Err(corrupt(path, 0, format!("the checksum of the segment's header is wrong; {ADVICE}")));
         }
         let major = u16::from_le_bytes([bytes[8], bytes[9]]);
         if major != FORMAT_MAJOR {
-            return Err(format!(
-                "the segment has format {major}, but this program reads format {FORMAT_MAJOR}"
-            ));
+            let detail = format!("it has format {major}, but this program reads format {FORMAT_MAJOR}");
+            return Err(unknown_format(path, detail));
         }
         Ok(SegmentHeader {
             salt: u32_at(bytes, 12),
@@ -139,6 +142,16 @@ impl Segment {
         corrupt(&self.path, offset, format!("{detail}; {ADVICE}"))
     }
 
+    pub(crate) fn unknown_format(&self, offset: u64, detail: &str) -> StorageError {
+        unknown_format(&self.path, format!("at offset {offset}, {detail}"))
+    }
+
+    /// Returns an error if the block at `offset` begins with an intact frame header of an unknown format.
+    pub(crate) fn check_format(&self, block: &[u8], offset: u64) -> Result<(), StorageError> {
+        let detail = FrameHeader::unknown_format(block, self.position(offset));
+        detail.map_or(Ok(()), |detail| Err(self.unknown_format(offset, &detail)))
+    }
+
     /// Opens an existing segment. Checks that its header matches its name and, if `incarnation` is given, the
     /// directory.
     pub(crate) fn open(
@@ -158,8 +171,7 @@ impl Segment {
         let mut block = vec![0; BLOCK_BYTES as usize];
         file.read_at(0, &mut block)
             .map_err(|source| corrupt(&path, 0, format!("{}; {ADVICE}", unreadable(&source))))?;
-        let header = SegmentHeader::decode(&block)
-            .map_err(|detail| corrupt(&path, 0, format!("{detail}; {ADVICE}")))?;
+        let header = SegmentHeader::decode(&block, &path)?;
         let segment = Segment { path, file, length: BLOCK_BYTES, header, is_zeroed: true };
         let header = &segment.header;
         if incarnation.is_some_and(|incarnation| incarnation != header.incarnation) {
@@ -215,6 +227,7 @@ impl Segment {
     pub(crate) fn read_seal(&self) -> Result<Option<FrameHeader>, StorageError> {
         let block =
             self.read(self.seal_offset(), BLOCK_BYTES).map_err(self.unreadable(self.seal_offset()))?;
+        self.check_format(&block, self.seal_offset())?;
         let seal = FrameHeader::decode(&block[..HEADER_BYTES], self.position(self.seal_offset()));
         Ok(seal.filter(|seal| seal.kind == Kind::Seal))
     }

@@ -230,14 +230,16 @@ impl Folder {
     /// Deletes unfinished snapshots, and returns the newest complete one. Flushes the directory first: the
     /// node will delete the log entries that this snapshot covers, so the snapshot must survive a crash.
     fn recover(&self) -> Result<Option<SnapshotMeta>, StorageError> {
+        // This comes first, so that a directory of an unknown format stays unchanged.
+        let newest =
+            self.names()?.pop().map(|(_, _, name)| self.open_file(&self.path.join(name))).transpose()?;
         let names = self.disk.list(&self.path).map_err(io_error("list", &self.path))?;
         for name in names.iter().filter(|name| name.starts_with("write-") && name.ends_with(".part")) {
             let path = self.path.join(name);
             self.disk.remove(&path).map_err(io_error("remove", &path))?;
         }
         self.disk.sync_folder(&self.path).map_err(io_error("flush directory", &self.path))?;
-        let Some((_, _, name)) = self.names()?.pop() else { return Ok(None) };
-        Ok(Some(self.open_file(&self.path.join(name))?.snapshot))
+        Ok(newest.map(|file| file.snapshot))
     }
 
     fn write(&self, snapshot: SnapshotMeta, view: SnapshotView) -> Result<SnapshotMeta, StorageError> {

@@ -7,7 +7,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use raft_actor::{
-    entry::{Entries, LogWrite},
+    entry::{Entries, LogWrite, Payload},
     storage::StorageError,
     types::{HardState, LogId, LogIndex, Term},
 };
@@ -19,6 +19,7 @@ use crate::{
     frame::{BODY_BYTES_MAX, DESCRIPTOR_BYTES, FrameHeader, Kind, encode_frame},
     frame_index::{FrameIndex, IndexedFrame},
     hard_state::HardStateFile,
+    identity::Meta,
     layout::{BLOCK_BYTES, Layout, whole_blocks},
     preallocation::Preallocator,
     segment::{Segment, SegmentHeader},
@@ -116,6 +117,9 @@ impl Store {
         if group.truncate_from.is_none() && group.entries.is_empty() {
             return Ok(());
         }
+        if group.has_first_layout {
+            self.exclude_older_releases()?;
+        }
         let first = group.truncate_from.unwrap_or(self.index.last().index.next());
         let kind = if group.truncate_from.is_some() { Kind::TruncateAppend } else { Kind::Append };
         let (segment_id, offset) = self.append_frame(kind, first, &group.entries)?;
@@ -128,6 +132,15 @@ impl Store {
         self.index.push_frame(IndexedFrame { segment_id, offset, first, count });
         self.needs_mark = true;
         Ok(())
+    }
+
+    /// Raises the version in META. After a crash, META has either the old version or the new one.
+    pub(crate) fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
+        let (disk, layout) = (&*self.folder.disk, &self.folder.layout);
+        match Meta::read(disk, layout)? {
+            Some(meta) if !meta.is_mixed => Meta { is_mixed: true, ..meta }.write(disk, layout),
+            _ => Ok(()),
+        }
     }
 
     // Raft Figure 2: term and vote must be on disk before anything that depends on them.
@@ -287,6 +300,8 @@ struct WriteGroup {
     hard_state: Option<HardState>,
     truncate_from: Option<LogIndex>,
     entries: Vec<Entries>,
+    /// Whether a membership among the entries announces commands in the first layout.
+    has_first_layout: bool,
 }
 
 impl WriteGroup {
@@ -320,6 +335,10 @@ impl WriteGroup {
             }
             if !write.entries.is_empty() {
                 last = check_entries(last, term, &write.entries)?;
+                group.has_first_layout |= write
+                    .entries
+                    .iter()
+                    .any(|entry| matches!(&entry.payload, Payload::Membership(it) if it.is_first_layout()));
                 group.entries.push(write.entries.clone());
             }
         }

@@ -1,6 +1,6 @@
 //! Checks the file format byte by byte. This version must write exactly the committed directory, and must be
-//! able to read it. `UPDATE=1 cargo test -p raft-storage-file` writes the committed directory again. Do this
-//! only for a new format version.
+//! able to read it. A new format version needs a new file, which `UPDATE=1 cargo test -p raft-storage-file`
+//! creates. It never overwrites an existing one.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -79,7 +79,7 @@ fn dump(disk: &SimulatedDisk) -> String {
 }
 
 fn compare(found: &str, golden: &str) {
-    if std::env::var_os("UPDATE").is_some() {
+    if std::env::var_os("UPDATE").is_some() && !Path::new(golden).exists() {
         std::fs::write(golden, found).unwrap();
     }
     let committed = std::fs::read_to_string(golden).unwrap();
@@ -116,14 +116,14 @@ fn a_newer_format_is_rejected() {
     let (disk, _) = example();
     disk.damage(&Path::new(FOLDER).join("META"), |bytes| {
         for copy in bytes.chunks_mut(4096) {
-            copy[8] = 2;
+            copy[8] = 3;
             let crc = crc32c::crc32c(&copy[8..64]);
             copy[4..8].copy_from_slice(&crc.to_le_bytes());
         }
     });
     match open(&disk) {
         Err(StorageError::Refused(reason)) => {
-            assert!(reason.contains("format 2") && reason.contains("reads format 1"), "{reason}");
+            assert!(reason.contains("format 3") && reason.contains("reads format 1"), "{reason}");
         }
         other => panic!("{other:?}"),
     }

@@ -199,7 +199,7 @@ fn operations<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Operatio
 
 /// Reads a nested transaction from the log. Rejects deeply nested ones, because they would overflow the
 /// stack. The JSON parser has its own limit.
-fn nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Txn, D::Error> {
+pub(super) fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     thread_local! {
         static DEPTH: Cell<usize> = const { Cell::new(0) };
     }
@@ -208,7 +208,7 @@ fn nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Txn, D::Error> {
         return Err(de::Error::custom("transactions are nested too deeply"));
     }
     DEPTH.set(depth + 1);
-    let txn = Txn::deserialize(deserializer);
+    let txn = T::deserialize(deserializer);
     DEPTH.set(depth);
     txn
 }

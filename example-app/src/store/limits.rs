@@ -49,6 +49,10 @@ impl Budget {
         Budget { visits: VISITS_MAX, pairs: 0, answer_bytes: 0, answer_bytes_max: COMMAND_ANSWER_BYTES_MAX }
     }
 
+    pub(super) fn unlimited() -> Budget {
+        Budget { visits: u64::MAX, answer_bytes_max: u64::MAX, ..Budget::for_command() }
+    }
+
     pub(super) fn for_read() -> Budget {
         Budget { answer_bytes_max: READ_ANSWER_BYTES_MAX, ..Budget::for_command() }
     }

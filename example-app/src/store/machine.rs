@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raft_actor::{ClusterTime, Position, SnapshotView, StateMachine, StateMachineError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{AlarmKind, Command, KeyValue, Response, Store, Versions};
+use super::{AlarmKind, Command, KeyValue, Response, Store, Versions, first_layout};
 
 /// How many revisions a cluster skips when it starts from a backup.
 const REVISIONS_SKIPPED: i64 = 1_000_000_000;
@@ -20,6 +20,9 @@ impl StateMachine for Store {
     type Output = Response;
 
     fn apply(&mut self, at: Position, command: Command) -> Response {
+        if at.is_first_layout() {
+            return self.apply_first_layout(command);
+        }
         Store::apply(self, at.time, command)
     }
 
@@ -59,17 +62,34 @@ impl StateMachine for Store {
         // This cannot fail, because the revision is new.
         let _ = self.compact(self.revision);
     }
+
+    fn decode_first_layout(bytes: &Bytes) -> Result<Command, StateMachineError> {
+        Ok(first_layout::encoding::decode_command(bytes)?)
+    }
+
+    fn restore_first_layout(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        *self = first_layout::read_snapshot(reader)?;
+        Ok(())
+    }
+
+    fn encode_first_layout_output(at: Position, output: &Response) -> Option<Bytes> {
+        first_layout::encoding::encode_output(at.id.term.0, output)
+    }
+
+    fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
+        first_layout::encoding::convert_output(output)
+    }
 }
 
 /// The first record of a snapshot. The other records are the versions, ordered by key and revision.
-#[derive(Serialize, Deserialize)]
-struct Header {
-    revision: i64,
-    compacted: i64,
-    versions: u64,
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Header {
+    pub(super) revision: i64,
+    pub(super) compacted: i64,
+    pub(super) versions: u64,
     /// The id, the TTL and the deadline of each lease.
-    leases: Vec<(i64, i64, ClusterTime)>,
-    alarms: BTreeSet<(i64, AlarmKind)>,
+    pub(super) leases: Vec<(i64, i64, ClusterTime)>,
+    pub(super) alarms: BTreeSet<(i64, AlarmKind)>,
 }
 
 fn write_snapshot(writer: &mut dyn Write, header: &Header, keys: &[Arc<Versions>]) -> io::Result<()> {
@@ -83,7 +103,19 @@ fn write_snapshot(writer: &mut dyn Write, header: &Header, keys: &[Arc<Versions>
 
 fn read_snapshot(reader: &mut dyn Read) -> io::Result<Store> {
     let mut reader = BufReader::with_capacity(64 << 10, reader);
-    let Header { revision, compacted, versions, leases, alarms } = read_record(&mut reader)?;
+    let header: Header = decode_record(&read_bytes(&mut reader)?)?;
+    let versions = (0..header.versions).map(|_| decode_record(&read_bytes(&mut reader)?));
+    let store = restore_versions(header, versions)?;
+    expect_end(&mut reader)?;
+    Ok(store)
+}
+
+/// Creates a store from versions that are ordered by key and revision.
+pub(super) fn restore_versions(
+    header: Header,
+    versions: impl Iterator<Item = io::Result<KeyValue>>,
+) -> io::Result<Store> {
+    let Header { revision, compacted, leases, alarms, .. } = header;
     if !(1..i64::MAX).contains(&revision) || !(0..=revision).contains(&compacted) {
         return Err(invalid("has an impossible revision"));
     }
@@ -92,8 +124,8 @@ fn read_snapshot(reader: &mut dyn Read) -> io::Result<Store> {
         store.leases.add(id, ttl, expires);
     }
     let mut previous = (Bytes::new(), 0);
-    for _ in 0..versions {
-        let mut version: KeyValue = read_record(&mut reader)?;
+    for version in versions {
+        let mut version = version?;
         let is_in_order = (&previous.0, previous.1) < (&version.key, version.mod_revision);
         let numbers = [version.mod_revision, version.create_revision, version.version];
         if !is_in_order || !numbers.iter().all(|number| (0..=revision).contains(number)) {
@@ -106,12 +138,18 @@ fn read_snapshot(reader: &mut dyn Read) -> io::Result<Store> {
         previous = (version.key.clone(), version.mod_revision);
         store.insert(version);
     }
-    if reader.read(&mut [0])? > 0 {
-        return Err(invalid("continues after its last key"));
-    }
     store.history.retain(|change| change.mod_revision >= compacted);
     store.history.make_contiguous().sort_by_key(|change| (change.mod_revision, change.order));
     Ok(store)
+}
+
+pub(super) fn expect_end(reader: &mut impl Read) -> io::Result<()> {
+    if reader.read(&mut [0])? > 0 { Err(unknown_format("continues after its last key")) } else { Ok(()) }
+}
+
+/// The storage has verified the checksums, so unexpected bytes are no damage.
+fn unknown_format(what: &str) -> io::Error {
+    invalid(&format!("{what}, so it has an unknown format; start the program version that wrote it"))
 }
 
 fn invalid(what: &str) -> io::Error {
@@ -125,7 +163,8 @@ fn write_record(writer: &mut impl Write, value: &impl Serialize) -> io::Result<(
     writer.write_all(&record)
 }
 
-fn read_record<T: DeserializeOwned>(reader: &mut impl Read) -> io::Result<T> {
+/// Reads a record without decoding it.
+pub(super) fn read_bytes(reader: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut length = [0; 8];
     reader.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
@@ -134,5 +173,13 @@ fn read_record<T: DeserializeOwned>(reader: &mut impl Read) -> io::Result<T> {
     if reader.take(length).read_to_end(&mut record)? as u64 != length {
         return Err(invalid("ends in the middle of a record"));
     }
-    postcard::from_bytes(&record).map_err(io::Error::other)
+    Ok(record)
+}
+
+pub(super) fn decode_record<T: DeserializeOwned>(record: &[u8]) -> io::Result<T> {
+    match postcard::take_from_bytes(record) {
+        Ok((value, [])) => Ok(value),
+        Ok(_) => Err(unknown_format("has a record with more fields")),
+        Err(error) => Err(unknown_format(&format!("has a record that cannot be decoded ({error})"))),
+    }
 }

@@ -8,6 +8,7 @@ mod alarms;
 mod changes;
 mod command;
 mod compaction;
+mod first_layout;
 mod hash;
 pub mod json;
 mod leases;
@@ -63,6 +64,8 @@ pub struct Store {
     leases: Leases,
     /// The active alarms, with the nodes that they are about.
     alarms: BTreeSet<(i64, AlarmKind)>,
+    /// The first release accepted revision 0 for its first compaction.
+    has_first_layout_compaction: bool,
 }
 
 /// The revision and the size of a store.
@@ -91,6 +94,7 @@ impl Default for Store {
             history: VecDeque::new(),
             leases: Leases::default(),
             alarms: BTreeSet::new(),
+            has_first_layout_compaction: false,
         }
     }
 }
@@ -109,7 +113,16 @@ impl Store {
     fn execute(&mut self, now: ClusterTime, command: Command) -> Result<Reply, StoreError> {
         command.check()?;
         self.check_alarms(&command)?;
-        let mut budget = Budget::for_command();
+        self.execute_within(now, command, Budget::for_command())
+    }
+
+    #[inline]
+    fn execute_within(
+        &mut self,
+        now: ClusterTime,
+        command: Command,
+        mut budget: Budget,
+    ) -> Result<Reply, StoreError> {
         match command {
             Command::Put(put) => self.put(put, &mut budget).map(Reply::Put),
             Command::DeleteRange(delete) => self.delete_range(&delete, &mut budget).map(Reply::DeleteRange),

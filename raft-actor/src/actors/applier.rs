@@ -31,7 +31,7 @@ use crate::{
         on_worker, sleep,
     },
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Position, RecordChange, Records,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Layout, Position, RecordChange, Records,
         StateMachineError, position_record,
     },
     storage::SnapshotStorage,
@@ -138,10 +138,12 @@ impl<S: BatchStateMachine> Applier<S> {
                     self.run(context).await?;
                     let id = context.runtime().random();
                     let view = self.on_worker(context, move |machine| machine.snapshot(id, true)).await??;
-                    let is_new = |(snapshot, _): &(SnapshotMeta, _)| snapshot.last == LogId::ZERO;
+                    let is_early = |(snapshot, _): &(SnapshotMeta, _)| {
+                        snapshot.last == LogId::ZERO || snapshot.membership.is_first_layout()
+                    };
                     // The caller may have stopped waiting. That is not an error.
                     let _ = reply.send(match view {
-                        Some(view) if is_new(&view) => Err(SnapshotError::Busy),
+                        Some(view) if is_early(&view) => Err(SnapshotError::Busy),
                         view => view.ok_or(SnapshotError::Unsupported),
                     });
                 }
@@ -513,10 +515,14 @@ impl<S: BatchStateMachine> BatchSource<S> for Turn<'_, S> {
         self.entries = rest;
         self.last = (entry.id, entry.time);
         let version = self.membership.1.version();
-        let at = Position::new(entry.id).with_time(entry.time).with_version(version);
+        let mut at = Position::new(entry.id).with_time(entry.time).with_version(version);
+        if self.membership.1.is_first_layout() {
+            let ends = matches!(&entry.payload, Payload::Membership(next) if !next.is_first_layout());
+            at.layout = if ends { Layout::EndOfFirst } else { Layout::First };
+        }
         match &entry.payload {
             Payload::Command(command) => {
-                let command = decode::<S>(entry.id, command)?;
+                let command = decode::<S>(at, command)?;
                 self.in_progress = Some(entry.id);
                 return Ok(Some((at, Some(command))));
             }
@@ -550,8 +556,11 @@ impl<S: BatchStateMachine> Turn<'_, S> {
     }
 }
 
-fn decode<S: BatchStateMachine>(id: LogId, command: &Bytes) -> Result<S::Command, StateMachineError> {
-    S::decode_command(command).map_err(|error| {
+fn decode<S: BatchStateMachine>(at: Position, command: &Bytes) -> Result<S::Command, StateMachineError> {
+    let decoded =
+        if at.is_first_layout() { S::decode_first_layout(command) } else { S::decode_command(command) };
+    decoded.map_err(|error| {
+        let id = at.id;
         let sentence = format!(
             "cannot decode the command at {id} ({error}); if a newer version of the application wrote it, \
              start that version; if no version can decode it, stop all nodes and replace it with a no-op on \

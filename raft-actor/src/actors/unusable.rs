@@ -2,13 +2,15 @@
 //! that it cannot restore. Neither gets into the log or the state, so the node keeps running. Its status
 //! reports the problem.
 
+use bytes::Bytes;
+
 use crate::{
     core::Raft,
     entry::{Entries, Entry, Payload, SnapshotMeta},
     membership::Membership,
     message::AppendEntries,
     state_machine::BatchStateMachine,
-    types::{LogId, LogIndex, NodeId, Term},
+    types::{ClusterTime, LogId, LogIndex, NodeId, Term},
 };
 
 /// The problem that keeps this node from following its leader.
@@ -48,8 +50,15 @@ impl UnusableData {
         // A node with an older build stores the commands of later versions without reading them.
         let is_too_new = |membership: &Membership| membership.version() > raft.version();
         let mut is_checked = !is_too_new(raft.membership());
+        let is_first_layout = |entry: &Entry, command: &Bytes| {
+            entry.time == ClusterTime(0)
+                && raft.may_be_first_layout(entry.id.index)
+                && S::decode_first_layout(command).is_ok()
+        };
         let mut error_of = |entry: &Entry| match &entry.payload {
-            Payload::Command(command) if is_checked => S::decode_command(command).err(),
+            Payload::Command(command) if is_checked => {
+                S::decode_command(command).err().filter(|_| !is_first_layout(entry, command))
+            }
             Payload::Membership(membership) => {
                 is_checked &= !is_too_new(membership);
                 None

@@ -219,6 +219,10 @@ impl Raft {
         self.set_leader(Some(self.id));
         // Raft §5.4.2, §8: when an entry of the new term is committed, all entries of earlier terms are
         // committed too.
+        if let Some(membership) = self.membership().end_of_first_layout() {
+            self.append_membership(membership);
+            return;
+        }
         self.append_own(Payload::Noop);
     }
 

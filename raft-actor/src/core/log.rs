@@ -95,8 +95,15 @@ impl Log {
 
     /// Returns the membership before the newest one. It applies again if the newest one is truncated.
     pub(super) fn previous_membership(&self) -> &Membership {
-        let before = self.memberships.len().checked_sub(2).and_then(|place| self.memberships.get(place));
-        &before.unwrap_or(&self.base).1
+        let from_end = |count| &self.memberships.iter().nth_back(count).unwrap_or(&self.base).1;
+        // The entry that ends the first layout only repeats a membership, which may not be committed yet.
+        let is_repeated = from_end(1).is_first_layout() && !from_end(0).is_first_layout();
+        from_end(1 + usize::from(is_repeated))
+    }
+
+    /// Returns whether the entry after `index` is in the first layout.
+    pub(super) fn is_first_layout_after(&self, index: LogIndex) -> bool {
+        self.memberships.iter().rfind(|(id, _)| id.index <= index).unwrap_or(&self.base).1.is_first_layout()
     }
 
     /// Returns the index of the last entry before which a version later than `version` came into force.

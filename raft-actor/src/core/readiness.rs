@@ -57,6 +57,13 @@ impl Raft {
         self.membership().version() <= self.version
     }
 
+    /// Returns whether the leader's entry at `index` can be in the first layout, as far as this node knows.
+    pub(crate) fn may_be_first_layout(&self, index: LogIndex) -> bool {
+        index <= self.commit_index
+            || self.log.last().index == LogIndex(0)
+            || self.log.is_first_layout_after(self.commit_index.max(LogIndex(1)))
+    }
+
     /// Returns whether this node can answer clients when it leads. If not, it should not lead for long.
     pub(super) fn can_serve(&self) -> bool {
         !self.is_witness() && !self.has_lost_state && self.is_new_enough()

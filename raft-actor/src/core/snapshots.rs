@@ -58,19 +58,25 @@ impl Raft {
 
     /// Takes a snapshot if enough entries have been applied since the last one (thesis §5.1.2).
     pub(super) fn take_snapshot_if_due(&mut self) {
-        if self.snapshots.can_take() && self.snapshots.is_due(self.applied_index, &self.config) {
+        if self.snapshots.is_due(self.applied_index, &self.config) && self.can_take_snapshot() {
             self.take_snapshot(Effect::TakeSnapshot);
         }
     }
 
     /// Takes a snapshot because the application has asked for one.
     pub(super) fn take_requested_snapshot(&mut self) {
-        if self.snapshots.can_take() && self.applied_index.0 > 0 && !self.has_lost_state {
+        if self.can_take_snapshot() && self.applied_index.0 > 0 && !self.has_lost_state {
             self.take_snapshot(Effect::TakeSnapshot);
         } else if !self.snapshots.is_taking {
             // Otherwise, the snapshot in progress also answers this request.
             self.effects.push(Effect::SnapshotRefused);
         }
+    }
+
+    /// A snapshot waits for the end of the first layout. Its membership would announce that layout, but the
+    /// state machine writes today's.
+    fn can_take_snapshot(&self) -> bool {
+        self.snapshots.can_take() && !self.log.is_first_layout_after(self.applied_index)
     }
 
     fn take_snapshot(&mut self, effect: Effect) {
@@ -90,7 +96,7 @@ impl Raft {
     pub(super) fn take_full_snapshot(&mut self, peer: &Progress) {
         let responds = peer.has_responded_within(self.config.election_timeout_max, self.now);
         let is_pause_over = self.now >= self.snapshots.full_refused_until;
-        if responds && is_pause_over && self.snapshots.can_take() && self.can_serve() {
+        if responds && is_pause_over && self.can_take_snapshot() && self.can_serve() {
             self.snapshots.taken_before_full = (self.snapshots.taken_index, self.snapshots.taken_bytes);
             self.take_snapshot(Effect::TakeFullSnapshot);
         }

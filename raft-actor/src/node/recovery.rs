@@ -93,7 +93,19 @@ pub(super) async fn recover<S: BatchStateMachine>(
         // the log.
         continue_after(snapshot, log, &mut state).await?;
     }
+    exclude_older_releases(log, &state, newest.as_ref()).await?;
     Ok(Recovered { state_machine, log: state, snapshot: newest, contained, is_durable, has_lost_state })
+}
+
+/// If the node has data in the first layout, keeps older releases from opening its log.
+async fn exclude_older_releases(
+    log: &mut dyn LogStorage,
+    state: &LogState,
+    newest: Option<&SnapshotMeta>,
+) -> Result<(), StorageError> {
+    let has_first_layout = state.memberships.iter().any(|(_, membership)| membership.is_first_layout())
+        || newest.is_some_and(|snapshot| snapshot.membership.is_first_layout());
+    if has_first_layout { log.exclude_older_releases().await } else { Ok(()) }
 }
 
 /// Calls the state machine on a worker thread, because the call may block.

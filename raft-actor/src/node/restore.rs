@@ -126,7 +126,7 @@ fn first_snapshot(
     is_witness: bool,
 ) -> SnapshotMeta {
     let genesis = genesis_of(backup.id, backup.last) | membership.genesis_of_voters() & LOWER_HALF;
-    let membership = membership.with_genesis(genesis).with_version(backup.membership.version());
+    let membership = membership.with_genesis(genesis).with_format_of(&backup.membership);
     SnapshotMeta {
         membership: Box::new(membership),
         last,

@@ -12,8 +12,11 @@ use super::{ALL_ANSWER_BYTES_MAX, ANSWER_OVERHEAD, SessionCommand, SessionId, Se
 use crate::{
     error::SessionError,
     state_machine::{Position, RecordChange, Records, StateMachineError},
+    stored::decode_stored,
     types::{ClusterTime, LogIndex},
 };
+
+mod first_layout;
 
 /// The numbers of a write in a session.
 #[derive(Clone, Copy)]
@@ -83,6 +86,23 @@ fn record_key((session, sequence): RecordId) -> Vec<u8> {
     RECORD_PREFIX.iter().copied().chain(numbers).collect()
 }
 
+/// Reads the length of an encoded table, and then the table.
+fn read_encoded<T: DeserializeOwned>(reader: &mut dyn io::Read) -> io::Result<T> {
+    let mut length = [0; 8];
+    reader.read_exact(&mut length)?;
+    let length = u64::from_le_bytes(length);
+    let mut encoded = Vec::new();
+    // Don't allocate `length` bytes in advance, because the length may be wrong.
+    if io::Read::take(reader, length).read_to_end(&mut encoded)? as u64 != length {
+        return Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the session table in the snapshot is incomplete",
+        ));
+    }
+    decode_stored("the session table in the snapshot", &encoded)
+        .map_err(|words| io::Error::new(io::ErrorKind::InvalidData, words))
+}
+
 impl SessionTable {
     /// Returns the number of open sessions.
     pub fn len(&self) -> usize {
@@ -118,23 +138,12 @@ impl SessionTable {
     ///
     /// Fails if the data ends too early, or is not a consistent table.
     pub fn read_from(reader: &mut dyn io::Read) -> io::Result<SessionTable> {
-        let mut length = [0; 8];
-        reader.read_exact(&mut length)?;
-        let length = u64::from_le_bytes(length);
-        let mut encoded = Vec::new();
-        // Don't allocate `length` bytes in advance, because the length may be wrong.
-        if io::Read::take(reader, length).read_to_end(&mut encoded)? as u64 != length {
-            return Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the session table in the snapshot is incomplete",
-            ));
-        }
-        let wrong = |what: &str| {
-            let words = format!("cannot decode the session table in the snapshot: {what}");
-            io::Error::new(io::ErrorKind::InvalidData, words)
-        };
-        let sessions = postcard::from_bytes(&encoded).map_err(|error| wrong(&error.to_string()))?;
-        SessionTable::with(sessions).ok_or_else(|| wrong("it is inconsistent"))
+        SessionTable::of_snapshot(read_encoded(reader)?)
+    }
+
+    fn of_snapshot(sessions: Vec<(SessionId, Session, Answers)>) -> io::Result<SessionTable> {
+        let words = "cannot decode the session table in the snapshot: it is inconsistent";
+        SessionTable::with(sessions).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, words))
     }
 
     /// Creates a table of these sessions and their outputs. Returns `None` if they are inconsistent.
@@ -164,7 +173,7 @@ impl SessionTable {
             let (id, sequence) = numbers.split_first_chunk().ok_or(WRONG)?;
             let id = SessionId(u64::from_be_bytes(*id));
             if sequence.is_empty() {
-                sessions.push((id, postcard::from_bytes(record)?, Answers::new()));
+                sessions.push((id, decode_stored("a session in the database", record)?, Answers::new()));
                 continue;
             }
             let (_, _, answers) = sessions.last_mut().filter(|(last, _, _)| *last == id).ok_or(WRONG)?;
@@ -205,6 +214,9 @@ impl SessionTable {
         at: Position,
         command: SessionCommand<C>,
     ) -> Admission<C, O> {
+        if at.is_first_layout() {
+            return self.admit_first_layout(at, command);
+        }
         let output = match command {
             SessionCommand::WithoutSession(command) => return Admission::Apply { command, write: None },
             SessionCommand::Open(limits) => {

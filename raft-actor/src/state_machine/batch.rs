@@ -148,6 +148,22 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         let _ = (records, reader);
         Err("this state machine can't restore snapshots; implement `BatchStateMachine::restore`".into())
     }
+
+    /// See [`StateMachine::decode_first_layout`].
+    fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
+        Self::decode_command(bytes)
+    }
+
+    /// See [`StateMachine::encode_first_layout_output`].
+    fn encode_first_layout_output(at: Position, output: &Self::Output) -> Option<Bytes> {
+        let _ = at;
+        encode(output, &[]).ok()
+    }
+
+    /// See [`StateMachine::convert_first_layout_output`].
+    fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
+        Some(output.clone())
+    }
 }
 
 impl<M: StateMachine> BatchStateMachine for M {
@@ -192,11 +208,27 @@ impl<M: StateMachine> BatchStateMachine for M {
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        <M as StateMachine>::restore(self, reader)?;
-        if position_in(records)?.is_from_backup() {
+        let snapshot = position_in(records)?;
+        match snapshot.membership.is_first_layout() {
+            true => self.restore_first_layout(reader)?,
+            false => <M as StateMachine>::restore(self, reader)?,
+        }
+        if snapshot.is_from_backup() {
             self.start_from_backup();
         }
         Ok(())
+    }
+
+    fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
+        <M as StateMachine>::decode_first_layout(bytes)
+    }
+
+    fn encode_first_layout_output(at: Position, output: &Self::Output) -> Option<Bytes> {
+        <M as StateMachine>::encode_first_layout_output(at, output)
+    }
+
+    fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
+        <M as StateMachine>::convert_first_layout_output(output)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::StateMachineError;
-use crate::entry::SnapshotMeta;
+use crate::{entry::SnapshotMeta, stored::decode_stored};
 
 /// The records that a node keeps in the database of its state machine: its position in the log, and the
 /// sessions. The state machine stores them unchanged.
@@ -25,7 +25,7 @@ pub(crate) fn position_record(contained: &SnapshotMeta) -> (Vec<u8>, Vec<u8>) {
 /// Returns which entries the state contains. If there is no record, it contains none.
 pub(crate) fn position_in(records: &Records) -> Result<SnapshotMeta, StateMachineError> {
     match records.get(POSITION) {
-        Some(record) => Ok(postcard::from_bytes(record)?),
+        Some(record) => Ok(decode_stored("the record `position` in the database", record)?),
         None => Ok(SnapshotMeta::default()),
     }
 }

@@ -347,7 +347,7 @@ impl Reader<'_> {
             payload::NOOP if bytes.is_empty() => Ok(Payload::Noop),
             payload::NOOP => Err(WireError::Trailing { what: "a no-op", bytes: bytes.len(), offset: start }),
             payload::COMMAND => Ok(Payload::Command(bytes)),
-            payload::MEMBERSHIP => membership(&bytes)
+            payload::MEMBERSHIP | payload::FIRST_LAYOUT_MEMBERSHIP => membership(&bytes)
                 .map(|membership| Payload::Membership(Box::new(membership)))
                 .map_err(|reason| WireError::Membership { offset: start, reason }),
             value => Err(WireError::Unknown { what: "kind of entry", value, offset }),

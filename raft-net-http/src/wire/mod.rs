@@ -38,7 +38,7 @@
 //!
 //! log id     term u64 | index u64
 //! entry      term u64 | time u64 | kind u8 | length u32 | payload
-//!            kind: 0 no-op, 1 command, 2 membership (postcard)
+//!            kind: 0 no-op, 1 command, 2 membership (postcard), 4 the same with the mark of the first layout
 //! snapshot   id u64 | last log id | time u64 | size_bytes u64 | without_state u8 | membership_log_id
 //!            | length u32 | membership (postcard)
 //! outcome    0 | match_index u64     1 | rejected log id | hint log id     2 (stale term)
@@ -218,6 +218,8 @@ mod payload {
     pub(super) const NOOP: u8 = 0;
     pub(super) const COMMAND: u8 = 1;
     pub(super) const MEMBERSHIP: u8 = 2;
+    /// Encoded like `MEMBERSHIP`. A release that would misread the commands after it rejects this number.
+    pub(super) const FIRST_LAYOUT_MEMBERSHIP: u8 = 4;
 }
 
 /// The numbers of the results of an AppendEntries message.
