@@ -23,6 +23,7 @@ mod operate;
 mod restarts;
 mod sharded;
 mod snapshots;
+mod stored_data;
 mod witness;
 
 /// The program under test.

@@ -1,0 +1,57 @@
+//! Opens the data that the releases have written. `README.md` describes the fixtures.
+
+mod database;
+mod encodings;
+mod first_layout;
+mod machines;
+mod programs;
+mod unknown;
+
+use std::{collections::BTreeMap, path::Path};
+
+use crc_fast::CrcAlgorithm;
+
+const CHECKSUMS: [(&str, u32); 5] = [
+    ("first-cluster", 0x4bc6_4448),
+    ("first-store", 0xc90e_13e3),
+    ("second-database", 0xdf4e_15a9),
+    ("second-shards", 0x458d_1cbe),
+    ("second-store", 0xb829_83e3),
+];
+
+/// The content of each path.
+type Files = BTreeMap<String, Vec<u8>>;
+
+fn checksum(bytes: &[u8]) -> u32 {
+    crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32
+}
+
+fn fixture(name: &str) -> Files {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/stored_data/fixtures/{name}.txt"));
+    let text = std::fs::read_to_string(file).unwrap();
+    let found = (name, checksum(text.as_bytes()));
+    assert!(CHECKSUMS.contains(&found), "{found:x?}: a released fixture never changes; add a new one");
+    let mut files: Vec<(String, Vec<u8>)> = Vec::new();
+    for line in text.lines() {
+        if line.starts_with('/') {
+            files.push((line.to_owned(), Vec::new()));
+            continue;
+        }
+        let bytes = &mut files.last_mut().unwrap().1;
+        if let Some(text) = line.strip_prefix('|') {
+            bytes.extend(text.bytes());
+            continue;
+        }
+        for word in line.split_whitespace() {
+            let (hex, count) = word.split_once('*').unwrap_or((word, "1"));
+            let once = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
+            bytes.extend(once.collect::<Vec<u8>>().repeat(count.parse().unwrap()));
+        }
+    }
+    files.into_iter().collect()
+}
+
+/// Returns the files in a directory, with paths that are relative to it.
+fn below<'a>(files: &'a Files, directory: &str) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+    files.iter().filter_map(move |(path, bytes)| Some((path.strip_prefix(directory)?, &bytes[..])))
+}

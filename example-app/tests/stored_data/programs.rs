@@ -1,0 +1,123 @@
+//! The example gives the responses that the release gave, from the log alone and from each snapshot.
+
+use std::{fs, io::Read, path::Path, time::Duration};
+
+use raft_actor::backup::BackupReader;
+use serde_json::{Value, json};
+
+use super::{Files, below, fixture};
+use crate::{
+    PROGRAM,
+    harness::{Cluster, wait_until},
+};
+
+/// Repeats a read, or a write in a session, until the node can serve it.
+fn post(cluster: &Cluster, request: &Value) -> Value {
+    let (path, mut response) = (request["path"].as_str().unwrap(), None);
+    wait_until(Duration::from_secs(60), path, || {
+        let mut call = cluster.agent.post(format!("http://{}{path}", cluster.address(1)));
+        for (name, value) in request["headers"].as_object().into_iter().flatten() {
+            call = call.header(name, value.as_str().unwrap());
+        }
+        response = call.send_json(&request["body"]).ok().filter(|it| !it.status().is_server_error());
+        response.is_some()
+    });
+    response.unwrap().body_mut().read_json().unwrap()
+}
+
+fn checks(files: &Files) -> Vec<Value> {
+    let checks: Vec<Value> = serde_json::from_slice(&files["/checks.json"]).unwrap();
+    assert!(checks.len() > 10);
+    checks
+}
+
+fn state_in(snapshot: &[u8]) -> Vec<u8> {
+    let mut state = Vec::new();
+    BackupReader::new(snapshot).unwrap().read_to_end(&mut state).unwrap();
+    state
+}
+
+/// Starts with the log and one snapshot, or with none for 0. Returns the state of each group as this version
+/// encodes it.
+fn open(files: &Files, snapshot: u32, groups: &[&str]) -> Vec<Vec<u8>> {
+    let mut cluster = Cluster::new(PROGRAM, 1);
+    cluster.flags = ["--segment-bytes", "131072"].map(str::to_owned).to_vec();
+    if groups.len() > 1 {
+        cluster.subcommand = "serve-sharded";
+        cluster.flags.extend(["--groups", "2", "--shards", "4"].map(str::to_owned));
+    }
+    for (path, bytes) in below(files, "/data/").chain(below(files, &format!("/snapshot-{snapshot}/"))) {
+        let path = cluster.data(1).join(path);
+        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
+    }
+    cluster.start(1);
+    let check = |request: &Value| {
+        let (mut found, expected) = (post(&cluster, request), &request["response"]);
+        if let Some(term) = found.pointer_mut("/header/raft_term") {
+            term.clone_from(&expected["header"]["raft_term"]);
+        }
+        assert_eq!(&found, expected, "from snapshot {snapshot}: {}", request["body"]);
+    };
+    // The reads wait until the log is applied. The retries come last, because they change their sessions.
+    let (reads, retries): (Vec<_>, Vec<_>) =
+        checks(files).into_iter().partition(|it| it["headers"] == json!({}));
+    reads.iter().for_each(check);
+    let states = groups.iter().enumerate().map(|(group, directory)| {
+        let headers = json!({ "raft-group": group.to_string() });
+        let taken = post(&cluster, &json!({ "path": "/raft/v1/snapshot", "headers": headers, "body": {} }));
+        assert!(taken["taken"]["1"].is_object(), "{taken}");
+        newest_state(&cluster.data(1).join(directory).join("snapshots"))
+    });
+    let states = states.collect();
+    retries.iter().chain(&reads).for_each(check);
+    states
+}
+
+fn newest_state(directory: &Path) -> Vec<u8> {
+    let newest = fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).max();
+    state_in(&fs::read(newest.unwrap()).unwrap())
+}
+
+#[test]
+fn the_first_store_has_the_same_state_from_its_log_and_from_each_snapshot() {
+    let files = fixture("first-store");
+    let from_log = open(&files, 0, &[""]);
+    for snapshot in 1..=3 {
+        assert!(open(&files, snapshot, &[""]) == from_log, "snapshot {snapshot}");
+    }
+}
+
+fn check_second(name: &str, groups: &[&str]) {
+    let files = fixture(name);
+    let released = |group| state_in(below(&files, &format!("/snapshot-3/{group}")).last().unwrap().1);
+    let released: Vec<_> = groups.iter().map(released).collect();
+    for snapshot in 0..=3 {
+        assert_eq!(open(&files, snapshot, groups), released, "another encoding needs another version");
+    }
+}
+
+#[test]
+fn the_second_store_opens_and_writes_the_released_snapshot() {
+    check_second("second-store", &[""]);
+}
+
+#[test]
+fn the_shards_open_and_write_the_released_snapshots() {
+    check_second("second-shards", &["group0", "group1", "group2"]);
+}
+
+#[test]
+fn a_new_cluster_starts_from_a_backup_or_a_snapshot_of_each_release() {
+    for (name, backup) in [("second-store", "/backup"), ("first-store", "/snapshot-3/")] {
+        let (files, mut cluster) = (fixture(name), Cluster::new(PROGRAM, 1));
+        let path = cluster.data(1).with_file_name("backup");
+        fs::write(&path, below(&files, backup).last().unwrap().1).unwrap();
+        cluster.flags = vec!["--restore".to_owned(), path.display().to_string()];
+        cluster.start(1);
+        let read = checks(&files).pop().unwrap();
+        assert_eq!(
+            post(&cluster, &read)["kvs"].as_array().unwrap(),
+            read["response"]["kvs"].as_array().unwrap()
+        );
+    }
+}
