@@ -20,7 +20,7 @@ fn assert_shown(page: &str, failure: &str) {
     let text = std::fs::read_to_string(&path).expect("the page exists");
     let (before, rest) = text.split_once("```text\nseed").expect("the page shows a failure");
     let (shown, after) = rest.split_once("\n```").expect("the block has an end");
-    if std::env::var_os("UPDATE").is_some() {
+    if std::env::var_os("UPDATE").is_some_and(|update| update == "1") {
         let updated = format!("{before}```text\n{failure}\n```{after}");
         return std::fs::write(&path, updated).expect("the page can be written");
     }

@@ -52,7 +52,7 @@ fn main() -> ExitCode {
                 println!("{:<14} a check has failed; see the message above", kind.name());
                 is_clean = false;
             }
-            Ok(Err(why)) => println!("{:<14} skipped: {why}", kind.name()),
+            Ok(Err(why)) => { println!("{:<14} cannot run: {why}", kind.name()); is_clean = false; }
             Ok(Ok(row)) => {
                 println!("{:<14} {row}", kind.name());
                 print_problems(&row);
@@ -69,7 +69,7 @@ fn command_line() -> Command {
         .about("Inject faults into three real nodes under load, and check that no data is lost")
         .after_help(
             "kill-at-..., flush-fails and no-space need strace. disk-full and partition need root. Kinds \
-             that do not work on this machine are skipped, and the table shows the reason.",
+             that do not work on this machine count as failures, and the table shows the reason.",
         )
         .arg(
             Arg::new("kinds")

@@ -1,7 +1,6 @@
 //! Programs that were made for etcd work with the service. They are in the folder `clients`.
 //!
-//! A test is skipped if its Python package is not installed. `PYTHON` selects another interpreter. There are
-//! slower tests in `long/clients.rs`.
+//! `PYTHON` selects the interpreter. There are slower tests in `long/clients.rs`.
 
 use std::{
     env,
@@ -21,27 +20,27 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Starts a program, with the addresses of the cluster instead of ports 7001 to 7003. Returns `None` if
-    /// Python has no such package.
-    pub(crate) fn start(cluster: &Cluster, package: &str, source: &str) -> Option<Program> {
+    /// Starts a program, with the addresses of the cluster instead of ports 7001 to 7003. Panics if Python
+    /// cannot import the package.
+    pub(crate) fn start(cluster: &Cluster, package: &str, source: &str) -> Program {
         let python = env::var_os("PYTHON").unwrap_or_else(|| "python3".into());
         let import = Command::new(&python).args(["-c", &format!("import {package}")]).output();
-        if !import.is_ok_and(|output| output.status.success()) {
-            println!("skipped, because Python has no package {package}");
-            return None;
+        let import = import.unwrap_or_else(|error| panic!("cannot run {}: {error}", python.display()));
+        assert!(import.status.success(), "{}", String::from_utf8_lossy(&import.stderr));
+        // Replace all ports in one pass, because a new port such as 17002 can contain an old one.
+        let mut parts = source.split("700");
+        let mut source = parts.next().unwrap_or_default().to_owned();
+        for (node, rest) in parts.map(|part| part.split_at(1)) {
+            let address = cluster.address(node.parse().expect("the port names a node"));
+            source.extend([address.rsplit(':').next().expect("there is a port"), rest]);
         }
-        let port =
-            |node| cluster.address(node).rsplit(':').next().map(str::to_owned).expect("there is a port");
-        let source = cluster
-            .nodes()
-            .fold(source.to_owned(), |source, node| source.replace(&format!("700{node}"), &port(node)));
         let mut process = Command::new(python)
             .args(["-c", &source])
             .stdout(Stdio::piped())
             .spawn()
             .expect("Python can start");
         let lines = BufReader::new(process.stdout.take().expect("the output is piped")).lines();
-        Some(Program { process, lines })
+        Program { process, lines }
     }
 
     /// Returns the next line, or `None` after the last one.
@@ -65,13 +64,14 @@ impl Drop for Program {
 }
 
 #[test]
+#[ignore = "needs Python with etcd3gw"]
 fn a_lock_of_etcd3gw_has_one_holder() {
     let cluster = Cluster::started(PROGRAM, 1);
     let start = || Program::start(&cluster, "etcd3gw", include_str!("clients/lock.py"));
-    let Some(mut first) = start() else { return };
+    let mut first = start();
     assert_eq!(first.next_line().as_deref(), Some("working"));
     send_signal(&first.process, "STOP");
-    let mut second = start().expect("the package exists");
+    let mut second = start();
     assert_eq!(second.next_line().as_deref(), Some("another machine has the lock"));
     send_signal(&first.process, "CONT");
     assert_eq!(first.next_line().as_deref(), Some("done"));
@@ -81,14 +81,13 @@ fn a_lock_of_etcd3gw_has_one_holder() {
 }
 
 #[test]
+#[ignore = "needs Python with tooz and etcd3-py"]
 fn tooz_and_etcd3_py_work() {
     let cluster = Cluster::started(PROGRAM, 3);
     for (package, source) in [
         ("tooz.drivers.etcd3gw", include_str!("clients/with_tooz.py")),
         ("etcd3", include_str!("clients/with_etcd3_py.py")),
     ] {
-        if let Some(program) = Program::start(&cluster, package, source) {
-            program.succeed();
-        }
+        Program::start(&cluster, package, source).succeed();
     }
 }

@@ -1,6 +1,6 @@
 //! The service answers like etcd. `etcd.txt` contains requests, and the answers of a real etcd.
 //!
-//! To record the answers again, run `ETCD=/usr/bin/etcd cargo test -p example-app --test cluster etcd` with
+//! To record the answers again, run `UPDATE=1 ETCD=/usr/bin/etcd cargo test -p example-app etcd::` with
 //! upstream's build of etcd. Debian's build has other error messages.
 
 use std::{
@@ -32,8 +32,8 @@ const DIFFERENT: [(&str, &str); 5] = [
 
 #[test]
 fn the_answers_equal_those_of_etcd() {
-    let recorded = fs::read_to_string(FILE).expect("the file exists");
-    if let Some(program) = env::var_os("ETCD") {
+    let mut recorded = fs::read_to_string(FILE).expect("the file exists");
+    if let Some(program) = env::var_os("ETCD") && env::var_os("UPDATE").is_some_and(|update| update == "1") {
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
         let (client, peer) = ("http://127.0.0.1:14379", "http://127.0.0.1:14380");
         let mut etcd = Command::new(program)
@@ -46,10 +46,10 @@ fn the_answers_equal_those_of_etcd() {
             .expect("etcd can start");
         let is_ready = || agent(Duration::from_secs(1)).get(format!("{client}/health")).call().is_ok();
         wait_until(Duration::from_secs(20), "etcd", is_ready);
-        let answers = replay(&recorded, "127.0.0.1:14379", true);
+        recorded = replay(&recorded, "127.0.0.1:14379", true);
         etcd.kill().expect("etcd can be killed");
         etcd.wait().expect("etcd can be awaited");
-        return fs::write(FILE, answers).expect("the file can be written");
+        fs::write(FILE, &recorded).expect("the file can be written");
     }
     let cluster = Cluster::started(PROGRAM, 1);
     let answers = replay(&recorded, &cluster.address(1), false);

@@ -4,7 +4,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 /// Modules of raft-actor, the modules that they may import, and the reason.
@@ -119,16 +118,29 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Returns the path and the text of each file with one of these extensions that git knows or would add.
+/// Returns the path and the text of each source file with one of these extensions.
 fn files(extensions: &[&str]) -> Vec<(String, String)> {
-    let list = ["ls-files", "--cached", "--others", "--exclude-standard"];
-    let output = Command::new("git").args(list).current_dir(root()).output().expect("git can start");
-    let paths = String::from_utf8(output.stdout).expect("the paths are text");
-    let paths = paths.lines().filter(|path| extensions.iter().any(|extension| path.ends_with(extension)));
-    // A deleted file can still be in the list.
-    let files = paths.filter_map(|path| Some((path.to_owned(), fs::read_to_string(root().join(path)).ok()?)));
-    let files: Vec<_> = files.collect();
-    assert!(files.len() > 10, "git lists more than 10 files: {}", files.len());
+    let (mut directories, mut files) = (vec![String::new()], Vec::new());
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(root().join(&directory)).expect("the directory can be listed") {
+            let entry = entry.expect("the directory can be listed");
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let path = format!("{directory}{name}");
+            // cargo tags its target directory, whatever its name is.
+            let is_built = name == "target" || entry.path().join("CACHEDIR.TAG").exists();
+            if is_built || (name.starts_with('.') && name != ".ci") {
+                continue;
+            }
+            if entry.file_type().expect("the entry has a type").is_dir() {
+                directories.push(path + "/");
+            } else if extensions.iter().any(|extension| path.ends_with(extension)) {
+                let text = fs::read_to_string(entry.path()).unwrap_or_else(|error| panic!("{path}: {error}"));
+                files.push((path, text));
+            }
+        }
+    }
+    assert!(files.len() > 10, "there are more than 10 files: {}", files.len());
+    files.sort();
     files
 }
 

@@ -77,7 +77,7 @@ fn frames_have_the_committed_bytes() {
         lines.push_str(&format!("{name} {hex}\n"));
     }
     let path = golden_path();
-    if env::var_os("UPDATE").is_some() {
+    if env::var_os("UPDATE").is_some_and(|update| update == "1") {
         fs::write(&path, &lines).unwrap();
     }
     let golden = fs::read_to_string(&path).unwrap();

@@ -198,7 +198,7 @@ pub(crate) fn assert_current(path: &str, expected: &str) {
     if text == expected {
         return;
     }
-    if std::env::var_os("UPDATE").is_some() {
+    if std::env::var_os("UPDATE").is_some_and(|update| update == "1") {
         return std::fs::write(root().join(path), expected).expect("the page can be written");
     }
     let same = text.lines().zip(expected.lines()).take_while(|(one, other)| one == other).count();

@@ -31,10 +31,9 @@ impl Drop for Held {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn a_leader_whose_disk_does_not_respond_is_replaced() {
-    if let Err(why) = can_trace() {
-        return println!("skipped: {why}");
-    }
+    can_trace().expect("strace works");
     let mut cluster = Cluster::new(PROGRAM, 3);
     cluster.under.insert(1, strace(HANG));
     cluster.nodes().for_each(|node| cluster.start(node));

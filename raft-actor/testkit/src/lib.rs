@@ -33,8 +33,8 @@ pub use self::{
 /// Returns the number of seeds for a random test: `n`, multiplied by the environment variable `TEST_EFFORT`.
 pub fn seeds(n: u64) -> u64 {
     let effort = std::env::var("TEST_EFFORT").ok().map(|effort| match effort.parse() {
-        Ok(effort) => effort,
-        Err(_) => panic!("TEST_EFFORT is {effort:?}, not a number"),
+        Ok(effort @ 1..) => effort,
+        _ => panic!("TEST_EFFORT is {effort:?}, not a positive number"),
     });
     n * effort.unwrap_or(1)
 }

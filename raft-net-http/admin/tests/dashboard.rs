@@ -33,14 +33,10 @@ impl Drop for Driver {
 }
 
 impl Browser {
-    /// Returns `None` if there is no driver on this machine.
-    fn start() -> Option<Browser> {
+    fn start() -> Browser {
         let mut command = Command::new("chromedriver");
         let driver = command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let Ok(mut driver) = driver.map(Driver) else {
-            println!("skipped: no chromedriver on the path");
-            return None;
-        };
+        let mut driver = Driver(driver.expect("chromedriver is on the path"));
         let mut output = BufReader::new(driver.0.stdout.take().expect("the output is a pipe"));
         let mut line = String::new();
         let port = loop {
@@ -54,7 +50,7 @@ impl Browser {
         let profile = tempfile::tempdir().expect("a directory");
         let directory = format!("--user-data-dir={}", profile.path().display());
         let options =
-            ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", &directory];
+            ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--disable-background-networking", "--disable-component-update", &directory];
         let capabilities = json!({
             "goog:chromeOptions": { "args": options },
             "goog:loggingPrefs": { "browser": "ALL" },
@@ -62,7 +58,7 @@ impl Browser {
         let url = format!("http://127.0.0.1:{port}/session");
         let session = send(&url, &json!({ "capabilities": { "alwaysMatch": capabilities } }));
         let session = format!("{url}/{}", session["sessionId"].as_str().expect("the session has an id"));
-        Some(Browser { session, _driver: driver, _output: output, _profile: profile })
+        Browser { session, _driver: driver, _output: output, _profile: profile }
     }
 
     fn command(&self, path: &str, body: &Value) -> Value {
@@ -141,8 +137,9 @@ fn send(url: &str, body: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs Chromium and chromedriver"]
 fn a_browser_shows_what_happens_and_a_keyboard_is_enough_to_change_the_leader() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let mut nodes = Nodes::start(3, 0);
     let leader = nodes.leader();
     let next = leader % 3 + 1;
@@ -174,8 +171,9 @@ fn a_browser_shows_what_happens_and_a_keyboard_is_enough_to_change_the_leader() 
 }
 
 #[test]
+#[ignore = "needs Chromium and chromedriver"]
 fn a_menu_selects_the_group_that_the_page_shows() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let nodes = Nodes::start_groups(2, 0, &[&[1]]);
     // Node 2 never starts this group.
     nodes.run_group(1, 2, &[1, 2], Queue::default());

@@ -27,11 +27,11 @@ pub(crate) fn compare(counted: &[(Operation, u64)]) -> Result<bool, String> {
         }
     }
     if record.built_by != BUILT_BY {
-        println!(
-            "\nThe counts cannot be compared: the recorded ones are from {}, the new ones from {BUILT_BY}.",
+        return Err(format!(
+            "cannot compare the counts: the recorded ones are from {}, the new ones from {BUILT_BY}; run \
+             this program with --record before your change",
             record.built_by
-        );
-        return Ok(true);
+        ));
     }
     if !below.is_empty() {
         println!(
