@@ -1,0 +1,60 @@
+# The steps that compare the code with the last release.
+
+release_commit=9cbe12146beaa1403b013377f96263d0401cca06
+# The format of rustdoc's JSON depends on the toolchain.
+release=$cache/release-${release_commit:0:8}-rust-$(rustc --version | cut -d' ' -f2)
+libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
+    raftctl)
+
+# describe_api CARGO MANIFEST: writes the API of all libraries to `doc/*.json` in the target directory.
+# cargo-semver-checks can do this itself, but builds the dependencies again for each library.
+describe_api() {
+    RUSTDOC=$PWD/.ci/rustdoc-json \
+        "$1" doc --quiet --manifest-path "$2" --workspace --all-features --no-deps --locked
+}
+
+# Prints the features of each library, and the features that they enable. rustdoc's JSON lacks them.
+list_features() {
+    cargo metadata --format-version 1 --no-deps --manifest-path "$1" | jq --raw-output '
+        .packages[] | select(.publish != []) | .name as $name | .features | to_entries[]
+        | "\($name)/\(.key)", "\($name)/\(.key) enables \(.value[] | select(test("[:/]") | not))"'
+}
+
+build_release() {
+    git cat-file -e "$release_commit" || fail "the clone lacks $release_commit; run git fetch --unshallow"
+    mkdir "$release/source"
+    git archive "$release_commit" | tar -x -C "$release/source"
+    cargo_once build --quiet --locked --manifest-path "$release/source/Cargo.toml" --bin example-app
+    describe_api cargo_once "$release/source/Cargo.toml"
+    cp "$scratch/target/debug/example-app" "$scratch"/target/doc/*.json "$release"
+}
+
+need_release() {
+    wait_for_tools
+    cached "$release" build_release
+}
+
+step_semver() {
+    need_release
+    need_semver_checks
+    need_program jq jq
+    list_features "$release/source/Cargo.toml" >"$scratch/released-features"
+    list_features Cargo.toml >"$scratch/features"
+    ! grep -vxFf "$scratch/features" "$scratch/released-features" || fail "these released features are gone"
+
+    # cargo would not run rustdoc if its HTML were up to date.
+    rm -rf "$CARGO_TARGET_DIR/doc"
+    describe_api cargo Cargo.toml
+    local library broken=
+    for library in "${libraries[@]//-/_}"; do
+        echo "    $library"
+        cargo-semver-checks semver-checks --release-type minor --baseline-rustdoc "$release/$library.json" \
+            --current-rustdoc "$CARGO_TARGET_DIR/doc/$library.json" || broken+=" $library"
+    done
+    [ -z "$broken" ] || fail "the comparison with ${release_commit:0:8} has failed for:$broken"
+}
+
+step_upgrades() {
+    need_release
+    OLD_EXAMPLE_APP=$release/example-app long_tests -- --include-ignored long::upgrade::
+}

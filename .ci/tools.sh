@@ -1,0 +1,77 @@
+# Installs the tools that the steps need. All clones share a cache, whose entries are named by version.
+
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/raft-actor
+python_packages=(etcd3gw==2.8.0 tooz==9.2.0 etcd3-py==0.1.6 'patroni[etcd3]==4.1.5' 'psycopg[binary]')
+compiling=
+
+# cached DIRECTORY COMMAND...: fills the directory with the command, unless an earlier run has completed it.
+cached() {
+    [ ! -e "$1/complete" ] || return 0
+    rm -rf "$1"
+    mkdir -p "$1"
+    "${@:2}"
+    touch "$1/complete"
+}
+
+# Runs cargo for a one-off build, with the settings that compile fastest.
+cargo_once() {
+    CARGO_TARGET_DIR=$scratch/target CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 nice cargo "$@"
+}
+
+# need_crate NAME VERSION OPTIONS...: puts the program of a crate on the path.
+need_crate() {
+    wait_for_tools
+    local root=$cache/$1-$2
+    PATH=$root/bin:$PATH
+    cached "$root" cargo_once install --quiet --debug --locked --root "$root" "$1" --version "=$2" "${@:3}"
+}
+
+need_mdbook() {
+    need_crate mdbook 0.4.52 --no-default-features
+}
+
+need_semver_checks() {
+    # Its manifest optimizes all dependencies even in a debug build, which costs more time than it saves.
+    need_crate cargo-semver-checks 0.51.0 --config 'profile.dev.package."*".opt-level = 0'
+}
+
+# need_program PROGRAM PACKAGES...: installs the Debian packages if the program is missing.
+need_program() {
+    ! PATH=$PATH:/usr/sbin command -v "$1" >/dev/null || return 0
+    [ "$EUID" -eq 0 ] && command -v apt-get >/dev/null || fail "$1 is missing; on Debian, install: ${*:2}"
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends "${@:2}" >/dev/null
+}
+
+# Sets `PYTHON` to an interpreter that has the clients of etcd.
+need_etcd_clients() {
+    local key
+    key=$({ python3 -VV; echo "${python_packages[*]}"; } | cksum)
+    local root=$cache/python-${key%% *}
+    export PYTHON=$root/bin/python
+    cached "$root" install_etcd_clients "$root"
+}
+
+install_etcd_clients() {
+    python3 -m venv "$1"
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check "${python_packages[@]}"
+}
+
+# Fills the cache in the background, because tests with real processes leave the CPU mostly idle.
+compile_tools() {
+    # With its own process group, the job can be stopped together with its compilers.
+    set -m
+    (need_release; need_semver_checks; need_mdbook) </dev/null >"$scratch/tools.log" 2>&1 &
+    compiling=$!
+    set +m
+}
+
+wait_for_tools() {
+    [ -z "$compiling" ] || wait "$compiling" || fail "cannot build the tools: $(<"$scratch/tools.log")"
+    compiling=
+}
+
+stop_compiling_tools() {
+    # The job may have ended already.
+    [ -z "$compiling" ] || { kill -- "-$compiling" && wait "$compiling"; } 2>/dev/null || true
+}
