@@ -2,6 +2,7 @@
 
 #[path = "../src/database.rs"]
 mod database;
+mod disk;
 mod rules;
 #[path = "../../tests/session.rs"]
 mod session;

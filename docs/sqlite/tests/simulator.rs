@@ -1,12 +1,9 @@
-//! Runs three nodes in the simulator, and crashes one after the other.
+//! Runs three nodes in the simulator, and cuts their power.
 
 use std::{
     collections::BTreeMap,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -17,23 +14,28 @@ use raft_actor::{
 use raft_actor_testkit::{Cluster, SimNode, SimRuntime};
 use serde_json::{Value as Json, json};
 
-use crate::{database::Database, statement};
+use crate::{database::Database, disk, statement};
+
+const ALL_NUMBERS: &str = "SELECT rowid, number FROM numbers";
 
 /// Three nodes, each on its own machine. The databases are real files.
 struct Nodes {
     simulator: Arc<SimRuntime>,
     cluster: Cluster<Sessions<Database>>,
     machines: BTreeMap<u64, SimNode>,
-    /// The node that starts next, which determines the file of its database.
-    starting: Arc<AtomicU64>,
+    databases: BTreeMap<u64, PathBuf>,
+    /// The database of the node that starts next.
+    starting: Arc<Mutex<PathBuf>>,
 }
 
 impl Nodes {
     async fn start(simulator: &Arc<SimRuntime>, directory: &Path) -> Nodes {
-        let starting = Arc::new(AtomicU64::new(0));
-        let (id, directory) = (starting.clone(), directory.to_owned());
+        disk::record_flushes();
+        let databases = (1..=3).map(|id| (id, directory.join(format!("{id}.sqlite")))).collect();
+        let starting = Arc::<Mutex<PathBuf>>::default();
+        let path = starting.clone();
         let open = move || {
-            let path = directory.join(format!("{}.sqlite", id.load(Ordering::Relaxed)));
+            let path = path.lock().expect("the lock is not poisoned").clone();
             Sessions::new(Database::open(path).expect("the database can be opened"))
         };
         // With a short log, a node that was away needs a snapshot.
@@ -41,7 +43,8 @@ impl Nodes {
         (config.snapshot_entries, config.trailing_entries) = (20, 5);
         let network: SharedRuntime = Arc::new(simulator.node("network"));
         let cluster = Cluster::new(network, 3, config, open);
-        let mut nodes = Nodes { simulator: simulator.clone(), cluster, machines: BTreeMap::new(), starting };
+        let mut nodes =
+            Nodes { simulator: simulator.clone(), cluster, machines: BTreeMap::new(), databases, starting };
         for id in 1..=3 {
             nodes.boot(id).await;
         }
@@ -51,11 +54,13 @@ impl Nodes {
     async fn boot(&mut self, id: u64) {
         let machine = self.simulator.node(&format!("machine {id}"));
         self.machines.insert(id, machine.clone());
-        self.starting.store(id, Ordering::Relaxed);
+        *self.starting.lock().expect("the lock is not poisoned") = self.databases[&id].clone();
         self.cluster.start_node(NodeId(id), Arc::new(machine)).await.expect("the node starts");
     }
 
+    /// Stops a node. Its database loses all commits that are not flushed.
     fn crash(&mut self, id: u64) {
+        self.databases.insert(id, disk::after_power_failure(&self.databases[&id]));
         self.machines[&id].crash();
         self.cluster.forget_node(NodeId(id));
     }
@@ -71,7 +76,7 @@ impl Nodes {
     async fn state(&self, id: u64) -> (Vec<Vec<Json>>, SessionTable) {
         let read = |sessions: &Sessions<Database>| (sessions.machine().reader(), sessions.table().clone());
         let (reader, table) = self.cluster.node(NodeId(id)).read(read).await.expect("the read succeeds");
-        let numbers = statement("SELECT rowid, number FROM numbers", &[]);
+        let numbers = statement(ALL_NUMBERS, &[]);
         (numbers.query(&reader.expect("the database opens")).expect("the query is correct"), table)
     }
 
@@ -126,6 +131,45 @@ fn nodes_that_crash_and_receive_snapshots_keep_the_same_database() {
             assert_eq!(expected.0.len() as u64, round * 20);
             for id in 1..=3 {
                 assert!(nodes.state(id).await == expected, "nodes {id} and {leader} have the same state");
+            }
+        }
+    });
+}
+
+/// All nodes fail together, so none can get its lost commits from another one.
+#[test]
+fn a_power_failure_loses_only_commits_that_are_still_in_the_log() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let simulator = Arc::new(SimRuntime::new(1));
+    let client: SharedRuntime = Arc::new(simulator.node("client"));
+    simulator.run_until(async {
+        let mut nodes = Nodes::start(&simulator, directory.path()).await;
+        let create = statement("CREATE TABLE numbers (number UNIQUE)", &[]);
+        assert_eq!(nodes.producer(&client).await.write_as(0, create).await, Ok(Ok(0)));
+        for round in 1..=3 {
+            let producer = nodes.producer(&client).await;
+            for number in (round * 1000..).take(9) {
+                write(&producer, number).await;
+            }
+            let flushed = nodes.state(1).await.0;
+            for id in 1..=3 {
+                assert_eq!(nodes.state(id).await.0, flushed);
+                nodes.cluster.node(NodeId(id)).snapshot().await.expect("the node takes a snapshot");
+            }
+            write(&producer, round * 1000 + 9).await;
+            let acknowledged = nodes.state(1).await.0;
+            assert_eq!(acknowledged.len() as u64, round * 10);
+
+            (1..=3).for_each(|id| nodes.crash(id));
+            for id in 1..=3 {
+                let left = Database::open(&nodes.databases[&id]).expect("the database opens");
+                let rows = statement(ALL_NUMBERS, &[]).query(&left.reader().expect("the database opens"));
+                assert_eq!(rows.ok().as_ref(), Some(&flushed), "exactly the commits before `sync` survive");
+                nodes.boot(id).await;
+            }
+            nodes.cluster.leader().await;
+            for id in 1..=3 {
+                assert_eq!(nodes.state(id).await.0, acknowledged);
             }
         }
     });

@@ -181,3 +181,88 @@ async fn a_backup_restores_the_database() {
         node.shutdown().await;
     }
 }
+
+#[cfg(test)]
+mod power_failure {
+    use std::sync::{Arc, Mutex};
+
+    use raft_actor::{Config, NodeId};
+    use raft_actor_testkit::{Cluster, SimRuntime};
+    use redb::{BackendError, Database, StorageBackend, backends::InMemoryBackend};
+
+    use super::{Change, Stock};
+
+    type Flushed = Arc<Mutex<Vec<u8>>>;
+
+    /// A file that keeps a copy of its content at the last fsync.
+    #[derive(Debug)]
+    struct File {
+        written: InMemoryBackend,
+        flushed: Flushed,
+    }
+
+    impl StorageBackend for File {
+        fn len(&self) -> Result<u64, BackendError> {
+            self.written.len()
+        }
+
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+            self.written.read(offset, out)
+        }
+
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
+            self.written.set_len(len)
+        }
+
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+            self.written.write(offset, data)
+        }
+
+        fn sync_data(&self) -> Result<(), BackendError> {
+            let mut flushed = self.flushed.lock().unwrap();
+            *flushed = vec![0; self.len()? as usize];
+            self.read(0, &mut flushed)
+        }
+    }
+
+    /// Opens a copy of what a power failure would leave of a database.
+    fn open_copy(flushed: &Flushed) -> (Stock, Flushed) {
+        let (content, written) = (flushed.lock().unwrap().clone(), InMemoryBackend::new());
+        written.set_len(content.len() as u64).unwrap();
+        written.write(0, &content).unwrap();
+        let flushed = Arc::new(Mutex::new(content));
+        let file = File { written, flushed: flushed.clone() };
+        (Stock(Database::builder().create_with_backend(file).unwrap()), flushed)
+    }
+
+    #[test]
+    fn only_commits_that_are_still_in_the_log_are_lost() {
+        let empty = tempfile::NamedTempFile::new().unwrap();
+        drop(Stock::open(empty.path()).unwrap());
+        let (mut stock, mut flushed) = open_copy(&Arc::new(Mutex::new(std::fs::read(&empty).unwrap())));
+        let (simulator, id, mut config) = (SimRuntime::new(1), NodeId(1), Config::default());
+        config.trailing_entries = 0;
+        let (next, opened) = std::sync::mpsc::channel();
+        let opened = Mutex::new(opened);
+        let open = move || opened.lock().unwrap().try_recv().unwrap();
+        simulator.run_until(async {
+            let mut cluster = Cluster::<Stock>::new(Arc::new(simulator.node("network")), 1, config, open);
+            for total in [0, 11, 22] {
+                let machine = simulator.node("machine");
+                next.send(stock).unwrap();
+                cluster.start_node(id, Arc::new(machine.clone())).await.unwrap();
+                let node = cluster.node(cluster.leader().await);
+                let add = async |by| node.write(Change { item: "apple".into(), by }).await.unwrap();
+                assert_eq!(add(10).await, Ok(total + 10), "the log has restored the lost commit");
+                node.snapshot().await.unwrap();
+                assert_eq!(add(1).await, Ok(total + 11));
+                // Copy before the crash, because redb flushes a database when it is dropped.
+                (stock, flushed) = open_copy(&flushed);
+                machine.crash();
+                cluster.forget_node(id);
+                let left = stock.count("apple").unwrap();
+                assert_eq!(left, total + 10, "exactly the commits before `sync` survive");
+            }
+        });
+    }
+}
