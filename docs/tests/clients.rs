@@ -127,6 +127,7 @@ async fn check_deposits(clients: Vec<Depositing>) {
         balances.extend(more);
         longest = longest.max(time);
     }
+    assert!(!balances.is_empty(), "the clients have written");
     balances.sort_unstable();
     // Each deposit adds 1. If one were doubled, a balance would be missing. If one were lost, there would be
     // a balance twice.

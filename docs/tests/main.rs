@@ -8,6 +8,8 @@ mod figure_2;
 mod guides;
 mod monitoring;
 mod operate;
+#[path = "../../raft-net-http/tests/ports.rs"]
+mod ports;
 mod reference;
 mod session;
 mod storage;

@@ -9,6 +9,8 @@
 #[path = "../tests/harness/mod.rs"]
 #[expect(dead_code, reason = "only the tests use all of it")]
 mod harness;
+#[path = "../../raft-net-http/tests/ports.rs"]
+mod ports;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -52,7 +54,10 @@ fn main() -> ExitCode {
                 println!("{:<14} a check has failed; see the message above", kind.name());
                 is_clean = false;
             }
-            Ok(Err(why)) => { println!("{:<14} cannot run: {why}", kind.name()); is_clean = false; }
+            Ok(Err(why)) => {
+                println!("{:<14} cannot run: {why}", kind.name());
+                is_clean = false;
+            }
             Ok(Ok(row)) => {
                 println!("{:<14} {row}", kind.name());
                 print_problems(&row);

@@ -1,9 +1,6 @@
 //! Restores a backup that was taken under load, after all data of the cluster is gone.
 
-use std::{
-    fs,
-    time::{Duration, Instant},
-};
+use std::{fs, time::Duration};
 
 use serde_json::json;
 
@@ -27,7 +24,7 @@ fn a_new_cluster_has_every_write_that_was_acknowledged_before_the_backup() {
     let mut cluster = Cluster::started(PROGRAM, 3);
     let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
     let load = Load::start(&addresses, 8, Duration::ZERO);
-    load.first_answer_after(Instant::now() + Duration::from_millis(500), TIMEOUT).expect("writes succeed");
+    load.wait_for_writes(100);
     let before = load.record();
     let file = cluster.data(1).with_file_name("store.backup");
     let path = file.to_str().expect("the path is text");

@@ -3,7 +3,6 @@
 use std::{
     fs,
     io::{BufRead, BufReader},
-    net::TcpListener,
     process::{Child, Command, Stdio},
     time::Duration,
 };
@@ -20,7 +19,7 @@ struct Supervised {
 
 impl Supervised {
     fn start(nodes: usize, flags: &[&str]) -> Supervised {
-        let port = free_port();
+        let port = crate::ports::reserve().port();
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
         let mut supervisor = Command::new(PROGRAM)
             .args(["cluster", "--nodes", &nodes.to_string(), "--port", &port.to_string(), "--data"])
@@ -54,12 +53,6 @@ impl Drop for Supervised {
     }
 }
 
-/// Returns a free port.
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
-    listener.local_addr().expect("the listener has an address").port()
-}
-
 fn signal(process: u32, name: &str) {
     let status = Command::new("kill").args([&format!("-{name}"), &process.to_string()]).status();
     assert!(status.expect("kill is installed").success());
@@ -67,8 +60,8 @@ fn signal(process: u32, name: &str) {
 
 fn runs(process: u32) -> bool {
     // A zombie process no longer runs.
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    status.lines().any(|line| line.starts_with("State:") && !line.contains('Z'))
+    let status = Command::new("ps").args(["-o", "state=", "-p", &process.to_string()]).output();
+    status.expect("ps is installed").stdout.trim_ascii().first().is_some_and(|state| *state != b'Z')
 }
 
 #[test]
@@ -77,6 +70,7 @@ fn the_command_cluster_runs_nodes_that_end_with_it() {
     supervised.wait_for_line("Node 1 leads.");
     let trace = supervised.directory.path().join("node1").join("trace");
     assert!(trace.exists(), "the node writes a trace");
+    assert!(runs(supervised.processes[0]));
     signal(supervised.supervisor.id(), "KILL");
     wait_until(Duration::from_secs(20), "the node to stop", || !runs(supervised.processes[0]));
     let log = fs::read_to_string(supervised.directory.path().join("node1").join("log.txt"));

@@ -33,7 +33,9 @@ const DIFFERENT: [(&str, &str); 5] = [
 #[test]
 fn the_answers_equal_those_of_etcd() {
     let mut recorded = fs::read_to_string(FILE).expect("the file exists");
-    if let Some(program) = env::var_os("ETCD") && env::var_os("UPDATE").is_some_and(|update| update == "1") {
+    if let Some(program) = env::var_os("ETCD")
+        && env::var_os("UPDATE").is_some_and(|update| update == "1")
+    {
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
         let (client, peer) = ("http://127.0.0.1:14379", "http://127.0.0.1:14380");
         let mut etcd = Command::new(program)

@@ -18,6 +18,7 @@ pub(crate) fn kill_leaders(kills: usize) {
     let load = Load::start(&addresses, 8, Duration::from_millis(2));
     let mut gaps = Vec::new();
     for _ in 0..kills {
+        load.wait_for_writes(20);
         let leader = cluster.wait_for_leader(TIMEOUT);
         let killed = Instant::now();
         cluster.kill(leader);
@@ -32,7 +33,6 @@ pub(crate) fn kill_leaders(kills: usize) {
         assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]));
         assert_eq!(audit.found, record.acknowledged.len());
     }
-    assert!(record.acknowledged.len() > 20 * kills, "clients have sent enough writes for this test");
     assert_eq!(record.stale_reads, Vec::<String>::new());
     assert!(cluster.are_identical().1, "all nodes have the same data");
 }

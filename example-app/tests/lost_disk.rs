@@ -1,9 +1,6 @@
 //! A node whose data directory is lost.
 
-use std::{
-    fs,
-    time::{Duration, Instant},
-};
+use std::{fs, time::Duration};
 
 use super::{
     PROGRAM,
@@ -29,23 +26,18 @@ fn a_leader_that_loses_its_disk_is_rejected_by_the_other_nodes() {
     cluster.kill(lost);
     fs::remove_dir_all(cluster.data(lost)).expect("the directory exists");
     let leader = cluster.wait_for_leader(TIMEOUT);
+    cluster.flags = ["--request-timeout-ms", "3600000"].map(str::to_owned).to_vec();
     cluster.start(lost);
     let expected = format!("this data directory is not the one that node {lost} had");
     wait_until(TIMEOUT, "the node to be rejected", || {
         let status = cluster.status(lost);
         status.and_then(|status| status.refusal).is_some_and(|reason| reason.contains(&expected))
     });
-    // Clients of the rejected node need not wait for a timeout. The second request fails at once.
-    for at_most in [1500, 300] {
-        let sent = Instant::now();
+    // With its request timeout of an hour, the node responds only if it does not wait for a leader.
+    for _ in 0..2 {
         let (status, answer) = cluster.put(lost, "key", "lost");
         assert_eq!(status, 503, "{answer}");
         assert!(answer["message"].as_str().is_some_and(|text| text.contains(&expected)), "{answer}");
-        assert!(
-            sent.elapsed() < Duration::from_millis(at_most),
-            "the node answers at once, not after {:?}",
-            sent.elapsed()
-        );
     }
     assert_eq!(cluster.get(leader, "key").as_deref(), Some("value"));
     assert_eq!(cluster.leader(), Some(leader), "the rejected node does not disturb the others");

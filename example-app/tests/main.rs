@@ -18,6 +18,8 @@ mod lost_disk;
 mod membership;
 mod mistakes;
 mod operate;
+#[path = "../../raft-net-http/tests/ports.rs"]
+mod ports;
 mod restarts;
 mod sharded;
 mod snapshots;

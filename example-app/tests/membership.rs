@@ -36,6 +36,7 @@ fn a_new_node_replaces_the_leader_under_load() {
     let first = cluster.wait_for_leader(TIMEOUT);
     let follower = first % 3 + 1;
     let load = Load::start(&[cluster.address(follower)], 4, Duration::from_millis(5));
+    load.wait_for_writes(20);
     let output = run(&cluster, &["member", "add", "4", &cluster.address(4), "--no-wait"]);
     assert!(output.contains("learner"), "{output}");
     cluster.start(4);
@@ -44,13 +45,13 @@ fn a_new_node_replaces_the_leader_under_load() {
     // The removed node leads until another one is elected.
     wait_until(TIMEOUT, "another leader", || cluster.leader().is_some_and(|leader| leader != first));
     cluster.kill(first);
+    load.wait_for_writes(20);
     let record = load.stop();
     let voters: Vec<u64> = (1..=4).filter(|node| *node != first as u64).collect();
     wait_for_voters(&cluster, 4, &voters);
     cluster.wait_until_caught_up(4, TIMEOUT);
     let audit = cluster.audit(4, &record);
     assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]));
-    assert!(record.acknowledged.len() > 20, "clients have sent enough writes for this test");
 }
 
 #[test]

@@ -34,19 +34,27 @@ fn start(first: usize, joining: usize, groups: u32) -> Cluster {
     cluster
 }
 
-fn addresses(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn addresses(cluster: &Cluster) -> Vec<String> {
     cluster.nodes().map(|node| cluster.address(node)).collect()
 }
 
-fn raftctl(cluster: &Cluster, command: &str) -> Result<String, String> {
+pub(crate) fn raftctl(cluster: &Cluster, command: &str) -> Result<String, String> {
     let (line, mut out) = (format!("raftctl --node {} {command}", addresses(cluster).join(",")), Vec::new());
     raftctl::commands::run(line.split(' ').map(Into::into), &mut out).map_err(|error| error.to_string())?;
     Ok(String::from_utf8(out).unwrap())
 }
 
-/// Repeats a command until it succeeds. Its outcome can be unknown if the leader changes.
-fn repeat(cluster: &Cluster, command: &str) {
-    wait_until(Duration::from_secs(60), command, || raftctl(cluster, command).is_ok());
+/// Repeats a command until it succeeds, and returns its output. Its outcome can be unknown if the leader
+/// changes.
+pub(crate) fn repeat(cluster: &Cluster, command: &str) -> String {
+    let until = Instant::now() + Duration::from_secs(60);
+    loop {
+        match raftctl(cluster, command) {
+            Ok(output) => return output,
+            Err(error) => assert!(Instant::now() < until, "{command}: {error}"),
+        }
+        thread::sleep(Duration::from_millis(50));
+    }
 }
 
 fn post(cluster: &Cluster, route: &str, body: Value) -> Value {
@@ -142,8 +150,9 @@ impl Model for Register {
     }
 }
 
-/// Reads and writes until `is_over`. Then checks the history of each key, and the total number of writes.
-async fn use_store(client: ShardClient<Store>, is_over: impl Fn() -> bool) {
+/// Reads and writes until `is_over`. Then checks the history of each key. Returns the number of its
+/// own puts, and the number of all writes that the store has applied.
+pub(crate) async fn use_store(client: ShardClient<Store>, is_over: impl Fn() -> bool) -> (u64, u64) {
     let (start, puts, histories) = (Instant::now(), Cell::new(0), RefCell::new(BTreeMap::<_, Vec<_>>::new()));
     let now = || start.elapsed().as_nanos() as u64;
     let call = async |number: u64, is_put| {
@@ -166,14 +175,15 @@ async fn use_store(client: ShardClient<Store>, is_over: impl Fn() -> bool) {
         }
     }))
     .await;
+    assert!(puts.get() > 0, "the client has written");
     for key in 0..puts.get() / 200 + 40 {
         call(key, false).await;
         assert_eq!(linearizability::check(&Register, &histories.borrow()[&key]), Ok(()), "key {key}");
     }
     let shards = client.query_all(Query::Range { prefix: "".into(), after: None }).await.unwrap();
     let applied: u64 = shards.iter().map(|shard| shard.revision).sum();
-    assert_eq!(applied, puts.get(), "each put was applied exactly once");
     println!("{applied} puts");
+    (puts.get(), applied)
 }
 
 /// Replaces one group after the other, and kills a node while the shards move.
@@ -200,7 +210,8 @@ fn nothing_is_lost_repeated_or_stale_while_groups_are_replaced_and_nodes_are_kil
     let client = system.block_on(connect_sharded(addresses(&cluster), config)).unwrap();
     thread::scope(|scope| {
         let operator = scope.spawn(|| replace_groups(&mut cluster, rounds));
-        system.block_on(use_store(client, || operator.is_finished()));
+        let (puts, applied) = system.block_on(use_store(client, || operator.is_finished()));
+        assert_eq!(applied, puts, "each put was applied exactly once");
     });
     let map: ShardMap = serde_json::from_str(&raftctl(&cluster, "shard list --json").unwrap()).unwrap();
     assert!(map.groups.keys().map(|group| u64::from(group.0)).eq(rounds + 1..=rounds + 8));

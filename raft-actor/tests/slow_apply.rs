@@ -29,7 +29,7 @@ use raft_actor_testkit::{Cluster, SimNode, SimRuntime, seeds};
 use crate::support::{Sum, simulate};
 
 /// Longer than the longest election timeout.
-const BLOCKED: Duration = Duration::from_secs(1);
+const BLOCKED: Duration = Duration::from_secs(3);
 
 /// A state machine that blocks its thread. The commands contain the time in milliseconds. Each restore takes
 /// [`BLOCKED`].
@@ -87,7 +87,11 @@ impl Nodes {
         let restores = Arc::<AtomicU64>::default();
         let counter = restores.clone();
         let new_state = move || Blocking { restores: counter.clone() };
-        let mut cluster = Cluster::new(Arc::new(TokioRuntime::current()), 3, config(), new_state);
+        // A busy machine must not cause an election.
+        let mut config = config();
+        (config.election_timeout_min, config.election_timeout_max) = (BLOCKED / 2, BLOCKED * 2 / 3);
+        config.request_timeout = BLOCKED * 10;
+        let mut cluster = Cluster::new(Arc::new(TokioRuntime::current()), 3, config, new_state);
         for id in (1..=3).map(NodeId) {
             cluster.start_node(id, new_runtime()).await.expect("the node starts");
         }
@@ -131,7 +135,7 @@ async fn a_slow_command_causes_no_election() {
 #[tokio::test]
 async fn many_commands_that_are_slow_together_cause_no_election() {
     check_leader(async |nodes| {
-        let writes = join_all((0..500).map(|_| nodes.node(nodes.leader).write(2))).await;
+        let writes = join_all((0..500).map(|_| nodes.node(nodes.leader).write(6))).await;
         assert!(writes.iter().all(Result::is_ok), "{:?}", writes.iter().find(|outcome| outcome.is_err()));
     })
     .await;

@@ -5,6 +5,7 @@ mod endpoint;
 mod fuzz;
 mod groups;
 mod guard;
+mod ports;
 mod requests;
 mod settings;
 mod shutdown;

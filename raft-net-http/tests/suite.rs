@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     sync::{Arc, Condvar, Mutex, PoisonError},
     time::Duration,
 };
@@ -66,7 +66,7 @@ impl TransportFixture for Http {
         self.stop(node).await;
         let inbox = Arc::new(Freezing { inbox, is_frozen: Mutex::default(), thawed: Condvar::new() });
         let endpoint = Endpoint::new(CLUSTER, node, inbox.clone());
-        let address = self.addresses.get(&node).copied().unwrap_or(([127, 0, 0, 1], 0).into());
+        let address = self.addresses.get(&node).copied().unwrap_or_else(crate::ports::reserve);
         let server = match self.has_tls {
             true => Server::start_with_tls(address, &endpoint, tls(CLUSTER, node)),
             false => Server::start_at(address, endpoint.routes()),
@@ -91,9 +91,7 @@ impl TransportFixture for Http {
     }
 
     fn nowhere(&self) -> String {
-        // Bind a free port and close it again, so that no server listens there.
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.local_addr().unwrap().to_string()
+        crate::ports::reserve().to_string()
     }
 
     fn connect_deadline(&self) -> Duration {

@@ -41,10 +41,11 @@ async fn peer<F>(then: impl FnOnce(WebSocketStream<TcpStream>) -> F + Send + 'st
 where
     F: Future<Output = ()> + Send,
 {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = tokio::net::TcpListener::bind(crate::ports::reserve()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
+        drop(listener);
         #[expect(clippy::result_large_err, reason = "tungstenite requires this type")]
         let answer = |_: &Request, mut response: Response| {
             response.headers_mut().insert("raft-from-node", HeaderValue::from(2));

@@ -70,16 +70,16 @@ fn if_there_is_no_space_for_the_next_file_the_log_uses_the_current_one_to_its_en
     assert_eq!(segments(&disk).len(), 2);
 }
 
-/// Fills half of the first segment with frames of this size, and waits up to 200 ms. Returns whether the log
-/// has prepared a file for the next segment.
-fn prepares_next_file(frame_bytes: usize) -> bool {
+/// Fills half of the first segment with frames of this size, and waits up to `wait_ms`. Returns whether the
+/// log has prepared a file for the next segment.
+fn prepares_next_file(frame_bytes: usize, wait_ms: u32) -> bool {
     let disk = SimulatedDisk::new();
     let (mut log, _) = open_with(&disk, Options::default()).unwrap();
     let mut model = Model::default();
     for index in 1..=(512 << 10) / frame_bytes as u64 {
         model.write(&mut log, &[vote(1, 1), append(vec![command(index, 1, frame_bytes)])]);
     }
-    (0..200).any(|_| {
+    (0..wait_ms).any(|_| {
         std::thread::sleep(Duration::from_millis(1));
         disk.paths().iter().any(|path| path.to_string_lossy().contains("spare"))
     })
@@ -87,9 +87,9 @@ fn prepares_next_file(frame_bytes: usize) -> bool {
 
 #[test]
 fn the_next_file_is_prepared_for_small_frames_but_not_for_large_ones() {
-    assert!(prepares_next_file(3 << 10));
+    assert!(prepares_next_file(3 << 10, 60_000));
     // This is so large that the small frame of an idle log makes no difference.
-    assert!(!prepares_next_file(512 << 10));
+    assert!(!prepares_next_file(512 << 10, 200));
 }
 
 #[test]

@@ -7,20 +7,20 @@ use std::{
     env,
     error::Error,
     io::{BufRead, BufReader, Read},
-    net::TcpListener,
     process::{Command, Stdio},
 };
 
 /// Runs `program` in a child process that executes only `test`, which must be the calling test. Interrupts
 /// the process when it is ready.
 fn check(test: &str, program: fn() -> Result<(), Box<dyn Error>>) -> Result<(), Box<dyn Error>> {
-    if env::var_os("ADDRESS").is_some() {
+    if env::var_os("CHILD_OF_TEST").is_some_and(|parent| parent == test) {
         return program();
     }
-    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let address = crate::ports::reserve().to_string();
     let directory = tempfile::tempdir()?;
     let mut child = Command::new(env::current_exe()?)
         .args(["--nocapture", "--exact", test])
+        .env("CHILD_OF_TEST", test)
         .env("ADDRESS", &address)
         .current_dir(directory.path())
         .stdout(Stdio::piped())

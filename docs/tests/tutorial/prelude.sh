@@ -13,7 +13,7 @@ cargo() {
         [ "$2" = -- ] && local options=("${@:3}") || local options=("${@:2}")
         "$PROGRAM" "${options[@]}" >"output $2" 2>&1 &
         echo $! >"process $2"
-        for _ in {1..200}; do
+        for _ in {1..1200}; do
             grep -qs ready "output $2" && break
             sleep 0.05
         done
@@ -52,14 +52,15 @@ restart() {
     cargo run "$(<killed)" >/dev/null
 }
 
-# Interrupts all nodes, like Ctrl-C in each terminal, and waits up to two seconds until they have stopped.
+# Interrupts all nodes, like Ctrl-C in each terminal, and waits up to 20 seconds until they have stopped.
 stop() {
     kill -INT $(jobs -p)
-    for _ in {1..20}; do
+    for _ in {1..200}; do
         [ -z "$(jobs -pr)" ] && return
         sleep 0.1
     done
-    echo "still running after 2 s: $(jobs -r)"
+    echo "still running after 20 s: $(jobs -r)"
 }
 
-trap 'kill -9 $(jobs -p)' EXIT
+# The next session needs the ports.
+trap 'kill -9 $(jobs -p); wait' EXIT

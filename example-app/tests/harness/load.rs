@@ -13,7 +13,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 
-use super::agent;
+use super::{agent, wait_until};
 
 /// A write that succeeded.
 #[derive(Clone, Debug)]
@@ -79,6 +79,13 @@ impl Load {
                 return Some(answered - moment);
             }
         }
+    }
+
+    /// Waits until `count` more writes are acknowledged.
+    pub(crate) fn wait_for_writes(&self, count: usize) {
+        let acknowledged = || self.record.lock().unwrap_or_else(PoisonError::into_inner).acknowledged.len();
+        let expected = acknowledged() + count;
+        wait_until(Duration::from_secs(60), "acknowledged writes", || acknowledged() >= expected);
     }
 
     /// Returns the results so far.

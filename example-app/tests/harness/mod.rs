@@ -9,10 +9,9 @@ use std::{
     collections::BTreeMap,
     ffi::OsString,
     fs::File,
-    net::TcpListener,
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -26,7 +25,8 @@ use tempfile::TempDir;
 
 /// A cluster whose nodes are processes. Dropping it kills all processes that still run.
 pub(crate) struct Cluster {
-    program: PathBuf,
+    /// The program that a node runs at its next start.
+    pub(crate) program: PathBuf,
     /// The command of the program that runs a node.
     pub(crate) subcommand: &'static str,
     directory: TempDir,
@@ -54,7 +54,7 @@ impl Cluster {
             program: program.as_ref().to_owned(),
             subcommand: "serve",
             directory: tempfile::tempdir().expect("a temporary directory can be created"),
-            ports: free_ports(nodes),
+            ports: (0..nodes).map(|_| crate::ports::reserve().port()).collect(),
             network: None,
             under: BTreeMap::new(),
             processes: (0..nodes).map(|_| None).collect(),
@@ -68,12 +68,7 @@ impl Cluster {
 
     /// Starts a cluster and waits until it has a leader.
     pub(crate) fn started(program: impl AsRef<Path>, nodes: usize) -> Cluster {
-        let mut cluster = Cluster::new(program, nodes);
-        for node in 1..=nodes {
-            cluster.start(node);
-        }
-        cluster.wait_for_leader(Duration::from_secs(20));
-        cluster
+        Cluster::growing(program, nodes, 0)
     }
 
     /// Starts a cluster of `first` nodes. Another `joining` nodes can be started and added later.
@@ -84,6 +79,8 @@ impl Cluster {
             cluster.start(node);
         }
         cluster.wait_for_leader(Duration::from_secs(20));
+        // A majority can elect a leader before the last node listens.
+        (1..=first).for_each(|node| cluster.wait_until_caught_up(node, Duration::from_secs(20)));
         cluster
     }
 
@@ -126,6 +123,10 @@ impl Cluster {
             None => Command::new(&self.program),
         };
         command.args(self.arguments(node)).env(EXIT_WITH_PARENT, "1").stdin(Stdio::piped());
+        if self.ports.len() > 1 {
+            // With the default timeouts, a busy machine causes elections, which fail the pending requests.
+            command.env("RAFT_ELECTION_TIMEOUT_MIN_MS", "1500").env("RAFT_ELECTION_TIMEOUT_MAX_MS", "2500");
+        }
         command
     }
 
@@ -178,6 +179,9 @@ impl Cluster {
         for node in self.nodes() {
             self.start(node);
         }
+        wait_until(Duration::from_secs(20), "all nodes to listen", || {
+            self.nodes().all(|node| TcpStream::connect(self.address(node)).is_ok())
+        });
     }
 
     /// Kills a node with SIGKILL, so it cannot clean up.
@@ -250,7 +254,7 @@ impl Cluster {
 
     /// Returns the status that a node reports.
     pub(crate) fn status(&self, node: usize) -> Option<NodeStatus> {
-        let agent = agent(Duration::from_millis(800));
+        let agent = agent(Duration::from_secs(3));
         let answer = agent.get(format!("http://{}/raft/v1/status", self.address(node))).call();
         answer.ok()?.body_mut().read_json().ok()
     }
@@ -368,16 +372,4 @@ pub(crate) fn wait_until(at_most: Duration, what: &str, mut holds: impl FnMut() 
 pub(crate) fn agent(timeout: Duration) -> ureq::Agent {
     let config = ureq::Agent::config_builder().timeout_global(Some(timeout));
     config.http_status_as_error(false).proxy(None).build().into()
-}
-
-/// Returns free ports below the range that the system assigns to clients, so that a restarted node can use
-/// its port again.
-fn free_ports(count: usize) -> Vec<u16> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let first = 15_000 + u16::try_from(std::process::id() % 500).expect("the number is below 500") * 20;
-    let candidates = std::iter::repeat_with(|| first + NEXT.fetch_add(1, Ordering::Relaxed));
-    let free = candidates.take(5_000).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    let ports: Vec<u16> = free.take(count).collect();
-    assert_eq!(ports.len(), count, "there are enough free ports");
-    ports
 }

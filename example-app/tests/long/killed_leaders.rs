@@ -1,9 +1,6 @@
 //! Leaders that are killed many times while clients write.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{
     PROGRAM,
@@ -42,7 +39,7 @@ fn two_nodes_and_a_witness_lose_no_acknowledged_write() {
         let gap = load.first_answer_after(killed, Duration::from_secs(20));
         gaps.push(gap.expect("the other node and the witness accept writes"));
         // Writes that are acknowledged now are only on the other full node and on the witness.
-        thread::sleep(Duration::from_millis(300));
+        load.wait_for_writes(50);
         cluster.start(leader);
         cluster.wait_until_caught_up(leader, Duration::from_secs(20));
     }
@@ -53,7 +50,6 @@ fn two_nodes_and_a_witness_lose_no_acknowledged_write() {
         assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]), "node {node}");
         assert_eq!(audit.found, record.acknowledged.len(), "node {node}");
     }
-    assert!(record.acknowledged.len() > 50 * KILLS, "clients have sent enough writes for this test");
     assert_eq!(record.stale_reads, Vec::<String>::new());
     wait_until(Duration::from_secs(20), "the witness to compact its log", || {
         cluster.status(WITNESS).is_some_and(|status| status.first_index.0 > 200)

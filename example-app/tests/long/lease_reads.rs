@@ -29,7 +29,7 @@ fn a_lease_read_returns_every_acknowledged_write() {
     let mut cluster = Cluster::new(PROGRAM, 3);
     cluster.flags = ["--lease-reads", "true"].map(str::to_owned).to_vec();
     cluster.nodes().for_each(|node| cluster.start(node));
-    cluster.wait_for_leader(Duration::from_secs(20));
+    cluster.nodes().for_each(|node| cluster.wait_until_caught_up(node, Duration::from_secs(20)));
     for round in 0..20 {
         let value = round.to_string();
         assert_eq!(cluster.put(1 + round % 3, "key", &value).0, 200);

@@ -25,6 +25,10 @@ fn watch(addresses: &[String], first_node: usize, last: &AtomicI64) -> Vec<i64> 
     let (mut seen, mut next) = (Vec::new(), 2);
     let agent = agent(Duration::from_secs(3));
     for address in addresses.iter().cycle().skip(first_node) {
+        // The last change can arrive before `last` is known.
+        if (1..next).contains(&last.load(Ordering::Relaxed)) {
+            break;
+        }
         let request =
             json!({ "create_request": { "key": "AA==", "range_end": "AA==", "start_revision": next } });
         let Ok(answer) = agent.post(format!("http://{address}/v3/watch")).send(request.to_string()) else {

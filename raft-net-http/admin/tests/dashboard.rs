@@ -49,8 +49,15 @@ impl Browser {
         };
         let profile = tempfile::tempdir().expect("a directory");
         let directory = format!("--user-data-dir={}", profile.path().display());
-        let options =
-            ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--disable-background-networking", "--disable-component-update", &directory];
+        let options = [
+            "--headless=new",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--disable-background-networking",
+            "--disable-component-update",
+            &directory,
+        ];
         let capabilities = json!({
             "goog:chromeOptions": { "args": options },
             "goog:loggingPrefs": { "browser": "ALL" },

@@ -8,4 +8,6 @@ mod events;
 mod groups;
 mod health;
 mod metrics;
+#[path = "../../tests/ports.rs"]
+mod ports;
 mod support;

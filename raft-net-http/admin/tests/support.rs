@@ -134,7 +134,8 @@ impl Nodes {
             [] => builder.join(),
             _ => builder.members(members.iter().map(|id| (NodeId(*id as u64), self.address(*id)))),
         };
-        let builder = builder.storage(MemoryLog::new()).snapshots(MemorySnapshots::default());
+        let builder =
+            builder.storage(MemoryLog::new()).snapshots(MemorySnapshots::default()).config(config());
         System::new().block_on(builder.start()).expect("the group can start")
     }
 
@@ -152,7 +153,7 @@ impl Nodes {
     }
 
     fn listen(count: usize, joining: usize, certificates: Option<TempDir>) -> Nodes {
-        let listeners = (0..count + joining).map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
+        let listeners = (0..count + joining).map(|_| TcpListener::bind(crate::ports::reserve()).unwrap());
         let listeners: Vec<TcpListener> = listeners.collect();
         let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());
         Nodes {
@@ -177,7 +178,8 @@ impl Nodes {
             true => builder.join(),
             false => builder.members(members),
         };
-        let builder = builder.storage(MemoryLog::new()).snapshots(MemorySnapshots::default()).config(quick());
+        let builder =
+            builder.storage(MemoryLog::new()).snapshots(MemorySnapshots::default()).config(config());
         let transport = HttpTransport::new(CLUSTER, node_id);
         let tls = self
             .certificates
@@ -318,11 +320,10 @@ impl Drop for Nodes {
     }
 }
 
-/// Returns settings with short timeouts, so that a new cluster soon has a leader.
-fn quick() -> Config {
+/// Returns settings with long election timeouts, so that a busy machine causes no election.
+fn config() -> Config {
     let mut config = Config::default();
-    config.heartbeat_interval = Duration::from_millis(20);
-    config.election_timeout_min = Duration::from_millis(100);
-    config.election_timeout_max = Duration::from_millis(200);
+    config.election_timeout_min = Duration::from_millis(1500);
+    config.election_timeout_max = Duration::from_millis(2500);
     config
 }

@@ -4,10 +4,8 @@
 
 use std::{
     fs::{self, File},
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus},
-    sync::atomic::{AtomicU32, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -41,11 +39,11 @@ impl Cluster<'_> {
         variables: &'a [(&'a str, &'a str)],
     ) -> Cluster<'a> {
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let addresses = (0..4).map(|_| crate::ports::reserve().to_string()).collect();
         let processes = (0..4).map(|_| None).collect();
         let certificates = with_tls.then(|| directory.path().join("certs"));
         certificates.as_deref().map(create_credentials);
-        let mut cluster =
-            Cluster { program, variables, directory, addresses: free_addresses(), processes, certificates };
+        let mut cluster = Cluster { program, variables, directory, addresses, processes, certificates };
         (1..=3).for_each(|node| cluster.start(node));
         let summary = cluster.done(1, &["health", "--wait", "1m"]);
         assert!(summary.contains("can lose one node."), "{summary}");
@@ -57,6 +55,9 @@ impl Cluster<'_> {
         let mut command = Command::new(self.program[0]);
         command
             .args(&self.program[1..])
+            // With the default timeouts, a busy machine causes elections, which fail the pending requests.
+            .env("RAFT_ELECTION_TIMEOUT_MIN_MS", "1500")
+            .env("RAFT_ELECTION_TIMEOUT_MAX_MS", "2500")
             .envs(self.variables.iter().copied())
             .env("RAFT_NODE_ID", node.to_string())
             .env("RAFT_ADDRESS", &self.addresses[node - 1])
@@ -144,17 +145,6 @@ impl Drop for Cluster<'_> {
             }
         }
     }
-}
-
-/// Returns four free addresses. Their ports are below the range that the system assigns to clients, so that
-/// no connection takes a port before its node starts.
-fn free_addresses() -> Vec<String> {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    let first = 20_000 + std::process::id() % 1000 * 10 + GIVEN.fetch_add(4, Ordering::Relaxed);
-    let addresses = (first..32_000).map(|port| format!("127.0.0.1:{port}"));
-    let free: Vec<String> = addresses.filter(|address| TcpListener::bind(address).is_ok()).take(4).collect();
-    assert_eq!(free.len(), 4, "there are enough free ports");
-    free
 }
 
 /// Writes the certificates of four nodes, and a token for each role.

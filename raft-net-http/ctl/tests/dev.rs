@@ -6,12 +6,13 @@ use std::{
 };
 
 /// Prints the role of the node, and waits for SIGTERM.
-const SCRIPT: &str = "echo \"$RAFT_NODE_ID {node} $RAFT_ADDRESS $RAFT_MEMBERS\"; trap 'exit 0' TERM; \
+const SCRIPT: &str = "trap 'exit 0' TERM; echo \"$RAFT_NODE_ID {node} $RAFT_ADDRESS $RAFT_MEMBERS\"; \
                       while :; do sleep 0.05; done";
 
 struct Supervisor {
     process: Child,
     output: Lines<BufReader<ChildStdout>>,
+    _directory: tempfile::TempDir,
 }
 
 impl Supervisor {
@@ -25,7 +26,7 @@ impl Supervisor {
             .spawn()
             .expect("the program can start");
         let output = BufReader::new(process.stdout.take().expect("the output is piped")).lines();
-        Supervisor { process, output }
+        Supervisor { process, output, _directory: directory }
     }
 
     /// Reads lines until each of `expected` was part of one. Their order does not matter, because the nodes

@@ -1,6 +1,6 @@
 //! Exit codes and error messages.
 
-use std::{fs, net::TcpListener};
+use std::fs;
 
 use crate::{run, support::Nodes};
 
@@ -15,9 +15,7 @@ fn failure(nodes: &str, arguments: &[&str]) -> (u8, String) {
 fn every_kind_of_failure_has_an_exit_code() {
     let (code, error) = failure("127.0.0.1:1", &["explode"]);
     assert!(code == 2 && error.contains("unrecognized subcommand"), "{error}");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
-    let unused = listener.local_addr().expect("the listener has an address").to_string();
-    drop(listener);
+    let unused = crate::ports::reserve().to_string();
     let (code, error) = failure(&unused, &["status"]);
     assert!(
         code == 3 && error.contains(&unused) && error.ends_with("name another one with --node"),

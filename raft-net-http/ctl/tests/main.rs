@@ -6,6 +6,8 @@ mod commands;
 mod dev;
 mod errors;
 mod groups;
+#[path = "../../tests/ports.rs"]
+mod ports;
 #[path = "../../admin/tests/support.rs"]
 #[allow(dead_code, reason = "the tests of raft-actor-admin use more of it")]
 mod support;

@@ -82,7 +82,11 @@ async fn impossible_membership_changes_are_rejected() {
 #[actix_web::test]
 async fn a_follower_catches_up_before_it_answers_about_members() {
     let runtime: SharedRuntime = Arc::new(ActixRuntime::new(1).expect("a thread can start"));
-    let cluster = Cluster::start(runtime, 3, quick(), || Sessions::new(Store::default())).await;
+    // A busy machine must not cause an election.
+    let mut config = quick();
+    config.election_timeout_min = Duration::from_millis(1500);
+    config.election_timeout_max = Duration::from_millis(2500);
+    let cluster = Cluster::start(runtime, 3, config, || Sessions::new(Store::default())).await;
     let cluster = cluster.expect("the cluster can start");
     let leader = cluster.leader().await;
     let follower = *cluster.nodes().keys().find(|node| **node != leader).expect("there are three nodes");
