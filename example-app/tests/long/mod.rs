@@ -1,4 +1,4 @@
-//! Tests that take longer than two seconds each.
+//! Tests that take longer than a few seconds each.
 
 mod clients;
 mod connections;
@@ -9,6 +9,7 @@ mod lost_majority;
 mod simulate;
 mod torture;
 mod traces;
+mod upgrade;
 mod watches;
 
 use super::{PROGRAM, harness, membership};

@@ -1,0 +1,280 @@
+//! Rolling upgrades under load. `OLD_EXAMPLE_APP` names the binary of the last release.
+
+use std::{env, fs, path::PathBuf, thread, time::Duration};
+
+use actix_web::rt::System;
+use example_app::sharded::{Query, Store};
+use raft_actor::{ClientConfig, Role, shards::shard_of};
+use raft_actor_client::{NodeStatus, connect_sharded};
+use serde_json::{Value, json};
+
+use crate::{
+    PROGRAM,
+    harness::{Cluster, load::Load, wait_until},
+    sharded::{addresses, raftctl, repeat, use_store},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const SHARDS: u32 = 4;
+/// The key that the session writes. It is also valid base64, which the plain store needs.
+const KEY: &str = "a2V5";
+
+#[derive(Clone, Copy, Debug)]
+enum Release {
+    Old,
+    New,
+}
+
+impl Release {
+    fn program(self) -> PathBuf {
+        match self {
+            Release::Old => env::var_os("OLD_EXAMPLE_APP").expect("OLD_EXAMPLE_APP is set").into(),
+            Release::New => PROGRAM.into(),
+        }
+    }
+}
+
+/// Three nodes, and a session that stays open during the whole upgrade.
+struct Upgrade {
+    cluster: Cluster,
+    /// The shard of [`KEY`], if the cluster is sharded.
+    shard: Option<u32>,
+    /// For each Raft group that runs on all nodes, the option of `raftctl` that selects it.
+    groups: &'static [&'static str],
+    next_group: u32,
+    session: String,
+    /// The revision that each write of the session has returned.
+    revisions: Vec<Value>,
+}
+
+impl Upgrade {
+    fn start(is_sharded: bool) -> Upgrade {
+        let binary = |release: Release| fs::read(release.program()).expect("the binary exists");
+        assert!(binary(Release::Old) != binary(Release::New), "OLD_EXAMPLE_APP is another build");
+        let mut cluster = Cluster::new(Release::Old.program(), 3);
+        let mut flags = "--trailing-entries 0 --snapshot-chunk-bytes 4096 --segment-bytes 65536".to_owned();
+        if is_sharded {
+            cluster.subcommand = "serve-sharded";
+            flags += &format!(" --groups 2 --shards {SHARDS}");
+        }
+        cluster.flags = flags.split(' ').map(str::to_owned).collect();
+        cluster.nodes().for_each(|node| cluster.start(node));
+        let mut upgrade = Upgrade {
+            cluster,
+            shard: is_sharded.then(|| shard_of(KEY.as_bytes(), SHARDS).0),
+            groups: if is_sharded { &[" --group 0", " --group 1", " --group 2"] } else { &[""] },
+            next_group: 3,
+            session: String::new(),
+            revisions: Vec::new(),
+        };
+        upgrade.wait_until_healthy();
+        let path = if is_sharded { "/raft/v1/session" } else { "/raft/session" };
+        let opened = upgrade.post(1, path, &[], &json!({}));
+        upgrade.session = opened["session"].to_string().replace('"', "");
+        upgrade
+    }
+
+    /// Upgrades all nodes, and downgrades one of them on the way.
+    fn run(&mut self) {
+        self.write_with_leader(1);
+        // The other two nodes run the old release, so the snapshots come from it.
+        self.restart_behind(3, Release::New);
+        self.use_mixed_cluster(1, 3);
+        self.restart(2, "KILL", Release::New);
+        // Here, they come from the new release.
+        self.restart_behind(1, Release::Old);
+        self.use_mixed_cluster(1, 2);
+        // The old release opens a log and snapshots that the new one has written.
+        self.restart(3, "TERM", Release::Old);
+        self.use_mixed_cluster(3, 2);
+        for node in [1, 3] {
+            self.restart(node, "TERM", Release::New);
+            self.write_with_leader(node);
+        }
+        self.cluster.restart();
+        self.wait_until_healthy();
+        self.write_with_leader(2);
+        for (sequence, revision) in (1..).zip(&self.revisions) {
+            assert_eq!(self.write(sequence % 3 + 1, sequence), *revision, "write {sequence} is remembered");
+        }
+    }
+
+    fn use_mixed_cluster(&mut self, old: usize, new: usize) {
+        self.write_with_leader(old);
+        self.write_with_leader(new);
+        let Some(shard) = self.shard else { return };
+        // Each of these groups runs on one node. So the shard crosses from one release to the other, and the
+        // other nodes must route its requests over the network.
+        let (on_old, on_new) = (self.next_group, self.next_group + 1);
+        self.next_group += 2;
+        repeat(&self.cluster, &format!("shard join {on_old} --members {old}"));
+        repeat(&self.cluster, &format!("shard join {on_new} --members {new}"));
+        for group in [on_old, on_new, on_old] {
+            repeat(&self.cluster, &format!("shard move {shard} {group}"));
+            let found = repeat(&self.cluster, &format!("shard find {KEY}"));
+            assert!(found.ends_with(&format!("in group {group}.\n")), "{found}");
+            self.write_through_each_node();
+        }
+        repeat(&self.cluster, &format!("shard leave {on_old}"));
+        // Both releases lead a change of the shard map.
+        self.lead(old);
+        repeat(&self.cluster, &format!("shard leave {on_new}"));
+    }
+
+    fn restart(&mut self, node: usize, signal: &str, release: Release) {
+        let status = self.cluster.signal(node, signal);
+        assert_eq!(status.success(), signal == "TERM", "node {node}: {status}");
+        self.start_node(node, release);
+    }
+
+    /// Restarts a node after the others have compacted their logs, so that it needs a snapshot of each group.
+    fn restart_behind(&mut self, node: usize, release: Release) {
+        assert!(self.cluster.signal(node, "TERM").success());
+        let others = [node % 3 + 1, (node + 1) % 3 + 1];
+        // A new leader appends an entry, so the node falls behind in idle groups, too.
+        others.iter().for_each(|other| self.lead(*other));
+        for group in self.groups {
+            let missed = self.status(others[1], group).last_index;
+            wait_until(TIMEOUT, "log compaction", || {
+                // The command reports an error for the stopped node.
+                let _ = raftctl(&self.cluster, &format!("snapshot{group}"));
+                others.iter().all(|other| self.status(*other, group).first_index > missed)
+            });
+        }
+        let received = |cluster: &Cluster| cluster.log(node).matches("snapshot received").count();
+        let expected = received(&self.cluster) + self.groups.len();
+        self.start_node(node, release);
+        wait_until(TIMEOUT, "a snapshot of each group", || received(&self.cluster) >= expected);
+    }
+
+    fn start_node(&mut self, node: usize, release: Release) {
+        println!("node {node} starts: {release:?}");
+        self.cluster.program = release.program();
+        self.cluster.start(node);
+        self.wait_until_healthy();
+    }
+
+    fn wait_until_healthy(&self) {
+        for group in self.groups {
+            repeat(&self.cluster, &format!("health{group}"));
+        }
+    }
+
+    fn status(&self, node: usize, group: &str) -> NodeStatus {
+        let mut status = Value::Null;
+        wait_until(TIMEOUT, &format!("the status of node {node}"), || {
+            let report = repeat(&self.cluster, &format!("status --json{group}"));
+            let mut report: Value = serde_json::from_str(&report).expect("the output is JSON");
+            status = report["nodes"][node.to_string()]["status"].take();
+            !status.is_null()
+        });
+        serde_json::from_value(status).expect("the status is valid")
+    }
+
+    /// Makes a node the leader of all groups.
+    fn lead(&self, node: usize) {
+        for group in self.groups {
+            wait_until(TIMEOUT, &format!("node {node} to lead"), || {
+                // The command fails if the node leads already, or during an election.
+                let _ = raftctl(&self.cluster, &format!("leader move {node}{group}"));
+                self.status(node, group).role == Role::Leader
+            });
+        }
+    }
+
+    /// Makes both followers forward a write to `leader`. Starts again if an election interferes.
+    fn write_with_leader(&mut self, leader: usize) {
+        let terms = |upgrade: &Upgrade| -> Option<Vec<_>> {
+            let statuses = upgrade.groups.iter().map(|group| upgrade.status(leader, group));
+            statuses.map(|status| (status.role == Role::Leader).then_some(status.term)).collect()
+        };
+        wait_until(TIMEOUT, &format!("writes while node {leader} leads"), || {
+            self.lead(leader);
+            let before = terms(self);
+            self.write_through_each_node();
+            before.is_some() && before == terms(self)
+        });
+    }
+
+    /// Each node gets a retry of the last write, and then a new write.
+    fn write_through_each_node(&mut self) {
+        for node in self.cluster.nodes() {
+            let last = self.revisions.len();
+            if let Some(revision) = self.revisions.last() {
+                assert_eq!(self.write(node, last), *revision, "node {node} recognizes write {last}");
+            }
+            self.revisions.push(self.write(node, last + 1));
+        }
+    }
+
+    /// Writes [`KEY`] in the session, and returns the revision.
+    fn write(&self, node: usize, sequence: usize) -> Value {
+        let headers = [("raft-session", self.session.clone()), ("raft-sequence", sequence.to_string())];
+        let put = json!({ "key": KEY, "value": KEY });
+        let (path, body, revision) = match self.shard {
+            Some(_) => ("/raft/v1/write", json!({ "put": put }), "/revision"),
+            None => ("/v3/kv/put", put, "/header/revision"),
+        };
+        let response = self.post(node, path, &headers, &body);
+        response.pointer(revision).unwrap_or_else(|| panic!("no revision in {response}")).clone()
+    }
+
+    /// Sends an idempotent request to one node, and retries while the node is unavailable.
+    fn post(&self, node: usize, path: &str, headers: &[(&str, String)], body: &Value) -> Value {
+        let shard = self.shard.map(|shard| ("raft-shard", shard.to_string()));
+        let mut text = String::new();
+        wait_until(TIMEOUT, &format!("node {node} to serve {path}"), || {
+            let mut request = self.cluster.agent.post(format!("http://{}{path}", self.cluster.address(node)));
+            for (name, value) in headers.iter().chain(&shard) {
+                request = request.header(*name, value);
+            }
+            let Ok(mut response) = request.send_json(body) else { return false };
+            text = response.body_mut().read_to_string().expect("the response is text");
+            assert!(matches!(response.status().as_u16(), 200 | 503 | 504), "node {node}: {text}");
+            response.status() == 200
+        });
+        serde_json::from_str(&text).expect("the response is JSON")
+    }
+}
+
+#[test]
+#[ignore = "needs the binary of the last release in OLD_EXAMPLE_APP; run `.ci/run upgrades`"]
+fn a_rolling_upgrade_loses_no_write_and_applies_none_twice() {
+    let mut upgrade = Upgrade::start(false);
+    let load = Load::start(&addresses(&upgrade.cluster), 6, Duration::from_millis(5));
+    load.wait_for_writes(200);
+    upgrade.run();
+    load.wait_for_writes(200);
+    let (record, cluster) = (load.stop(), &upgrade.cluster);
+    println!("{} writes acknowledged, {} unknown", record.acknowledged.len(), record.unknown.len());
+    for node in cluster.nodes() {
+        let audit = cluster.audit(node, &record);
+        assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]), "node {node}");
+        let (_, version, _) = cluster.contents(node, None)["key"];
+        assert_eq!(version, upgrade.revisions.len() as i64, "each write of the session was applied once");
+    }
+    assert_eq!(record.stale_reads, Vec::<String>::new());
+    assert!(cluster.are_identical().1, "all nodes have the same data");
+}
+
+#[test]
+#[ignore = "needs the binary of the last release in OLD_EXAMPLE_APP; run `.ci/run upgrades`"]
+fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
+    let (mut upgrade, system) = (Upgrade::start(true), System::new());
+    let connect = |nodes| {
+        let config = ClientConfig::default().with_deadline(TIMEOUT);
+        system.block_on(connect_sharded::<Store>(nodes, config)).expect("the client connects")
+    };
+    let client = connect(addresses(&upgrade.cluster));
+    let (puts, applied) = thread::scope(|scope| {
+        let operator = scope.spawn(|| upgrade.run());
+        system.block_on(use_store(client, || operator.is_finished()))
+    });
+    assert_eq!(applied, puts + upgrade.revisions.len() as u64, "each put was applied exactly once");
+    let [first, second, third] = [1, 2, 3].map(|node| {
+        let client = connect(vec![upgrade.cluster.address(node)]);
+        let all = client.query_all(Query::Range { prefix: "".into(), after: None });
+        system.block_on(all).expect("the node serves reads")
+    });
+    assert!(first == second && first == third, "all nodes have the same data");
+}
