@@ -3,6 +3,9 @@
 # Nothing in the main workspace builds these.
 separate_workspaces=(*/benches/*/Cargo.toml */fuzz/Cargo.toml docs/sqlite/Cargo.toml)
 
+# With an example among the targets, cargo resolves features as for the lints, and reuses their dependencies.
+documented=(--lib --bin raft-storage --bin mutants --example torture)
+
 # Makes the lock file of a separate workspace from the main one, so that both use the same versions.
 lock_as_the_workspace() {
     local lock=${1%toml}lock
@@ -57,7 +60,7 @@ step_packages() {
 }
 
 step_rustdoc() {
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --all-features --no-deps --locked
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --all-features --no-deps --locked "${documented[@]}"
 }
 
 step_book() {

@@ -6,11 +6,10 @@ release=$cache/release-${release_commit:0:8}-rust-$(rustc --version | cut -d' ' 
 libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
     raftctl)
 
-# describe_api CARGO MANIFEST: writes the API of all libraries to `doc/*.json` in the target directory.
+# describe_api CARGO OPTIONS...: writes the API of all libraries to `doc/*.json` in the target directory.
 # cargo-semver-checks can do this itself, but builds the dependencies again for each library.
 describe_api() {
-    RUSTDOC=$PWD/.ci/rustdoc-json \
-        "$1" doc --quiet --manifest-path "$2" --workspace --all-features --no-deps --locked
+    RUSTDOC=$PWD/.ci/rustdoc-json "$1" doc --quiet --workspace --all-features --no-deps --locked "${@:2}"
 }
 
 # Prints the features of each library, and the features that they enable. rustdoc's JSON lacks them.
@@ -25,7 +24,7 @@ build_release() {
     mkdir "$release/source"
     git archive "$release_commit" | tar -x -C "$release/source"
     cargo_once build --quiet --locked --manifest-path "$release/source/Cargo.toml" --bin example-app
-    describe_api cargo_once "$release/source/Cargo.toml"
+    describe_api cargo_once --manifest-path "$release/source/Cargo.toml"
     cp "$scratch/target/debug/example-app" "$scratch"/target/doc/*.json "$release"
 }
 
@@ -44,7 +43,7 @@ step_semver() {
 
     # cargo would not run rustdoc if its HTML were up to date.
     rm -rf "$CARGO_TARGET_DIR/doc"
-    describe_api cargo Cargo.toml
+    describe_api cargo "${documented[@]}"
     local library broken=
     for library in "${libraries[@]//-/_}"; do
         echo "    $library"
