@@ -220,9 +220,10 @@ async fn refused<S: BatchStateMachine<Command: Clone>>(address: String, options:
 #[tokio::test]
 async fn a_client_that_cannot_connect_learns_the_reason() {
     let (node, server) = start(CLUSTER, RequestGuard::local()).await;
-    let options = || ClientConfig::default().with_deadline(Duration::from_millis(500)).into();
-    let unused = refused::<Words>("127.0.0.1:1".into(), options()).await;
-    assert!(unused.starts_with("127.0.0.1:1: ") && unused.contains("refused"), "{unused}");
+    let options = || ClientConfig::default().with_deadline(Duration::from_secs(3)).into();
+    let nowhere = crate::ports::reserve();
+    let unused = refused::<Words>(nowhere.to_string(), options()).await;
+    assert!(unused.starts_with(&format!("{nowhere}: ")) && unused.contains("refused"), "{unused}");
     let no_api = Server::start(&Endpoint::new(CLUSTER, TWO, node.inbox()));
     let reason = refused::<Words>(no_api.address(), options()).await;
     assert!(reason.contains("(HTTP 404)") && reason.contains("mount `raft_net_http::Api`"), "{reason}");
@@ -283,7 +284,7 @@ async fn a_proxy_that_fails_after_it_has_passed_a_write_on_does_not_double_the_w
     assert_eq!(client.write(Command::Add("one".into())).await, Ok(1));
     assert_eq!(words(&node).await, ["one"]);
 
-    let config = ClientConfig::default().with_deadline(Duration::from_millis(500));
+    let config = ClientConfig::default().with_deadline(Duration::from_secs(3));
     let client: Client<Words> = connect([start_proxy(&server, u32::MAX)], config).await.unwrap();
     assert_eq!(client.write(Command::Add("two".into())).await, Err(ClientError::Unknown));
     assert_eq!(words(&node).await, ["one", "two"], "the status 503 proves nothing");
@@ -298,7 +299,7 @@ async fn an_operator_repeats_a_write_without_doubling_it() {
         spawn_blocking(move || operator.write(&json!({ "Add": "one" })))
     };
     assert_eq!(write(3, PATIENCE).await.unwrap().unwrap(), json!(1));
-    let error = write(u32::MAX, Duration::from_millis(500)).await.unwrap().expect_err("every answer is lost");
+    let error = write(u32::MAX, Duration::from_secs(3)).await.unwrap().expect_err("every answer is lost");
     assert!(matches!(error, raft_actor_client::ClientError::Unknown { .. }), "{error}");
     assert_eq!(words(&node).await, ["one", "one"]);
     node.shutdown().await;

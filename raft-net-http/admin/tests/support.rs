@@ -321,7 +321,7 @@ impl Drop for Nodes {
 }
 
 /// Returns settings with long election timeouts, so that a busy machine causes no election.
-fn config() -> Config {
+pub(crate) fn config() -> Config {
     let mut config = Config::default();
     config.election_timeout_min = Duration::from_millis(1500);
     config.election_timeout_max = Duration::from_millis(2500);

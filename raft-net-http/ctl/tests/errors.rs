@@ -2,7 +2,12 @@
 
 use std::fs;
 
-use crate::{run, support::Nodes};
+use raft_actor::NodeId;
+
+use crate::{
+    run,
+    support::{Nodes, config},
+};
 
 /// Returns the exit code and the message of a command that must fail.
 #[track_caller]
@@ -55,6 +60,13 @@ fn a_voter_stays_if_the_rest_could_not_commit_anything() {
     nodes.stop(dead);
     let silent = format!("Node {dead} does not respond.");
     nodes.wait_until("the node to be missed", |cluster| cluster.summary.contains(&silent));
+    // The leader counts on a node for an election timeout after its last response.
+    nodes.wait_until("the leader to miss it", |cluster| {
+        let status = cluster.nodes[&NodeId(leader as u64)].status.as_ref();
+        let peer = status.and_then(|status| status.peers.get(&NodeId(dead as u64)));
+        let timeout = config().election_timeout_max.as_millis() as u64;
+        peer.is_some_and(|peer| peer.last_contact_ms.is_none_or(|silence| silence > timeout))
+    });
     for command in ["remove", "demote"] {
         let (code, error) = failure(&nodes.address(leader), &["member", command, &alive.to_string()]);
         assert!(code == 1 && error.contains("too few voters respond") && error.contains(&silent), "{error}");
