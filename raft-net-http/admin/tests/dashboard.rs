@@ -124,7 +124,11 @@ impl Browser {
         let urls = "return performance.getEntriesByType('resource').map(entry => entry.name)
             .filter(name => !name.startsWith(location.origin + '/raft/'))";
         assert_eq!(self.run(urls), json!([]), "the page loads only its own files");
-        assert_eq!(self.command("se/log", &json!({ "type": "browser" })), json!([]), "the console is empty");
+        // On a busy machine, the browser's own start page reports a slow network.
+        let log = self.command("se/log", &json!({ "type": "browser" }));
+        let messages = log.as_array().expect("the log is a list").iter().map(|entry| &entry["message"]);
+        let mut messages = messages.map(|message| message.as_str().expect("the message is text"));
+        assert!(messages.all(|message| message.starts_with("chrome://")), "the console is empty: {log}");
     }
 }
 
