@@ -33,14 +33,10 @@ impl Drop for Driver {
 }
 
 impl Browser {
-    /// Returns `None` if there is no driver on this machine.
-    fn start() -> Option<Browser> {
+    fn start() -> Browser {
         let mut command = Command::new("chromedriver");
         let driver = command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let Ok(mut driver) = driver.map(Driver) else {
-            println!("skipped: no chromedriver on the path");
-            return None;
-        };
+        let mut driver = Driver(driver.expect("chromedriver is on the path"));
         let mut output = BufReader::new(driver.0.stdout.take().expect("the output is a pipe"));
         let mut line = String::new();
         let port = loop {
@@ -53,8 +49,15 @@ impl Browser {
         };
         let profile = tempfile::tempdir().expect("a directory");
         let directory = format!("--user-data-dir={}", profile.path().display());
-        let options =
-            ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", &directory];
+        let options = [
+            "--headless=new",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--disable-background-networking",
+            "--disable-component-update",
+            &directory,
+        ];
         let capabilities = json!({
             "goog:chromeOptions": { "args": options },
             "goog:loggingPrefs": { "browser": "ALL" },
@@ -62,7 +65,7 @@ impl Browser {
         let url = format!("http://127.0.0.1:{port}/session");
         let session = send(&url, &json!({ "capabilities": { "alwaysMatch": capabilities } }));
         let session = format!("{url}/{}", session["sessionId"].as_str().expect("the session has an id"));
-        Some(Browser { session, _driver: driver, _output: output, _profile: profile })
+        Browser { session, _driver: driver, _output: output, _profile: profile }
     }
 
     fn command(&self, path: &str, body: &Value) -> Value {
@@ -121,7 +124,11 @@ impl Browser {
         let urls = "return performance.getEntriesByType('resource').map(entry => entry.name)
             .filter(name => !name.startsWith(location.origin + '/raft/'))";
         assert_eq!(self.run(urls), json!([]), "the page loads only its own files");
-        assert_eq!(self.command("se/log", &json!({ "type": "browser" })), json!([]), "the console is empty");
+        // On a busy machine, the browser's own start page reports a slow network.
+        let log = self.command("se/log", &json!({ "type": "browser" }));
+        let messages = log.as_array().expect("the log is a list").iter().map(|entry| &entry["message"]);
+        let mut messages = messages.map(|message| message.as_str().expect("the message is text"));
+        assert!(messages.all(|message| message.starts_with("chrome://")), "the console is empty: {log}");
     }
 }
 
@@ -141,8 +148,9 @@ fn send(url: &str, body: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs Chromium and chromedriver"]
 fn a_browser_shows_what_happens_and_a_keyboard_is_enough_to_change_the_leader() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let mut nodes = Nodes::start(3, 0);
     let leader = nodes.leader();
     let next = leader % 3 + 1;
@@ -174,8 +182,9 @@ fn a_browser_shows_what_happens_and_a_keyboard_is_enough_to_change_the_leader() 
 }
 
 #[test]
+#[ignore = "needs Chromium and chromedriver"]
 fn a_menu_selects_the_group_that_the_page_shows() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let nodes = Nodes::start_groups(2, 0, &[&[1]]);
     // Node 2 never starts this group.
     nodes.run_group(1, 2, &[1, 2], Queue::default());

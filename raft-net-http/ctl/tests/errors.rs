@@ -1,8 +1,13 @@
 //! Exit codes and error messages.
 
-use std::{fs, net::TcpListener};
+use std::fs;
 
-use crate::{run, support::Nodes};
+use raft_actor::NodeId;
+
+use crate::{
+    run,
+    support::{Nodes, config},
+};
 
 /// Returns the exit code and the message of a command that must fail.
 #[track_caller]
@@ -15,9 +20,7 @@ fn failure(nodes: &str, arguments: &[&str]) -> (u8, String) {
 fn every_kind_of_failure_has_an_exit_code() {
     let (code, error) = failure("127.0.0.1:1", &["explode"]);
     assert!(code == 2 && error.contains("unrecognized subcommand"), "{error}");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
-    let unused = listener.local_addr().expect("the listener has an address").to_string();
-    drop(listener);
+    let unused = crate::ports::reserve().to_string();
     let (code, error) = failure(&unused, &["status"]);
     assert!(
         code == 3 && error.contains(&unused) && error.ends_with("name another one with --node"),
@@ -57,6 +60,13 @@ fn a_voter_stays_if_the_rest_could_not_commit_anything() {
     nodes.stop(dead);
     let silent = format!("Node {dead} does not respond.");
     nodes.wait_until("the node to be missed", |cluster| cluster.summary.contains(&silent));
+    // The leader counts on a node for an election timeout after its last response.
+    nodes.wait_until("the leader to miss it", |cluster| {
+        let status = cluster.nodes[&NodeId(leader as u64)].status.as_ref();
+        let peer = status.and_then(|status| status.peers.get(&NodeId(dead as u64)));
+        let timeout = config().election_timeout_max.as_millis() as u64;
+        peer.is_some_and(|peer| peer.last_contact_ms.is_none_or(|silence| silence > timeout))
+    });
     for command in ["remove", "demote"] {
         let (code, error) = failure(&nodes.address(leader), &["member", command, &alive.to_string()]);
         assert!(code == 1 && error.contains("too few voters respond") && error.contains(&silent), "{error}");

@@ -7,6 +7,8 @@ mod dev;
 mod errors;
 mod groups;
 mod interface;
+#[path = "../../tests/ports.rs"]
+mod ports;
 #[path = "../../admin/tests/support.rs"]
 #[allow(dead_code, reason = "the tests of raft-actor-admin use more of it")]
 mod support;
