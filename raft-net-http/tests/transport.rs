@@ -46,7 +46,6 @@ where
     tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
         drop(listener);
-        #[expect(clippy::result_large_err, reason = "tungstenite requires this type")]
         let answer = |_: &Request, mut response: Response| {
             response.headers_mut().insert("raft-from-node", HeaderValue::from(2));
             Ok(response)
