@@ -9,7 +9,8 @@ use clap::{Arg, Command};
 #[track_caller]
 pub(crate) fn check(file: &str, facts: impl IntoIterator<Item = String>) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
-    if let Err(error) = compare(&path, &facts.into_iter().collect(), env::var_os("UPDATE").is_some()) {
+    let may_add = env::var_os("UPDATE").is_some_and(|update| update == "1");
+    if let Err(error) = compare(&path, &facts.into_iter().collect(), may_add) {
         panic!("{}: {error}", path.display());
     }
 }
