@@ -27,6 +27,8 @@
 mod balance;
 mod client;
 mod data_group;
+#[cfg(test)]
+mod encodings;
 mod map;
 mod migration;
 mod node;
