@@ -191,10 +191,15 @@ fn an_initial_member_that_never_ran_the_first_release_must_join() {
         let builder = || Node::builder(NodeId(3), State::default());
         let members = [1, 2, 3, 5].map(|id| (NodeId(id), format!("node {id}")));
         let initial = builder().members(members).priorities([(NodeId(5), 0)]);
-        let initial = machines.start_with(3, &disks[6], initial).await.unwrap();
-        machines.settle().await;
-        assert_eq!(initial.status().await.commit_index, LogIndex(0));
-        initial.shutdown().await;
+        // The second start keeps the unmarked entry that the first one has written.
+        for builder in [initial, builder().join()] {
+            let node = machines.start_with(3, &disks[6], builder).await.unwrap();
+            machines.settle().await;
+            let status = node.status().await;
+            assert_eq!(status.commit_index, LogIndex(0));
+            assert!(status.refusal.unwrap().contains("start node 3 with an empty data directory"));
+            node.shutdown().await;
+        }
         nodes.push(machines.start_with(3, &disks[7], builder().join()).await.unwrap());
         machines.settle().await;
         check(&nodes, &expected).await;

@@ -167,6 +167,10 @@ impl Peers {
 
     /// Sends a peer the reason why this node rejects it, and logs the reason if it is new.
     pub(crate) fn reject(&mut self, peer: NodeId, reason: IdentityMismatch, raft: &Raft) {
+        if matches!(reason, IdentityMismatch::DifferentCluster { node, .. } if node == raft.id()) {
+            // This node has the wrong log, so its own status reports the problem.
+            return self.rejected_by(peer, reason, raft);
+        }
         if self.rejected.get(&peer) != Some(&reason) && self.rejected.len() < REJECTED_MAX {
             tracing::warn!(node = %raft.id(), %peer, "rejected another node: {reason}");
             self.rejected.insert(peer, reason.clone());

@@ -25,7 +25,8 @@
 //!
 //! A node that joins a cluster first receives the old entries of the log. They can contain outdated
 //! information about other nodes, and about an earlier node with the same id. So until its own incarnation is
-//! recorded, the new node sends no genesis, rejects no messages, and does not start elections.
+//! recorded, the new node sends no genesis, rejects no messages, and does not start elections. The exception
+//! is a node whose own first entry lacks the mark of the first layout: it rejects its cluster.
 //!
 //! # Fences
 //!
@@ -86,7 +87,13 @@ impl Raft {
     /// Returns why this node rejects messages from `peer` with this identity, or `None` if it accepts them.
     pub fn identity_mismatch(&self, peer: NodeId, identity: SenderIdentity) -> Option<IdentityMismatch> {
         if !self.is_recorded() {
-            return None;
+            // The leader would not replace a first entry that this node has written itself, because the ids
+            // match. Without the mark, this node would misread the commands that follow.
+            let (id, membership) = self.log.membership();
+            let lacks_mark = id.index == LogIndex(1) && membership.lacks_mark_of(identity.genesis);
+            // The advice to start with an empty directory is for this node.
+            let reason = IdentityMismatch::DifferentCluster { node: self.id, refused_by: peer };
+            return lacks_mark.then_some(reason);
         }
         let differ = |ours: u64, theirs: u64| ours != 0 && theirs != 0 && ours != theirs;
         if differ(self.membership().genesis(), identity.genesis) {

@@ -77,6 +77,11 @@ impl Membership {
         self.version == MARK
     }
 
+    /// Returns whether the cluster with this genesis began with the same membership, but with the mark.
+    pub(crate) fn lacks_mark_of(&self, genesis: u64) -> bool {
+        !self.is_first_layout() && self.genesis != genesis && self.genesis.wrapping_neg() == genesis
+    }
+
     /// Returns the membership that ends the first layout, or `None` if it has ended already.
     pub(crate) fn end_of_first_layout(&self) -> Option<Membership> {
         self.is_first_layout().then(|| self.clone().with_version(0))
