@@ -112,7 +112,8 @@ mod tests {
         assert_eq!(settings.clients, [2, 3]);
         assert_eq!((settings.payload, settings.rounds), (256, 7));
         assert_eq!(settings.measured.as_millis(), 250);
-        assert_eq!(settings.variants.len(), 1);
+        assert!(settings.variants.iter().all(|variant| variant.name().contains("actix")));
+        assert_eq!(settings.variants.len(), 2);
     }
 
     #[test]
