@@ -59,7 +59,11 @@
 //! entries may then be lost permanently, and only an operator can accept that
 //! ([`ClusterRecovery`](crate::node::ClusterRecovery)).
 
-use super::{interface::Effect, progress::Progress, state::Raft};
+use super::{
+    interface::Effect,
+    progress::Progress,
+    state::{Raft, RoleState},
+};
 use crate::{
     membership::Membership,
     message::{AppendEntries, AppendOutcome, IdentityMismatch},
@@ -124,10 +128,18 @@ impl Raft {
     /// Returns whether this node, with its current log, belongs to the cluster. Either its incarnation is
     /// recorded, or no incarnation is recorded yet and the node is one of the initial members.
     fn is_recorded(&self) -> bool {
+        // A node that leaves checks identities while it counts votes or acknowledgements. Otherwise, it
+        // accepts any leader, because it may have been added again, and its records may be outdated.
+        let counts_replies = match &self.role {
+            RoleState::Follower => false,
+            RoleState::PreCandidate { votes, .. } => !votes.is_empty(),
+            RoleState::Candidate { .. } | RoleState::Leader(_) => true,
+        };
+        self.is_recorded_in(if counts_replies { self.own_membership() } else { self.membership() })
+    }
+
+    fn is_recorded_in(&self, membership: &Membership) -> bool {
         let own = self.identity.incarnation;
-        // A node keeps its record until its removal is committed, because it may have to lead until then.
-        let latest = self.membership();
-        let membership = if latest.contains(self.id) { latest } else { self.own_membership() };
         match membership.incarnation(self.id) {
             0 => !self.identity.is_joining,
             recorded => recorded == own || own == 0,
@@ -136,7 +148,7 @@ impl Raft {
 
     /// Returns whether the other members accept messages of this node, as far as it knows.
     pub(super) fn is_accepted(&self) -> bool {
-        self.identity.incarnation == 0 || self.is_recorded()
+        self.identity.incarnation == 0 || self.is_recorded_in(self.own_membership())
     }
 
     /// If this node leads and no membership change is in progress, records the missing incarnations of the
@@ -166,9 +178,20 @@ impl Raft {
     }
 
     /// Adds the missing incarnations to the membership, as far as this node knows them.
-    pub(super) fn with_known_incarnations(&self, membership: Membership) -> Membership {
-        let unrecorded: Vec<NodeId> = membership.unrecorded().collect();
-        unrecorded.into_iter().fold(membership, |membership, node| {
+    fn with_known_incarnations(&self, membership: Membership) -> Membership {
+        self.with_incarnations_of(membership.unrecorded().collect(), membership)
+    }
+
+    /// Like [`Raft::with_known_incarnations`], but only for voters. A learner that is added again may have
+    /// another disk.
+    pub(super) fn with_known_voters(&self, membership: Membership) -> Membership {
+        let unrecorded: Vec<NodeId> =
+            membership.unrecorded().filter(|node| membership.is_voter(*node)).collect();
+        self.with_incarnations_of(unrecorded, membership)
+    }
+
+    fn with_incarnations_of(&self, nodes: Vec<NodeId>, membership: Membership) -> Membership {
+        nodes.into_iter().fold(membership, |membership, node| {
             membership.with_incarnation(node, self.reported_incarnation(node))
         })
     }

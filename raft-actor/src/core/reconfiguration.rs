@@ -38,6 +38,9 @@ impl Raft {
             // There is nothing to change. Perhaps an earlier attempt succeeded, but its answer was lost.
             return self.effects.push(Effect::MembershipChanged { id, log_id });
         }
+        // From the first change on, the replicas of a data group restart as nodes that join. These start an
+        // election only if their incarnation is recorded.
+        let target = self.with_known_voters(target);
         let is_joint = target.voters() != now.voters();
         // Raft §6: if the voters change, both the old and the new majority must agree until the joint
         // configuration is committed.
@@ -84,8 +87,7 @@ impl Raft {
         if !target.voters().iter().any(|node| !target.is_witness(*node) && self.has_state(*node)) {
             return Err(ChangeError::NoState);
         }
-        // The new voters have answered, so their incarnations are known and can be recorded.
-        Ok(self.with_known_incarnations(target))
+        Ok(target)
     }
 
     /// Returns an error if the learner `node` cannot become a voter yet.

@@ -226,6 +226,19 @@ fn a_node_that_has_joined_can_finish_its_own_removal_after_a_crash() {
     pass(&mut cores, 1000);
     [ONE, TWO].into_iter().for_each(|node| hold(cores.restart(node)));
     assert!(cores.raft(ONE).expect("the node runs").membership().is_joint());
+    // If it is added again much later, the leader can have a disk that it does not know.
+    let replaced = SenderIdentity { incarnation: 99, genesis: 0 };
+    assert_eq!(cores.raft(TWO).expect("the node runs").identity_mismatch(ONE, replaced), None);
     pass(&mut cores, 5000);
     assert_eq!(recorded(&cores), [11]);
+}
+
+#[test]
+fn the_first_change_records_the_voters_that_have_responded() {
+    let mut cores = start_with_incarnations();
+    cores.crash(THREE);
+    elect(&mut cores, ONE);
+    assert_eq!(recorded(&cores), [0, 0, 0]);
+    change(&mut cores, ONE, 1, MembershipChange::new().add_learner(NodeId(4), "d:4"));
+    assert_eq!(recorded(&cores), [11, 12, 0, 0]);
 }
