@@ -1,6 +1,6 @@
 //! This version writes the bytes that the second release wrote. `programs.rs` checks this for snapshots.
 
-use example_app::store::{Store, StoreError};
+use example_app::store::{AlarmKind, SortOrder, Store, StoreError};
 use raft_actor::{
     BatchStateMachine, GroupId, LogIndex, NodeId, Sessions, ShardId,
     backup::{BackupReader, Totals, encode_chunk_header},
@@ -60,6 +60,9 @@ fn variants_that_no_fixture_contains_keep_their_numbers() {
         [Compacted, TooManyKeys, AnswerTooLarge, NoSpace, Corrupt],
     ];
     assert_eq!(postcard::to_allocvec(&errors).unwrap(), Vec::from_iter(0..15));
+    let alarms = [AlarmKind::None, AlarmKind::NoSpace, AlarmKind::Corrupt];
+    let orders = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend];
+    assert_eq!(postcard::to_allocvec(&(alarms, orders)).unwrap(), [0, 1, 2, 0, 1, 2]);
     let roles = [MemberRole::Voter, MemberRole::Learner, MemberRole::Leaving];
     assert_eq!(postcard::to_allocvec(&roles).unwrap(), [0, 1, 2]);
     let (group, members) = (GroupId(7), [NodeId(8)].into());

@@ -96,6 +96,7 @@ pub struct NodeBuilder<S: BatchStateMachine> {
     priorities: Vec<(NodeId, u8)>,
     witnesses: Vec<NodeId>,
     joins: bool,
+    joins_if_empty: bool,
     config: Config,
     storage: Option<Box<dyn LogStorage>>,
     snapshots: Option<Arc<dyn SnapshotStorage>>,
@@ -117,6 +118,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             priorities: Vec::new(),
             witnesses: Vec::new(),
             joins: false,
+            joins_if_empty: false,
             config: Config::default(),
             storage: None,
             snapshots: None,
@@ -240,6 +242,12 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         self
     }
 
+    /// Makes the node join if its log is empty. Otherwise, it continues as an initial member.
+    pub(crate) fn join_if_empty(mut self) -> NodeBuilder<S> {
+        self.joins_if_empty = true;
+        self
+    }
+
     /// Sets the id of the node's Raft group. Default: 0.
     pub fn group(mut self, group: GroupId) -> NodeBuilder<S> {
         self.group = group;
@@ -276,6 +284,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, &*runtime).await?;
         let Recovered { state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state } =
             recovered;
+        self.joins |= self.joins_if_empty && state.last() == LogId::ZERO;
         // A storage may write the term before the entry, so a crash can leave half of the first write.
         let is_torn = state.hard_state == FIRST_TERM && state.last() == LogId::ZERO && self.backup.is_none();
         if (state.is_new() || is_torn) && !self.joins {

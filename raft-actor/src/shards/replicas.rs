@@ -92,8 +92,8 @@ struct Replicas<S: Sharded> {
 impl<S: Sharded> Replicas<S> {
     async fn follow(&mut self, map: &ShardMap) -> Result<(), String> {
         let router = &self.router;
-        // Release 9cbe1214 can record a group without members. Then every node starts a replica that joins,
-        // and those with the log of the group report its real members.
+        // Release 9cbe1214 can record a group without members. Then every node starts a replica, and those
+        // with the log of the group report its real members.
         let runs_here =
             |group: &DataGroup| group.members.contains(&router.groups.id()) || group.members.is_empty();
         let running: BTreeSet<GroupId> = router.routes().replicas.keys().copied().collect();
@@ -126,7 +126,13 @@ impl<S: Sharded> Replicas<S> {
         let members: Vec<_> = members.collect();
         let builder = with_storage(&router.groups, self.storage.clone(), id, Shards::default()).await?;
         let builder = builder.members(members).config(router.config.clone());
-        let replica = if group.members_index.is_some() { builder.join() } else { builder }.start().await?;
+        let builder = match group.members_index {
+            None => builder,
+            // The map has lost the initial members. Before their first election, only they can start one.
+            Some(LogIndex(0)) => builder.join_if_empty(),
+            Some(_) => builder.join(),
+        };
+        let replica = builder.start().await?;
         router.routes().replicas.insert(id, replica.clone());
         replica.clone().while_leading("migrations", move |leading| {
             Migrations { router: router.clone(), replica: replica.clone(), leading }.run()

@@ -142,7 +142,36 @@ fn a_replica_with_an_empty_log_does_not_empty_its_group_in_the_map() {
     });
 }
 
-/// Release 9cbe1214 can store such a map.
+/// Restarts the cluster with a map that release 9cbe1214 can store.
+async fn erase_members_of_group_3(cluster: &Cluster) {
+    NODES.into_iter().for_each(|id| cluster.crash(id));
+    for machine in cluster.machines.values() {
+        let mut log = machine.open(MAP_GROUP).unwrap().log;
+        let last = log.recover().await.unwrap().last();
+        // `MapCommand::Members` for group 3, without members, at index 0.
+        let report = Payload::Command(vec![3, 3, 0, 0].into());
+        let entries = vec![Entry::new(LogId::new(last.term, last.index.next()), report)].into();
+        log.write(&[LogWrite { entries, ..LogWrite::default() }]).await.unwrap();
+    }
+    for id in NODES {
+        cluster.restart(id).await;
+    }
+    cluster.sleep(10_000).await;
+}
+
+#[test]
+fn a_group_that_has_lost_its_members_in_the_map_before_its_first_election_starts() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        cluster.sleep(3000).await;
+        cluster.node(1).change(join(3, &[2, 3, 4])).await.unwrap();
+        cluster.sleep(150).await;
+        assert!(cluster.leader(GroupId(3)).await.is_none());
+        erase_members_of_group_3(&cluster).await;
+        assert_eq!(cluster.settled().await.groups[&GroupId(3)].members, [2, 3, 4].map(NodeId).into());
+    });
+}
+
 #[test]
 fn a_group_that_has_no_members_in_the_map_returns_with_its_data() {
     simulate(1, async |simulator| {
@@ -151,19 +180,7 @@ fn a_group_that_has_no_members_in_the_map_returns_with_its_data() {
         assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(1));
         cluster.sleep(3000).await;
         let before = cluster.settled().await;
-        NODES.into_iter().for_each(|id| cluster.crash(id));
-        for machine in cluster.machines.values() {
-            let mut log = machine.open(MAP_GROUP).unwrap().log;
-            let last = log.recover().await.unwrap().last();
-            // `MapCommand::Members` for group 3, without members, at index 0.
-            let report = Payload::Command(vec![3, 3, 0, 0].into());
-            let entries = vec![Entry::new(LogId::new(last.term, last.index.next()), report)].into();
-            log.write(&[LogWrite { entries, ..LogWrite::default() }]).await.unwrap();
-        }
-        for id in NODES {
-            cluster.restart(id).await;
-        }
-        cluster.sleep(10_000).await;
+        erase_members_of_group_3(&cluster).await;
         assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(2));
         let group = &cluster.settled().await.groups[&GroupId(3)];
         assert_eq!(group.members, before.groups[&GroupId(3)].members);
