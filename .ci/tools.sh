@@ -6,11 +6,15 @@ compiling=
 
 # cached DIRECTORY COMMAND...: fills the directory with the command, unless an earlier run has completed it.
 cached() {
-    [ ! -e "$1/complete" ] || return 0
-    rm -rf "$1"
-    mkdir -p "$1"
-    "${@:2}"
-    touch "$1/complete"
+    mkdir -p "$cache"
+    {
+        flock 9
+        [ ! -e "$1/complete" ] || return 0
+        rm -rf "$1"
+        mkdir "$1"
+        "${@:2}"
+        touch "$1/complete"
+    } 9>"$1.lock"
 }
 
 # Runs cargo for a one-off build, with the settings that compile fastest.

@@ -3,8 +3,10 @@
 
 use std::{
     mem,
-    net::{SocketAddr, TcpListener, UdpSocket},
+    net::{SocketAddr, UdpSocket},
 };
+
+use tokio::net::TcpSocket;
 
 /// Returns a free loopback address that no other test gets while this process runs.
 ///
@@ -14,11 +16,18 @@ pub(crate) fn reserve() -> SocketAddr {
     for port in 10_000..32_000 {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         if let Ok(lock) = UdpSocket::bind(address)
-            && TcpListener::bind(address).is_ok()
+            && is_free(address)
         {
             mem::forget(lock);
             return address;
         }
     }
     panic!("cannot bind any port from 10000 to 31999");
+}
+
+/// The probe must not listen. A child process holds a copy of it until `exec`, which would block the port.
+fn is_free(address: SocketAddr) -> bool {
+    let probe = TcpSocket::new_v4().expect("a socket can be created");
+    probe.set_reuseaddr(true).expect("the socket has this option");
+    probe.bind(address).is_ok()
 }

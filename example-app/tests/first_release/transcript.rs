@@ -1,5 +1,5 @@
 //! Replays the commands and requests in `transcript.txt`, and compares the output with that of the first
-//! release. To record the file, set `FIRST_RELEASE` to the path of that release's `example-app`.
+//! release. To record the file, set `UPDATE=1`, and `FIRST_RELEASE` to that release's `example-app`.
 
 use std::{
     env,
@@ -28,7 +28,9 @@ const VOLATILE: [&str; 9] =
 #[test]
 fn the_output_equals_that_of_the_first_release() {
     let mut recorded = fs::read_to_string(FILE).unwrap();
-    if let Some(program) = env::var_os("FIRST_RELEASE") {
+    if let Some(program) = env::var_os("FIRST_RELEASE")
+        && env::var_os("UPDATE").is_some_and(|update| update == "1")
+    {
         recorded = replay(program, &recorded);
         fs::write(FILE, &recorded).unwrap();
     }

@@ -232,9 +232,15 @@ impl Torture {
         };
         self.cluster.freeze(node);
         self.wait_for_write();
-        self.pause(2500);
+        self.outlast_election_timeout();
         self.cluster.thaw(node);
         self.cluster.wait_until_caught_up(node, PATIENCE);
+    }
+
+    /// Pauses so long that a node without a leader usually reaches the election timeout of the harness.
+    fn outlast_election_timeout(&mut self) {
+        thread::sleep(Duration::from_millis(1500));
+        self.pause(2500);
     }
 
     /// Cuts connections, in a different way each round: all of one node, only what one node sends, or those
@@ -250,7 +256,7 @@ impl Torture {
         let network = self.cluster.network.as_ref().expect("there is a network for this fault");
         links.iter().for_each(|(from, to)| network.cut(*from, *to));
         self.wait_for_write();
-        self.pause(2500);
+        self.outlast_election_timeout();
         let network = self.cluster.network.as_ref().expect("there is a network for this fault");
         links.iter().for_each(|(from, to)| network.heal(*from, *to));
         self.wait_until_all_caught_up();

@@ -128,8 +128,8 @@ impl<S: Sharded> Replicas<S> {
         let builder = builder.members(members).config(router.config.clone());
         let builder = match group.members_index {
             None => builder,
-            // The map has lost the initial members. Before their first election, only they can start one.
-            Some(LogIndex(0)) => builder.join_if_empty(),
+            // The map has lost or regained the initial members, whose incarnations may be unrecorded.
+            Some(LogIndex(0 | 1)) => builder.join_if_empty(),
             Some(_) => builder.join(),
         };
         let replica = builder.start().await?;

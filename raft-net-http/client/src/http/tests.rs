@@ -2,7 +2,8 @@
 
 use std::{
     io::{Read, Write},
-    net::TcpListener,
+    mem,
+    net::{TcpListener, TcpStream},
     thread,
     time::Duration,
 };
@@ -28,7 +29,11 @@ fn answering(answer: &'static str) -> String {
 /// Returns an address on which no server listens.
 fn unused_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("the listener has an address").to_string()
+    let address = listener.local_addr().expect("the listener has an address");
+    // An open connection keeps the system from assigning the port to another test.
+    mem::forget(TcpStream::connect(address).expect("the port is open"));
+    mem::forget(listener.accept().expect("a client connects"));
+    address.to_string()
 }
 
 fn write(nodes: Vec<String>) -> Result<serde_json::Value, ClientError> {
