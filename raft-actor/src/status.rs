@@ -61,6 +61,18 @@ pub struct Status {
     /// Set if the disk has not responded for more than `election_timeout_max`. Contains the time since then.
     /// While its disk hangs, the node does not lead, unless the disks of the other nodes hang too.
     pub disk_stalled_for: Option<Duration>,
+    /// Set if the state machine has work, but has made no progress for too long. Contains the time since its
+    /// last progress.
+    #[serde(default)]
+    pub apply_stalled_for: Option<Duration>,
+    /// Set if the storage still works, but needs attention: a file is damaged, or the disk is full. Contains
+    /// the cause, and what to do about it.
+    #[serde(default)]
+    pub storage_warning: Option<String>,
+    /// The addresses in use for this node and its peers. They differ from those in the member list after
+    /// nodes have restarted at new addresses.
+    #[serde(default)]
+    pub addresses: BTreeMap<NodeId, String>,
     /// Set if another node rejects the messages of this node. Contains the reason, and what to do about it.
     /// The node keeps running, but can't take part in the cluster.
     pub refusal: Option<String>,

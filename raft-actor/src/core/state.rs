@@ -498,6 +498,9 @@ impl Raft {
             disk_stalled_for: self.disk_stalled_for(now),
             refusal: None,
             replication_error: None,
+            apply_stalled_for: None,
+            storage_warning: None,
+            addresses: BTreeMap::new(),
             failure: None,
         }
     }
