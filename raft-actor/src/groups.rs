@@ -26,7 +26,7 @@ use crate::{
     node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::RunningGroups},
     runtime::{Runtime, SharedRuntime, Watch},
     state_machine::{BatchStateMachine, Witness},
-    status::{PeerState, Status},
+    status::{Evidence, PeerState, ShardLayout, Status},
     transport::{Inbox, PeerLink, Transport, TransportError},
     types::{GroupId, NodeId},
 };
@@ -88,7 +88,7 @@ pub struct Groups {
     runtime: SharedRuntime,
     transport: Arc<SharedTransport>,
     running: Arc<RunningGroups>,
-    data_groups: Arc<Watch<Option<BTreeSet<GroupId>>>>,
+    layout: Arc<Watch<Option<Arc<ShardLayout>>>>,
 }
 
 impl Groups {
@@ -110,7 +110,7 @@ impl Groups {
             runtime,
             transport: Arc::new(transport),
             running: Arc::new(RunningGroups::new()),
-            data_groups: Arc::default(),
+            layout: Arc::default(),
         }
     }
 
@@ -186,6 +186,19 @@ impl Groups {
         statuses
     }
 
+    /// Returns this process's input for [`Health::of`](crate::status::Health::of). It leaves out groups that
+    /// the program has shut down.
+    pub async fn evidence(&self) -> Evidence {
+        let mut evidence = Evidence { layout: self.layout.get().as_deref().cloned(), ..Evidence::default() };
+        for (group, node) in self.running.all() {
+            let status = node.status().await;
+            if !node.has_stopped() || status.failure.is_some() {
+                evidence.groups.insert(group, status);
+            }
+        }
+        evidence
+    }
+
     /// Spreads the leaders evenly over the nodes, and returns how many groups got another leader.
     ///
     /// Each group prefers one of its voters, and this depends only on the id of the group. For each group
@@ -252,11 +265,11 @@ impl Groups {
     /// Returns the data groups of a sharded cluster, including those on other nodes. The set is empty until
     /// this node has the shard map. Returns `None` if the application is not sharded.
     pub fn data_groups(&self) -> Option<BTreeSet<GroupId>> {
-        self.data_groups.get()
+        self.layout.get().map(|layout| layout.members.keys().copied().collect())
     }
 
-    pub(crate) fn set_data_groups(&self, groups: BTreeSet<GroupId>) {
-        self.data_groups.set(Some(groups));
+    pub(crate) fn set_layout(&self, layout: ShardLayout) {
+        self.layout.set(Some(Arc::new(layout)));
     }
 
     pub(crate) fn runtime(&self) -> &SharedRuntime {

@@ -1,9 +1,24 @@
-//! The status of a node: its role, its log, its members, and problems that need attention.
+//! The status of a node: its role, its log, its members, and problems that need attention. [`Health`]
+//! combines the statuses of all nodes.
 
-use std::{collections::BTreeMap, time::Duration};
+mod cause;
+mod evidence;
+mod group_health;
+mod health;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::{
+    cause::Cause,
+    evidence::{Alarm, Evidence, Impact, ShardLayout},
+    group_health::GroupHealth,
+    health::Health,
+};
 use crate::{
     entry::SnapshotMeta,
     membership::Membership,
@@ -16,6 +31,12 @@ use crate::{
 pub struct Status {
     /// The id of this node.
     pub id: NodeId,
+    /// The incarnation of this node's log, or 0 if the storage has none.
+    #[serde(default)]
+    pub incarnation: u64,
+    /// Whether the node is shutting down, or has stopped.
+    #[serde(default)]
+    pub is_stopping: bool,
     /// The role of this node in the current term.
     pub role: Role,
     /// The current term.
@@ -54,6 +75,17 @@ pub struct Status {
     pub version: u32,
     /// The leader's view of the other nodes. Empty on a follower.
     pub peers: BTreeMap<NodeId, PeerStatus>,
+    /// The peers that respond to this leader, but have stored none of their missing entries for three
+    /// election timeouts.
+    #[serde(default)]
+    pub stalled_peers: BTreeSet<NodeId>,
+    /// The peers to which the last connection has failed. A node connects when it first has a message to
+    /// send.
+    #[serde(default)]
+    pub unreachable: BTreeSet<NodeId>,
+    /// The setting `election_timeout_max`. `None` in the status of a release that does not report it.
+    #[serde(default)]
+    pub election_timeout: Option<Duration>,
     /// The node to which leadership is being transferred.
     pub transfer: Option<NodeId>,
     /// Time until this node starts an election if it receives nothing from a leader. `None` on the leader.
@@ -85,7 +117,7 @@ pub struct Status {
 }
 
 /// The leader's view of one other node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PeerStatus {
     /// The next entry to send.
@@ -114,12 +146,13 @@ pub struct PeerStatus {
 }
 
 /// How a leader sends entries to a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PeerState {
     /// The leader sends one AppendEntries message at a time, to find the last entry that both logs have in
     /// common.
+    #[default]
     Probe,
     /// The leader keeps several AppendEntries messages in flight. This is the normal state.
     Replicate,

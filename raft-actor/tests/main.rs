@@ -14,6 +14,7 @@ mod failures;
 mod first_start;
 mod fuzz;
 mod groups;
+mod health;
 mod identity;
 mod leader_exit;
 mod leader_tasks;

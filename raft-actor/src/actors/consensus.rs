@@ -16,6 +16,7 @@ use super::{
     metering::Metering,
     peers::Peers,
     reads::{Read, Reads},
+    stalled_peers::StalledPeers,
     unusable::UnusableData,
     writes::{NewWrite, Writes},
 };
@@ -45,6 +46,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     config: Config,
     actors: Actors<S>,
     peers: Peers,
+    stalled_peers: StalledPeers,
 
     writes: Writes<S>,
     /// Limits the writes in progress, including those that other nodes have forwarded here.
@@ -122,6 +124,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             config,
             actors,
             peers,
+            stalled_peers: StalledPeers::default(),
             writes: Writes::new(),
             write_permits,
             forwarding: Forwarding::new(run),
@@ -165,6 +168,7 @@ impl<S: BatchStateMachine> Actor for Consensus<S> {
         if self.phase != Phase::Stopped {
             self.step(now);
             if now >= self.next_check {
+                self.stalled_peers.sample(&self.raft, now, self.config.election_timeout_max);
                 self.check_clients(now);
                 self.step(now);
             }
@@ -522,10 +526,14 @@ impl<S: BatchStateMachine> Consensus<S> {
 
     /// Returns the status of the core, with the problems that only this actor knows.
     fn status(&self, now: Time) -> Status {
+        let status = self.raft.status(now);
         Status {
+            is_stopping: self.phase != Phase::Running,
+            stalled_peers: self.stalled_peers.among(&status),
+            unreachable: self.peers.unreachable(),
             refusal: self.peers.rejection(),
             replication_error: self.unusable.error(&self.raft),
-            ..self.raft.status(now)
+            ..status
         }
     }
 }

@@ -23,5 +23,6 @@ pub(crate) mod peers;
 pub(crate) mod reads;
 pub(crate) mod replicator;
 pub(crate) mod snapshotter;
+pub(crate) mod stalled_peers;
 pub(crate) mod unusable;
 pub(crate) mod writes;

@@ -477,6 +477,11 @@ impl Raft {
         let receiving = self.snapshots.receiving.as_ref();
         Status {
             id: self.id,
+            incarnation: self.identity.incarnation,
+            is_stopping: false,
+            stalled_peers: Default::default(),
+            unreachable: Default::default(),
+            election_timeout: Some(self.config.election_timeout_max),
             role: self.role(),
             term: self.term(),
             voted_for: self.voted_for(),

@@ -12,6 +12,7 @@ use crate::{
     entry::SnapshotView,
     error::WriteError,
     state_machine::{Position, StateMachine, StateMachineError},
+    status::ShardLayout,
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
 
@@ -35,6 +36,19 @@ pub struct ShardMap {
     pub shards: Vec<Placement>,
     /// Whether the cluster is still spreading the shards evenly over the groups.
     pub is_balancing: bool,
+}
+
+impl From<&ShardMap> for ShardLayout {
+    fn from(map: &ShardMap) -> ShardLayout {
+        let members = map.groups.iter().map(|(id, group)| (*id, group.members.clone())).collect();
+        let mut layout = ShardLayout { revision: map.revision, members, shards: BTreeMap::new() };
+        for (shard, placement) in (0..).map(ShardId).zip(&map.shards) {
+            for group in placement.moving_to.into_iter().chain([placement.group]) {
+                layout.shards.entry(group).or_default().insert(shard);
+            }
+        }
+        layout
+    }
 }
 
 /// A Raft group that holds shards.

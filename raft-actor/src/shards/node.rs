@@ -1,6 +1,6 @@
 //! The handle to a node of a sharded application, and its builder.
 
-use std::{collections::BTreeSet, fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use super::{
     MAP_GROUP, Sharded, balance,
@@ -254,7 +254,7 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
             lead_map(node.clone(), leading, shards, initial_groups)
         });
 
-        groups.set_data_groups(BTreeSet::new());
+        groups.set_layout(Default::default());
         let router = Arc::new(Router::new(groups.clone(), config, map_node.clone()));
         let (runtime, place) = (groups.runtime(), Affinity::Group(MAP_GROUP));
         let spawn = |name, task: BoxFuture<'static, ()>| {

@@ -35,7 +35,7 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>) {
         let known = router.map.get().revision;
         match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
             Ok(map) => {
-                router.groups.set_data_groups(map.groups.keys().copied().collect());
+                router.groups.set_layout((&map).into());
                 router.map.set(Arc::new(map));
             }
             Err(_) => sleep(router.runtime(), CHECK_EVERY).await,

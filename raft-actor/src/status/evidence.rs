@@ -1,0 +1,71 @@
+//! The input of the health model: what one process reports about itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::Status;
+use crate::types::{GroupId, NodeId, ShardId};
+
+/// What one process reports about itself. See [`Health::of`](super::Health::of).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Evidence {
+    /// The status of each Raft group that the process runs.
+    pub groups: BTreeMap<GroupId, Status>,
+    /// The process's copy of the shard map. `None` if the application is not sharded.
+    pub layout: Option<ShardLayout>,
+    /// Problems outside of Raft.
+    pub alarms: Vec<Alarm>,
+}
+
+impl From<Status> for Evidence {
+    /// Returns the evidence of a process with a single Raft group.
+    fn from(status: Status) -> Evidence {
+        Evidence { groups: BTreeMap::from([(GroupId(0), status)]), ..Evidence::default() }
+    }
+}
+
+/// The part of the [shard map](crate::shards::ShardMap) that says which groups must run where.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShardLayout {
+    /// The revision of the map.
+    pub revision: u64,
+    /// The members of each data group. Empty until the process has read the map.
+    pub members: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    /// The shards that need each data group. A moving shard needs two.
+    pub shards: BTreeMap<GroupId, BTreeSet<ShardId>>,
+}
+
+/// A problem that Raft can't see, such as a full store or an expiring certificate.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Alarm {
+    /// How the problem affects clients.
+    pub impact: Impact,
+    /// A constant name in snake case, such as `store_full`. Metrics use it as a label.
+    pub name: String,
+    /// Whole sentences that say what is wrong, and which command to run next.
+    pub message: String,
+}
+
+impl Alarm {
+    /// Creates an alarm.
+    pub fn new(impact: Impact, name: &'static str, message: impl Into<String>) -> Alarm {
+        Alarm { impact, name: name.to_owned(), message: message.into() }
+    }
+}
+
+/// How an [`Alarm`] affects clients. Every alarm makes the cluster unhealthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Impact {
+    /// Everything still works.
+    Warning,
+    /// The application rejects writes. The node stays ready, because reads work.
+    NoWrites,
+    /// The application rejects writes, and the node is not ready.
+    NoService,
+}

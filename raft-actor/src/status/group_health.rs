@@ -1,0 +1,113 @@
+//! Decides whether one Raft group is writable, and how many nodes it can lose.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Status,
+    cause::{self, Cause},
+};
+use crate::{
+    membership::Membership,
+    types::{NodeId, Role},
+};
+
+/// The health of one Raft group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupHealth {
+    /// The leader, if it has responded itself.
+    pub leader: Option<NodeId>,
+    /// The leader's member list, or else the newest one. Empty if no node has reported one.
+    pub members: Membership,
+    /// The nodes on which the group can't rely.
+    pub problems: BTreeMap<NodeId, Cause>,
+    /// Whether the leader can serve clients, and a quorum acknowledges its entries.
+    pub is_writable: bool,
+}
+
+impl GroupHealth {
+    /// `statuses` has an entry for each process that has responded. `assigned` are the members according to
+    /// the shard map.
+    pub(super) fn of(
+        statuses: &BTreeMap<NodeId, Option<&Status>>,
+        assigned: &BTreeSet<NodeId>,
+    ) -> GroupHealth {
+        let all = || statuses.values().flatten().copied();
+        let unknown = Status::default();
+        let newest = all().max_by_key(|it| (it.membership_log_id, it.last_log_id)).unwrap_or(&unknown);
+        let leaders = all().filter(|it| it.role == Role::Leader && it.failure.is_none());
+        let leader = leaders.filter(|it| cause::identity(it, newest).is_none()).max_by_key(|it| it.term);
+        let newest = leader.unwrap_or(newest);
+        let members = newest.membership.clone();
+
+        let mut nodes: BTreeSet<NodeId> = members.nodes().collect();
+        if nodes.is_empty() {
+            nodes.extend(assigned.iter().copied().chain(all().map(|it| it.id)));
+        }
+        // A second cluster matters even if this one does not list its nodes.
+        let strangers = all().filter(|it| cause::identity(it, newest).is_some());
+        nodes.extend(strangers.chain(leader).map(|it| it.id));
+        let cause_of = |node: NodeId| match statuses.get(&node) {
+            None => Some(Cause::Silent),
+            Some(None) => Some(Cause::NotStarted),
+            Some(Some(status)) => {
+                let followed = leader.filter(|leader| leader.id != node);
+                let replication = followed.and_then(|leader| cause::replication(status, leader));
+                Cause::seen_by(status).chain(cause::identity(status, newest)).chain(replication).min()
+            }
+        };
+        let problems = nodes.into_iter().filter_map(|node| Some((node, cause_of(node)?))).collect();
+        let mut group = GroupHealth { leader: leader.map(|it| it.id), members, problems, is_writable: false };
+
+        let works = |node: &NodeId| group.members.is_voter(*node) && !group.problems.contains_key(node);
+        let cut_off: Vec<_> = all().filter(|it| works(&it.id) && it.unreachable.iter().any(works)).collect();
+        group.problems.extend(cut_off.into_iter().map(|it| (it.id, Cause::Partitioned)));
+        group.is_writable = leader.is_some_and(|leader| group.can_commit(leader));
+        group
+    }
+
+    fn can_commit(&self, leader: &Status) -> bool {
+        let acknowledges = |node: NodeId| {
+            self.problems.get(&node).is_none_or(|cause| *cause > Cause::NoContact)
+                && !leader.stalled_peers.contains(&node)
+                && leader.peers.get(&node).is_none_or(|peer| cause::keeps_up(peer, leader))
+        };
+        self.problems.get(&leader.id).is_none_or(|cause| cause.can_serve())
+            && !self.members.is_witness(leader.id)
+            && self.members.has_quorum(acknowledges)
+    }
+
+    /// Returns whether the group is writable, no voter has a problem, and no second cluster has responded.
+    pub fn is_healthy(&self) -> bool {
+        let learners = self.members.learners();
+        let is_harmless = |node: &NodeId| learners.contains(node) && !self.members.is_voter(*node);
+        self.is_writable && self.problems.keys().all(is_harmless)
+    }
+
+    /// Returns how many nodes can stop now, whichever they are, so that the group stays writable. Returns
+    /// `None` if it is not writable.
+    pub fn failures_tolerated(&self) -> Option<usize> {
+        // Raft §6: joint consensus needs a quorum of the old voters, and one of the new voters.
+        let sets = [self.members.voters(), self.members.outgoing()];
+        let spare = sets.iter().filter(|set| !set.is_empty()).map(|set| self.spare_voters(set));
+        self.is_writable.then(|| spare.min().flatten().unwrap_or(0))
+    }
+
+    /// Returns how many nodes the group could lose if it had these voters. Returns `None` if they could not
+    /// elect a leader even now.
+    pub fn spare_voters(&self, voters: &BTreeSet<NodeId>) -> Option<usize> {
+        let spare = |counts: &dyn Fn(NodeId) -> bool| {
+            let counted = || voters.iter().copied().filter(|node| counts(*node));
+            let can_lead =
+                |node: &NodeId| !self.members.is_witness(*node) && self.members.priority(*node) > 0;
+            let votes = counted().count().checked_sub(voters.len() / 2 + 1)?;
+            Some(votes.min(counted().filter(can_lead).count().checked_sub(1)?))
+        };
+        spare(&|node| self.problems.get(&node).is_none_or(|cause| cause.can_vote() && cause.can_serve()))?;
+        // A voter with priority 0 may have the longest log when the leader stops. It then denies its vote to
+        // all others (Raft §5.4.1), and never starts an election itself.
+        Some(
+            spare(&|node| !self.problems.contains_key(&node) && self.members.priority(node) > 0).unwrap_or(0),
+        )
+    }
+}

@@ -1,0 +1,89 @@
+//! The health model: a pure function from the evidence of all nodes to a verdict.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Alarm, Cause, Evidence, GroupHealth, Impact};
+use crate::types::{GroupId, NodeId, ShardId};
+
+/// The health of a cluster. Tools, probes and metrics all derive from it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Health {
+    /// Each group that a node runs, or that the shard map lists.
+    pub groups: BTreeMap<GroupId, GroupHealth>,
+    /// Each alarm, and the nodes that report it.
+    pub alarms: BTreeMap<Alarm, BTreeSet<NodeId>>,
+    /// Whether the application is sharded, but no node has reported the map.
+    pub lacks_map: bool,
+    /// The shards that need a group that is not writable.
+    pub unavailable_shards: BTreeSet<ShardId>,
+}
+
+impl Health {
+    /// Judges a cluster by the evidence of the nodes that have just responded. Never pass older evidence: a
+    /// node that is missing here counts as failed, whatever the other nodes remember about it.
+    pub fn of(nodes: &BTreeMap<NodeId, Evidence>) -> Health {
+        let layout = nodes.values().filter_map(|node| node.layout.as_ref()).max_by_key(|it| it.revision);
+        let lacks_map = layout.is_some_and(|layout| layout.members.is_empty());
+        let mut health = Health { lacks_map, ..Health::default() };
+        let mut expected = layout.map(|layout| layout.members.clone()).unwrap_or_default();
+        let has_map = !expected.is_empty();
+        // With a map, a running group that it does not list has left, except for the group of the map.
+        let running = nodes.values().flat_map(|node| node.groups.keys().copied());
+        for group in running.filter(|_| !has_map).chain(has_map.then_some(GroupId(0))) {
+            expected.entry(group).or_default();
+        }
+        for (id, assigned) in expected {
+            let statuses = nodes.iter().map(|(node, evidence)| (*node, evidence.groups.get(&id))).collect();
+            let group = GroupHealth::of(&statuses, &assigned);
+            let shards = layout.and_then(|layout| layout.shards.get(&id)).filter(|_| !group.is_writable);
+            health.unavailable_shards.extend(shards.into_iter().flatten());
+            health.groups.insert(id, group);
+        }
+        // A node that was removed keeps its last state, and with it the alarms of that time.
+        let is_member = |node: NodeId| health.groups.values().any(|group| group.members.contains(node));
+        for (node, evidence) in nodes.iter().filter(|(node, _)| is_member(**node)) {
+            for alarm in &evidence.alarms {
+                health.alarms.entry(alarm.clone()).or_default().insert(*node);
+            }
+        }
+        health
+    }
+
+    /// Returns how many nodes can stop now, whichever they are, so that every group stays writable. Returns
+    /// `None` if some writes fail already.
+    pub fn failures_tolerated(&self) -> Option<usize> {
+        if self.lacks_map || self.alarms.keys().any(|alarm| alarm.impact > Impact::Warning) {
+            return None;
+        }
+        self.groups.values().map(GroupHealth::failures_tolerated).min().flatten()
+    }
+
+    /// Returns whether every group is writable, and no alarm blocks writes.
+    pub fn is_writable(&self) -> bool {
+        self.failures_tolerated().is_some()
+    }
+
+    /// Returns whether every group stays writable if any one node stops now.
+    pub fn can_lose_a_node(&self) -> bool {
+        self.failures_tolerated() > Some(0)
+    }
+
+    /// Returns whether the cluster is healthy apart from [warnings](Impact::Warning).
+    pub fn is_working(&self) -> bool {
+        self.is_writable() && self.groups.values().all(GroupHealth::is_healthy)
+    }
+
+    /// Returns whether every group [is healthy](GroupHealth::is_healthy), and there is no alarm. A healthy
+    /// cluster of one or two voters still can't lose a node.
+    pub fn is_healthy(&self) -> bool {
+        self.is_working() && self.alarms.is_empty()
+    }
+
+    /// Returns the groups that keep a node from serving clients. The node's own evidence is enough for this.
+    pub fn obstacles(&self, node: NodeId) -> impl Iterator<Item = (GroupId, Cause)> + '_ {
+        let causes =
+            self.groups.iter().filter_map(move |(id, group)| Some((*id, *group.problems.get(&node)?)));
+        causes.filter(|(_, cause)| !cause.can_serve())
+    }
+}
