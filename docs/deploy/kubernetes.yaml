@@ -77,6 +77,9 @@ spec:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
             - name: RAFT_MEMBERS
               value: 1=raft-1.raft:8001,2=raft-2.raft:8001,3=raft-3.raft:8001
+            # Set this to "true" once the cluster is healthy, so that empty volumes never form a second one.
+            - name: RAFT_JOIN
+              value: "false"
             - name: RAFT_CLIENT_ADDRESSES
               value: 1=raft-1.raft:7001,2=raft-2.raft:7001,3=raft-3.raft:7001
             - name: RAFT_PEER_ADDRESS

@@ -292,14 +292,15 @@ pub enum IdentityMismatch {
         /// The node whose messages are rejected.
         node: NodeId,
     },
-    /// The clusters of the two nodes were started with different initial members, or one of these clusters
-    /// has been recovered from a single node.
+    /// The clusters of the two nodes were started with different initial members or from different backups,
+    /// or one of these clusters has been recovered from a single node.
     /// What to do: Find out which cluster is the right one. Start the node of the wrong cluster with an empty
     /// data directory so that it joins the right one, and add it there.
     #[error(
-        "node {node} was started with different initial members than node {refused_by}, or one of their \
-         clusters has been recovered from a single node; if node {refused_by} belongs to the right cluster, \
-         start node {node} with an empty data directory so that it joins, and add it"
+        "node {node} was started with different initial members than node {refused_by}, or they did not \
+         restore the same backup, or one of their clusters has been recovered from a single node; if node \
+         {refused_by} belongs to the right cluster, start node {node} with an empty data directory and \
+         `join`, and add it with `raftctl member add`"
     )]
     DifferentCluster {
         /// The node whose messages are rejected.

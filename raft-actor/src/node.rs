@@ -506,7 +506,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// A node that has a leader accepts messages only from the members it knows, because the leader sends it
     /// every membership change. A node without a leader may be new, or may have missed a change, so it
-    /// accepts messages from every node.
+    /// accepts messages from every node. So does a node whose cluster has never had another member: it may
+    /// have lost its disk after the cluster has grown.
     pub fn accepts_peer(&self, peer: NodeId) -> bool {
         self.0.expected_peers.contains(peer)
     }

@@ -26,6 +26,9 @@ use crate::{message::Envelope, types::NodeId};
 /// * The transport passes received messages to the [`Inbox`] of the receiving node, in order. It passes all
 ///   messages that have arrived as one batch.
 /// * A connection fails if the other side belongs to another cluster, or is not the requested node.
+/// * A transport may refuse a node that the receiver does not [accept](crate::node::Node::accepts_peer). The
+///   reason in [`TransportError::Refused`] then contains `node 4 is not a member of the cluster`, with the id
+///   of the sender. This keeps an empty sender from forming a second cluster.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
     /// Opens a connection to `peer`. `address` comes from the member list.
@@ -59,6 +62,11 @@ pub trait PeerLink: Send {
     fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
         let _ = task;
         Poll::Pending
+    }
+
+    /// Returns the address of the peer, if the transport has reached it elsewhere than requested.
+    fn address(&self) -> Option<&str> {
+        None
     }
 }
 
@@ -97,4 +105,12 @@ pub enum TransportError {
         /// The reason that the peer gave.
         reason: String,
     },
+}
+
+impl TransportError {
+    /// Returns whether the peer belongs to a cluster without `node`. Older releases send only this text.
+    pub(crate) fn is_not_a_member(&self, node: NodeId) -> bool {
+        let text = || format!("node {node} is not a member of the cluster");
+        matches!(self, TransportError::Refused { reason, .. } if reason.contains(&text()))
+    }
 }

@@ -21,6 +21,7 @@ mod leader_tasks;
 mod linearizability;
 mod members;
 mod meters;
+mod mistakes;
 mod mutants;
 mod network;
 mod node;

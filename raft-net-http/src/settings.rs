@@ -211,7 +211,7 @@ impl Settings {
             None => file.clone(),
         };
         if group.is_none() {
-            builder = builder.members(self.members.clone()).transport(self.transport());
+            builder = builder.members(self.addresses()).transport(self.transport());
         }
         if self.join {
             builder = builder.join();
@@ -232,6 +232,17 @@ impl Settings {
             .witnesses(self.witnesses.clone())
             .priorities(self.priorities.clone())
             .config(self.raft.clone()))
+    }
+
+    /// Returns the addresses in `members`. A node that has joined need not be listed there. It then tells its
+    /// peers where it listens, unless that is a wildcard address.
+    fn addresses(&self) -> BTreeMap<NodeId, String> {
+        let mut addresses: BTreeMap<NodeId, String> = self.members.clone();
+        let own: &String = self.peer_address.as_ref().unwrap_or(&self.address);
+        if self.join && !own.parse::<std::net::SocketAddr>().is_ok_and(|own| own.ip().is_unspecified()) {
+            addresses.entry(self.node_id).or_insert_with(|| own.clone());
+        }
+        addresses
     }
 
     /// Passes the settings to the builder of a sharded node.
@@ -261,7 +272,7 @@ impl Settings {
     /// Prepares several Raft groups, which run on the threads of `runtime`. Pass the builder of each group to
     /// [`Settings::configure`].
     pub fn groups(&self, runtime: impl Runtime) -> Groups {
-        Groups::new(self.node_id, self.members.clone(), self.transport(), runtime)
+        Groups::new(self.node_id, self.addresses(), self.transport(), runtime)
     }
 
     /// Returns the transport that [`Settings::configure`] and [`Settings::groups`] use.

@@ -10,12 +10,15 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+mod identity;
+
 use super::{
     forwarding::{ChangeClient, ChangeResult, Forwarding, accept_writes},
     messages::{ToApplier, ToConsensus, ToLogStore, ToSnapshotter},
     metering::Metering,
     peers::Peers,
     reads::{Read, Reads},
+    rejections::Rejections,
     stalled_peers::StalledPeers,
     unusable::UnusableData,
     writes::{NewWrite, Writes},
@@ -24,7 +27,7 @@ use crate::{
     config::Config,
     core::{Effect, Effects, Input, Raft},
     entry::{Entries, SnapshotMeta},
-    error::{SnapshotError, WriteError},
+    error::{ReadError, SnapshotError, WriteError},
     events::{EventKind, EventPublisher},
     membership::{ChangeError, MembershipChange, TransferError},
     message::{Envelope, ForwardMembershipChange, ForwardWrites, Message},
@@ -47,6 +50,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     actors: Actors<S>,
     peers: Peers,
     stalled_peers: StalledPeers,
+    rejections: Rejections,
 
     writes: Writes<S>,
     /// Limits the writes in progress, including those that other nodes have forwarded here.
@@ -60,6 +64,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     unusable: UnusableData,
     /// When [`Consensus::check_clients`] is due.
     next_check: Time,
+    next_announcement: Time,
 
     observers: Vec<Arc<dyn Observer>>,
     events: EventPublisher,
@@ -121,6 +126,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         run: u32,
     ) -> Consensus<S> {
         Consensus {
+            rejections: Rejections::new(&config),
             config,
             actors,
             peers,
@@ -134,6 +140,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             leader_tasks: Vec::new(),
             unusable: UnusableData::default(),
             next_check: Time(0),
+            next_announcement: Time(0),
             observers: Vec::new(),
             events: EventPublisher::new(raft.id()),
             disk_is_stalled: false,
@@ -173,6 +180,7 @@ impl<S: BatchStateMachine> Actor for Consensus<S> {
                 self.step(now);
             }
             self.continue_shutdown(now);
+            self.rejections.follow(&self.raft, now);
             self.check_disk(now);
             self.metering.follow_write(&self.raft, now);
             self.inform_leader_tasks();
@@ -210,6 +218,9 @@ impl<S: BatchStateMachine> Consensus<S> {
                 // Released programs expect this variant from a follower.
                 _ => WriteError::Malformed,
             })),
+            ToConsensus::Read(read) if self.rejections.bars_reads(&self.raft) => {
+                read.answer(Err(ReadError::NotLeader { leader: None }));
+            }
             ToConsensus::Read(read) => self.new_reads.push(read),
             ToConsensus::ChangeMembership { change, reply } => self.change_membership(change, reply, now),
             ToConsensus::TransferLeadership { to, reply } => {
@@ -246,8 +257,9 @@ impl<S: BatchStateMachine> Consensus<S> {
             }
             ToConsensus::Applied { index } => self.inputs.push(Input::Applied { index }),
             ToConsensus::Input(input) => self.collect_input(*input, now),
-            ToConsensus::PeerConnected { peer } => {
-                self.peers.set_reachable(peer, true);
+            ToConsensus::NotAMember { peer } => self.connection_refused(peer, now),
+            ToConsensus::PeerConnected { peer, address } => {
+                self.peers.connection_opened(peer, address, &self.raft);
                 self.events.publish(now, EventKind::PeerConnected { peer });
                 self.new_writes.extend(self.forwarding.take_waiting());
             }
@@ -279,13 +291,16 @@ impl<S: BatchStateMachine> Consensus<S> {
 
     fn receive(&mut self, envelope: Envelope, now: Time) {
         let Envelope { from, identity, message, .. } = envelope;
+        if let Message::AnnounceAddress(announced) = &message {
+            self.peers.address_announced(from, announced.address.clone(), &self.raft);
+        }
         // Don't check messages with a term, because the core checks their senders itself. Don't check reports
         // of a mismatch either: two nodes of different clusters reject each other, and learn the reason this
         // way.
         let skips_identity_check =
             message.term().is_some() || matches!(message, Message::IdentityMismatch(_));
         if !skips_identity_check && let Some(reason) = self.raft.identity_mismatch(from, identity) {
-            return self.peers.reject(from, reason, &self.raft);
+            return self.reject(from, reason, now);
         }
         match message {
             Message::ForwardWrites(forward) => self.receive_writes(from, forward, now),
@@ -294,8 +309,8 @@ impl<S: BatchStateMachine> Consensus<S> {
             Message::ForwardMembershipChangeReply(reply) => {
                 self.forwarding.change_ended(reply.id, reply.result);
             }
-            Message::AnnounceAddress(announced) => self.peers.address_announced(from, announced.address),
-            Message::IdentityMismatch(reason) => self.peers.rejected_by(from, reason, &self.raft),
+            Message::AnnounceAddress(_) => {}
+            Message::IdentityMismatch(reason) => self.rejected_by(from, identity, reason, now),
             Message::AppendEntries(append) => {
                 let append = self.unusable.cut_undecodable::<S>(append, from, &self.raft);
                 let message = Message::AppendEntries(append);
@@ -451,9 +466,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.forwarding.expire(now, leader);
         self.reads.expire(now, leader);
         self.retry();
-        for peer in self.raft.unresponsive_peers(now) {
-            self.peers.announce_address(peer, &self.raft);
-        }
+        self.announce_to_silent_peers(now);
     }
 
     /// If there is a leader, retries the writes and reads that were waiting for one.
@@ -531,7 +544,8 @@ impl<S: BatchStateMachine> Consensus<S> {
             is_stopping: self.phase != Phase::Running,
             stalled_peers: self.stalled_peers.among(&status),
             unreachable: self.peers.unreachable(),
-            refusal: self.peers.rejection(),
+            refusal: self.rejections.refusal(&self.raft),
+            addresses: self.peers.addresses(&self.raft),
             replication_error: self.unusable.error(&self.raft),
             ..status
         }
@@ -578,7 +592,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             Effect::MembershipChanged { id, log_id } => self.forwarding.change_ended(id, Ok(log_id)),
             Effect::MembershipRefused { id, reason } => self.forwarding.change_ended(id, Err(reason)),
             Effect::PeersChanged { .. } => self.members_changed(),
-            Effect::PeerRejected { peer, reason } => self.peers.reject(peer, reason, &self.raft),
+            Effect::PeerRejected { peer, reason } => self.core_rejected(peer, reason, now),
             Effect::EntriesLost { leader, acknowledged, fenced } => {
                 self.log_lost_entries(leader, acknowledged, fenced);
             }
@@ -659,6 +673,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             (membership.voters(), membership.outgoing(), membership.learners());
         tracing::info!(%node, %log_id, ?voters, ?outgoing, ?learners, "new members");
         self.peers.follow_members(&self.raft);
+        self.rejections.clear();
         if let Some(error) = membership.role_mismatch(node, S::IS_WITNESS) {
             self.fail(error.to_string());
         }

@@ -82,6 +82,11 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
     Input(Box<Input>),
     PeerConnected {
         peer: NodeId,
+        address: String,
+    },
+    /// The peer refuses the connection, because this node is not a member of its cluster.
+    NotAMember {
+        peer: NodeId,
     },
     /// The replicator has dropped this message with forwarded writes before it sent any of them.
     WritesNotForwarded {
@@ -187,6 +192,8 @@ pub(crate) enum ToReplicator {
     Send(Message),
     /// The peer has another address now.
     ChangeAddress(String),
+    /// The addresses to try in turn while there is no connection.
+    ChangeCandidates(Vec<String>),
     /// This node has another identity now, for example because it has joined a cluster.
     ChangeIdentity(SenderIdentity),
     /// Send the remaining messages and stop.

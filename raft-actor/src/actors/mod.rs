@@ -8,11 +8,13 @@
 //! * [`snapshotter`] writes, sends and receives snapshots.
 //!
 //! The other files contain what the consensus actor keeps track of: the clients that wait for [`writes`] and
-//! [`reads`], what is sent on to the leader ([`forwarding`]), the other nodes ([`peers`]), [`unusable`] data
-//! from the leader, and the numbers for monitoring ([`metering`]).
+//! [`reads`], what is sent on to the leader ([`forwarding`]), the other nodes ([`peers`]) with their
+//! [`addresses`] and [`rejections`], [`unusable`] data from the leader, and the numbers for monitoring
+//! ([`metering`]).
 //!
 //! All Raft rules are in the core, none in the actors.
 
+mod addresses;
 pub(crate) mod applier;
 pub(crate) mod consensus;
 pub(crate) mod forwarding;
@@ -21,6 +23,7 @@ pub(crate) mod messages;
 pub(crate) mod metering;
 pub(crate) mod peers;
 pub(crate) mod reads;
+mod rejections;
 pub(crate) mod replicator;
 pub(crate) mod snapshotter;
 pub(crate) mod stalled_peers;

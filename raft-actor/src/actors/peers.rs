@@ -1,4 +1,4 @@
-//! The other nodes: their addresses, the connections to them, and which of them this node accepts.
+//! The other nodes: the connections to them, and which of them this node accepts.
 //!
 //! There is one replicator per peer. It starts when a new member is in the log, moves with the address of the
 //! member, and stops after the member has been removed.
@@ -11,10 +11,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::messages::ToReplicator;
+use super::{addresses::Addresses, messages::ToReplicator};
 use crate::{
     core::Raft,
-    message::{AnnounceAddress, IdentityMismatch, Message},
+    message::{AnnounceAddress, Message},
     runtime::mailbox::Addr,
     types::{NodeId, SenderIdentity},
 };
@@ -22,36 +22,24 @@ use crate::{
 /// Starts a replicator for a peer at an address.
 pub(crate) type StartReplicator = Box<dyn Fn(NodeId, String, SenderIdentity) -> Addr<ToReplicator> + Send>;
 
-/// The maximum number of addresses that are remembered for nodes that are missing in the log.
-const ANNOUNCED_MAX: usize = 64;
-
-/// The maximum number of rejected peers that are remembered.
-const REJECTED_MAX: usize = 256;
-
 pub(crate) struct Peers {
     start_replicator: StartReplicator,
     /// The identity that this node sends to its peers.
     identity: SenderIdentity,
     connected: BTreeMap<NodeId, Peer>,
-    /// Addresses of nodes, including this one, that override those in the log until the members change.
-    configured: BTreeMap<NodeId, String>,
-    /// Addresses of nodes that are missing in the log.
-    announced: BTreeMap<NodeId, String>,
+    addresses: Addresses,
     expected: Arc<ExpectedPeers>,
-    /// The peers that this node rejects, and why.
-    rejected: BTreeMap<NodeId, IdentityMismatch>,
-    /// Why another node rejects this one.
-    rejected_by_peer: Option<IdentityMismatch>,
 }
 
 struct Peer {
-    address: String,
+    /// The addresses that the replicator knows.
+    candidates: Vec<String>,
     replicator: Addr<ToReplicator>,
     is_reachable: bool,
 }
 
 impl Peers {
-    /// `configured` contains the addresses of the initial members, as this node was started with.
+    /// `configured` contains the addresses that this node was started with.
     pub(crate) fn new(
         start_replicator: StartReplicator,
         configured: BTreeMap<NodeId, String>,
@@ -62,11 +50,8 @@ impl Peers {
             start_replicator,
             identity: raft.identity(),
             connected: BTreeMap::new(),
-            configured,
-            announced: BTreeMap::new(),
+            addresses: Addresses::new(configured),
             expected,
-            rejected: BTreeMap::new(),
-            rejected_by_peer: None,
         };
         peers.follow_members(raft);
         peers
@@ -74,16 +59,13 @@ impl Peers {
 
     /// Opens, moves and closes connections, so that they match the peers of the core.
     pub(crate) fn follow_members(&mut self, raft: &Raft) {
-        if raft.membership().is_changed() {
-            self.configured.clear();
-        }
         for (_, peer) in self.connected.extract_if(.., |node, _| !raft.peers().contains_key(node)) {
             peer.replicator.send(ToReplicator::Stop);
         }
-        for (node, address) in raft.peers() {
-            self.announced.remove(node);
-            let address = self.configured.get(node).unwrap_or(address).clone();
-            self.connect(*node, address);
+        for (node, address) in self.addresses.follow_members(raft) {
+            if let Some(peer) = self.connected.get(&node) {
+                peer.replicator.send(ToReplicator::ChangeAddress(address));
+            }
         }
         if self.identity != raft.identity() {
             self.identity = raft.identity();
@@ -91,24 +73,35 @@ impl Peers {
                 peer.replicator.send(ToReplicator::ChangeIdentity(self.identity));
             }
         }
+        for node in raft.peers().keys() {
+            self.update_candidates(*node);
+            // This also opens the connection, so that followers find each other before they need to.
+            self.announce_address(*node, raft);
+        }
         self.update_expected(raft);
-        // Earlier results of identity checks may be outdated.
-        self.rejected.clear();
-        self.rejected_by_peer = None;
     }
 
-    fn connect(&mut self, node: NodeId, address: String) {
-        match self.connected.get_mut(&node) {
-            Some(peer) if peer.address == address => {}
-            Some(peer) => {
-                peer.address.clone_from(&address);
-                peer.replicator.send(ToReplicator::ChangeAddress(address));
-            }
-            None => {
-                let replicator = (self.start_replicator)(node, address.clone(), self.identity);
-                self.connected.insert(node, Peer { address, replicator, is_reachable: true });
-            }
+    fn update_candidates(&mut self, node: NodeId) {
+        let candidates: Vec<String> = self.addresses.candidates(node);
+        if let Some(peer) = self.connected.get_mut(&node).filter(|peer| peer.candidates != candidates) {
+            peer.candidates.clone_from(&candidates);
+            peer.replicator.send(ToReplicator::ChangeCandidates(candidates));
         }
+    }
+
+    /// Called when a connection has opened. The peer may have restarted, and forgotten where this node is.
+    pub(crate) fn connection_opened(&mut self, node: NodeId, address: String, raft: &Raft) {
+        if self.connected.contains_key(&node) {
+            self.set_reachable(node, true);
+            self.addresses.connected(node, address);
+            self.update_candidates(node);
+            self.announce_address(node, raft);
+        }
+    }
+
+    /// Returns the addresses in use for this node and its peers.
+    pub(crate) fn addresses(&self, raft: &Raft) -> BTreeMap<NodeId, String> {
+        self.addresses.in_use(raft)
     }
 
     /// Records whether the connection to a peer works. Returns whether this has changed.
@@ -125,8 +118,10 @@ impl Peers {
     /// Returns the replicator for a node, if its address is known.
     pub(crate) fn replicator(&mut self, node: NodeId) -> Option<&Addr<ToReplicator>> {
         if !self.connected.contains_key(&node) {
-            let address = self.announced.get(&node)?.clone();
-            self.connect(node, address);
+            let address: String = self.addresses.candidates(node).into_iter().next()?;
+            let replicator = (self.start_replicator)(node, address, self.identity);
+            self.connected.insert(node, Peer { candidates: Vec::new(), replicator, is_reachable: true });
+            self.update_candidates(node);
         }
         self.connected.get(&node).map(|peer| &peer.replicator)
     }
@@ -144,66 +139,31 @@ impl Peers {
         }
     }
 
-    /// Sends the address of this node to a peer whose log may not contain it.
+    /// Sends the addresses of this node to a peer. If the peer rejects this node, it replies with the reason.
     pub(crate) fn announce_address(&mut self, peer: NodeId, raft: &Raft) {
-        let configured = self.configured.get(&raft.id()).map(String::as_str);
-        if let Some(address) = configured.or_else(|| raft.membership().address(raft.id())) {
-            let address = address.to_owned();
+        // Older releases keep only the last one.
+        for address in self.addresses.own(raft).into_iter().rev() {
             self.send(peer, Message::AnnounceAddress(AnnounceAddress { address }));
         }
     }
 
-    /// Called when a node has sent its address. The address in the log has priority, unless the node is
-    /// unreachable there.
-    pub(crate) fn address_announced(&mut self, node: NodeId, address: String) {
-        if let Some(peer) = self.connected.get(&node) {
-            if !peer.is_reachable {
-                self.connect(node, address);
-            }
-        } else if self.announced.len() < ANNOUNCED_MAX || self.announced.contains_key(&node) {
-            self.announced.insert(node, address);
+    /// Called when a node has sent its address, even if this node rejects it: the reason must reach it.
+    pub(crate) fn address_announced(&mut self, node: NodeId, address: String, raft: &Raft) {
+        let is_reachable: Option<bool> = self.connected.get(&node).map(|peer| peer.is_reachable);
+        self.addresses.announced(node, address, is_reachable == Some(true));
+        self.update_candidates(node);
+        if is_reachable.is_none() && raft.is_empty() {
+            // A stranger may belong to the cluster that this node has forgotten.
+            self.announce_address(node, raft);
         }
-    }
-
-    /// Sends a peer the reason why this node rejects it, and logs the reason if it is new.
-    pub(crate) fn reject(&mut self, peer: NodeId, reason: IdentityMismatch, raft: &Raft) {
-        if matches!(reason, IdentityMismatch::DifferentCluster { node, .. } if node == raft.id()) {
-            // This node has the wrong log, so its own status reports the problem.
-            return self.rejected_by(peer, reason, raft);
-        }
-        if self.rejected.get(&peer) != Some(&reason) && self.rejected.len() < REJECTED_MAX {
-            tracing::warn!(node = %raft.id(), %peer, "rejected another node: {reason}");
-            self.rejected.insert(peer, reason.clone());
-        }
-        self.send(peer, Message::IdentityMismatch(reason));
-    }
-
-    /// Called when a peer rejects this node. The peer may be wrong, because its log may be behind, so this
-    /// node keeps running. That is safe: if the peer is right, all nodes with newer logs reject this node
-    /// too.
-    pub(crate) fn rejected_by(&mut self, peer: NodeId, reason: IdentityMismatch, raft: &Raft) {
-        let incarnation = raft.identity().incarnation;
-        let is_recorded = incarnation != 0 && raft.membership().incarnation(raft.id()) == incarnation;
-        if is_recorded && raft.leader().is_some() && matches!(reason, IdentityMismatch::ReplacedDisk { .. }) {
-            // The cluster accepts this node. The rejection is for a delayed message, sent from an earlier
-            // data directory.
-            return;
-        }
-        if self.rejected_by_peer.as_ref() != Some(&reason) {
-            tracing::error!(node = %raft.id(), %peer, "another node rejects this one: {reason}");
-            self.rejected_by_peer = Some(reason);
-        }
-    }
-
-    /// Returns the reason why another node rejects this one, if any does.
-    pub(crate) fn rejection(&self) -> Option<String> {
-        self.rejected_by_peer.as_ref().map(IdentityMismatch::to_string)
     }
 
     /// Updates the list of nodes from which this node accepts messages.
     pub(crate) fn update_expected(&self, raft: &Raft) {
         let has_leader = raft.leader().is_some() && !raft.membership().voters().is_empty();
-        self.expected.set(has_leader.then(|| raft.peers().keys().copied().collect()));
+        // A node without peers can learn only from strangers that it has formed a second cluster.
+        let needs_strangers: bool = raft.is_main_group() && raft.was_always_alone();
+        self.expected.set((has_leader && !needs_strangers).then(|| raft.peers().keys().copied().collect()));
     }
 }
 
@@ -220,7 +180,7 @@ impl Drop for Peers {
 ///
 /// While a node has a leader, it learns of new members from that leader, so it can reject all other nodes.
 /// Without a leader, it may be new, or may have missed a membership change, so it accepts messages from any
-/// node.
+/// node. So does a node that has never had a peer.
 #[derive(Default)]
 pub(crate) struct ExpectedPeers(Mutex<Option<BTreeSet<NodeId>>>);
 

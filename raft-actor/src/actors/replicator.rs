@@ -42,6 +42,8 @@ pub(crate) struct Route {
 
 pub(crate) struct Replicator<S: BatchStateMachine> {
     route: Route,
+    /// The addresses to try in turn, the most likely one first.
+    candidates: Vec<String>,
     transport: Arc<dyn Transport>,
     consensus: Addr<ToConsensus<S>>,
     connection: Connection,
@@ -77,7 +79,17 @@ impl<S: BatchStateMachine> Replicator<S> {
     ) -> Replicator<S> {
         let backoff = Backoff::new(RECONNECT_MIN, RECONNECT_MAX);
         let (connection, outbox) = (Connection::New, Vec::new());
-        Replicator { route, transport, consensus, connection, backoff, logs, failure_logged: false, outbox }
+        Replicator {
+            route,
+            candidates: Vec::new(),
+            transport,
+            consensus,
+            connection,
+            backoff,
+            logs,
+            failure_logged: false,
+            outbox,
+        }
     }
 
     /// Sends the messages in the outbox, or drops them if there is no connection.
@@ -93,20 +105,30 @@ impl<S: BatchStateMachine> Replicator<S> {
     }
 
     async fn connect(&mut self, context: &Context<ToReplicator>) {
-        let Route { from, to, address, .. } = &self.route;
+        let Route { from, to, address, .. } = &mut self.route;
         match self.transport.connect(*to, address).await {
             Ok(link) => {
                 if self.logs {
                     tracing::info!(node = %from, peer = %to, %address, "connected");
                 }
+                *address = link.address().unwrap_or(address).to_owned();
                 self.connection = Connection::Open { link, since: context.now(), closed_by_peer: None };
                 self.backoff.reset();
                 self.failure_logged = false;
-                self.consensus.send(ToConsensus::PeerConnected { peer: *to });
+                self.consensus.send(ToConsensus::PeerConnected { peer: *to, address: address.clone() });
             }
             Err(error) => {
-                if matches!(error, TransportError::NotListening { .. }) {
+                // The peer may well be running if nothing listens at one of its less likely addresses.
+                let is_likely: bool = self.candidates.first().is_none_or(|first| first == address);
+                if is_likely && matches!(error, TransportError::NotListening { .. }) {
                     self.consensus.send(Input::PeerExited { peer: *to }.into());
+                }
+                if error.is_not_a_member(*from) {
+                    self.consensus.send(ToConsensus::NotAMember { peer: *to });
+                }
+                let mut later = self.candidates.iter().skip_while(|candidate| *candidate != address);
+                if let Some(next) = later.nth(1).or(self.candidates.first()) {
+                    address.clone_from(next);
                 }
                 self.failed(&error, context);
             }
@@ -162,6 +184,8 @@ impl<S: BatchStateMachine> Actor for Replicator<S> {
                     self.outbox.push(Envelope { group, from, to, identity, message });
                 }
                 ToReplicator::ChangeIdentity(identity) => self.route.identity = identity,
+                ToReplicator::ChangeCandidates(candidates) => self.candidates = candidates,
+                ToReplicator::ChangeAddress(address) if address == self.route.address => {}
                 ToReplicator::ChangeAddress(address) => {
                     self.route.address = address;
                     self.connection = match self.connection {

@@ -181,7 +181,11 @@ impl Raft {
             RoleState::PreCandidate { votes, .. } | RoleState::Candidate { votes } if is_won(votes) => {
                 self.become_leader();
             }
-            RoleState::PreCandidate { pre_votes, .. } if is_won(pre_votes) => self.start_election(false),
+            RoleState::PreCandidate { pre_votes, .. }
+                if is_won(pre_votes) && !self.awaits_objections(pre_votes) =>
+            {
+                self.start_election(false);
+            }
             // The node can't take back its vote for this term (Raft §5.2). It tries again after the next
             // election timeout.
             RoleState::PreCandidate { pre_votes: votes, .. } | RoleState::Candidate { votes }
@@ -304,7 +308,9 @@ impl Raft {
             // election. If its disk hangs, the other nodes elect a leader without it.
             return;
         }
-        if self.can_start_election() && !self.skips_timeout() {
+        if self.can_start_election() && self.remains_unopposed() {
+            self.start_election(false);
+        } else if self.can_start_election() && !self.skips_timeout() {
             self.start_pre_vote();
         } else {
             // Learners and removed nodes never start an election (Raft §6), and nodes with a low priority

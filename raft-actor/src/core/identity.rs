@@ -100,7 +100,7 @@ impl Raft {
             return lacks_mark.then_some(reason);
         }
         let differ = |ours: u64, theirs: u64| ours != 0 && theirs != 0 && ours != theirs;
-        if differ(self.membership().genesis(), identity.genesis) {
+        if self.was_always_alone() || differ(self.membership().genesis(), identity.genesis) {
             return Some(IdentityMismatch::DifferentCluster { node: peer, refused_by: self.id });
         }
         let incarnation = match self.membership().incarnation(peer) {
@@ -127,7 +127,7 @@ impl Raft {
 
     /// Returns whether this node, with its current log, belongs to the cluster. Either its incarnation is
     /// recorded, or no incarnation is recorded yet and the node is one of the initial members.
-    fn is_recorded(&self) -> bool {
+    pub(super) fn is_recorded(&self) -> bool {
         // A node that leaves checks identities while it counts votes or acknowledgements. Otherwise, it
         // accepts any leader, because it may have been added again, and its records may be outdated.
         let counts_replies = match &self.role {

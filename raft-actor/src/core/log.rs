@@ -101,6 +101,15 @@ impl Log {
         from_end(1 + usize::from(is_repeated))
     }
 
+    /// Returns whether the log is complete, and contains only memberships and the first entry of each term.
+    pub(super) fn has_only_elections(&self) -> bool {
+        let begins_term =
+            |index: u64| self.terms.term_at(LogIndex(index - 1)) != self.terms.term_at(LogIndex(index));
+        let has_members = |index: u64| self.memberships.iter().any(|(id, _)| id.index.0 == index);
+        self.purged() == LogId::ZERO
+            && (1..=self.last().index.0).all(|index| begins_term(index) || has_members(index))
+    }
+
     /// Returns whether the entry after `index` is in the first layout.
     pub(super) fn is_first_layout_after(&self, index: LogIndex) -> bool {
         self.memberships.iter().rfind(|(id, _)| id.index <= index).unwrap_or(&self.base).1.is_first_layout()

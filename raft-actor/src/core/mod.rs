@@ -67,6 +67,7 @@ mod state;
 mod step;
 
 // The rules of Raft.
+mod bootstrap;
 mod cluster_time;
 mod commit;
 mod election;

@@ -287,6 +287,10 @@ pub(super) struct Identity {
     pub(super) incarnation: u64,
     /// Whether this node joined an existing cluster. `false` for the initial members.
     pub(super) is_joining: bool,
+    /// Whether the rules for [bootstrapping](super::bootstrap) apply.
+    pub(super) guards_bootstrap: bool,
+    /// Since when this new node has had a quorum of pre-votes, and no denial.
+    pub(super) unopposed_since: Option<Time>,
     /// Whether this node has acknowledged entries or led since its start. If so, the node knows which entries
     /// its log must have.
     pub(super) knows_its_log: bool,
@@ -370,6 +374,11 @@ impl Raft {
     /// Returns the id of this node.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// Returns whether this group stands for its process: it is the only one, or group 0.
+    pub(crate) fn is_main_group(&self) -> bool {
+        self.group.is_none_or(|group| group == GroupId(0))
     }
 
     /// Returns the current term.

@@ -243,6 +243,9 @@ impl Raft {
 // Receiving messages, and the rule on terms (Raft §5.1).
 impl Raft {
     fn receive(&mut self, from: NodeId, identity: SenderIdentity, message: Message) {
+        if !self.check_evidence(from, identity, &message) {
+            return;
+        }
         let Some(term) = message.term() else { return };
         // No node enters the last term, because there could be no election after that term.
         if from == self.id || term.0 == u64::MAX || !self.accepts_identity(from, identity) {

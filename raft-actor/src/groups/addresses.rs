@@ -1,7 +1,7 @@
 //! The address of each node, which all groups share.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -27,26 +27,30 @@ impl Addresses {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Connects to the known address of a peer. If there is none, or if it fails, tries `listed`: the address
-    /// in the member list of a group. A membership change may have added or moved the peer.
+    /// Tries the known address of a peer, or else `in_use`, and then the addresses that the groups ask for.
+    /// Returns the link with its address, or the first error.
     pub(super) async fn connect(
         &self,
         channel: Channel,
         peer: NodeId,
-        listed: &str,
-    ) -> Result<Box<dyn PeerLink>, TransportError> {
-        let known = self.known().get(&peer).filter(|known| *known != listed).cloned();
-        let Some(known) = known else { return self.open(channel, peer, listed).await };
-        let error = match self.open(channel, peer, &known).await {
-            Ok(link) => return Ok(link),
+        in_use: &str,
+        wanted: BTreeSet<String>,
+    ) -> Result<(Box<dyn PeerLink>, String), TransportError> {
+        let first: String = self.known().get(&peer).map_or(in_use, String::as_str).to_owned();
+        let error: TransportError = match self.open(channel, peer, &first).await {
+            Ok(link) => return Ok((link, first)),
             Err(error) => error,
         };
-        let link = self.open(channel, peer, listed).await.map_err(|_| error)?;
-        // The program may have set a newer address in the meantime.
-        if let Some(address) = self.known().get_mut(&peer).filter(|address| **address == known) {
-            listed.clone_into(address);
+        for other in wanted.into_iter().filter(|other| *other != first) {
+            if let Ok(link) = self.open(channel, peer, &other).await {
+                // The program may have set a newer address in the meantime.
+                if let Some(address) = self.known().get_mut(&peer).filter(|address| **address == first) {
+                    address.clone_from(&other);
+                }
+                return Ok((link, other));
+            }
         }
-        Ok(link)
+        Err(error)
     }
 
     async fn open(

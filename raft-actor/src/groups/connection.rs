@@ -5,7 +5,7 @@
 //! that a group with much to send does not delay the heartbeats of the others.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     future::poll_fn,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
@@ -45,7 +45,10 @@ pub(super) struct Connection(Mutex<State>);
 
 #[derive(Default)]
 struct State {
+    /// The address of the last connection, or the first one that a group has asked for.
     address: String,
+    /// The addresses that groups have asked for since the last attempt to connect.
+    wanted: BTreeSet<String>,
     /// The number of the open connection.
     open: Option<u64>,
     /// How often the connection was opened.
@@ -129,11 +132,12 @@ impl Connection {
 }
 
 impl State {
-    /// Sets the address for the next attempt to connect.
+    /// Adds an address for the next attempt to connect.
     fn use_address(&mut self, address: &str) {
-        if self.address != address {
+        if self.address.is_empty() {
             address.clone_into(&mut self.address);
         }
+        self.wanted.insert(address.to_owned());
     }
 
     /// Wakes the task of a group when the connection opens or ends.
@@ -175,13 +179,13 @@ async fn run(
 ) {
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut failure_logged = false;
-    while let Some(address) = connection.needed().await {
-        let opened = addresses.connect(channel, peer, &address).await;
+    while let Some((in_use, wanted)) = connection.needed().await {
+        let opened = addresses.connect(channel, peer, &in_use, wanted).await;
         let is_open = opened.is_ok();
         let since = runtime.now();
         let error = match opened {
-            Ok(link) => {
-                let address = addresses.known().get(&peer).cloned().unwrap_or(address);
+            Ok((link, address)) => {
+                connection.lock().address.clone_from(&address);
                 tracing::info!(%node, %peer, %address, ?channel, "connected");
                 failure_logged = false;
                 let Err(error) = connection.serve(link, &runtime).await else { return };
@@ -210,16 +214,16 @@ async fn run(
 }
 
 impl Connection {
-    /// Waits until a group needs the connection, and returns the address. Returns `None` if the connection is
-    /// no longer needed.
-    async fn needed(&self) -> Option<String> {
+    /// Waits until a group needs the connection, and returns the addresses to try. Returns `None` if the
+    /// connection is no longer needed.
+    async fn needed(&self) -> Option<(String, BTreeSet<String>)> {
         poll_fn(|context| {
             let mut state = self.lock();
             if state.is_stopped {
                 return Poll::Ready(None);
             }
             if state.is_wanted || !state.outbox.is_empty() {
-                return Poll::Ready(Some(state.address.clone()));
+                return Poll::Ready(Some((state.address.clone(), std::mem::take(&mut state.wanted))));
             }
             state.task = Some(context.waker().clone());
             Poll::Pending
@@ -304,6 +308,11 @@ impl Sender {
         })
         .await?;
         Ok(sender)
+    }
+
+    /// Returns the address at which the connection has reached the peer.
+    pub(super) fn address(&self) -> String {
+        self.connection.lock().address.clone()
     }
 
     /// Adds messages to the next batch. Waits while this group's part of the batch is full.

@@ -76,7 +76,7 @@ impl Transport for GroupTransport {
     async fn connect(&self, to: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
         let Peer { main, elections } = self.0.peer(to);
         let main = Sender::open(main, address).await?;
-        Ok(Box::new(GroupLink { main, elections, address: address.to_owned() }))
+        Ok(Box::new(GroupLink { address: main.address(), main, elections }))
     }
 }
 
@@ -98,6 +98,10 @@ impl PeerLink for GroupLink {
 
     fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
         self.main.poll_closed(task)
+    }
+
+    fn address(&self) -> Option<&str> {
+        Some(&self.address)
     }
 }
 

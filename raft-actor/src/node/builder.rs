@@ -143,8 +143,8 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
 
     /// Sets the initial members of a new cluster, with their addresses. Use the same members on every node.
     ///
-    /// If the storage is not empty, the node reads the members from its log instead. Until the members are
-    /// changed for the first time, it still takes their addresses from this list.
+    /// If the storage is not empty, the node reads the members from its log instead. It still tries the
+    /// addresses in this list, so nodes can restart at new addresses.
     pub fn members<A: Into<String>>(
         mut self,
         members: impl IntoIterator<Item = (NodeId, A)>,
@@ -172,9 +172,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     /// The new node needs no initial members. It starts no election, and waits until the cluster adds it with
     /// [`Node::add_learner`]. You can also call this method when the node restarts.
     ///
-    /// Don't call this method for an initial member of the cluster. After a restart, such a node would not
-    /// start an election until a leader has recorded its storage. Restart an initial member with the same
-    /// [`NodeBuilder::members`] instead.
+    /// Also call this method for the initial members once all of them have been part of the running cluster.
+    /// Then no node forms a new cluster after it has lost its storage. Don't call it earlier: such a node
+    /// takes no part in the first election, and starts none until a leader has recorded its storage.
     ///
     /// A node that has lost its storage has forgotten its vote and the entries that it acknowledged. So it
     /// can't join with its old id as long as the cluster has a member with this id. Remove the old member
@@ -242,7 +242,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Makes the node join if its log is empty. Otherwise, it continues as an initial member.
+    /// Makes the node join if its log is empty, because the caller has evidence that the group exists.
     pub(crate) fn join_if_empty(mut self) -> NodeBuilder<S> {
         self.joins_if_empty = true;
         self
@@ -263,7 +263,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     /// Reads the storage, restores the latest snapshot, and starts the actors.
     ///
     /// If the storage is empty, the node becomes an initial member of a new cluster, unless
-    /// [`NodeBuilder::join`] was called. Otherwise, the node continues with the stored term, vote and log.
+    /// [`NodeBuilder::join`] was called. If another node shows that the cluster already exists, the node
+    /// neither votes nor serves, and [`Status::refusal`](crate::status::Status::refusal) says why. If the
+    /// storage is not empty, the node continues with the stored term, vote and log.
     ///
     /// # Errors
     ///
@@ -297,7 +299,8 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             return Err(StartError::Membership(MembershipError::ZeroNodeId));
         }
         let (id, config) = (self.id, self.config.clone());
-        let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default());
+        let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default())
+            .guarding_bootstrap();
         if reservation.is_some() {
             raft = raft.in_group(self.group);
         }
@@ -315,20 +318,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             raft = raft.with_applied(contained.last.index);
         }
         check_role::<S>(raft.membership(), id)?;
-        tracing::info!(
-            node = %id,
-            term = %raft.term(),
-            last = %raft.last_log_id(),
-            voters = raft.membership().voters().len(),
-            "starting"
-        );
-        if let Some(fence) = raft.fence() {
-            tracing::warn!(
-                node = %id,
-                %fence,
-                "the log was repaired: this node does not vote until its log has an entry from a newer leader"
-            );
-        }
+        self.log_start(&raft);
         let is_alone = reservation.is_none();
         let state = (state_machine, contained, is_durable);
         let node = self.start_actors(&runtime, storage, (transport, is_alone), raft, state);
@@ -336,6 +326,36 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             reservation.use_for(node.clone());
         }
         Ok(node)
+    }
+
+    fn log_start(&self, raft: &Raft) {
+        let id: NodeId = self.id;
+        tracing::info!(
+            node = %id,
+            term = %raft.term(),
+            last = %raft.last_log_id(),
+            voters = raft.membership().voters().len(),
+            "starting"
+        );
+        if let Some(fence) = raft.fence().filter(|_| !raft.has_yielded()) {
+            tracing::warn!(
+                node = %id,
+                %fence,
+                "the log was repaired: this node does not vote until its log has an entry from a newer leader"
+            );
+        }
+        // The members of other groups are often a part of the nodes in the settings.
+        if raft.is_main_group() && raft.membership().contains(id) {
+            for (node, address) in self.members.iter().filter(|(node, _)| !raft.membership().contains(*node))
+            {
+                tracing::warn!(
+                    node = %id,
+                    "`members` lists node {node}, which is not a member according to the log; to add it, \
+                     start it with an empty directory and `join`, and run `raftctl member add {node} \
+                     {address}`"
+                );
+            }
+        }
     }
 
     /// Returns the first write for an empty storage. This write makes the node an initial member of the

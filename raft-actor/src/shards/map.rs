@@ -59,7 +59,8 @@ pub struct DataGroup {
     pub state: GroupState,
     /// The nodes that run the group. The map follows the member list of the group after a moment.
     pub members: BTreeSet<NodeId>,
-    /// The index of that member list in the log of the group. It is `None` for the initial members.
+    /// The index of that member list in the log of the group. It is `None` until the group has elected its
+    /// first leader.
     pub members_index: Option<LogIndex>,
 }
 

@@ -16,7 +16,7 @@ use crate::{
     error::WriteError,
     node::{Leading, Node},
     runtime::{Backoff, on_worker},
-    types::{NodeId, ShardId},
+    types::{LogIndex, NodeId, ShardId},
 };
 
 /// The size of the parts in which a shard is copied. Writes to other shards can run between two parts.
@@ -59,6 +59,11 @@ impl<S: Sharded> Migrations<S> {
     /// Does everything that the map expects from this group.
     async fn follow(&self, map: &ShardMap) -> Result<(), Error> {
         let group = self.replica.group();
+        // Before the group serves, the map records that it exists. From then on, an empty replica joins it.
+        if let Some(initial) = map.groups.get(&group).filter(|group| group.members_index.is_none()) {
+            let members = MapCommand::Members { group, members: initial.members.clone(), index: LogIndex(1) };
+            self.router.map_node.write(members).await??;
+        }
         if map.groups.get(&group).is_some_and(|group| group.state == GroupState::Starting) {
             self.router.map_node.write(MapCommand::Started(group)).await??;
         }

@@ -121,14 +121,14 @@ impl<S: Sharded> Replicas<S> {
 
     async fn start(&self, id: GroupId, group: &DataGroup) -> Result<(), StartError> {
         let router = self.router.clone();
-        let nodes = router.map_node.membership().await;
-        let members = group.members.iter().map(|node| (*node, nodes.address(*node).unwrap_or_default()));
+        let mut addresses = router.map_node.status().await.addresses;
+        let members = group.members.iter().map(|node| (*node, addresses.remove(node).unwrap_or_default()));
         let members: Vec<_> = members.collect();
         let builder = with_storage(&router.groups, self.storage.clone(), id, Shards::default()).await?;
         let builder = builder.members(members).config(router.config.clone());
         let builder = match group.members_index {
             None => builder,
-            // The map has lost or regained the initial members, whose incarnations may be unrecorded.
+            // The group exists, but the incarnations of its initial members may be unrecorded.
             Some(LogIndex(0 | 1)) => builder.join_if_empty(),
             Some(_) => builder.join(),
         };

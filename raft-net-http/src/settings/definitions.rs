@@ -67,14 +67,15 @@ pub const DEFINITIONS: &[Definition] = &[
         "join",
         "false",
         "Join an existing cluster. The node waits until you add it with `raftctl member add`, and `members`\n\
-         is not needed. After the node has joined, this setting has no effect, so you can leave it on.",
+         is not needed. Turn it on for all nodes once the cluster is healthy. Then a node that loses its\n\
+         data never forms a second cluster.",
     ),
     Definition::required(
         "members",
         r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#,
         "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\
-         other nodes connect to these addresses. In an environment variable or an option, separate the\n\
-         members with commas.",
+         other nodes connect to these addresses. After the first start, the list only supplies addresses.\n\
+         In an environment variable or an option, separate the members with commas.",
     ),
     Definition::optional(
         "restore",

@@ -1,0 +1,150 @@
+//! Bootstrapping: an empty node forms no cluster while there is evidence that the cluster already exists.
+//!
+//! A node is *new* while its log contains only what it wrote at its first start: the initial members, or a
+//! backup. It is *empty* until its log contains a command or a membership change. New nodes without a backup
+//! send no rejections, so a rejection is evidence: it comes from a node that has a history.
+//!
+//! * A new node asks before it acts. Its pre-vote needs all voters, or a quorum and some time in which
+//!   no voter has objected.
+//! * An empty node that is rejected sets a [fence](super::identity), so the evidence survives restarts. If
+//!   the evidence came from a stray node, the next entry from the real leader lifts the fence.
+//! * If the node is already a recorded member of a second cluster, it *retires* instead. Its entries can have
+//!   the same ids as other entries of the real cluster, so it must never follow a leader again.
+//!
+//! Nodes with data ignore rejections, so a stray node cannot stop them. The exception is a cluster that has
+//! never had a second member: any other leader with its genesis proves that it has forgotten how it grew.
+
+use std::time::Duration;
+
+use super::state::{Raft, RoleState, Votes};
+use crate::{
+    entry::LOWER_HALF,
+    message::{IdentityMismatch, Message, RequestVote},
+    types::{HardState, LogId, LogIndex, NodeId, SenderIdentity, Term},
+};
+
+/// The entry that every initial member writes itself.
+const FIRST: LogId = LogId { term: Term(1), index: LogIndex(1) };
+
+/// A fence together with a vote for this id marks a retired node. Every storage can keep this mark.
+const NOBODY: NodeId = NodeId(u64::MAX);
+
+/// How long a new quorum waits for silent voters after its first election timeout. With default settings, a
+/// write that waits for the first leader does not time out.
+const OBJECTION_TIME: Duration = Duration::from_secs(1);
+
+impl Raft {
+    /// Switches the rules of this module on. They rely on the messages between consensus actors, so a bare
+    /// core runs without them.
+    pub(crate) fn guarding_bootstrap(mut self) -> Raft {
+        self.identity.guards_bootstrap = true;
+        self
+    }
+
+    /// Returns whether this node is an initial member, and the members have never changed.
+    fn is_initial(&self) -> bool {
+        self.identity.guards_bootstrap && !self.membership().is_changed() && self.is_recorded()
+    }
+
+    fn is_new(&self) -> bool {
+        let ((id, membership), last) = (self.log.membership(), self.log.last());
+        let is_backup = || last == self.log.purged() && membership.unrecorded().eq(membership.nodes());
+        id == last && (last == FIRST || is_backup()) && self.is_initial()
+    }
+
+    /// Returns whether this node would yield to evidence of another cluster.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_new() || (self.is_initial() && self.log.has_only_elections())
+    }
+
+    /// Returns whether a rejection by this node would be evidence of a cluster.
+    pub(crate) fn has_history(&self) -> bool {
+        self.log.last() > FIRST && !self.has_yielded()
+    }
+
+    /// Returns whether this node has led a cluster that has never had another member.
+    pub(crate) fn was_always_alone(&self) -> bool {
+        self.membership().members().len() == 1 && self.is_initial() && !self.is_new()
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_fenced() && self.voted_for() == Some(NOBODY)
+    }
+
+    /// Returns whether this node has seen evidence of another cluster, and must not serve its own state.
+    pub(crate) fn has_yielded(&self) -> bool {
+        self.is_retired() || (self.fence() == Some(self.log.last().term) && self.is_empty())
+    }
+
+    /// Returns whether a quorum of pre-votes is not enough yet, because a silent voter may still object.
+    pub(super) fn awaits_objections(&self, pre_votes: &Votes) -> bool {
+        self.is_new() && self.membership().all_voters().any(|node| pre_votes.get(&node) != Some(&true))
+    }
+
+    /// Called at each election timeout. Returns whether a quorum has granted its pre-vote for long enough,
+    /// and no voter has objected.
+    pub(super) fn remains_unopposed(&mut self) -> bool {
+        let RoleState::PreCandidate { pre_votes, .. } = &self.role else { return false };
+        if !self.is_new() || pre_votes.values().any(|is_granted| !is_granted) {
+            self.identity.unopposed_since = None;
+            return false;
+        }
+        self.membership().has_quorum(|node| pre_votes.contains_key(&node))
+            && self.now.since(*self.identity.unopposed_since.get_or_insert(self.now)) >= OBJECTION_TIME
+    }
+
+    /// Returns whether this node neither supports nor opposes the first election. It has no entries, but was
+    /// told to join, or has been repaired.
+    fn abstains(&self) -> bool {
+        let is_repaired: bool = self.is_fenced() && !self.has_yielded();
+        self.identity.guards_bootstrap
+            && self.log.last() <= FIRST
+            && (self.identity.is_joining || is_repaired)
+    }
+
+    /// Yields if a message is evidence of another cluster. Returns whether the node goes on to handle it.
+    pub(super) fn check_evidence(&mut self, from: NodeId, sender: SenderIdentity, message: &Message) -> bool {
+        let is_evidence: bool = match message {
+            _ if self.is_retired() => return false,
+            Message::RequestVote(RequestVote { last_log_id: FIRST, .. }) => return !self.abstains(),
+            Message::IdentityMismatch(reason) => self.is_empty() && self.is_evidence(from, sender, reason),
+            Message::AppendEntries(_) | Message::InstallSnapshot(_) if self.was_always_alone() => {
+                self.membership().genesis() == sender.genesis
+                    || self.membership().lacks_mark_of(sender.genesis)
+            }
+            _ => false,
+        };
+        if is_evidence && from != self.id && !self.has_yielded() {
+            self.yield_to_cluster();
+        }
+        !is_evidence
+    }
+
+    fn is_evidence(&self, from: NodeId, sender: SenderIdentity, reason: &IdentityMismatch) -> bool {
+        let genesis: u64 = self.membership().genesis();
+        match *reason {
+            // This cluster has accepted a node with that id, so the message is late, or its sender is stray.
+            _ if self.membership().incarnation(from) != 0 => false,
+            IdentityMismatch::ReplacedDisk { node } => node == self.id && self.identity.incarnation != 0,
+            IdentityMismatch::DifferentCluster { node, .. } => {
+                // A restore replaces the old cluster on purpose. It yields only to an earlier restore of the
+                // same backup.
+                let is_replaced = self.log.purged() != LogId::ZERO && genesis ^ sender.genesis > LOWER_HALF;
+                node == self.id && genesis != sender.genesis && !is_replaced
+            }
+        }
+    }
+
+    fn yield_to_cluster(&mut self) {
+        let retires: bool = self.membership().incarnation(self.id) != 0 || self.was_always_alone();
+        let fence: Term = if retires { self.term() } else { self.log.last().term };
+        let Some(later) = fence.next() else { return };
+        self.become_follower(later.max(self.term()), None);
+        self.hard_state = HardState {
+            voted_for: if retires { Some(NOBODY) } else { self.voted_for() },
+            fence: self.fence().max(Some(fence)),
+            ..self.hard_state
+        };
+        self.hard_state_changed = true;
+    }
+}

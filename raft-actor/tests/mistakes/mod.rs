@@ -1,0 +1,7 @@
+//! Operators lose volumes, edit member lists, change addresses and restore backups, with and without shards.
+
+mod addresses;
+mod bootstrap;
+mod machine;
+mod random;
+mod site;

@@ -1,0 +1,316 @@
+//! All machines, and what an operator can do with them. Every write checks that there is only one cluster.
+
+use std::{
+    cell::{RefCell, RefMut},
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use raft_actor::{
+    Consistency, GroupId, Membership, MembershipChange, NodeId, Role, Status,
+    runtime::{Affinity, Runtime, SharedRuntime, sleep, timeout},
+    status::Health,
+    types::ClusterId,
+};
+use raft_actor_testkit::{Network, SimRuntime};
+use tokio::sync::oneshot;
+
+use super::machine::{COUNTERS, Listeners, Machine, Process, Volume};
+use crate::support::simulate;
+
+pub(super) const MACHINES: u64 = 11;
+
+pub(super) struct Site {
+    pub(super) is_sharded: bool,
+    pub(super) runtime: SharedRuntime,
+    pub(super) network: Network,
+    listeners: Listeners,
+    machines: RefCell<BTreeMap<u64, Machine>>,
+    /// The values of each counter that writes have returned.
+    pub(super) acknowledged: RefCell<[BTreeSet<u64>; COUNTERS as usize]>,
+    backups: tempfile::TempDir,
+}
+
+pub(super) fn plain(initial: &[u64], test: impl AsyncFn(Site)) {
+    for seed in 0..3 {
+        simulate(seed, async |simulator| test(Site::serving(&simulator, false, initial).await).await);
+    }
+}
+
+pub(super) fn sharded(initial: &[u64], test: impl AsyncFn(Site)) {
+    simulate(0, async |simulator| test(Site::serving(&simulator, true, initial).await).await);
+}
+
+pub(super) fn plain_and_sharded(initial: &[u64], test: impl AsyncFn(Site)) {
+    plain(initial, &test);
+    sharded(initial, &test);
+}
+
+impl Site {
+    /// Starts a cluster, and writes to it.
+    pub(super) async fn serving(simulator: &SimRuntime, is_sharded: bool, initial: &[u64]) -> Site {
+        let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
+        let (network, listeners) = (Network::new(runtime.clone(), simulator.seed()), Listeners::default());
+        let machine = |id| Machine {
+            id: NodeId(id),
+            tasks: simulator.node(&format!("machine {id}")),
+            network: network.clone(),
+            listeners: listeners.clone(),
+            volume: Arc::default(),
+            address: format!("host{id}"),
+            members: BTreeMap::new(),
+            join: false,
+            restore: None,
+        };
+        let machines = RefCell::new((1..=MACHINES).map(|id| (id, machine(id))).collect());
+        let (acknowledged, backups) = (RefCell::default(), tempfile::tempdir().unwrap());
+        let site = Site { is_sharded, runtime, network, listeners, machines, acknowledged, backups };
+        site.list(initial, initial);
+        site.start(initial).await;
+        site.assert_serve(initial).await;
+        site.sleep(1000).await;
+        site
+    }
+
+    pub(super) fn machine(&self, id: u64) -> RefMut<'_, Machine> {
+        RefMut::map(self.machines.borrow_mut(), |machines| machines.get_mut(&id).unwrap())
+    }
+
+    pub(super) fn address(&self, id: u64) -> String {
+        self.machine(id).address.clone()
+    }
+
+    /// Writes these members with their current addresses into the settings of some nodes.
+    pub(super) fn list(&self, nodes: &[u64], members: &[u64]) {
+        let members = BTreeMap::from_iter(members.iter().map(|id| (NodeId(*id), self.address(*id))));
+        nodes.iter().for_each(|id| self.machine(*id).members = members.clone());
+    }
+
+    /// Restarts some nodes at new addresses, which only their own settings contain.
+    pub(super) async fn move_nodes(&self, nodes: &[u64], members: &[u64]) {
+        nodes.iter().for_each(|id| self.machine(*id).address.push('x'));
+        self.list(nodes, members);
+        self.start(nodes).await;
+    }
+
+    pub(super) async fn start(&self, nodes: &[u64]) {
+        self.stop(nodes);
+        join_all(nodes.iter().map(|id| self.machine(*id).clone().start(self.is_sharded))).await;
+    }
+
+    pub(super) fn stop(&self, nodes: &[u64]) {
+        for id in nodes {
+            self.network.detach(NodeId(*id));
+            self.machine(*id).tasks.crash();
+            self.listeners.lock().unwrap().remove(id);
+        }
+    }
+
+    pub(super) fn running(&self) -> Vec<u64> {
+        self.listeners.lock().unwrap().keys().copied().collect()
+    }
+
+    /// Stops nodes, and leaves them with empty directories. Returns their volumes.
+    pub(super) fn unmount(&self, nodes: &[u64]) -> BTreeMap<u64, Volume> {
+        self.stop(nodes);
+        nodes.iter().map(|id| (*id, std::mem::take(&mut *self.machine(*id).volume.lock().unwrap()))).collect()
+    }
+
+    /// Restarts nodes with these volumes.
+    pub(super) async fn mount(&self, volumes: BTreeMap<u64, Volume>) {
+        let nodes = Vec::from_iter(volumes.keys().copied());
+        self.stop(&nodes);
+        volumes.into_iter().for_each(|(id, volume)| *self.machine(id).volume.lock().unwrap() = volume);
+        self.start(&nodes).await;
+    }
+
+    /// Runs a call in the process of a node. Returns `None` if the process is down, crashes or is slow.
+    pub(super) async fn call<F>(&self, id: u64, call: impl FnOnce(Process) -> F) -> Option<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let call = call(self.listeners.lock().unwrap().get(&id)?.1.clone());
+        let (reply, result) = oneshot::channel();
+        let task = Box::pin(async move { drop(reply.send(call.await)) });
+        self.machine(id).tasks.spawn("call", Affinity::Any, task);
+        timeout(&self.runtime, Duration::from_secs(2), result).await?.ok()
+    }
+
+    pub(super) async fn status(&self, id: u64, group: GroupId) -> Option<Status> {
+        self.call(id, async move |process| Some(process.replicas().remove(&group)?.status().await)).await?
+    }
+
+    pub(super) async fn refusal(&self, id: u64) -> String {
+        self.status(id, GroupId(0)).await.unwrap().refusal.unwrap_or_default()
+    }
+
+    /// Returns whether a node acknowledges a write. A second cluster, or a lost write, would repeat a value.
+    pub(super) async fn write(&self, id: u64, counter: u8) -> bool {
+        let before = self.acknowledged.borrow()[counter as usize].last().copied();
+        let Some(Some(value)) = self.call(id, |process| process.increment(counter)).await else {
+            return false;
+        };
+        let is_new = self.acknowledged.borrow_mut()[counter as usize].insert(value);
+        assert!(
+            is_new && Some(value) > before,
+            "a second cluster: node {id} counts {value} after {before:?}"
+        );
+        true
+    }
+
+    /// Waits until each of these nodes has acknowledged a write to every group.
+    pub(super) async fn assert_serve(&self, nodes: &[u64]) {
+        let writes = async {
+            for (id, counter) in nodes.iter().flat_map(|id| (0..COUNTERS).map(|counter| (*id, counter))) {
+                while !self.write(id, counter).await {
+                    self.sleep(100).await;
+                }
+            }
+        };
+        if timeout(&self.runtime, Duration::from_secs(30), writes).await.is_none() {
+            panic!("not all of the nodes {nodes:?} serve:{}", self.describe().await);
+        }
+    }
+
+    /// Waits until every group has acknowledged a write, through any node.
+    pub(super) async fn assert_any_serves(&self) {
+        let writes = async {
+            for counter in 0..COUNTERS {
+                let write = |id| self.write(id, counter);
+                while !join_all(self.running().into_iter().map(write)).await.contains(&true) {
+                    self.sleep(100).await;
+                }
+            }
+        };
+        if timeout(&self.runtime, Duration::from_secs(30), writes).await.is_none() {
+            panic!("writes do not continue:{}", self.describe().await);
+        }
+    }
+
+    /// Asks all nodes that run, strays too.
+    pub(super) async fn can_lose_one(&self) -> bool {
+        let evidence = async |process| match process {
+            Process::Plain(node) => node.status().await.into(),
+            Process::Sharded(groups, _) => groups.evidence().await,
+        };
+        let ask = async |id| Some((NodeId(id), self.call(id, evidence).await?));
+        let nodes = join_all(self.running().into_iter().map(ask)).await.into_iter().flatten().collect();
+        Health::of(&nodes).can_lose_a_node()
+    }
+
+    /// Gives these nodes time to form a cluster, and checks that they serve neither writes nor local reads.
+    pub(super) async fn assert_refuse(&self, nodes: &[u64]) {
+        self.sleep(4000).await;
+        for id in nodes {
+            assert!(!self.write(*id, 0).await, "node {id} accepts a write");
+            assert_eq!(
+                self.call(*id, Process::read_locally).await.flatten(),
+                None,
+                "node {id} serves a read"
+            );
+            let refusal = self.refusal(*id).await;
+            assert!(refusal.contains("already exists") && refusal.contains("member add"), "{id}: {refusal}");
+        }
+    }
+
+    async fn describe(&self) -> String {
+        let mut text = String::new();
+        for group in self.groups() {
+            for id in self.running() {
+                let Some(it) = self.status(id, group).await else { continue };
+                let log = (it.term, it.leader, it.last_log_id, it.fence, it.addresses, it.refusal);
+                text += &format!("\ngroup {group}, node {id}: {log:?}");
+            }
+        }
+        text
+    }
+
+    pub(super) fn groups(&self) -> impl DoubleEndedIterator<Item = GroupId> {
+        (0..=if self.is_sharded { COUNTERS.into() } else { 0 }).map(GroupId)
+    }
+
+    /// Starts an empty node with `join`, and makes it a voter of all groups.
+    pub(super) async fn add(&self, id: u64) {
+        self.unmount(&[id]);
+        self.machine(id).join = true;
+        self.list(&[id], &[]);
+        self.start(&[id]).await;
+        let (node, new) = (NodeId(id), MembershipChange::new);
+        for group in self.groups() {
+            self.change(group, new().add_learner(node, self.address(id)), |it| it.incarnation(node) != 0)
+                .await;
+            self.change(group, new().promote(node), |it| it.is_voter(node)).await;
+        }
+    }
+
+    pub(super) async fn remove(&self, id: u64) {
+        for group in self.groups().rev() {
+            self.change(group, MembershipChange::new().remove(NodeId(id)), |it| !it.contains(NodeId(id)))
+                .await;
+        }
+    }
+
+    /// Records the address of a node in the log, like `raftctl member move`.
+    pub(super) async fn record_address(&self, id: u64) {
+        let (node, address) = (NodeId(id), self.address(id));
+        for group in self.groups() {
+            let change = MembershipChange::new().set_address(node, address.clone());
+            self.change(group, change, |it| it.address(node) == Some(&address)).await;
+        }
+    }
+
+    /// Repeats a change until the group has committed it.
+    pub(super) async fn change(
+        &self,
+        group: GroupId,
+        change: MembershipChange,
+        is_done: impl Fn(&Membership) -> bool,
+    ) {
+        for id in self.running().into_iter().cycle().take(2000) {
+            self.sleep(20).await;
+            let Some(it) = self.status(id, group).await.filter(|it| it.role == Role::Leader) else {
+                continue;
+            };
+            if is_done(&it.membership) && it.membership_log_id.index <= it.commit_index {
+                return;
+            }
+            let change = change.clone();
+            self.call(id, async move |it| it.replicas().remove(&group)?.change_membership(change).await.ok())
+                .await;
+        }
+        panic!("group {group} does not carry out {change:?}:{}", self.describe().await);
+    }
+
+    pub(super) async fn back_up(&self, id: u64) -> PathBuf {
+        let node = self.call(id, async |it| it.replicas().remove(&GroupId(0))).await.flatten().unwrap();
+        let backup = node.backup(Consistency::Linearizable).await.unwrap();
+        let file = self.backups.path().join(self.runtime.now().0.to_string());
+        backup.write_to(ClusterId(1), &mut File::create(&file).unwrap()).unwrap();
+        file
+    }
+
+    /// Empties the directories of these nodes, and makes them initial members of a cluster.
+    pub(super) fn reset(&self, nodes: &[u64], members: &[u64], restore: Option<&PathBuf>) {
+        self.unmount(nodes);
+        self.list(nodes, members);
+        for mut machine in nodes.iter().map(|id| self.machine(*id)) {
+            (machine.join, machine.restore) = (false, restore.cloned());
+        }
+    }
+
+    pub(super) async fn sleep(&self, milliseconds: u64) {
+        sleep(&self.runtime, Duration::from_millis(milliseconds)).await;
+    }
+}
+
+impl Drop for Site {
+    /// The processes and the listeners refer to each other.
+    fn drop(&mut self) {
+        let listeners = std::mem::take(&mut *self.listeners.lock().unwrap());
+        listeners.keys().for_each(|id| self.network.detach(NodeId(*id)));
+    }
+}
