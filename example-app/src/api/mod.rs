@@ -124,7 +124,12 @@ impl<S: BatchStateMachine> Api<S> {
         }
         let mut answer = std::pin::pin!(answer);
         if let Ok(answer) = timeout(REJECTED_AFTER, &mut answer).await {
-            return answer.map_err(E::into);
+            let answer: Result<T, ApiError> = answer.map_err(E::into);
+            // An empty node that is rejected fails reads at once, but only its status has the reason.
+            if answer.as_ref().is_err_and(|error| !error.is_unknown) {
+                self.check_rejected().await?;
+            }
+            return answer;
         }
         self.check_rejected().await?;
         answer.await.map_err(E::into)
@@ -136,7 +141,7 @@ impl<S: BatchStateMachine> Api<S> {
         // A node with a leader works, even if some other node rejects it. But if its disk was replaced, the
         // leader rejects it, too.
         let replaced_disk = IdentityMismatch::ReplacedDisk { node: id }.to_string();
-        let reason = refusal.filter(|reason| leader.is_none() || *reason == replaced_disk);
+        let reason = refusal.filter(|reason| leader.is_none() || reason.contains(&replaced_disk));
         self.was_rejected.store(reason.is_some(), Ordering::Relaxed);
         reason.map_or(Ok(()), |reason| {
             Err(ApiError::unavailable(format!("etcdserver: the other nodes reject this one: {reason}")))

@@ -100,6 +100,11 @@ impl Cluster {
         self.ports.swap(one - 1, other - 1);
     }
 
+    /// Gives a node another port from its next start on.
+    pub(crate) fn change_address(&mut self, node: usize) {
+        self.ports[node - 1] = crate::ports::reserve().port();
+    }
+
     /// Returns the data directory of a node.
     pub(crate) fn data(&self, node: usize) -> PathBuf {
         self.directory.path().join(format!("node{node}"))

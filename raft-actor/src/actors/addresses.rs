@@ -107,7 +107,8 @@ impl Addresses {
         // No node can see where the others reach it. If the settings have proved to be newer than the log for
         // a peer, they probably are for this node, too.
         let mut own: Vec<String> = self.own(raft);
-        if self.nodes.values().any(|it| it.in_use.is_some() && it.in_use.as_ref() == it.listed.get(1)) {
+        let uses_settings = |it: &Known| it.in_use.is_some() && it.in_use.as_ref() == it.listed.get(1);
+        if raft.peers().is_empty() || self.nodes.values().any(uses_settings) {
             own.reverse();
         }
         let all = raft.peers().keys().map(|node| (*node, self.candidates(*node))).chain([(raft.id(), own)]);

@@ -17,7 +17,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         let needs_all: bool =
             leader.is_none_or(|leader| leader != self.raft.id() && self.raft.is_main_group());
         if needs_all && now >= self.next_announcement {
-            self.next_announcement = now.after(self.config.election_timeout_min);
+            self.next_announcement = now.after(self.config.election_timeout_max);
             silent.extend(self.raft.peers().keys().filter(|peer| Some(**peer) != leader));
         }
         for peer in silent {
