@@ -28,6 +28,11 @@ step_ignored_tests() {
     cargo_test --workspace --locked --tests -- --ignored
 }
 
+step_alerts() {
+    need_program promtool prometheus
+    promtool test rules docs/tests/alerts.yml
+}
+
 # The steps `root_tests` and `upgrades` run the rest of the long tests.
 step_long_tests() {
     need_program strace strace

@@ -47,6 +47,9 @@ fn every_metric_on_the_dashboard_exists() {
     let targets_of = |panel: &'_ Value| panel["targets"].as_array().expect("a panel has queries").clone();
     let targets: Vec<Value> = panels.iter().flat_map(targets_of).collect();
     check(targets.iter().map(|target| target["expr"].as_str().expect("a query is text")));
+    for target in panels.iter().filter(|panel| panel["type"] == "stat").flat_map(targets_of) {
+        assert_eq!(target["instant"], true, "a range query keeps showing the last value of a dead cluster");
+    }
     check(dashboard["templating"]["list"][1]["query"].as_str());
 }
 
@@ -54,5 +57,17 @@ fn every_metric_on_the_dashboard_exists() {
 fn a_metric_that_does_not_exist_is_found() {
     for name in ["raft_terms", "raft_disk_flush_seconds", "raft_term_bucket"] {
         assert!(!exists(name), "{name}");
+    }
+}
+
+#[test]
+fn every_alert_is_tested_and_every_alert_and_cause_is_explained() {
+    let (tests, page) = (read("docs/tests/alerts.yml"), read("docs/src/operations/monitoring.md"));
+    let rules = read("docs/src/operations/monitoring/alerts.yml");
+    for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        assert!(tests.contains(&format!("\"{alert}\"")) && page.contains(&format!("`{alert}`")), "{alert}");
+    }
+    for (_, name) in raft_actor::status::Cause::NAMES {
+        assert!(page.contains(&format!("`{name}`")), "{name}");
     }
 }

@@ -42,7 +42,9 @@ async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
     let routes = move |app: &mut web::ServiceConfig| {
         app.configure(api::key_routes(keys.clone())).configure(api::routes(api.clone()));
     };
-    Ok(serve_routes(settings, &node, routes).await)
+    let store = node.clone();
+    let with_alarms = |admin: Admin| admin.with_alarms(move || api::alarms(store.clone()));
+    Ok(serve_routes(settings, &node, with_alarms, routes).await)
 }
 
 /// Runs a witness: a node that votes and keeps the log, but has no store.
@@ -56,7 +58,7 @@ async fn serve_witness(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> 
     let routes = move |app: &mut web::ServiceConfig| {
         app.configure(api::witness_routes).configure(api::routes(api.clone()));
     };
-    Ok(serve_routes(settings, &node, routes).await)
+    Ok(serve_routes(settings, &node, |admin| admin, routes).await)
 }
 
 /// Starts a node that stores its log and its snapshots in files, and reaches the other nodes over HTTP.
@@ -86,10 +88,11 @@ async fn start<S: BatchStateMachine>(
 async fn serve_routes<S: BatchStateMachine>(
     settings: &Settings,
     node: &Node<S>,
+    configure: impl FnOnce(Admin) -> Admin,
     routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
 ) -> ExitCode {
     let endpoint = Endpoint::new(settings.node.cluster_id, node.id(), node.inbox());
-    let admin = Admin::new(node, &endpoint).with_guard(settings.node.admin_guard());
+    let admin = configure(Admin::new(node, &endpoint)).with_guard(settings.node.admin_guard());
     let all_routes = move |app: &mut web::ServiceConfig| routes(app.configure(admin.routes()));
     run(node, &endpoint, &settings.node, all_routes).await
 }

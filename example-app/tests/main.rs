@@ -11,6 +11,7 @@ mod first_release;
 mod fuzz;
 #[cfg_attr(not(feature = "long-tests"), allow(dead_code, reason = "the long tests use more of it"))]
 mod harness;
+mod health;
 mod interface;
 mod leader_loss;
 mod leases;

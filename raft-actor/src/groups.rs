@@ -28,7 +28,7 @@ use crate::{
     state_machine::{BatchStateMachine, Witness},
     status::{Evidence, PeerState, ShardLayout, Status},
     transport::{Inbox, PeerLink, Transport, TransportError},
-    types::{GroupId, NodeId},
+    types::{GroupId, NodeId, Role},
 };
 
 /// A node that was silent for longer is not asked to lead. An idle leader sends a heartbeat every 100 ms.
@@ -191,7 +191,12 @@ impl Groups {
     pub async fn evidence(&self) -> Evidence {
         let mut evidence = Evidence { layout: self.layout.get().as_deref().cloned(), ..Evidence::default() };
         for (group, node) in self.running.all() {
-            let status = node.status().await;
+            let mut status = node.status().await;
+            if status.failure.is_some() {
+                // The process outlives a failed group, whose last status may still call it the leader.
+                (status.role, status.leader) = (Role::Follower, None);
+                status.peers.clear();
+            }
             if !node.has_stopped() || status.failure.is_some() {
                 evidence.groups.insert(group, status);
             }

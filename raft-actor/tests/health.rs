@@ -75,8 +75,8 @@ fn a_voter_with_any_problem_is_no_spare() {
         (Cause::LostData, |nodes| status(nodes, 3).incarnation ^= 1 << 40),
         (Cause::OtherCluster, |nodes| {
             let node = status(nodes, 3);
-            (node.membership, node.membership_log_id) =
-                (node.membership.clone().with_genesis(9), Default::default());
+            (node.membership, node.membership_log_id.term) =
+                (node.membership.clone().with_genesis(9), Term(99));
         }),
         (Cause::Rejected, |nodes| {
             let node = status(nodes, 3);

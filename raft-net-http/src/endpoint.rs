@@ -231,6 +231,7 @@ pub struct Endpoint {
     /// Answers requests of other nodes.
     pub(crate) responder: Arc<OnceLock<Responder>>,
     pub(crate) tls: Arc<OnceLock<Tls>>,
+    pub(crate) data: Arc<OnceLock<std::path::PathBuf>>,
 }
 
 impl Endpoint {
@@ -238,7 +239,17 @@ impl Endpoint {
     pub fn new(cluster: ClusterId, node: NodeId, inbox: Arc<dyn Inbox>) -> Endpoint {
         let limits = FrameLimits::default();
         let (links, responder, tls) = (Arc::default(), Arc::default(), Arc::default());
-        Endpoint { cluster, node, inbox, limits, peer_filter: None, links, responder, tls }
+        Endpoint {
+            cluster,
+            node,
+            inbox,
+            limits,
+            peer_filter: None,
+            links,
+            responder,
+            tls,
+            data: Arc::default(),
+        }
     }
 
     /// Sets the limits for frames. Use the same limits on all nodes.

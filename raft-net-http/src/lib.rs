@@ -29,6 +29,7 @@ pub mod endpoint;
 pub mod guard;
 pub mod handshake;
 pub mod requests;
+mod resources;
 pub mod run;
 #[cfg(feature = "settings")]
 pub mod settings;
@@ -45,6 +46,7 @@ pub use api::{Api, ShardApi};
 pub use endpoint::Endpoint;
 pub use guard::RequestGuard;
 pub use handshake::LINK_PATH;
+pub use resources::{ResourceLevels, Resources};
 pub use run::{Listen, cannot_start, run};
 #[cfg(feature = "settings")]
 pub use settings::Settings;

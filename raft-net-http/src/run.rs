@@ -1,6 +1,8 @@
 //! Runs a node and its HTTP servers until the process is asked to stop, or until the node fails.
 
-use std::{error::Error, future::pending, io, net::TcpListener, process::ExitCode, time::Duration};
+use std::{
+    error::Error, future::pending, io, net::TcpListener, path::PathBuf, process::ExitCode, time::Duration,
+};
 
 use actix_web::{
     App, HttpServer,
@@ -50,6 +52,7 @@ pub struct Listen {
     guard: RequestGuard,
     tls: Option<Tls>,
     is_insecure: bool,
+    data: Option<PathBuf>,
 }
 
 impl Listen {
@@ -65,6 +68,7 @@ impl Listen {
             guard,
             tls: None,
             is_insecure: false,
+            data: None,
         }
     }
 
@@ -85,6 +89,12 @@ impl Listen {
     /// Listens for other nodes on an address of its own.
     pub fn with_peer_address(mut self, address: impl Into<String>) -> Listen {
         self.peer_address = Some(address.into());
+        self
+    }
+
+    /// Names the data directory, so that the [resources](Endpoint::resources) include its free space.
+    pub fn with_data_directory(mut self, directory: impl Into<PathBuf>) -> Listen {
+        self.data = Some(directory.into());
         self
     }
 
@@ -287,6 +297,9 @@ fn start_servers(
     connections::raise_open_files_limit();
     if let Some(tls) = &listen.tls {
         endpoint.use_tls(tls.clone());
+    }
+    if let Some(data) = &listen.data {
+        endpoint.data.get_or_init(|| data.clone());
     }
     // Once the node knows the members, only they can connect.
     let member = node.clone();

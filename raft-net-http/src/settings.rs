@@ -305,6 +305,7 @@ impl Settings {
 impl From<&Settings> for Listen {
     fn from(settings: &Settings) -> Listen {
         let mut listen = Listen::on(&settings.address)
+            .with_data_directory(&settings.data)
             .with_workers(settings.http_workers)
             .with_body_bytes_max(settings.body_bytes_max)
             .with_guard(settings.guard());

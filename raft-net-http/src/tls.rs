@@ -1,5 +1,6 @@
 //! Connections with TLS. Both ends prove with a certificate who they are.
 
+mod expiry;
 mod server;
 
 use std::{
@@ -7,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError, RwLock, Weak},
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use actix_web::rt::net::TcpStream;
@@ -28,15 +29,13 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 use crate::{
     caller::Caller,
     endpoint::LogLimit,
+    resources::Expiry,
     tokens::CHECK_EVERY,
     transport::{Connection, CountingStream, unreachable},
 };
 
 /// How long a caller may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long before the certificate expires the node begins to warn, once per day.
-const WARN_BEFORE: Duration = Duration::from_secs(30 * 86_400);
 
 /// The certificates with which a node encrypts its connections, and proves who it is. Clones share them.
 ///
@@ -61,6 +60,7 @@ struct Shared {
 struct Current {
     /// Increases when the certificates are replaced.
     version: u64,
+    expiry: Expiry,
     certificates: Arc<Certificates>,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
@@ -115,6 +115,10 @@ impl Tls {
     /// Returns a lock for the link that is opened again, or `None` if it is another link's turn.
     pub(crate) fn take_turn(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         self.0.turn.try_lock().ok()
+    }
+
+    pub(crate) fn expiry(&self) -> Expiry {
+        self.current().expiry
     }
 
     fn current(&self) -> Current {
@@ -209,10 +213,12 @@ impl Current {
         cluster: ClusterId,
         node: NodeId,
     ) -> Result<Current, rustls::Error> {
-        check(&certificates, UnixTime::now())?;
+        let now = UnixTime::now();
+        check(&certificates, now)?;
         has_name(&certificates.chain[0], &node_name(cluster, node))?;
         Ok(Current {
             version,
+            expiry: expiry::read(&certificates, now)?,
             client: Arc::new(certificates.client_config()?),
             server: Arc::new(server_config(&certificates)?),
             certificates: Arc::new(certificates),
@@ -241,10 +247,9 @@ fn watch(shared: &Weak<Shared>) {
             tracing::warn!(%node, "keeps the old certificates: {error}");
         }
         last_error = error;
-        let soon = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + WARN_BEFORE);
         let is_due = warned.is_none_or(|at: Instant| at.elapsed() >= Duration::from_secs(86_400));
-        if is_due && check(&tls.current().certificates, soon).is_err() {
-            tracing::warn!(%node, %folder, "the certificate expires within 30 days; create a new one");
+        if is_due && let Some(alarm) = tls.expiry().alarm(SystemTime::now()) {
+            tracing::warn!(%node, %folder, "{}", alarm.message);
             warned = Some(Instant::now());
         }
     }

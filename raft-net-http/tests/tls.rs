@@ -291,3 +291,18 @@ async fn a_node_keeps_its_certificates_if_the_new_ones_are_wrong() {
     let two = Tls::load(&other, CLUSTER, TWO).unwrap();
     transport(CLUSTER, TWO).with_tls(two).connect(ONE, &server.address()).await.map(drop).unwrap();
 }
+
+#[test]
+fn the_expiry_is_that_of_the_certificate_or_of_the_ca_whichever_is_first() {
+    const DAY: u64 = 86_400;
+    for (valid_days, expected) in [(100, 99..=100), (9000, 3640..=3660)] {
+        let folder = tempfile::tempdir().unwrap();
+        let nodes = [(TWO, Vec::new())].into();
+        create_for(Duration::from_secs(valid_days * DAY), folder.path(), CLUSTER, &nodes).unwrap();
+        let endpoint = Endpoint::new(CLUSTER, TWO, Collector::new());
+        endpoint.use_tls(Tls::load(folder.path().join("node-2"), CLUSTER, TWO).unwrap());
+        let expiry = endpoint.resources().measure().certificate_expiry.unwrap();
+        let days = expiry.duration_since(std::time::SystemTime::now()).unwrap().as_secs() / DAY;
+        assert!(expected.contains(&days), "{days}");
+    }
+}

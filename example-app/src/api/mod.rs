@@ -3,6 +3,7 @@
 //! [`Api`] has etcd's routes about a node and its cluster. They work for every state machine. [`Keys`] has
 //! the routes for the key-value store.
 
+mod alarms;
 pub(crate) mod body;
 pub(crate) mod error;
 mod keys;
@@ -46,6 +47,7 @@ use self::{error::ApiError, response::Header};
 use crate::store::Summary;
 
 pub use self::{
+    alarms::alarms,
     keys::Keys,
     routes::{key_routes, routes, witness_routes},
     space::compact_automatically,

@@ -278,3 +278,13 @@ fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     });
     assert!(first == second && first == third, "all nodes have the same data");
 }
+
+#[test]
+#[ignore = "needs the binary of the last release"]
+fn an_upgrade_or_a_downgrade_stops_at_a_missing_volume() {
+    let (old, new) = (Release::Old.program(), Release::New.program());
+    for groups in [None, Some(2)] {
+        crate::health::upgrade_without_a_volume(&old, &new, groups);
+    }
+    crate::health::upgrade_without_a_volume(&new, &old, None);
+}

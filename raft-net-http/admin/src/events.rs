@@ -96,7 +96,7 @@ pub(crate) async fn listen(
         let (collected, events) = mpsc::channel(PIECES_MAX);
         tokio::select! {
             () = collect(&target, &local, Selection { statuses: true, details: true }, &collected) => {}
-            () = narrate(&target.shared.process, events, &pieces) => {}
+            () = narrate(&target.shared, local.node.group(), events, &pieces) => {}
         }
     });
     let mut response = HttpResponse::Ok();
@@ -176,7 +176,7 @@ async fn forward_others(
     let mut tasks = JoinSet::new();
     let mut forwarded: BTreeMap<(NodeId, String), AbortHandle> = BTreeMap::new();
     while !pieces.is_closed() {
-        let members = node.membership().await.addresses();
+        let members = local.status().await.members.addresses;
         forwarded.retain(|(node, address), task| {
             let is_member = members.get(node) == Some(address);
             if !is_member {

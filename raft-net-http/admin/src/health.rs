@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
 use futures_util::future::try_join_all;
-use raft_actor::node::AnyNode;
+use raft_actor::{
+    status::{Health, Impact},
+    types::GroupId,
+};
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout},
@@ -21,7 +24,8 @@ const SHARED_FOR: Duration = Duration::from_millis(500);
 /// disk or the other nodes.
 pub(crate) async fn livez(shared: web::Data<Shared>) -> HttpResponse {
     let mut statuses = shared.process.statuses().await.into_iter();
-    match statuses.find_map(|(node, status)| Some(with_group(&shared.process, &*node, status.failure?))) {
+    match statuses.find_map(|(node, status)| Some(with_group(&shared.process, node.group(), status.failure?)))
+    {
         None => HttpResponse::Ok().body("ok\n"),
         Some(reason) => HttpResponse::ServiceUnavailable().body(format!("failed: {reason}\n")),
     }
@@ -55,12 +59,32 @@ impl Readiness {
     }
 }
 
-/// Returns an error unless this node can serve a linearizable read in each of its groups.
+/// Returns an error unless the health model sees no obstacle on this node, and the node can serve a
+/// linearizable read in each of its groups. Problems of other nodes and warnings don't count, because they
+/// would take all nodes out of service together.
 async fn read_all(process: &Process) -> Result<(), String> {
+    let (id, evidence) = (process.id(), process.evidence(None).await);
+    let health = Health::of(&[(id, evidence.clone())].into());
+    // This route is public, so it leaves the details to one that needs a role.
+    let see_more = |problem: &str| format!("{problem}; run `raftctl health`");
+    if let Some((group, cause)) = health.obstacles(id).next() {
+        return Err(with_group(process, group, see_more(cause.name())));
+    }
+    if let Some(alarm) = health.alarms.keys().find(|alarm| alarm.impact == Impact::NoService) {
+        return Err(see_more(&alarm.name));
+    }
+    if health.lacks_map {
+        return Err(see_more("this node has not read the shard map yet"));
+    }
+    let assigned = evidence.layout.unwrap_or_default().members;
     let mut nodes = process.statuses().await;
-    // A node can serve its other groups while it waits to join one, or after it has left one.
-    nodes.retain(|(_, status)| {
-        process.groups().is_none() || status.failure.is_some() || status.membership.contains(status.id)
+    // A node can serve its other groups while it waits to be added to one, or after it has left one.
+    nodes.retain(|(node, status)| {
+        let is_assigned = assigned.get(&node.group()).is_some_and(|members| members.contains(&id));
+        process.groups().is_none()
+            || is_assigned
+            || status.failure.is_some()
+            || status.membership.contains(id)
     });
     if nodes.is_empty() {
         return Err("this node is not a member of any group".to_owned());
@@ -74,15 +98,15 @@ async fn read_all(process: &Process) -> Result<(), String> {
             Ok(read) => read.map_err(|error| error.to_string()),
             Err(_) => Err(format!("a read has no answer after {READ_TIMEOUT:?}")),
         };
-        read.map_err(|reason| with_group(process, &**node, reason))
+        read.map_err(|reason| with_group(process, node.group(), reason))
     });
     try_join_all(reads).await.map(drop)
 }
 
 /// Adds the group to a reason, if the program has several groups.
-fn with_group(process: &Process, node: &dyn AnyNode, reason: String) -> String {
+fn with_group(process: &Process, group: GroupId, reason: String) -> String {
     match process.groups() {
-        Some(_) => format!("group {}: {reason}", node.group()),
+        Some(_) => format!("group {group}: {reason}"),
         None => reason,
     }
 }

@@ -1,5 +1,6 @@
 #![doc = include_str!("../README.md")]
 
+mod alarms;
 mod answer;
 mod backup;
 mod cluster;
@@ -16,13 +17,14 @@ mod page;
 mod peers;
 mod process;
 mod snapshots;
+mod survey;
 mod target;
 mod words;
 
 use std::sync::Arc;
 
 use actix_web::{Resource, web};
-use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine};
+use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine, status::Alarm};
 use raft_net_http::{Endpoint, RequestGuard};
 use tokio::sync::Semaphore;
 
@@ -70,7 +72,7 @@ impl Admin {
     }
 
     fn for_nodes(nodes: Nodes, endpoint: &Endpoint) -> Admin {
-        let process = Arc::new(Process::new(nodes, endpoint.cluster_id()));
+        let process = Arc::new(Process::new(nodes, endpoint));
         endpoint.respond_with(peers::responder(process.clone()));
         let shared = Shared {
             process,
@@ -89,6 +91,19 @@ impl Admin {
     /// reach the port can then remove nodes, so do this only in a private network.
     pub fn with_guard(mut self, guard: RequestGuard) -> Admin {
         self.guard = guard;
+        self
+    }
+
+    /// Adds a source of alarms: problems of your application, such as a full store. They appear in `raftctl`,
+    /// the metrics and the dashboard.
+    ///
+    /// `check` runs for every health request, and returns the alarms that are active on this node. It must
+    /// not need other nodes. If it takes more than 500 ms, the node reports that as a warning.
+    pub fn with_alarms<F: Future<Output = Vec<Alarm>> + 'static>(
+        self,
+        check: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Admin {
+        self.shared.process.alarms.add(Arc::new(move || Box::pin(check())));
         self
     }
 

@@ -6,7 +6,7 @@
 //! If the process runs several Raft groups, each metric combines them, so the number of time series does not
 //! grow with the groups.
 
-use std::{collections::BTreeMap, fmt, ops::AddAssign};
+use std::{collections::BTreeMap, fmt, ops::AddAssign, sync::Arc, time::UNIX_EPOCH};
 
 use actix_web::{HttpResponse, web};
 use futures_util::future::{LocalBoxFuture, join_all};
@@ -18,18 +18,22 @@ use prometheus_client::{
 };
 use raft_actor::{
     meters::{Histogram, Meters},
-    status::{PeerStatus, Status},
+    status::{Cause, Health, PeerStatus, Status},
     types::{ClusterId, Role},
 };
-use raft_actor_client::{Cluster, NodeStatus, cluster::NodeReport};
+use raft_net_http::ResourceLevels;
 
 use crate::Shared;
 
 pub(crate) async fn metrics(shared: web::Data<Shared>, app: Option<web::Data<AppMetrics>>) -> HttpResponse {
+    let (survey, levels) = tokio::join!(shared.survey(None), shared.process.alarms.levels());
+    let (health, levels) = (Arc::new(survey.health), levels.unwrap_or_default());
     let reports = shared.process.statuses().await.into_iter().map(async |(node, status)| Report {
         cluster_id: shared.process.cluster_id,
         is_in_groups: shared.process.groups().is_some(),
         status,
+        health: health.clone(),
+        levels: levels.clone(),
         meters: node.meters().await.unwrap_or_default(),
         last_backup: shared.last_backup.seconds(),
     });
@@ -52,6 +56,9 @@ pub struct Report {
     /// Whether the program has several groups.
     is_in_groups: bool,
     status: Status,
+    /// The health of the whole cluster.
+    health: Arc<Health>,
+    levels: ResourceLevels,
     meters: Meters,
     /// When this node has last sent a complete backup, in seconds since 1970.
     last_backup: Option<u64>,
@@ -196,18 +203,63 @@ pub const METRICS: &[Metric] = &[
         |node| node.failures_tolerated().map(|failures| one(failures as f64)).unwrap_or_default(),
     )
     .combined(Combined::Lowest),
-    Metric::gauge("raft_problem", "1 for each problem that the node has, and 0 for the others", |node| {
-        let Status { refusal, replication_error, fence, disk_stalled_for, leader, .. } = &node.status;
-        each([
-            ("disk_stalled", is(disk_stalled_for.is_some())),
-            ("fenced", is(fence.is_some())),
-            // A node with a leader works, even if some other node rejects it.
-            ("rejected", is(refusal.is_some() && leader.is_none())),
-            ("cannot_replicate", is(replication_error.is_some())),
-        ])
-    })
+    Metric::gauge(
+        "raft_problem",
+        "1 for each problem that the node has, and 0 for the others",
+        Report::problems,
+    )
     .with_labels(&["problem"])
     .combined(Combined::Highest),
+    Metric::gauge("raft_alarm", "1 for each active alarm of the node, such as `store_full`", |node| {
+        let own = node.health.alarms.iter().filter(|(_, nodes)| nodes.contains(&node.status.id));
+        each(own.map(|(alarm, _)| (alarm.name.replace(|c: char| !c.is_alphanumeric(), "_"), 1.0)))
+    })
+    .with_labels(&["alarm"])
+    .combined(Combined::Shared),
+    Metric::gauge("raft_cluster_healthy", "Whether `raftctl health` succeeds through this node", |node| {
+        one(is(node.health.is_healthy()))
+    })
+    .combined(Combined::Shared),
+    Metric::gauge("raft_cluster_writable", "Whether every group accepts writes", |node| {
+        one(is(node.health.is_writable()))
+    })
+    .combined(Combined::Shared),
+    Metric::gauge(
+        "raft_cluster_groups_unavailable",
+        "How many groups lack a working leader or a quorum, including those on other nodes",
+        |node| one(node.health.groups.values().filter(|group| !group.is_writable).count() as f64),
+    )
+    .combined(Combined::Shared),
+    Metric::gauge("raft_cluster_shards_unavailable", "How many shards need an unavailable group", |node| {
+        one(node.health.unavailable_shards.len() as f64)
+    })
+    .combined(Combined::Shared),
+    Metric::gauge(
+        "raft_cluster_node_up",
+        "Whether each member of any group responds to this node",
+        Report::nodes_up,
+    )
+    .with_labels(&["peer"])
+    .combined(Combined::Shared),
+    Metric::gauge(
+        "raft_certificate_expiry_timestamp_seconds",
+        "Only with TLS: when the certificate of the node or its CA expires, in seconds since 1970",
+        |node| {
+            let expiry = node.levels.certificate_expiry.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+            expiry.map(|expiry| one(expiry.as_secs_f64())).unwrap_or_default()
+        },
+    )
+    .combined(Combined::Shared),
+    Metric::gauge(
+        "raft_disk_free_bytes",
+        "The free space on the file system of the data directory",
+        |node| node.levels.disk_bytes.map(|(free, _)| one(free as f64)).unwrap_or_default(),
+    )
+    .combined(Combined::Shared),
+    Metric::gauge("raft_disk_size_bytes", "The size of the file system of the data directory", |node| {
+        node.levels.disk_bytes.map(|(_, size)| one(size as f64)).unwrap_or_default()
+    })
+    .combined(Combined::Shared),
     Metric::counter("raft_leader_changes_total", "How often the node has learned of a new leader", |node| {
         one(node.meters.leader_changes)
     }),
@@ -334,15 +386,28 @@ impl Report {
         each(self.status.peers.iter().filter_map(|(node, peer)| Some((node, value(peer)?))))
     }
 
-    /// Returns how many more voters can fail, as far as the leader knows. Returns `None` on all other nodes.
+    /// Returns how many more nodes the whole cluster can lose. Returns `None` unless this node leads.
     fn failures_tolerated(&self) -> Option<usize> {
-        if self.status.role != Role::Leader {
-            return None;
+        (self.status.role == Role::Leader).then(|| self.health.failures_tolerated().unwrap_or(0))
+    }
+
+    fn problems(&self) -> Values<f64> {
+        let judged = self.health.groups.values().filter_map(|group| group.problems.get(&self.status.id));
+        let mut causes: Vec<Cause> = judged.copied().chain(Cause::seen_by(&self.status)).collect();
+        if causes.iter().any(|cause| matches!(cause, Cause::LostData | Cause::OtherCluster)) {
+            causes.push(Cause::Rejected);
         }
-        let status = NodeStatus::new(self.cluster_id, &self.status);
-        let report = NodeReport { status: Some(status), error: None };
-        let id = self.status.id;
-        Cluster::new(self.cluster_id, id, BTreeMap::from([(id, report)])).failures_tolerated(None)
+        let possible = Cause::NAMES.iter().filter(|(cause, _)| *cause != Cause::Silent);
+        each(possible.map(|(cause, name)| (name, is(causes.contains(cause)))))
+    }
+
+    fn nodes_up(&self) -> Values<f64> {
+        let mut nodes = BTreeMap::new();
+        for group in self.health.groups.values() {
+            nodes.extend(group.members.nodes().map(|node| (node, 1.0)));
+            nodes.extend(group.problems.iter().map(|(node, cause)| (*node, is(*cause != Cause::Silent))));
+        }
+        each(nodes)
     }
 }
 

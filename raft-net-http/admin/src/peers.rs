@@ -42,7 +42,8 @@ pub(crate) enum Question {
     Events(Selection),
     /// The answer contains the new [`Members`].
     ChangeMembers(Box<MembersChange>),
-    /// The answer contains the status of each group that the node runs.
+    /// The answer contains the status of each group that the node runs. A second answer contains its
+    /// [`Evidence`](raft_actor::status::Evidence). Release 9cbe1214 neither sends nor reads that one.
     Groups,
     /// A question about one of several groups.
     About(GroupId, Box<Question>),
@@ -93,7 +94,12 @@ async fn answer(
         Question::About(group, question) => {
             return Box::pin(answer(process, Some(group), *question, stream)).await;
         }
-        Question::Groups => json(&Ok::<_, ApiError>(process.report().await)),
+        Question::Groups => {
+            let evidence = process.evidence(group).await;
+            // The other node may no longer wait for the answer. That is not an error.
+            let _ = stream.send(json(&Ok::<_, ApiError>(process.report(&evidence)))).await;
+            json(&Ok::<_, ApiError>(evidence))
+        }
         Question::Status => json(&Ok::<_, ApiError>(local?.status().await)),
         Question::TransferLeadership { to } => json(&local?.transfer_leadership(to).await),
         Question::Fault(kind) => json(&faults::stop_this_process(kind)),
@@ -155,12 +161,17 @@ pub(crate) async fn ask<T: DeserializeOwned>(
         // The question was not delivered.
         ApiError::new(ErrorKind::Unavailable, error.to_string())
     })?;
-    let unknown = |reason: &str| ApiError::new(ErrorKind::Unknown, format!("node {peer} {reason}"));
-    match timeout(at_most, answers.next()).await {
-        Ok(Some(answer)) => serde_json::from_str::<Result<T, ApiError>>(&answer).unwrap_or_else(|error| {
-            Err(unknown(&format!("sent an answer that this node cannot read: {error}")))
-        }),
-        Ok(None) => Err(unknown("closed the connection before it answered")),
-        Err(_) => Err(unknown(&format!("did not answer within {at_most:?}"))),
-    }
+    let answer = timeout(at_most, answers.next()).await;
+    parse(peer, answer.map_err(|_| unknown(peer, &format!("did not answer within {at_most:?}")))?)
+}
+
+/// Decodes an answer. `None` means that the connection has ended.
+pub(crate) fn parse<T: DeserializeOwned>(peer: NodeId, answer: Option<String>) -> Result<T, ApiError> {
+    let answer = answer.ok_or_else(|| unknown(peer, "closed the connection before it answered"))?;
+    serde_json::from_str(&answer)
+        .map_err(|error| unknown(peer, &format!("sent an answer that this node cannot read: {error}")))?
+}
+
+fn unknown(peer: NodeId, reason: &str) -> ApiError {
+    ApiError::new(ErrorKind::Unknown, format!("node {peer} {reason}"))
 }

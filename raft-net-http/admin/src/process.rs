@@ -7,17 +7,17 @@ use std::{
 };
 
 use actix_web::rt;
-use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
     node::AnyNode,
-    status::Status,
-    types::{ClusterId, GroupId, NodeId, Role},
+    status::{Evidence, Status},
+    types::{ClusterId, GroupId, NodeId},
 };
 use raft_actor_client::{ApiError, NodeStatus, error::ErrorKind, requests::GROUP_HEADER};
+use raft_net_http::Endpoint;
 use tokio::time::sleep;
 
-use crate::{history::History, local::LocalNode};
+use crate::{alarms::Alarms, history::History, local::LocalNode};
 
 /// How often to look for new groups, to record their events.
 const DISCOVER_EVERY: Duration = Duration::from_secs(1);
@@ -30,13 +30,15 @@ pub(crate) enum Nodes {
 pub(crate) struct Process {
     nodes: Nodes,
     pub(crate) cluster_id: ClusterId,
+    pub(crate) alarms: Alarms,
     histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
     recording: Once,
 }
 
 impl Process {
-    pub(crate) fn new(nodes: Nodes, cluster_id: ClusterId) -> Process {
-        Process { nodes, cluster_id, histories: Mutex::default(), recording: Once::new() }
+    pub(crate) fn new(nodes: Nodes, endpoint: &Endpoint) -> Process {
+        let (cluster_id, alarms) = (endpoint.cluster_id(), Alarms::new(endpoint.resources()));
+        Process { nodes, cluster_id, alarms, histories: Mutex::default(), recording: Once::new() }
     }
 
     pub(crate) fn id(&self) -> NodeId {
@@ -95,23 +97,41 @@ impl Process {
 
     /// Returns each node with its status. Leaves out groups that the program has shut down.
     pub(crate) async fn statuses(&self) -> Vec<(Arc<dyn AnyNode>, Status)> {
-        let statuses = self.nodes().into_values().map(async |node| {
-            let mut status = node.status().await;
-            if self.groups().is_some() && node.has_stopped() {
-                status.failure.as_ref()?;
-                // The process outlives a failed group, whose last status may still call it the leader.
-                (status.role, status.leader) = (Role::Follower, None);
-                status.peers.clear();
-            }
-            Some((node, status))
-        });
-        join_all(statuses).await.into_iter().flatten().collect()
+        let (statuses, mut nodes) = (self.raft_evidence().await.groups, self.nodes());
+        statuses.into_iter().filter_map(|(group, status)| Some((nodes.remove(&group)?, status))).collect()
     }
 
-    /// Returns the status of each group, in the form that other nodes receive.
-    pub(crate) async fn report(&self) -> BTreeMap<GroupId, NodeStatus> {
-        let statuses = self.statuses().await.into_iter();
-        statuses.map(|(node, status)| (node.group(), NodeStatus::new(self.cluster_id, &status))).collect()
+    async fn raft_evidence(&self) -> Evidence {
+        match &self.nodes {
+            Nodes::Groups(groups) => groups.evidence().await,
+            Nodes::Single(node) => {
+                let mut evidence = Evidence::default();
+                evidence.groups.insert(node.group(), node.status().await);
+                evidence
+            }
+        }
+    }
+
+    /// Returns the input of the health model for one group, or for all groups.
+    pub(crate) async fn evidence(&self, only: Option<GroupId>) -> Evidence {
+        // The alarms can take a while, and the statuses must be fresh.
+        let alarms = self.alarms.current().await;
+        let mut evidence = self.raft_evidence().await;
+        evidence.alarms = alarms;
+        if let Some(only) = only {
+            evidence.groups.retain(|group, _| *group == only);
+            evidence.layout = None;
+        }
+        evidence
+    }
+
+    /// Returns the status of each group, in the form that all releases read.
+    pub(crate) fn report(&self, evidence: &Evidence) -> BTreeMap<GroupId, NodeStatus> {
+        evidence
+            .groups
+            .iter()
+            .map(|(group, status)| (*group, NodeStatus::new(self.cluster_id, status)))
+            .collect()
     }
 
     fn history(&self, group: GroupId) -> Arc<History> {

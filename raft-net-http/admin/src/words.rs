@@ -1,28 +1,36 @@
 //! Turns the events of all nodes into the words of the dashboard.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
 };
 
 use raft_actor::{
     meters::Meters,
-    types::{ClusterId, NodeId},
+    status::GroupHealth,
+    types::{ClusterId, GroupId, NodeId},
 };
 use raft_actor_client::{
     Cluster, NodeStatus,
     cluster::NodeReport,
     events::{ChangeEvent, StatusEvent},
     story::{Sentence, Story},
+    summary::Summary,
     words::{Pace, Words, WriteTimes},
 };
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::{
+    sync::{Notify, mpsc},
+    time::timeout,
+};
 
-use crate::{answer::json, faults, process::Process};
+use crate::{Shared, answer::json, faults, process::Process};
 
 /// A node that has sent no status for this long does not respond.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
+/// How often the health of the cluster is collected while the events show no change.
+const JUDGE_EVERY: Duration = Duration::from_secs(1);
 /// How often the words can change.
 const WORDS_EVERY: Duration = Duration::from_millis(100);
 /// How often the number of entries per second is calculated.
@@ -33,7 +41,58 @@ const RATE_SPAN: usize = 4;
 /// Forwards the statuses and comments of a stream. Replaces the changes by sentences, and adds an `event:
 /// words` whenever the words change.
 pub(crate) async fn narrate(
+    shared: &Shared,
+    group: GroupId,
+    pieces: mpsc::Receiver<String>,
+    page: &mpsc::Sender<String>,
+) {
+    let (verdict, changed) = (RefCell::new(None), Notify::new());
+    let judge = async {
+        loop {
+            let fresh = Verdict::collect(shared, group).await;
+            verdict.replace(Some(fresh));
+            // A timeout is the normal case.
+            let _ = timeout(JUDGE_EVERY, changed.notified()).await;
+        }
+    };
+    tokio::select! {
+        () = judge => {}
+        () = forward(&shared.process, &verdict, &changed, pieces, page) => {}
+    }
+}
+
+/// The health of the whole cluster. The events cover only one group, and contain no alarms.
+struct Verdict {
+    summary: Summary,
+    /// The group that the page shows.
+    group: GroupHealth,
+}
+
+impl Verdict {
+    async fn collect(shared: &Shared, id: GroupId) -> Verdict {
+        let survey = shared.survey(None).await;
+        let report = match shared.process.groups() {
+            Some(_) => survey.overview().health,
+            None => survey.cluster(Some(shared.process.id())).map(|it| it.health).unwrap_or_default(),
+        };
+        let (mut summary, group) =
+            (report.summary, survey.health.groups.get(&id).cloned().unwrap_or_default());
+        for problem in report.problems {
+            summary.advice = format!("{}\n{}", summary.advice, problem.message).trim_start().to_owned();
+        }
+        if shared.process.groups().is_some() {
+            summary.meaning =
+                format!("{} The picture shows group {id}.", summary.meaning).trim_start().to_owned();
+        }
+        Verdict { summary, group }
+    }
+}
+
+/// Notifies `changed` when the events suggest that the verdict is outdated.
+async fn forward(
     process: &Process,
+    verdict: &RefCell<Option<Verdict>>,
+    changed: &Notify,
     mut pieces: mpsc::Receiver<String>,
     page: &mpsc::Sender<String>,
 ) {
@@ -47,7 +106,8 @@ pub(crate) async fn narrate(
             continue;
         }
         checked = Instant::now();
-        let words = view.words().map(|words| Words { groups: process.running_groups(), ..words });
+        let words = verdict.borrow().as_ref().and_then(|verdict| view.words(verdict, changed));
+        let words = words.map(|words| Words { groups: process.running_groups(), ..words });
         if words.is_some() && words != last {
             let piece = format!("event: words\ndata: {}\n\n", json(&words));
             if page.send(piece).await.is_err() {
@@ -66,6 +126,8 @@ struct View {
     statuses: BTreeMap<NodeId, (Instant, NodeStatus)>,
     /// Why a node can't be reached.
     errors: BTreeMap<NodeId, String>,
+    /// The last summary according to the events alone.
+    summary: Option<String>,
     story: Story,
     /// The sentences of the story, or `None` if it has changed.
     sentences: Option<Vec<Sentence>>,
@@ -116,7 +178,18 @@ impl View {
         let story = Story::default();
         let (since, commits) = (Instant::now(), VecDeque::new());
         let writes = BTreeMap::new();
-        View { cluster_id, own, since, statuses, errors, story, sentences: None, commits, writes }
+        View {
+            cluster_id,
+            own,
+            since,
+            statuses,
+            errors,
+            summary: None,
+            story,
+            sentences: None,
+            commits,
+            writes,
+        }
     }
 
     /// Adds an event. Returns whether the page needs it, too.
@@ -159,7 +232,7 @@ impl View {
     }
 
     /// Returns the current words. At the beginning, waits for the first status of each node.
-    fn words(&mut self) -> Option<Words> {
+    fn words(&mut self, verdict: &Verdict, changed: &Notify) -> Option<Words> {
         let fresh = self.statuses.iter().filter(|(_, (at, _))| at.elapsed() < SILENT_AFTER);
         let report = |status: &NodeStatus| NodeReport { status: Some(status.clone()), error: None };
         let mut nodes: BTreeMap<NodeId, NodeReport> =
@@ -168,6 +241,9 @@ impl View {
             nodes.entry(*node).or_insert_with(|| NodeReport { status: None, error: Some(error.clone()) });
         }
         let cluster = Cluster::new(self.cluster_id, self.own, nodes);
+        if self.summary.replace(cluster.summary.clone()).is_some_and(|before| before != cluster.summary) {
+            changed.notify_one();
+        }
         let is_known = |node: &NodeId| self.statuses.contains_key(node) || self.errors.contains_key(node);
         let is_complete =
             cluster.nodes.contains_key(&self.own) && cluster.members.addresses.keys().all(is_known);
@@ -175,7 +251,8 @@ impl View {
         let write_times = cluster.leader.and_then(|leader| self.writes.get(&leader)?.1);
         let pace = Pace { entries_per_second: self.entries_per_second(), write_times };
         let sentences = self.sentences.get_or_insert_with(|| self.story.sentences());
-        let words = Words::new(&cluster, pace, sentences.clone());
+        let words =
+            Words::with_verdict(&cluster, verdict.summary.clone(), &verdict.group, pace, sentences.clone());
         (is_complete || is_late).then(|| Words { has_faults: faults::are_allowed(), ..words })
     }
 

@@ -89,13 +89,18 @@ impl Browser {
 
     /// Waits until the headline starts with these words.
     fn wait_for_headline(&self, start: &str) {
+        self.wait_for_text("h1", start);
+    }
+
+    #[track_caller]
+    fn wait_for_text(&self, selector: &str, start: &str) {
         let until = Instant::now() + PATIENCE;
         loop {
-            let headline = self.run("return document.querySelector('h1').textContent");
+            let headline = self.run(&format!("return document.querySelector('{selector}').textContent"));
             if headline.as_str().is_some_and(|headline| headline.starts_with(start)) {
                 return;
             }
-            assert!(Instant::now() < until, "the headline is {headline}, but should start with {start:?}");
+            assert!(Instant::now() < until, "{selector} is {headline}, but should start with {start:?}");
             thread::sleep(Duration::from_millis(50));
         }
     }
@@ -189,13 +194,14 @@ fn a_menu_selects_the_group_that_the_page_shows() {
     // Node 2 never starts this group.
     nodes.run_group(1, 2, &[1, 2], Queue::default());
     browser.open(&nodes.address(1));
-    browser.wait_for_headline("Node 1 leads.");
+    browser.wait_for_headline("1 of 2 groups has no leader. In 1 group, node 2 has not started");
     assert_eq!(browser.run("return location.search"), "?group=1");
 
     let arrow_down = "\u{e015}";
     browser.tab_to("Raft group");
     browser.press(arrow_down);
-    browser.wait_for_headline("There is no leader.");
+    browser.wait_for_text("#meaning", "The picture shows group 2.");
+    browser.wait_for_text("#advice", "There is no quorum in group 2.");
     assert_eq!(browser.run("return location.search"), "?group=2");
     browser.assert_clean();
 }

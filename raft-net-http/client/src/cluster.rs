@@ -4,33 +4,24 @@
 use std::collections::BTreeMap;
 
 use raft_actor::{
-    status::PeerState,
+    status::{Cause, Evidence, GroupHealth, Health, Status},
     types::{ClusterId, NodeId, Role},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     changes::MembersChange,
+    health::HealthReport,
     status::{Members, NodeStatus, PeerProgress},
-    summary::summary,
+    summary::{Summary, summarize},
 };
-
-/// If the leader has received nothing from a node for this long, the node does not respond.
-const SILENT_AFTER_MS: u64 = 10_000;
-
-/// If neither the node that collects the reports nor the leader has heard from a node for this long, the node
-/// does not respond.
-const UNREACHABLE_AFTER_MS: u64 = 1000;
-
-/// A node that is further behind than this is catching up. By default, it could not become a voter either.
-const LAG_MAX: u64 = 1000;
 
 /// The state of a cluster: `GET /raft/v1/cluster`. The node that answers has asked all others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// The state of the cluster in plain words. See [`summary()`].
+    /// The state of the cluster in plain words. See [`summary()`](crate::summary()).
     pub summary: String,
-    /// Whether there is a leader, and every voter responds and has no problem.
+    /// See [`Health::is_healthy`].
     pub is_healthy: bool,
     /// The id of the cluster.
     pub cluster_id: ClusterId,
@@ -54,7 +45,7 @@ pub struct NodeReport {
     pub error: Option<String>,
 }
 
-/// A problem of a node that needs attention.
+/// A problem of a node that needs attention. [`Cause`] has more detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Problem {
@@ -91,10 +82,42 @@ impl Cluster {
             members,
             nodes,
         };
-        let voters = &cluster.members.voters;
-        cluster.is_healthy = leader.is_some() && voters.iter().all(|node| cluster.problem(*node).is_none());
-        cluster.summary = summary(&cluster).to_string();
+        cluster.judge(&cluster.evidence());
         cluster
+    }
+
+    /// Replaces the verdict with one that is based on `evidence`, which has more detail than the reports. It
+    /// must contain only this group.
+    pub fn judge(&mut self, evidence: &BTreeMap<NodeId, Evidence>) -> HealthReport {
+        let health = Health::of(evidence);
+        HealthReport::new(self.adopt(&health), &health, evidence)
+    }
+
+    pub(crate) fn adopt(&mut self, health: &Health) -> Summary {
+        let leader = health.groups.values().find_map(|group| self.nodes.get(&group.leader?)?.status.as_ref());
+        if let Some(leader) = leader {
+            (self.leader, self.members) = (Some(leader.id), leader.members.clone());
+        }
+        let summary = summarize(self, health);
+        (self.is_healthy, self.summary) = (health.is_healthy(), summary.to_string());
+        summary
+    }
+
+    /// Returns the evidence that the reports contain.
+    pub(crate) fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
+        let statuses = self.nodes.iter().filter_map(|(node, report)| Some((*node, report.status.as_ref()?)));
+        statuses.map(|(node, status)| (node, Status::from(status).into())).collect()
+    }
+
+    pub(crate) fn health(&self) -> GroupHealth {
+        Health::of(&self.evidence()).groups.into_values().next().unwrap_or_default()
+    }
+
+    pub(crate) fn cause(&self, node: NodeId) -> Option<Cause> {
+        match self.nodes.get(&node) {
+            Some(NodeReport { status: Some(_), .. }) => self.health().problems.remove(&node),
+            _ => Some(Cause::Silent),
+        }
     }
 
     /// Returns what the leader knows about another node.
@@ -105,26 +128,15 @@ impl Cluster {
 
     /// Returns the most important problem of a node, if it has one.
     pub fn problem(&self, node: NodeId) -> Option<Problem> {
-        let progress = self.progress(node);
-        let silent_ms = progress.and_then(|progress| progress.last_contact_ms);
-        let Some(status) = self.nodes.get(&node).and_then(|node| node.status.as_ref()) else {
-            // The node that has collected this can't reach it, but perhaps the leader can.
-            return silent_ms.is_none_or(|silent| silent > UNREACHABLE_AFTER_MS).then_some(Problem::Silent);
-        };
-        let is_behind = |progress: &PeerProgress| {
-            progress.state == PeerState::Snapshot || progress.snapshot.is_some() || progress.lag > LAG_MAX
-        };
-        let problems = [
-            (status.failure.is_some(), Problem::Failed),
-            // A node with a leader works, even if some other node rejects it.
-            (status.refusal.is_some() && status.leader.is_none(), Problem::Rejected),
-            (silent_ms.is_some_and(|silent| silent > SILENT_AFTER_MS), Problem::Silent),
-            (status.replication_error.is_some(), Problem::CannotReplicate),
-            (status.disk_hangs_for_ms.is_some(), Problem::DiskStalled),
-            (status.fence.is_some(), Problem::Fenced),
-            (progress.is_some_and(is_behind), Problem::CatchingUp),
-        ];
-        problems.into_iter().find_map(|(has_problem, problem)| has_problem.then_some(problem))
+        Some(match self.cause(node)? {
+            Cause::Failed => Problem::Failed,
+            Cause::Rejected | Cause::Disputed => Problem::Rejected,
+            Cause::CannotReplicate => Problem::CannotReplicate,
+            Cause::DiskStalled => Problem::DiskStalled,
+            Cause::Fenced => Problem::Fenced,
+            Cause::CatchingUp => Problem::CatchingUp,
+            _ => Problem::Silent,
+        })
     }
 
     /// Returns the cluster as it will be after a change.
@@ -141,18 +153,10 @@ impl Cluster {
     /// Returns how many more nodes may fail before the cluster stops accepting writes. Returns `None` if too
     /// few voters are left already. `removed` does not count as a voter.
     pub fn failures_tolerated(&self, removed: Option<NodeId>) -> Option<usize> {
-        let Members { voters, outgoing, witnesses, priorities, .. } = &self.members;
+        let health = self.health();
         // While the voters are being changed, the old and the new ones must agree.
-        let groups = [voters, outgoing].into_iter().filter(|group| !group.is_empty());
-        let tolerated = groups.map(|group| {
-            let group: Vec<NodeId> = group.iter().copied().filter(|node| Some(*node) != removed).collect();
-            let mut can_vote = group.clone();
-            can_vote.retain(|node| self.problem(*node).is_none_or(|problem| problem == Problem::CatchingUp));
-            let can_lead =
-                can_vote.iter().filter(|node| !witnesses.contains(node) && priorities.get(node) != Some(&0));
-            let spare_votes = can_vote.len().checked_sub(group.len() / 2 + 1)?;
-            Some(spare_votes.min(can_lead.count().checked_sub(1)?))
-        });
-        tolerated.min().flatten()
+        let sets = [&self.members.voters, &self.members.outgoing].into_iter().filter(|set| !set.is_empty());
+        let remaining = sets.map(|set| set.iter().copied().filter(|node| Some(*node) != removed).collect());
+        remaining.map(|voters| health.spare_voters(&voters)).min().flatten()
     }
 }

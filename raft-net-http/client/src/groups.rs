@@ -2,13 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::{
+    status::{Cause, Evidence, Health, ShardLayout},
+    types::{GroupId, NodeId},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    cluster::{Cluster, NodeReport, Problem},
+    cluster::{Cluster, NodeReport},
+    health::{HealthReport, causes},
     status::NodeStatus,
-    summary::{describe, number, phrases},
+    summary::{Summary, alarms, describe, list, number, phrases},
 };
 
 /// The state of all Raft groups: `GET /raft/v1/groups`. The node that answers has asked all others.
@@ -16,7 +20,7 @@ use crate::{
 pub struct Overview {
     /// The state of all groups in plain words.
     pub summary: String,
-    /// Whether there are groups, and each of them [is healthy](Cluster::is_healthy).
+    /// See [`Health::is_healthy`].
     pub is_healthy: bool,
     /// The number of groups.
     pub group_count: usize,
@@ -57,64 +61,98 @@ impl Overview {
         };
         let mut overview = Overview {
             summary: String::new(),
-            is_healthy: !groups.is_empty() && groups.values().all(|group| group.is_healthy),
+            is_healthy: false,
             group_count: groups.len(),
             nodes: answers.iter().map(|(node, answer)| (*node, totals(node, answer))).collect(),
             groups,
         };
-        overview.summary = overview.sentences().join(" ");
+        overview.judge(&overview.evidence());
         overview
     }
 
     /// Compares the groups that have responded with the [data groups](raft_actor::Groups::data_groups) of a
     /// sharded cluster. If one is missing, the cluster is not healthy.
     pub fn expect_data_groups(&mut self, expected: &BTreeSet<GroupId>) {
-        let missing = expected.iter().filter(|group| !self.groups.contains_key(group));
-        let missing: Vec<String> = missing.map(GroupId::to_string).collect();
-        let problem = match missing.as_slice() {
-            _ if expected.is_empty() => "The node that answers has no shard map yet.".to_owned(),
-            [] => return,
-            [group] => format!("No member of group {group} responds."),
-            _ => format!("No member of the groups {} responds.", missing.join(", ")),
-        };
-        self.is_healthy = false;
-        self.group_count += missing.len();
-        let others = if self.leaderless() > 0 { self.sentences() } else { Vec::new() };
-        self.summary = [others, vec![problem]].concat().join(" ");
+        let (mut evidence, mut layout) = (self.evidence(), ShardLayout::default());
+        layout.members.extend(expected.iter().map(|group| (*group, BTreeSet::new())));
+        evidence.values_mut().for_each(|node| node.layout = Some(layout.clone()));
+        self.judge(&evidence);
     }
 
-    fn leaderless(&self) -> usize {
-        self.group_count - self.groups.values().filter(|group| group.leader.is_some()).count()
-    }
-
-    fn sentences(&self) -> Vec<String> {
-        let leaderless = self.leaderless();
-        let mut sentences = vec![match (leaderless, self.group_count) {
-            (_, 0) => return vec!["No group has started yet.".to_owned()],
-            (0, 1) => "The only group has a leader.".to_owned(),
-            (_, 1) => "The only group has no leader.".to_owned(),
-            (0, all) => format!("All {all} groups have a leader."),
-            (1, all) => format!("1 of {all} groups has no leader."),
-            (some, all) => format!("{some} of {all} groups have no leader."),
-        }];
-        let mut counts: BTreeMap<(NodeId, Problem), usize> = BTreeMap::new();
-        self.groups.values().flat_map(problems).for_each(|problem| *counts.entry(problem).or_default() += 1);
-        sentences.extend(counts.into_iter().map(|((node, problem), count)| {
-            match self.nodes.get(&node).is_some_and(|node| node.error.is_some()) {
-                true => describe(problem, &[node]),
-                false => format!("In {}, node {node} {}.", count_of_groups(count), phrases(problem).0),
-            }
-        }));
-        if leaderless == 0 {
-            let tolerated = self.groups.values().map(|group| group.failures_tolerated(None)).min();
-            sentences.push(match tolerated.flatten() {
-                None | Some(0) => "If another voter fails, a group can stop.".to_owned(),
-                Some(1) => "Each group can lose one node.".to_owned(),
-                Some(count) => format!("Each group can lose {} nodes.", number(count)),
-            });
+    /// Replaces the verdict with one that is based on `evidence`, which has more detail than the statuses.
+    pub fn judge(&mut self, evidence: &BTreeMap<NodeId, Evidence>) -> HealthReport {
+        let health = Health::of(evidence);
+        self.groups.retain(|id, _| health.groups.contains_key(id));
+        for (id, cluster) in &mut self.groups {
+            let mut one = Health::default();
+            one.groups.insert(*id, health.groups[id].clone());
+            cluster.adopt(&one);
         }
-        sentences
+        for (node, totals) in &mut self.nodes {
+            let own = health.groups.values().filter(|it| {
+                it.members.contains(*node) || it.members.voters().is_empty() && it.problems.contains_key(node)
+            });
+            totals.groups = own.count();
+        }
+        let summary =
+            Summary { headline: headline(&health), meaning: self.meaning(&health), advice: String::new() };
+        (self.is_healthy, self.group_count) = (health.is_healthy(), health.groups.len());
+        self.summary = summary.to_string();
+        HealthReport::new(summary, &health, evidence)
     }
+
+    /// Returns the evidence that the statuses contain.
+    pub(crate) fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
+        let of_node = |node: &NodeId| {
+            let status = |group: &Cluster| Some(group.nodes.get(node)?.status.as_ref()?.into());
+            let mut evidence = Evidence::default();
+            evidence.groups.extend(self.groups.iter().filter_map(|(id, group)| Some((*id, status(group)?))));
+            evidence
+        };
+        let responding = self.nodes.iter().filter(|(_, totals)| totals.error.is_none());
+        responding.map(|(node, _)| (*node, of_node(node))).collect()
+    }
+
+    fn meaning(&self, health: &Health) -> String {
+        let mut sentences = Vec::new();
+        match Vec::from_iter(health.groups.keys().filter(|id| !self.groups.contains_key(id))).as_slice() {
+            _ if health.lacks_map => sentences.push("The node that answers has no shard map yet.".to_owned()),
+            [] => {}
+            [group] => sentences.push(format!("No member of group {group} responds.")),
+            groups => sentences.push(format!("No member of the groups {} responds.", list(groups))),
+        }
+        let has_leaders = health.groups.values().all(|group| group.leader.is_some());
+        sentences.extend(match (health.failures_tolerated(), health.unavailable_shards.len()) {
+            (None, 0) => has_leaders.then(|| "Writes can fail.".to_owned()),
+            (None, 1) => Some("1 shard is unavailable.".to_owned()),
+            (None, shards) => Some(format!("{shards} shards are unavailable.")),
+            (Some(0), _) => Some("If another voter fails, a group can stop.".to_owned()),
+            (Some(1), _) => Some("Each group can lose one node.".to_owned()),
+            (Some(count), _) => Some(format!("Each group can lose {} nodes.", number(count))),
+        });
+        sentences.join(" ")
+    }
+}
+
+fn headline(health: &Health) -> String {
+    let leaderless = health.groups.values().filter(|group| group.leader.is_none()).count();
+    let mut sentences = vec![match (leaderless, health.groups.len()) {
+        (_, 0) => "No group has started yet.".to_owned(),
+        (0, 1) => "The only group has a leader.".to_owned(),
+        (_, 1) => "The only group has no leader.".to_owned(),
+        (0, all) => format!("All {all} groups have a leader."),
+        (1, all) => format!("1 of {all} groups has no leader."),
+        (some, all) => format!("{some} of {all} groups have no leader."),
+    }];
+    let (silent, others): (Vec<_>, Vec<_>) =
+        causes(health).into_iter().partition(|((cause, _), _)| *cause == Cause::Silent);
+    let silent = Vec::from_iter(silent.into_iter().map(|((_, node), _)| node));
+    sentences.extend((!silent.is_empty()).then(|| describe(Cause::Silent, &silent)));
+    for ((cause, node), groups) in others {
+        sentences.push(format!("In {}, node {node} {}.", count_of_groups(groups.len()), phrases(cause).0));
+    }
+    sentences.extend(alarms(health));
+    sentences.join(" ")
 }
 
 /// Combines the statuses of the members of one group. Ignores nodes that still run it after their removal.
@@ -133,14 +171,10 @@ fn cluster_of(group: GroupId, answers: &BTreeMap<NodeId, Statuses>) -> Option<Cl
     Some(Cluster::new(newest.cluster_id, newest.id, reports.collect()))
 }
 
-fn problems(group: &Cluster) -> impl Iterator<Item = (NodeId, Problem)> {
-    group.members.addresses.keys().filter_map(|node| Some((*node, group.problem(*node)?)))
-}
-
 /// Describes the problems of a group. Returns `None` if the group has a leader and all its members work.
 pub fn describe_problems(group: &Cluster) -> Option<String> {
     let leaderless = group.leader.is_none().then(|| "There is no leader.".to_owned());
-    let of_nodes = problems(group).map(|(node, problem)| describe(problem, &[node]));
+    let of_nodes = group.health().problems.into_iter().map(|(node, problem)| describe(problem, &[node]));
     let sentences: Vec<String> = leaderless.into_iter().chain(of_nodes).collect();
     (!sentences.is_empty()).then(|| sentences.join(" "))
 }

@@ -13,12 +13,14 @@
 //!   `HttpClient` finds a node that answers. `connect` returns a [`Client`](raft_actor::Client) for an
 //!   application's commands and queries.
 
+mod advice;
 pub mod certificates;
 pub mod changes;
 pub mod cluster;
 pub mod error;
 pub mod events;
 pub mod groups;
+mod health;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "http")]
@@ -35,6 +37,7 @@ pub mod words;
 pub use certificates::CallerRole;
 pub use cluster::Cluster;
 pub use error::ApiError;
+pub use health::{Finding, HealthReport};
 #[cfg(feature = "http")]
 pub use http::{ClientError, HttpClient};
 #[cfg(feature = "http")]

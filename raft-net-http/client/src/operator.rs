@@ -1,5 +1,7 @@
 //! Observes and controls a cluster.
 
+mod health;
+
 use std::{
     io::{BufRead, BufReader, Read},
     thread,

@@ -1,5 +1,7 @@
 //! The status of one node, as plain numbers.
 
+mod restore;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use raft_actor::{
@@ -161,13 +163,14 @@ impl Members {
     /// Creates the view of the members in `status`.
     pub fn new(status: &Status) -> Members {
         let membership = &status.membership;
+        let in_use = |(node, listed)| (node, status.addresses.get(&node).cloned().unwrap_or(listed));
         Members {
             voters: membership.voters().iter().copied().collect(),
             outgoing: membership.outgoing().iter().copied().collect(),
             learners: membership.learners().iter().copied().collect(),
             witnesses: membership.witnesses().iter().copied().collect(),
             priorities: membership.priorities().clone(),
-            addresses: membership.addresses().clone(),
+            addresses: membership.addresses().into_iter().map(in_use).collect(),
             log_id: status.membership_log_id,
             version: membership.version(),
         }

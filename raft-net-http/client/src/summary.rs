@@ -1,11 +1,17 @@
 //! Says in plain words how a cluster is.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
-use raft_actor::types::NodeId;
+use raft_actor::{
+    status::{Cause, Health, Impact},
+    types::NodeId,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, Problem};
+use crate::{advice, cluster::Cluster};
 
 /// The state of a cluster in a few short sentences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,8 +41,14 @@ impl fmt::Display for Summary {
 /// Describes the state of a cluster: who leads, which nodes have problems, and how many more nodes may fail.
 /// If the cluster accepts no writes, also says what to do.
 pub fn summary(cluster: &Cluster) -> Summary {
+    summarize(cluster, &Health::of(&cluster.evidence()))
+}
+
+/// `health` contains only the group of `cluster`.
+pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
     let asked = cluster.collected_by;
-    if cluster.members.voters.is_empty() {
+    let group = health.groups.values().next().cloned().unwrap_or_default();
+    if cluster.members.voters.is_empty() && group.problems.is_empty() {
         return Summary {
             headline: format!("Node {asked} has not joined a cluster yet."),
             advice: "Add it through one of the members.".to_owned(),
@@ -44,54 +56,43 @@ pub fn summary(cluster: &Cluster) -> Summary {
         };
     }
     let (mut headline, mut meaning) = (Vec::new(), Vec::new());
-    if !cluster.members.addresses.contains_key(&asked) {
+    if !cluster.members.addresses.contains_key(&asked) && !group.problems.contains_key(&asked) {
         headline.push(format!("Node {asked} is not a member of the cluster, so its data may be old."));
     }
-    headline.push(match cluster.leader {
+    headline.push(match group.leader {
         Some(leader) => format!("Node {leader} leads."),
         None => "There is no leader.".to_owned(),
     });
-    let mut problems: BTreeMap<Problem, Vec<NodeId>> = BTreeMap::new();
-    for node in cluster.members.addresses.keys() {
-        if let Some(problem) = cluster.problem(*node) {
-            problems.entry(problem).or_default().push(*node);
-        }
-    }
-    headline.extend(problems.iter().map(|(problem, nodes)| describe(*problem, nodes)));
+    let mut problems: BTreeMap<Cause, Vec<NodeId>> = BTreeMap::new();
+    group.problems.iter().for_each(|(node, cause)| problems.entry(*cause).or_default().push(*node));
+    headline.extend(problems.iter().map(|(cause, nodes)| describe(*cause, nodes)));
+    headline.extend(alarms(health));
     meaning.extend(waiting_version(cluster));
-    let mut advice = String::new();
-    if cluster.leader.is_none() {
-        match missing_nodes(cluster) {
-            Some(missing) => {
-                meaning.push("No acknowledged write is lost.".to_owned());
-                advice = missing;
-            }
-            None => meaning.push("An election usually takes less than a second.".to_owned()),
+    let advice = advice::for_quorum(&group);
+    match health.failures_tolerated() {
+        Some(spare) if problems.is_empty() && meaning.is_empty() => {
+            headline.push(spare_nodes(cluster, spare, false))
         }
-    } else if problems.is_empty() && meaning.is_empty() {
-        headline.push(spare_nodes(cluster, false));
-    } else {
-        meaning.push(spare_nodes(cluster, !problems.is_empty()));
+        Some(spare) => meaning.push(spare_nodes(cluster, spare, !problems.is_empty())),
+        None if group.leader.is_some() || !problems.keys().copied().all(advice::is_down) => {
+            meaning.push("Writes fail.".to_owned());
+        }
+        None if advice.is_some() => meaning.push("No acknowledged write is lost.".to_owned()),
+        None => meaning.push("An election usually takes less than a second.".to_owned()),
     }
-    Summary { headline: headline.join(" "), meaning: meaning.join(" "), advice }
+    Summary { headline: headline.join(" "), meaning: meaning.join(" "), advice: advice.unwrap_or_default() }
 }
 
-/// If too few voters respond to elect a leader, says which nodes to start.
-fn missing_nodes(cluster: &Cluster) -> Option<String> {
-    let silent = |node: &&NodeId| cluster.problem(**node) == Some(Problem::Silent);
-    let voters = &cluster.members.voters;
-    let silent: Vec<NodeId> = voters.iter().filter(silent).copied().collect();
-    let missing = (voters.len() / 2 + 1).saturating_sub(voters.len() - silent.len());
-    Some(match (missing, silent.as_slice()) {
-        (0, _) => return None,
-        (_, [node]) => format!("Start node {node} with its data."),
-        (1, nodes) => format!("Start any one of the nodes {} with its data.", list(nodes)),
-        (all, nodes) if all == nodes.len() => format!("Start the nodes {} with their data.", list(nodes)),
-        (some, nodes) => format!("Start any {} of the nodes {} with their data.", number(some), list(nodes)),
-    })
+/// Names each alarm once, as in "Alarm: store full."
+pub(crate) fn alarms(health: &Health) -> BTreeSet<String> {
+    let sentences = health.alarms.keys().map(|alarm| {
+        let kind = if alarm.impact == Impact::Warning { "Warning" } else { "Alarm" };
+        format!("{kind}: {}.", alarm.name.replace(|c: char| !c.is_alphanumeric(), " "))
+    });
+    sentences.collect()
 }
 
-pub(crate) fn describe(problem: Problem, nodes: &[NodeId]) -> String {
+pub(crate) fn describe(problem: Cause, nodes: &[NodeId]) -> String {
     let (one, several) = phrases(problem);
     match nodes {
         [node] => format!("Node {node} {one}."),
@@ -100,19 +101,33 @@ pub(crate) fn describe(problem: Problem, nodes: &[NodeId]) -> String {
 }
 
 /// Describes a problem of one node, and of several nodes.
-pub(crate) fn phrases(problem: Problem) -> (&'static str, &'static str) {
+pub(crate) fn phrases(problem: Cause) -> (&'static str, &'static str) {
     match problem {
-        Problem::Silent => ("does not respond", "do not respond"),
-        Problem::Failed => ("has stopped after an error", "have stopped after an error"),
-        Problem::Rejected => ("is rejected by the others", "are rejected by the others"),
-        Problem::CannotReplicate => {
+        Cause::Silent => ("does not respond", "do not respond"),
+        Cause::Failed => ("has stopped after an error", "have stopped after an error"),
+        Cause::Rejected => ("is rejected by the others", "are rejected by the others"),
+        Cause::CannotReplicate => {
             ("cannot read the data of the leader", "cannot read the data of the leader")
         }
-        Problem::DiskStalled => ("waits for its disk", "wait for their disks"),
-        Problem::Fenced => {
+        Cause::DiskStalled => ("waits for its disk", "wait for their disks"),
+        Cause::Fenced => {
             ("has lost log entries, and does not vote yet", "have lost log entries, and do not vote yet")
         }
-        Problem::CatchingUp => ("is catching up", "are catching up"),
+        Cause::CatchingUp => ("is catching up", "are catching up"),
+        Cause::NotStarted => ("has not started its replica", "have not started their replicas"),
+        Cause::Stopping => ("is shutting down", "are shutting down"),
+        Cause::LostData => (
+            "is rejected for an empty or wrong data directory",
+            "are rejected for empty or wrong data directories",
+        ),
+        Cause::OtherCluster => ("belongs to another cluster", "belong to another cluster"),
+        Cause::NoContact => ("has no contact with the leader", "have no contact with the leader"),
+        Cause::ApplyStalled => ("waits for its state machine", "wait for their state machines"),
+        Cause::ReplicationStalled => ("stores no new entries", "store no new entries"),
+        Cause::Storage => ("has a storage problem", "have storage problems"),
+        Cause::Partitioned => ("cannot reach another voter", "cannot reach all other voters"),
+        Cause::Disputed => ("has met a second cluster", "have met a second cluster"),
+        _ => ("has a problem", "have problems"),
     }
 }
 
@@ -128,19 +143,19 @@ fn waiting_version(cluster: &Cluster) -> Option<String> {
     is_waiting.then(|| format!("Version {newest} of the application waits for {nodes} {}.", list(&older)))
 }
 
-fn spare_nodes(cluster: &Cluster, has_problems: bool) -> String {
+fn spare_nodes(cluster: &Cluster, spare: usize, has_problems: bool) -> String {
     let more = if has_problems { " more" } else { "" };
-    match cluster.failures_tolerated(None) {
+    match spare {
         _ if cluster.members.voters.len() == 1 => "If it fails, the cluster stops.".to_owned(),
-        None | Some(0) => "If another voter fails, the cluster stops.".to_owned(),
-        Some(1) => format!("The cluster can lose one{more} node."),
-        Some(count) => format!("The cluster can lose {}{more} nodes.", number(count)),
+        0 => "If another voter fails, the cluster stops.".to_owned(),
+        1 => format!("The cluster can lose one{more} node."),
+        count => format!("The cluster can lose {}{more} nodes.", number(count)),
     }
 }
 
 /// Returns "2", "2 and 3", or "2, 3 and 5".
-pub(crate) fn list(nodes: &[NodeId]) -> String {
-    let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+pub(crate) fn list(nodes: &[impl ToString]) -> String {
+    let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     match names.split_last() {
         Some((last, [])) => last.clone(),
         Some((last, others)) => format!("{} and {last}", others.join(", ")),

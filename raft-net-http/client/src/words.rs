@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::types::{ClusterId, GroupId, NodeId, Role};
+use raft_actor::{
+    status::{Cause, GroupHealth},
+    types::{ClusterId, GroupId, NodeId, Role},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    cluster::{Cluster, Problem},
+    cluster::Cluster,
     status::NodeStatus,
     story::Sentence,
     summary::{Summary, number, phrases, summary},
@@ -103,7 +106,17 @@ pub enum ActionKind {
 impl Words {
     /// Describes a cluster. `story` is what has happened.
     pub fn new(cluster: &Cluster, pace: Pace, story: Vec<Sentence>) -> Words {
-        let mut summary = summary(cluster);
+        Words::with_verdict(cluster, summary(cluster), &cluster.health(), pace, story)
+    }
+
+    /// Like [`Words::new`], but with a verdict that is based on more evidence than `cluster` contains.
+    pub fn with_verdict(
+        cluster: &Cluster,
+        mut summary: Summary,
+        health: &GroupHealth,
+        pace: Pace,
+        story: Vec<Sentence>,
+    ) -> Words {
         if pace.entries_per_second > 0 {
             let space = if summary.meaning.is_empty() { "" } else { " " };
             let rate = grouped(pace.entries_per_second);
@@ -113,11 +126,12 @@ impl Words {
             let (ms, tenths) = (times.apply_us / 1000, times.apply_us % 1000 / 100);
             summary.meaning.push_str(&format!(" A write takes {ms}.{tenths} ms on average."));
         }
-        let nodes = cluster
-            .members
-            .addresses
-            .keys()
-            .map(|node| (*node, NodeWords::new(cluster, *node, pace.entries_per_second)));
+        let nodes = cluster.members.addresses.keys().map(|node| {
+            (
+                *node,
+                NodeWords::new(cluster, *node, health.problems.get(node).copied(), pace.entries_per_second),
+            )
+        });
         Words {
             cluster_id: cluster.cluster_id,
             collected_by: cluster.collected_by,
@@ -133,8 +147,7 @@ impl Words {
 }
 
 impl NodeWords {
-    fn new(cluster: &Cluster, node: NodeId, entries_per_second: u64) -> NodeWords {
-        let problem = cluster.problem(node);
+    fn new(cluster: &Cluster, node: NodeId, problem: Option<Cause>, entries_per_second: u64) -> NodeWords {
         let status = cluster.nodes.get(&node).and_then(|node| node.status.as_ref());
         let state = match problem {
             None if cluster.leader == Some(node) => format!("{} entries/s", grouped(entries_per_second)),
@@ -160,10 +173,10 @@ pub fn role(cluster: &Cluster, status: &NodeStatus) -> String {
     }
 }
 
-fn state(cluster: &Cluster, node: NodeId, status: Option<&NodeStatus>, problem: Option<Problem>) -> String {
+fn state(cluster: &Cluster, node: NodeId, status: Option<&NodeStatus>, problem: Option<Cause>) -> String {
     let progress = cluster.progress(node);
     match (problem, status) {
-        (Some(Problem::CatchingUp), _) => match progress.map(|progress| (progress.snapshot, progress.lag)) {
+        (Some(Cause::CatchingUp), _) => match progress.map(|progress| (progress.snapshot, progress.lag)) {
             Some((Some(snapshot), _)) => {
                 let percent = snapshot.bytes * 100 / snapshot.size_bytes.max(1);
                 format!("receives a snapshot, {percent} %")
@@ -171,7 +184,8 @@ fn state(cluster: &Cluster, node: NodeId, status: Option<&NodeStatus>, problem: 
             Some((None, lag)) => format!("{} entries behind", grouped(lag)),
             None => "is catching up".to_owned(),
         },
-        (Some(Problem::Fenced), _) => "does not vote yet".to_owned(),
+        (Some(Cause::LostData), _) => "lacks its data".to_owned(),
+        (Some(Cause::Fenced), _) => "does not vote yet".to_owned(),
         (Some(problem), _) => phrases(problem).0.to_owned(),
         (None, Some(status)) if cluster.leader.is_none() => match (status.role, status.voted_for) {
             (Role::Candidate, _) => "asks for votes".to_owned(),
@@ -220,14 +234,14 @@ fn actions(cluster: &Cluster, node: NodeId) -> Vec<Action> {
 fn lead(cluster: &Cluster, node: NodeId) -> Action {
     let before = cluster.leader.map(|leader| format!(" from node {leader}")).unwrap_or_default();
     let members = &cluster.members;
-    let obstacle = match cluster.problem(node) {
+    let obstacle = match cluster.cause(node) {
         _ if members.witnesses.contains(&node) => {
             Some("A witness has no data, so it cannot lead.".to_owned())
         }
         _ if members.priorities.get(&node) == Some(&0) => {
             Some("The priority of this node is 0, so it never leads.".to_owned())
         }
-        Some(Problem::CatchingUp) => Some("It can lead as soon as it has caught up.".to_owned()),
+        Some(Cause::CatchingUp) => Some("It can lead as soon as it has caught up.".to_owned()),
         Some(problem) => Some(format!("It cannot lead, because it {}.", phrases(problem).0)),
         None => None,
     };
@@ -240,14 +254,14 @@ fn lead(cluster: &Cluster, node: NodeId) -> Action {
 }
 
 fn promote(cluster: &Cluster, node: NodeId) -> Action {
-    let problem = cluster.problem(node);
+    let problem = cluster.cause(node);
     let voters = cluster.members.voters.len() + 1;
     Action {
         kind: ActionKind::Promote,
         label: "Make voter".to_owned(),
         effect: format!("Node {node} gets a vote. Then the cluster has {} voters.", number(voters)),
         obstacle: problem.map(|problem| match problem {
-            Problem::CatchingUp => "It can vote as soon as it has caught up.".to_owned(),
+            Cause::CatchingUp => "It can vote as soon as it has caught up.".to_owned(),
             problem => format!("It cannot vote yet, because it {}.", phrases(problem).0),
         }),
     }

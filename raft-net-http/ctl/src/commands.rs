@@ -36,7 +36,13 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
     match command {
         "status" => status::show(&operator, json, out),
         "watch" => watch::watch(&operator, json, out),
-        "health" => status::check(&operator, flags.get_one("wait").copied(), json, out),
+        "health" => status::check(
+            &operator,
+            flags.get_one("wait").copied(),
+            flags.get_flag("ignore-warnings"),
+            json,
+            out,
+        ),
         "shard" => shards::run(&operator, flags, json, out),
         "member" => members::run(&operator, flags, json, out),
         "leader" if flags.subcommand_name() == Some("balance") => {
@@ -115,7 +121,8 @@ pub fn command_line() -> Command {
         .subcommand(Command::new("watch").about("Print what happens on all nodes, such as an election"))
         .subcommand(
             Command::new("health")
-                .about("Check that the cluster has a leader, and that all voters work")
+                .about("Check that every group is writable, all voters work, and there is no alarm")
+                .arg(switch("ignore-warnings", "Succeed despite warnings, such as an expiring certificate"))
                 .arg(wait.help("Wait up to this long until the cluster is healthy, for example 60s or 5m")),
         )
         .subcommand(member_command())

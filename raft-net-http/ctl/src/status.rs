@@ -8,7 +8,7 @@ use std::{
 
 use raft_actor::types::NodeId;
 use raft_actor_client::{
-    ClientError, Cluster, Operator,
+    ClientError, Cluster, HealthReport, Operator,
     groups::{Overview, describe_problems},
     words,
 };
@@ -30,14 +30,7 @@ pub(crate) enum Report {
 impl Report {
     /// Returns the state of all groups if the program has several and the operator names none.
     pub(crate) fn of(operator: &Operator) -> Result<Report, ClientError> {
-        match operator.cluster() {
-            Err(error) if needs_group(&error) => {
-                let mut overview = operator.groups()?.ok_or(error)?;
-                overview.groups.retain(|_, group| describe_problems(group).is_some());
-                Ok(Report::All(overview))
-            }
-            cluster => Ok(Report::One(Box::new(cluster?))),
-        }
+        Ok(Judged::of(operator)?.report)
     }
 
     pub(crate) fn summary(&self) -> &str {
@@ -46,27 +39,52 @@ impl Report {
             Report::All(overview) => &overview.summary,
         }
     }
+}
 
-    fn is_healthy(&self) -> bool {
-        match self {
-            Report::One(cluster) => cluster.is_healthy,
-            Report::All(overview) => overview.is_healthy,
+#[derive(serde::Serialize)]
+struct Judged {
+    #[serde(flatten)]
+    report: Report,
+    health: HealthReport,
+}
+
+impl Judged {
+    fn of(operator: &Operator) -> Result<Judged, ClientError> {
+        match operator.cluster_health() {
+            Err(error) if needs_group(&error) => {
+                let (mut overview, health) = operator.groups_health()?.ok_or(error)?;
+                overview.groups.retain(|_, group| !group.is_healthy || describe_problems(group).is_some());
+                Ok(Judged { report: Report::All(overview), health })
+            }
+            one => one.map(|(cluster, health)| Judged { report: Report::One(Box::new(cluster)), health }),
         }
+    }
+
+    fn print_problems(&self, out: &mut dyn Write) -> Result<(), Failure> {
+        Ok(self.health.problems.iter().try_for_each(|problem| writeln!(out, "{}", problem.message))?)
     }
 }
 
 pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
-    let cluster = match Report::of(operator)? {
-        report if json => return print_json(&report, out),
-        Report::All(overview) => return groups::show(&overview, out),
-        Report::One(cluster) => cluster,
-    };
+    let judged = Judged::of(operator)?;
+    match &judged.report {
+        _ if json => return print_json(&judged, out),
+        Report::All(overview) => groups::show(overview, out)?,
+        Report::One(cluster) => show_nodes(cluster, out)?,
+    }
+    if !judged.health.problems.is_empty() {
+        writeln!(out)?;
+    }
+    judged.print_problems(out)
+}
+
+fn show_nodes(cluster: &Cluster, out: &mut dyn Write) -> Result<(), Failure> {
     let heading = ["NODE", "ROLE", "ADDRESS", "TERM", "COMMITTED", "BEHIND", "LAST CONTACT"];
     let nodes: Vec<NodeId> = cluster.members.addresses.keys().chain(cluster.nodes.keys()).copied().collect();
     let nodes = std::collections::BTreeSet::from_iter(nodes);
-    let rows: Vec<Vec<String>> = nodes.iter().map(|node| row(&cluster, *node)).collect();
+    let rows: Vec<Vec<String>> = nodes.iter().map(|node| row(cluster, *node)).collect();
     write!(out, "{}\n\n{}", cluster.summary, table(&heading, &rows))?;
-    let notes: Vec<String> = nodes.iter().filter_map(|node| note(&cluster, *node)).collect();
+    let notes: Vec<String> = nodes.iter().filter_map(|node| note(cluster, *node)).collect();
     if !notes.is_empty() {
         writeln!(out, "\n{}", notes.join("\n"))?;
     }
@@ -104,24 +122,29 @@ fn note(cluster: &Cluster, node: NodeId) -> Option<String> {
     Some(if has_name { note } else { format!("node {node}: {note}") })
 }
 
-/// Prints the state of the cluster in one line. Returns an error if the cluster is not healthy.
+/// Prints the state of the cluster and its problems. Returns an error if the cluster is not healthy.
 pub(crate) fn check(
     operator: &Operator,
     wait: Option<Duration>,
+    ignores_warnings: bool,
     json: bool,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let start = Instant::now();
     loop {
-        let cluster = Report::of(operator);
-        let is_healthy = cluster.as_ref().is_ok_and(Report::is_healthy);
+        let cluster = Judged::of(operator);
+        let passes = |it: &Judged| if ignores_warnings { it.health.is_working } else { it.health.is_healthy };
+        let is_healthy = cluster.as_ref().is_ok_and(passes);
         if is_healthy || wait.is_none_or(|wait| start.elapsed() >= wait) {
             let cluster = cluster?;
-            match json {
-                true => print_json(&cluster, out)?,
-                false => writeln!(out, "{}", cluster.summary())?,
-            }
-            return if is_healthy { Ok(()) } else { Err(Failure::Unhealthy) };
+            let printed = match json {
+                true => print_json(&cluster, out),
+                false => writeln!(out, "{}", cluster.report.summary())
+                    .map_err(Failure::from)
+                    .and_then(|()| cluster.print_problems(out)),
+            };
+            // A closed pipe counts as a success, so it must not replace the verdict.
+            return if is_healthy { printed } else { Err(Failure::Unhealthy) };
         }
         thread::sleep(CHECK_EVERY);
     }

@@ -34,6 +34,10 @@ impl Tls {
         match self.0 {}
     }
 
+    pub(crate) fn expiry(&self) -> crate::resources::Expiry {
+        match self.0 {}
+    }
+
     pub(crate) fn take_turn(&self) -> Option<()> {
         match self.0 {}
     }

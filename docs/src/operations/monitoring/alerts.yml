@@ -8,6 +8,26 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Prometheus receives no metrics from any node. Either all nodes are down, or it can't reach them.
+      - alert: RaftClusterDown
+        # RaftNoMetrics stays silent while another cluster has metrics.
+        expr: max by (job) (up) == 0 and on (job) max_over_time(raft_info[7d])
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus reaches no node of {{ $labels.job }}. Run `raftctl health`."
+      - alert: RaftNotWritable
+        # A node that is cut off reports 0 although the others work, so all nodes must agree.
+        expr: max by (job) (raft_cluster_writable) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Some or all writes to {{ $labels.job }} fail. Run `raftctl health`."
+      - alert: RaftShardsUnavailable
+        expr: min by (job) (raft_cluster_shards_unavailable) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} has unavailable shards: {{ $value }}. Run `raftctl health`."
       - alert: RaftNoLeader
         expr: max by (job) (raft_has_leader) == 0
         for: 30s
@@ -21,15 +41,53 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} can't serve some Raft groups ({{ $labels.state }}). `raftctl status` lists them."
+      - alert: RaftNodeDown
+        expr: up == 0 and on (job) max_over_time(raft_info[7d])
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus can't reach {{ $labels.instance }}. Run `raftctl health`."
+      - alert: RaftNodeMissing
+        # This also covers members that Prometheus does not know, and cuts between two followers.
+        expr: min by (job, peer) (raft_cluster_node_up) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.peer }} of {{ $labels.job }} does not respond to another node. Run `raftctl health`."
+      - alert: RaftUnhealthy
+        expr: min by (job) (raft_cluster_healthy) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} is not healthy. Run `raftctl health`."
+      - alert: RaftAlarm
+        expr: raft_alarm == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has an alarm ({{ $labels.alarm }}). Run `raftctl health`."
+      - alert: RaftCertificateExpires
+        # RaftAlarm warns 30 days ahead.
+        expr: raft_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+        labels: { severity: critical }
+        annotations:
+          summary: "The certificate or the CA of {{ $labels.instance }} expires within three days. Run `raftctl health`."
+      - alert: RaftDiskFilling
+        expr: raft_disk_free_bytes / raft_disk_size_bytes < 0.2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is more than 80 % full. Free space, or run `raftctl snapshot`."
       - alert: RaftNoSpareNode
-        # A cluster of one or two voters can never lose one.
-        expr: raft_failures_tolerated == 0 and raft_voters > 2
+        # Some healthy clusters can never lose a node, for example those with one or two voters.
+        expr: raft_failures_tolerated == 0 and raft_voters > 2 unless raft_cluster_healthy == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "If another voter of {{ $labels.job }} fails, writes stop. `raftctl status` shows which node has failed."
       - alert: RaftNodeProblem
-        expr: raft_problem == 1
+        # RaftNodeBehind gives a node more time to catch up.
+        expr: raft_problem{problem!="catching_up"} == 1
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -41,7 +99,8 @@ groups:
         annotations:
           summary: "The last backup of {{ $labels.job }} is more than two days old."
       - alert: RaftManyElections
-        expr: max by (job) (increase(raft_leader_changes_total[15m])) > 3
+        # The counter is a sum over the groups of a node, and each group has one role.
+        expr: max by (job) (increase(raft_leader_changes_total[15m]) / sum without (role) (raft_role)) > 3
         labels: { severity: warning }
         annotations:
           summary: "The leader of {{ $labels.job }} has changed more than three times in 15 minutes."

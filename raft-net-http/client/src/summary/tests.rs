@@ -86,14 +86,11 @@ fn problems_are_named_and_count_as_failures() {
         leader.peers.get_mut(&NodeId(5)).expect("a peer").lag = 9216;
     });
     let behind = cluster(five.clone());
-    assert_eq!(behind.summary, "Node 2 leads. Node 5 is catching up. The cluster can lose two more nodes.");
+    assert_eq!(behind.summary, "Node 2 leads. Node 5 is catching up. The cluster can lose one more node.");
     assert!(!behind.is_healthy);
     kill(&mut five, &[3, 4]);
     let silent = "Nodes 3 and 4 do not respond. Node 5 is catching up.";
-    assert_eq!(
-        cluster(five).summary,
-        format!("Node 2 leads. {silent} If another voter fails, the cluster stops.")
-    );
+    assert_eq!(cluster(five).summary, format!("Node 2 leads. {silent} Writes fail."));
     let mut three = reports(&[1, 2, 3]);
     edit(&mut three, 3, |node| node.disk_hangs_for_ms = Some(900));
     let expected = "Node 2 leads. Node 3 waits for its disk. If another voter fails, the cluster stops.";
@@ -101,10 +98,11 @@ fn problems_are_named_and_count_as_failures() {
 }
 
 #[test]
-fn a_node_that_only_the_leader_can_reach_responds() {
+fn the_leaders_recent_contact_does_not_replace_a_response() {
     let mut three = reports(&[1, 2, 3]);
     three[2].1 = NodeReport { status: None, error: Some("a firewall".to_owned()) };
-    assert_eq!(cluster(three).summary, "Node 2 leads. The cluster can lose one node.");
+    let expected = "Node 2 leads. Node 3 does not respond. If another voter fails, the cluster stops.";
+    assert_eq!(cluster(three).summary, expected);
 }
 
 #[test]
@@ -153,7 +151,7 @@ fn a_removal_that_would_stop_the_cluster_is_recognized() {
 #[test]
 fn a_node_outside_the_cluster_says_so() {
     let mut new = reports(&[2]);
-    edit(&mut new, 2, |node| node.members = Members::default());
+    edit(&mut new, 2, |node| *node = NodeStatus { id: node.id, ..NodeStatus::default() });
     let expected = "Node 2 has not joined a cluster yet. Add it through one of the members.";
     assert_eq!(cluster(new).summary, expected);
 }

@@ -27,7 +27,7 @@ fn each_node_has_a_role_and_a_state() {
     assert_eq!(about(3), ("follower", "up to date", false));
     assert_eq!(about(4), ("", "does not respond", true));
     assert_eq!(about(5), ("follower", "9,216 entries behind", true));
-    let meaning = "The cluster can lose one more node. It commits 1,840 entries per second. \
+    let meaning = "If another voter fails, the cluster stops. It commits 1,840 entries per second. \
                    A write takes 3.2 ms on average.";
     assert_eq!(words.summary.meaning, meaning);
     assert_eq!(words.nodes[&NodeId(4)].note.as_deref(), Some("nothing listens there"));

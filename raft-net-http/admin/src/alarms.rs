@@ -1,0 +1,60 @@
+//! Collects the problems of this process that Raft can't see.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use actix_web::rt::task::spawn_blocking;
+use futures_util::future::{LocalBoxFuture, join_all};
+use raft_actor::status::{Alarm, Impact};
+use raft_net_http::{ResourceLevels, Resources};
+use tokio::time::timeout;
+
+/// Half of the time that another node waits for the status of this one.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+
+type Check = Arc<dyn Fn() -> LocalBoxFuture<'static, Vec<Alarm>> + Send + Sync>;
+
+pub(crate) struct Alarms {
+    /// The lock keeps a file system that hangs from blocking more than one thread.
+    resources: Arc<tokio::sync::Mutex<Resources>>,
+    checks: Mutex<Vec<Check>>,
+}
+
+impl Alarms {
+    pub(crate) fn new(resources: Resources) -> Alarms {
+        Alarms { resources: Arc::new(resources.into()), checks: Mutex::default() }
+    }
+
+    pub(crate) fn add(&self, check: Check) {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner).push(check);
+    }
+
+    /// Returns `None` if the file system does not respond.
+    pub(crate) async fn levels(&self) -> Option<ResourceLevels> {
+        let measure = async {
+            let resources = self.resources.clone().lock_owned().await;
+            spawn_blocking(move || resources.measure()).await.ok()
+        };
+        timeout(CHECK_TIMEOUT, measure).await.ok().flatten()
+    }
+
+    pub(crate) async fn current(&self) -> Vec<Alarm> {
+        let late = |what: &str| {
+            let message = format!(
+                "The check of {what} took more than {CHECK_TIMEOUT:?}. Run `raftctl health --wait 1m`, and \
+                 read the node's log if this lasts."
+            );
+            vec![Alarm::new(Impact::Warning, "check_timed_out", message)]
+        };
+        let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let checks = join_all(checks.iter().map(|check| timeout(CHECK_TIMEOUT, check())));
+        let (levels, results) = tokio::join!(self.levels(), checks);
+        let mut alarms = levels.map_or_else(|| late("the free disk space"), |levels| levels.alarms);
+        alarms.extend(
+            results.into_iter().flat_map(|it| it.unwrap_or_else(|_| late("the application's alarms"))),
+        );
+        alarms
+    }
+}

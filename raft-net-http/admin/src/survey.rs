@@ -1,0 +1,143 @@
+//! Collects fresh evidence from all nodes, for every route that reports on the whole cluster.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+use raft_actor::{
+    groups::Groups,
+    status::{Cause, Evidence, Health},
+    types::{GroupId, NodeId},
+};
+use raft_actor_client::{
+    Cluster, HealthReport, NodeStatus,
+    groups::{Overview, Statuses},
+    status::Members,
+};
+use serde::Serialize;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    Shared,
+    peers::{self, Question},
+};
+
+/// How long to wait for the status of another node.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The nodes respond at different moments, so they can disagree about a new leader or member list. A survey
+/// with such a result is repeated for this long.
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(250);
+const SETTLE_PAUSE: Duration = Duration::from_millis(100);
+
+/// A response with the additional field `health`.
+#[derive(Serialize)]
+pub(crate) struct Judged<T> {
+    #[serde(flatten)]
+    pub(crate) state: T,
+    pub(crate) health: HealthReport,
+}
+
+/// The responses of all nodes.
+#[derive(Default)]
+pub(crate) struct Survey {
+    addresses: BTreeMap<NodeId, String>,
+    statuses: BTreeMap<NodeId, Statuses>,
+    evidence: BTreeMap<NodeId, Evidence>,
+    pub(crate) health: Health,
+}
+
+impl Survey {
+    pub(crate) fn overview(&self) -> Judged<Overview> {
+        let mut state = Overview::new(&self.addresses, &self.statuses);
+        Judged { health: state.judge(&self.evidence), state }
+    }
+
+    /// Returns the state of the only group of this survey, or `None` if no node that has responded runs it.
+    /// The node `asked` appears in it, even if it is no member.
+    pub(crate) fn cluster(&self, asked: Option<NodeId>) -> Option<Judged<Cluster>> {
+        let (group, mut state) = Overview::new(&self.addresses, &self.statuses).groups.pop_first()?;
+        if let Some(own) = asked.and_then(|node| self.statuses.get(&node)?.as_ref().ok()?.get(&group)) {
+            state.collected_by = own.id;
+            state.nodes.entry(own.id).or_default().status = Some(own.clone());
+        }
+        Some(Judged { health: state.judge(&self.evidence), state })
+    }
+
+    /// Adds the addresses of nodes that the responses name, but that have not been asked yet.
+    fn discover(&mut self) {
+        let mut statuses: Vec<_> = self.evidence.values().flat_map(|node| node.groups.values()).collect();
+        // A node without a leader may have old addresses, so the others overwrite them.
+        statuses.sort_by_key(|status| status.leader.is_some());
+        for status in statuses {
+            let members = Members::new(status).addresses;
+            self.addresses.extend(if members.is_empty() { status.addresses.clone() } else { members });
+        }
+    }
+}
+
+impl Shared {
+    /// Asks all nodes about one group, or about all groups.
+    pub(crate) async fn survey(&self, group: Option<GroupId>) -> Survey {
+        let began = Instant::now();
+        loop {
+            let survey = self.ask_all(group).await;
+            let mut causes = survey.health.groups.values().flat_map(|group| group.problems.values());
+            let may_settle =
+                causes.any(|it| matches!(it, Cause::NoContact | Cause::CatchingUp | Cause::Partitioned));
+            if !may_settle || began.elapsed() + SETTLE_PAUSE > SETTLE_TIMEOUT {
+                return survey;
+            }
+            sleep(SETTLE_PAUSE).await;
+        }
+    }
+
+    async fn ask_all(&self, group: Option<GroupId>) -> Survey {
+        let (id, mut survey) = (self.process.id(), Survey::default());
+        let own = self.process.evidence(group).await;
+        let knows_members = own.groups.values().any(|it| it.leader.is_some() && it.membership.contains(id));
+        if group.is_none() || !knows_members {
+            survey.addresses = self.process.groups().map(Groups::addresses).unwrap_or_default();
+        }
+        let mut responses = vec![(id, Ok((self.process.report(&own), own)))];
+        while !responses.is_empty() {
+            for (node, response) in responses {
+                let statuses = response.map(|(statuses, evidence)| {
+                    survey.evidence.insert(node, evidence);
+                    statuses
+                });
+                survey.statuses.insert(node, statuses);
+            }
+            survey.discover();
+            let missing = survey.addresses.iter().filter(|(node, _)| !survey.statuses.contains_key(node));
+            let requests = missing.map(async |(node, address)| {
+                // The time for the connection counts, too. A process that hangs does not even accept one.
+                let response = timeout(STATUS_TIMEOUT, self.ask_one(*node, address, group)).await;
+                let late = |_| Err(format!("node {node} did not answer within {STATUS_TIMEOUT:?}"));
+                (*node, response.unwrap_or_else(late))
+            });
+            responses = join_all(requests).await;
+        }
+        survey.health = Health::of(&survey.evidence);
+        survey
+    }
+
+    async fn ask_one(
+        &self,
+        node: NodeId,
+        address: &str,
+        group: Option<GroupId>,
+    ) -> Result<(BTreeMap<GroupId, NodeStatus>, Evidence), String> {
+        let opened = peers::open(self, node, address, Question::Groups.about(group)).await;
+        let mut answers = opened.map_err(|error| error.to_string())?;
+        let mut statuses: BTreeMap<GroupId, NodeStatus> =
+            peers::parse(node, answers.next().await).map_err(|error| error.message)?;
+        // Release 9cbe1214 sends all its groups, and no evidence.
+        statuses.retain(|id, _| group.is_none_or(|group| group == *id));
+        let mut evidence = Evidence::default();
+        match answers.next().await {
+            None => evidence.groups.extend(statuses.iter().map(|(id, status)| (*id, status.into()))),
+            answer => evidence = peers::parse(node, answer).map_err(|error| error.message)?,
+        }
+        Ok((statuses, evidence))
+    }
+}

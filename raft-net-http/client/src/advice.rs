@@ -1,0 +1,108 @@
+//! The next step for each problem of the health model.
+
+use std::collections::BTreeSet;
+
+use raft_actor::{
+    status::{Cause, GroupHealth, Status},
+    types::NodeId,
+};
+
+use crate::summary::{list, number};
+
+/// Returns what the node itself says about a cause.
+pub(crate) fn detail(cause: Cause, status: &Status) -> Option<String> {
+    match cause {
+        Cause::Failed => status.failure.clone(),
+        Cause::OtherCluster | Cause::Rejected | Cause::Disputed => status.refusal.clone(),
+        Cause::CannotReplicate => status.replication_error.clone(),
+        Cause::Storage => status.storage_warning.clone(),
+        Cause::Partitioned => {
+            let nodes = Vec::from_iter(status.unreachable.iter().map(|node| format!("node {node}")));
+            Some(format!("it has no connection to {}", list(&nodes)))
+        }
+        _ => None,
+    }
+}
+
+/// `can_replace` says whether the groups of the node can commit a membership change.
+pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool) -> String {
+    let step = match cause {
+        Cause::Silent => "Start it, or check its address and the network",
+        Cause::NotStarted => "If this lasts, read its log",
+        Cause::Failed | Cause::Storage => "Solve this and restart it",
+        Cause::Stopping => "Start it again when it has exited",
+        Cause::LostData => "Check that its volume is mounted, and restart it with its own data directory",
+        Cause::OtherCluster | Cause::Rejected => {
+            "Check its data directory, and that all nodes began with the same `members` and the same backup \
+             in `restore`"
+        }
+        Cause::DiskStalled => "Check the disk",
+        Cause::NoContact | Cause::Partitioned => "If this lasts, look for `connection failed` in the logs",
+        Cause::ApplyStalled => "Check what the state machine waits for, or restart the node",
+        Cause::ReplicationStalled => "Check its log, its disk and its link to the leader",
+        Cause::Disputed => {
+            "Stop the nodes of the wrong cluster, and restart this node if it is the right one"
+        }
+        _ => "Keep the other nodes running",
+    };
+    let mut advice = format!("{step}. Then run `raftctl health --wait 5m`.");
+    if can_replace && matches!(cause, Cause::Silent | Cause::LostData) {
+        advice += &format!(
+            " If its data is lost, start a new node with `--join`, and run `raftctl member replace {node} \
+             NEW_ID ADDRESS`."
+        );
+    }
+    advice
+}
+
+/// If too few voters work to elect a leader, says which nodes to bring back.
+pub(crate) fn for_quorum(group: &GroupHealth) -> Option<String> {
+    let members = &group.members;
+    if group.is_writable {
+        return None;
+    }
+    if members.voters().is_empty() {
+        // Only the shard map knows the members, and it does not say which of them vote.
+        let silent = with_cause(group, &group.problems.keys().copied().collect(), is_down);
+        return (!silent.is_empty()).then(|| start(silent.len(), &silent));
+    }
+    [members.voters(), members.outgoing()].iter().filter(|voters| !voters.is_empty()).find_map(|voters| {
+        let mut broken = with_cause(group, voters, |cause| !cause.can_vote());
+        let mut missing = (voters.len() / 2 + 1).saturating_sub(voters.len() - broken.len());
+        if missing <= 1 && voters.iter().all(|node| broken.contains(node) || !members.can_lead(*node)) {
+            broken.retain(|node| members.can_lead(*node));
+            missing = 1;
+        }
+        let down = with_cause(group, &broken.iter().copied().collect(), is_down);
+        match missing {
+            0 => None,
+            _ if broken.iter().all(|node| group.problems[node] == Cause::NotStarted) => {
+                Some(format!("It waits for replicas to start on these nodes: {}.", list(&broken)))
+            }
+            _ if missing <= down.len() => Some(start(missing, &down)),
+            _ => Some(format!(
+                "A quorum needs {} more of these nodes, working and with their own data: {}. If that data \
+                 is lost, follow \"Recover from a lost majority\" in the book.",
+                number(missing),
+                list(&broken)
+            )),
+        }
+    })
+}
+
+pub(crate) fn is_down(cause: Cause) -> bool {
+    matches!(cause, Cause::Silent | Cause::Failed | Cause::Stopping)
+}
+
+fn with_cause(group: &GroupHealth, nodes: &BTreeSet<NodeId>, fits: fn(Cause) -> bool) -> Vec<NodeId> {
+    nodes.iter().copied().filter(|node| group.problems.get(node).copied().is_some_and(fits)).collect()
+}
+
+fn start(missing: usize, nodes: &[NodeId]) -> String {
+    match (missing, nodes) {
+        (_, [node]) => format!("Start node {node} with its data."),
+        (1, _) => format!("Start any one of the nodes {} with its data.", list(nodes)),
+        _ if missing == nodes.len() => format!("Start the nodes {} with their data.", list(nodes)),
+        _ => format!("Start any {} of the nodes {} with their data.", number(missing), list(nodes)),
+    }
+}

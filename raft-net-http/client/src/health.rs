@@ -1,0 +1,114 @@
+//! The verdict of the [health model](Health) as JSON, with the next step for each problem.
+
+use std::collections::BTreeMap;
+
+use raft_actor::{
+    shards::MAP_GROUP,
+    status::{Cause, Evidence, Health},
+    types::{GroupId, NodeId},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    advice,
+    summary::{Summary, list, phrases},
+};
+
+/// The field `health` of `GET /raft/v1/cluster` and `GET /raft/v1/groups`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HealthReport {
+    /// The verdict in plain words.
+    pub summary: Summary,
+    /// See [`Health::is_healthy`].
+    pub is_healthy: bool,
+    /// See [`Health::is_working`].
+    pub is_working: bool,
+    /// See [`Health::failures_tolerated`].
+    pub failures_tolerated: Option<usize>,
+    /// Everything that needs attention.
+    pub problems: Vec<Finding>,
+}
+
+/// A problem, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The name of a [`Cause`] or of an alarm, or `no_quorum`.
+    pub name: String,
+    /// The nodes that have the problem.
+    pub nodes: Vec<NodeId>,
+    /// One line that describes the problem and the next step.
+    pub message: String,
+}
+
+impl Finding {
+    fn new(name: &str, nodes: Vec<NodeId>, message: &str) -> Finding {
+        // Alarms and errors can contain any text, and tools print this to a terminal.
+        Finding { name: name.to_owned(), nodes, message: message.replace(char::is_control, " ") }
+    }
+}
+
+impl HealthReport {
+    pub(crate) fn new(
+        summary: Summary,
+        health: &Health,
+        evidence: &BTreeMap<NodeId, Evidence>,
+    ) -> HealthReport {
+        let mut without_quorum: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
+        for (id, group) in &health.groups {
+            let mut group = group.clone();
+            group.problems.iter_mut().for_each(|(node, cause)| *cause = root_cause(health, *node, *cause));
+            if let Some(advice) = advice::for_quorum(&group).filter(|advice| *advice != summary.advice) {
+                without_quorum.entry(advice).or_default().push(*id);
+            }
+        }
+        let mut problems = Vec::new();
+        for (advice, groups) in without_quorum {
+            let subject = if groups.len() == 1 { "group" } else { "groups" };
+            let message = format!("There is no quorum in {subject} {}. {advice}", list(&groups));
+            problems.push(Finding::new("no_quorum", Vec::new(), &message));
+        }
+        for ((cause, node), groups) in causes(health) {
+            let status = evidence.get(&node).and_then(|evidence| evidence.groups.get(&groups[0]));
+            let can_replace =
+                health.groups.values().all(|it| it.is_writable || !it.problems.contains_key(&node));
+            let detail = status.and_then(|status| advice::detail(cause, status));
+            let detail =
+                detail.map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
+            let advice = advice::for_node(cause, node, can_replace);
+            let message = format!("Node {node} {}{detail}. {advice}", phrases(cause).0);
+            problems.push(Finding::new(cause.name(), vec![node], &message));
+        }
+        for (alarm, nodes) in &health.alarms {
+            let nodes = Vec::from_iter(nodes.iter().copied());
+            let subject = if nodes.len() == 1 { "Node" } else { "Nodes" };
+            let message = format!("{subject} {}: {}", list(&nodes), alarm.message);
+            problems.push(Finding::new(&alarm.name, nodes, &message));
+        }
+        HealthReport {
+            summary,
+            is_healthy: health.is_healthy(),
+            is_working: health.is_working(),
+            failures_tolerated: health.failures_tolerated(),
+            problems,
+        }
+    }
+}
+
+/// Returns the groups in which each node has each cause.
+pub(crate) fn causes(health: &Health) -> BTreeMap<(Cause, NodeId), Vec<GroupId>> {
+    let mut causes: BTreeMap<_, Vec<GroupId>> = BTreeMap::new();
+    for (id, group) in &health.groups {
+        for (node, cause) in &group.problems {
+            causes.entry((root_cause(health, *node, *cause), *node)).or_default().push(*id);
+        }
+    }
+    causes
+}
+
+/// A node that the group of the shard map rejects never starts its data groups.
+fn root_cause(health: &Health, node: NodeId, cause: Cause) -> Cause {
+    let root = health.groups.get(&MAP_GROUP).and_then(|map| map.problems.get(&node)).copied();
+    root.filter(|root| cause == Cause::NotStarted && *root <= Cause::Rejected).unwrap_or(cause)
+}

@@ -1,0 +1,126 @@
+//! What a node can run out of: the validity of its certificates, and disk space.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::{Duration, SystemTime},
+};
+
+use raft_actor::status::{Alarm, Impact};
+
+use crate::{Endpoint, Tls};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// How many days before a certificate expires the node begins to warn.
+const WARN_DAYS: u64 = 30;
+
+/// A disk is almost full if less than this is free, and less than a tenth of its size.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+
+/// The certificates and the disk of a node, from [`Endpoint::resources`].
+#[derive(Clone, Debug)]
+pub struct Resources {
+    tls: Arc<OnceLock<Tls>>,
+    data: Arc<OnceLock<PathBuf>>,
+}
+
+/// The state of the [`Resources`] at one moment.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ResourceLevels {
+    /// When the certificate of the node or its CA expires, whichever is first. `None` without TLS.
+    pub certificate_expiry: Option<SystemTime>,
+    /// The free bytes and the size of the file system of the data directory, if they are known.
+    pub disk_bytes: Option<(u64, u64)>,
+    /// A warning for each resource that runs out.
+    pub alarms: Vec<Alarm>,
+}
+
+/// When the certificates of a node expire.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Expiry {
+    pub(crate) certificate: SystemTime,
+    pub(crate) authority: SystemTime,
+}
+
+impl Endpoint {
+    /// Returns the resources of this node. They include those that [`run()`](crate::run()) sets later.
+    pub fn resources(&self) -> Resources {
+        Resources { tls: self.tls.clone(), data: self.data.clone() }
+    }
+}
+
+impl Resources {
+    /// Measures the resources. This blocks while the file system does not respond.
+    pub fn measure(&self) -> ResourceLevels {
+        let expiry = self.tls.get().map(Tls::expiry);
+        // The storage itself reports a directory that is gone.
+        let disk = self.data.get().and_then(|data| rustix::fs::statvfs(data).ok());
+        let disk_bytes =
+            disk.map(|it| [it.f_bavail, it.f_blocks].map(|n| n.saturating_mul(it.f_frsize)).into());
+        let expiring = expiry.and_then(|expiry| expiry.alarm(SystemTime::now()));
+        ResourceLevels {
+            certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
+            disk_bytes,
+            alarms: expiring.into_iter().chain(disk_bytes.and_then(disk_alarm)).collect(),
+        }
+    }
+}
+
+impl Expiry {
+    pub(crate) fn alarm(self, now: SystemTime) -> Option<Alarm> {
+        let warning = |end: SystemTime| match end.duration_since(now) {
+            Err(_) => Some("has expired".to_owned()),
+            Ok(left) => match left.as_secs().div_ceil(DAY.as_secs()) {
+                0 | 1 => Some("expires within a day".to_owned()),
+                days => (days <= WARN_DAYS).then(|| format!("expires within {days} days")),
+            },
+        };
+        let own = warning(self.certificate).map(|when| {
+            format!(
+                "The certificate {when}. Run `raftctl certs new`, and copy the new files over the old ones."
+            )
+        });
+        let authority = warning(self.authority).map(|when| {
+            format!("The CA {when}. Run `raftctl certs new` in a new directory, and rotate the CA.")
+        });
+        let message = Vec::from_iter(own.into_iter().chain(authority)).join(" ");
+        (!message.is_empty()).then(|| Alarm::new(Impact::Warning, "certificate_expires", message))
+    }
+}
+
+fn disk_alarm((free, size): (u64, u64)) -> Option<Alarm> {
+    (free < FREE_BYTES_MIN.min(size / 10)).then(|| {
+        let message = format!(
+            "The disk has only {} MiB free, and the node stops when it is full. Free space or enlarge the \
+             volume. Then run `raftctl snapshot` to compact the log.",
+            free >> 20
+        );
+        Alarm::new(Impact::Warning, "disk_almost_full", message)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_almost_full_below_a_tenth_and_below_a_gibibyte() {
+        for (free, size, is_low) in
+            [(9, 100, true), (11, 100, false), (1000, 99_000, true), (2000, 99_000, false)]
+        {
+            assert_eq!(disk_alarm((free << 20, size << 20)).is_some(), is_low, "{free} of {size} MiB");
+        }
+    }
+
+    #[test]
+    fn the_warning_names_what_expires() {
+        let day = |days: u32| SystemTime::UNIX_EPOCH + DAY * days;
+        let alarm =
+            |own, authority| Expiry { certificate: day(own), authority: day(authority) }.alarm(day(1));
+        assert_eq!(alarm(32, 32), None);
+        assert!(alarm(31, 99).unwrap().message.starts_with("The certificate expires within 30 days."));
+        assert!(alarm(99, 0).unwrap().message.starts_with("The CA has expired."));
+    }
+}
