@@ -147,6 +147,7 @@ fn the_advice_for_a_wiped_node_and_a_lost_quorum_repairs_the_cluster() {
         start(&mut cluster, 3);
         fails_with(&cluster, 1, "Node 3 is rejected for an empty or wrong data directory. Check");
         wait_for_metric(&cluster, 3, r#"raft_problem{problem="rejected"} 1"#);
+        wait_until(TIMEOUT, "a true status", || !raftctl(&cluster, 1, "status").1.contains("not respond"));
         cluster.kill(2);
         fails_with(&cluster, 1, "Start node 2 with its data.");
         cluster.start(2);

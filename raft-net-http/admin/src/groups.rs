@@ -27,6 +27,8 @@ impl Shared {
 }
 
 pub(crate) fn not_running(group: GroupId) -> ApiError {
-    let message = format!("none of the nodes that respond runs group {group}; check the number");
+    let message = format!(
+        "none of the nodes that respond runs group {group}; check the number, and run `raftctl health`"
+    );
     ApiError::new(ErrorKind::Conflict, message)
 }

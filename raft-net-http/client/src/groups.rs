@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_actor::{
-    status::{Cause, Evidence, Health, ShardLayout},
+    status::{Cause, Evidence, GroupHealth, Health, ShardLayout},
     types::{GroupId, NodeId},
 };
 use serde::{Deserialize, Serialize};
@@ -173,8 +173,12 @@ fn cluster_of(group: GroupId, answers: &BTreeMap<NodeId, Statuses>) -> Option<Cl
 
 /// Describes the problems of a group. Returns `None` if the group has a leader and all its members work.
 pub fn describe_problems(group: &Cluster) -> Option<String> {
+    describe_group(&group.health())
+}
+
+pub(crate) fn describe_group(group: &GroupHealth) -> Option<String> {
     let leaderless = group.leader.is_none().then(|| "There is no leader.".to_owned());
-    let of_nodes = group.health().problems.into_iter().map(|(node, problem)| describe(problem, &[node]));
+    let of_nodes = group.problems.iter().map(|(node, problem)| describe(*problem, &[*node]));
     let sentences: Vec<String> = leaderless.into_iter().chain(of_nodes).collect();
     (!sentences.is_empty()).then(|| sentences.join(" "))
 }

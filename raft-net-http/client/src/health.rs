@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     advice,
+    groups::describe_group,
     summary::{Summary, list, phrases},
 };
 
@@ -28,6 +29,8 @@ pub struct HealthReport {
     pub failures_tolerated: Option<usize>,
     /// Everything that needs attention.
     pub problems: Vec<Finding>,
+    /// A short description of each group that has problems.
+    pub groups: BTreeMap<GroupId, String>,
 }
 
 /// A problem, and what to do about it.
@@ -56,9 +59,11 @@ impl HealthReport {
         evidence: &BTreeMap<NodeId, Evidence>,
     ) -> HealthReport {
         let mut without_quorum: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
+        let mut groups = BTreeMap::new();
         for (id, group) in &health.groups {
             let mut group = group.clone();
             group.problems.iter_mut().for_each(|(node, cause)| *cause = root_cause(health, *node, *cause));
+            groups.extend(describe_group(&group).map(|text| (*id, text)));
             if let Some(advice) = advice::for_quorum(&group).filter(|advice| *advice != summary.advice) {
                 without_quorum.entry(advice).or_default().push(*id);
             }
@@ -92,6 +97,7 @@ impl HealthReport {
             is_working: health.is_working(),
             failures_tolerated: health.failures_tolerated(),
             problems,
+            groups,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io::Write, panic::resume_unwind, thread};
 use raft_actor::types::{GroupId, NodeId};
 use raft_actor_client::{
     ClientError, Operator,
-    groups::{Overview, count_of_groups, describe_problems},
+    groups::{Overview, count_of_groups},
 };
 
 use crate::{Failure, table::table};
@@ -15,11 +15,14 @@ use crate::{Failure, table::table};
 const AT_ONCE: usize = 4;
 
 /// Prints the totals of each node, and the groups that have problems.
-pub(crate) fn show(overview: &Overview, out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) fn show(
+    overview: &Overview,
+    problems: &BTreeMap<GroupId, String>,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
     let rows: Vec<_> = overview.nodes.keys().map(|node| row(overview, *node)).collect();
     write!(out, "{}\n\n{}", overview.summary, table(&["NODE", "ADDRESS", "GROUPS", "LEADS"], &rows))?;
-    let problems = overview.groups.iter().filter_map(|(id, group)| Some((*id, describe_problems(group)?)));
-    let mut notes = lines(problems);
+    let mut notes = lines(problems.clone().into_iter());
     notes.extend(overview.nodes.values().filter_map(|node| node.error.clone()));
     if !notes.is_empty() {
         writeln!(out, "\n{}", notes.join("\n"))?;

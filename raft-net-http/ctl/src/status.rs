@@ -7,11 +7,7 @@ use std::{
 };
 
 use raft_actor::types::NodeId;
-use raft_actor_client::{
-    ClientError, Cluster, HealthReport, Operator,
-    groups::{Overview, describe_problems},
-    words,
-};
+use raft_actor_client::{ClientError, Cluster, HealthReport, Operator, groups::Overview, words};
 
 use crate::{Failure, groups, needs_group, table::table};
 
@@ -53,7 +49,7 @@ impl Judged {
         match operator.cluster_health() {
             Err(error) if needs_group(&error) => {
                 let (mut overview, health) = operator.groups_health()?.ok_or(error)?;
-                overview.groups.retain(|_, group| !group.is_healthy || describe_problems(group).is_some());
+                overview.groups.retain(|id, _| health.groups.contains_key(id));
                 Ok(Judged { report: Report::All(overview), health })
             }
             one => one.map(|(cluster, health)| Judged { report: Report::One(Box::new(cluster)), health }),
@@ -69,7 +65,7 @@ pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
     let judged = Judged::of(operator)?;
     match &judged.report {
         _ if json => return print_json(&judged, out),
-        Report::All(overview) => groups::show(overview, out)?,
+        Report::All(overview) => groups::show(overview, &judged.health.groups, out)?,
         Report::One(cluster) => show_nodes(cluster, out)?,
     }
     if !judged.health.problems.is_empty() {

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 
 use super::Operator;
-use crate::{ClientError, Cluster, HealthReport, groups::Overview};
+use crate::{ClientError, Cluster, HealthReport, groups::Overview, summary::Summary};
 
 /// A response with the additional field `health`. `serde(flatten)` can't read maps with numbers as keys.
 struct WithHealth<T>(T, Option<HealthReport>);
@@ -41,13 +41,14 @@ impl Operator {
             // Only the node knows whether it has the shard map, and which groups of the map are missing.
             let lacks_groups = overview.group_count > overview.groups.len()
                 || !overview.is_healthy && overview.groups.values().all(|group| group.is_healthy);
-            let health = health.unwrap_or_else(|| match lacks_groups {
-                true => {
-                    let mut unhealthy = HealthReport::default();
-                    unhealthy.summary.headline.clone_from(&overview.summary);
-                    unhealthy
+            let health = health.unwrap_or_else(|| {
+                let evidence = overview.evidence();
+                if !lacks_groups {
+                    return overview.judge(&evidence);
                 }
-                false => overview.judge(&overview.evidence()),
+                let HealthReport { groups, .. } = overview.clone().judge(&evidence);
+                let summary = Summary { headline: overview.summary.clone(), ..Summary::default() };
+                HealthReport { summary, groups, ..HealthReport::default() }
             });
             (overview, health)
         }))
