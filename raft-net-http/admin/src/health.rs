@@ -63,7 +63,7 @@ impl Readiness {
 /// linearizable read in each of its groups. Problems of other nodes and warnings don't count, because they
 /// would take all nodes out of service together.
 async fn read_all(process: &Process) -> Result<(), String> {
-    let (id, evidence) = (process.id(), process.evidence(None).await);
+    let (id, evidence) = (process.id(), process.evidence().await);
     let health = Health::of(&[(id, evidence.clone())].into());
     // This route is public, so it leaves the details to one that needs a role.
     let see_more = |problem: &str| format!("{problem}; run `raftctl health`");

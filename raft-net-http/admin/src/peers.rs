@@ -23,6 +23,7 @@ use crate::{
     events::{self, Selection},
     faults, members,
     process::Process,
+    survey::narrow,
     target::Target,
 };
 
@@ -95,7 +96,8 @@ async fn answer(
             return Box::pin(answer(process, Some(group), *question, stream)).await;
         }
         Question::Groups => {
-            let evidence = process.evidence(group).await;
+            let mut evidence = process.evidence().await;
+            narrow(&mut evidence, group);
             // The other node may no longer wait for the answer. That is not an error.
             let _ = stream.send(json(&Ok::<_, ApiError>(process.report(&evidence)))).await;
             json(&Ok::<_, ApiError>(evidence))

@@ -112,16 +112,12 @@ impl Process {
         }
     }
 
-    /// Returns the input of the health model for one group, or for all groups.
-    pub(crate) async fn evidence(&self, only: Option<GroupId>) -> Evidence {
+    /// Returns the input of the health model.
+    pub(crate) async fn evidence(&self) -> Evidence {
         // The alarms can take a while, and the statuses must be fresh.
         let alarms = self.alarms.current().await;
         let mut evidence = self.raft_evidence().await;
         evidence.alarms = alarms;
-        if let Some(only) = only {
-            evidence.groups.retain(|group, _| *group == only);
-            evidence.layout = None;
-        }
         evidence
     }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
-    status::{Cause, Evidence, Health},
+    status::{Cause, Evidence, Health, Status},
     types::{GroupId, NodeId},
 };
 use raft_actor_client::{
@@ -91,11 +91,14 @@ impl Shared {
         }
     }
 
-    async fn ask_all(&self, group: Option<GroupId>) -> Survey {
+    async fn ask_all(&self, only: Option<GroupId>) -> Survey {
         let (id, mut survey) = (self.process.id(), Survey::default());
-        let own = self.process.evidence(group).await;
-        let knows_members = own.groups.values().any(|it| it.leader.is_some() && it.membership.contains(id));
-        if group.is_none() || !knows_members {
+        let mut own = self.process.evidence().await;
+        // Unless this node takes part in the group, only the other groups lead to its members.
+        let takes_part = |status: &Status| status.leader.is_some() && status.membership.contains(id);
+        let group = only.filter(|group| own.groups.get(group).is_some_and(takes_part));
+        narrow(&mut own, group);
+        if group.is_none() {
             survey.addresses = self.process.groups().map(Groups::addresses).unwrap_or_default();
         }
         let mut responses = vec![(id, Ok((self.process.report(&own), own)))];
@@ -116,6 +119,10 @@ impl Shared {
                 (*node, response.unwrap_or_else(late))
             });
             responses = join_all(requests).await;
+        }
+        survey.evidence.values_mut().for_each(|evidence| narrow(evidence, only));
+        for statuses in survey.statuses.values_mut().flatten() {
+            statuses.retain(|id, _| only.is_none_or(|only| only == *id));
         }
         survey.health = Health::of(&survey.evidence);
         survey
@@ -139,5 +146,13 @@ impl Shared {
             answer => evidence = peers::parse(node, answer).map_err(|error| error.message)?,
         }
         Ok((statuses, evidence))
+    }
+}
+
+/// Removes all other groups from the evidence.
+pub(crate) fn narrow(evidence: &mut Evidence, only: Option<GroupId>) {
+    if let Some(only) = only {
+        evidence.groups.retain(|group, _| *group == only);
+        evidence.layout = None;
     }
 }

@@ -78,7 +78,7 @@ impl Verdict {
         let (mut summary, group) =
             (report.summary, survey.health.groups.get(&id).cloned().unwrap_or_default());
         for problem in report.problems {
-            summary.advice = format!("{}\n{}", summary.advice, problem.message).trim_start().to_owned();
+            summary.advice = format!("{}\n\n{}", summary.advice, problem.message).trim_start().to_owned();
         }
         if shared.process.groups().is_some() {
             summary.meaning =

@@ -45,10 +45,7 @@ const showWords = () => {
     $('headline').replaceChildren(...sentences.flatMap((text, n) => [n ? ' ' : '', html('span', {}, text)]));
   }
   say($('meaning'), summary.meaning);
-  if ($('advice').textContent !== summary.advice.replace(/[`\n]/g, '')) {
-    const withCode = line => line.split('`').map((text, n) => (n % 2 ? html('code', {}, text) : text));
-    $('advice').replaceChildren(...summary.advice.split('\n').map(line => html('span', {}, ...withCode(line))));
-  }
+  say($('advice'), summary.advice);
   $('advice').hidden = !summary.advice;
   say($('cluster'), `Cluster ${cluster_id}`);
   say($('from'), `live from node ${collected_by}`);
