@@ -64,9 +64,11 @@ pub struct Config {
     pub version_max: u32,
     /// Apply commands and run reads on the thread that sends heartbeats, instead of a worker thread. This is
     /// faster if every command and every read takes far less than a millisecond. Otherwise, the leader can
-    /// lose its leadership. Default: false.
+    /// lose its leadership. The node neither detects nor times out a command or read that hangs.
+    /// Default: false.
     pub apply_inline: bool,
-    /// Timeout of a write or a read. At least `election_timeout_max`. Default: 5 s.
+    /// Timeout of a write or a read. At least `election_timeout_max`. A leader transfers leadership if its
+    /// state machine makes no progress for three quarters of this time. Default: 5 s.
     pub request_timeout: Duration,
     /// Maximum time that a shutdown waits for the disk and the state machine. Default: 10 s.
     pub shutdown_timeout: Duration,
@@ -84,6 +86,9 @@ pub struct Config {
     pub snapshot_chunk_bytes: u64,
     /// Maximum number of snapshot bytes that a node sends per second. 0 means no limit. Default: 0.
     pub snapshot_bytes_per_second: u64,
+    /// Maximum number of bytes per second that the background scrub reads to find damaged files. The groups
+    /// of a process share this rate. 0 turns the scrub off. Default: 4 MiB.
+    pub scrub_bytes_per_second: u64,
 }
 
 impl Default for Config {
@@ -114,6 +119,7 @@ impl Default for Config {
             trailing_entries: 10_000,
             snapshot_chunk_bytes: 1 << 20,
             snapshot_bytes_per_second: 0,
+            scrub_bytes_per_second: 4 << 20,
         }
     }
 }
@@ -127,6 +133,12 @@ pub struct ConfigError {
 }
 
 impl Config {
+    /// Returns after how long without progress a state machine counts as hanging. This is less than
+    /// `request_timeout`, so that the retry of a client finds the next leader.
+    pub(crate) fn apply_timeout(&self) -> Duration {
+        self.request_timeout / 4 * 3
+    }
+
     /// Checks the settings.
     ///
     /// # Errors

@@ -103,8 +103,8 @@ pub enum ReadError {
     /// What to do: Retry after a moment, and keep fewer reads in flight.
     #[error("overloaded: too many reads are in progress; try again in a moment")]
     Overloaded,
-    /// Within `request_timeout`, the leader did not confirm the read, or this node did not catch up with the
-    /// leader.
+    /// Within `request_timeout`, the leader did not confirm the read, this node did not catch up with the
+    /// leader, or its state machine did not finish the read.
     /// What to do: Retry.
     #[error("the read timed out; try again")]
     TimedOut,
@@ -137,8 +137,8 @@ pub enum SnapshotError {
     /// `StateMachine::restore`.
     #[error("this node takes no snapshots")]
     Unsupported,
-    /// No entry has been applied yet, the node is installing a snapshot from the leader, or it could not
-    /// write a snapshot for another node.
+    /// No entry has been applied yet, the node is installing a snapshot from the leader, its state machine
+    /// does not respond, or it could not write a snapshot for another node or to replace damaged data.
     /// What to do: Retry later.
     #[error("no snapshot can be taken now; try again later")]
     Busy,

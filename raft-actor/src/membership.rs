@@ -320,9 +320,9 @@ pub enum TransferError {
     #[error("node {0} has priority 0, so it cannot lead; raise its priority first")]
     PriorityZero(NodeId),
     /// Leadership was not transferred: the node cannot apply the log. Its version of the application is too
-    /// old, or it has lost its state and waits for a snapshot.
-    /// What to do: Upgrade the node, or wait until it has received the snapshot.
-    #[error("node {0} cannot apply the log yet; upgrade it, or wait until it has received a snapshot")]
+    /// old, its state machine hangs, or it has lost its state and waits for a snapshot.
+    /// What to do: Check the status of the node. Upgrade it, or wait until it has caught up.
+    #[error("node {0} cannot apply the log yet; upgrade it, or wait until its state machine has caught up")]
     NotReady(NodeId),
     /// Leadership was not transferred: no other voter that could lead responds.
     /// What to do: Start such a voter, or repair the network between the nodes. Then retry.

@@ -127,7 +127,13 @@ pub struct Readiness {
     /// The newest version of the application's commands that the node can apply.
     pub version: u32,
     /// Set if the node has lost its state. It then needs a snapshot that covers at least this entry.
+    /// The highest possible index means that the state machine is blocked, and that no snapshot helps.
     pub needs_snapshot: Option<LogIndex>,
+}
+
+impl Readiness {
+    /// No snapshot covers this entry. So leaders of every release send none, and choose another successor.
+    pub(crate) const BLOCKED: LogIndex = LogIndex(u64::MAX);
 }
 
 /// How a follower handled an AppendEntries message.

@@ -34,7 +34,7 @@ use crate::{
     runtime::{
         Permits, SharedRuntime,
         mailbox::{Addr, SendError},
-        sleep,
+        sleep, timeout,
     },
     shutdown::ShutdownState,
     state_machine::{BatchStateMachine, Witness},
@@ -229,7 +229,7 @@ impl<S: BatchStateMachine> Node<S> {
     /// You can repeat a read after any error, because it changes nothing:
     ///
     /// * [`ReadError::NotLeader`]: there was no leader within [`Config::request_timeout`].
-    /// * [`ReadError::TimedOut`]: the leader did not confirm the read within [`Config::request_timeout`].
+    /// * [`ReadError::TimedOut`]: the read did not complete within [`Config::request_timeout`].
     /// * [`ReadError::Overloaded`]: too many reads are in progress.
     /// * [`ReadError::Stopped`]: this node has stopped.
     pub async fn read<R: Send + 'static>(
@@ -243,8 +243,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// The same as [`Node::read`]. A read with [`Consistency::Local`] needs no leader, so it returns only
-    /// [`ReadError::Overloaded`] and [`ReadError::Stopped`].
+    /// The same as [`Node::read`]. A read with [`Consistency::Local`] needs no leader, so it never returns
+    /// [`ReadError::NotLeader`].
     pub async fn read_with<R: Send + 'static>(
         &self,
         consistency: Consistency,
@@ -252,14 +252,7 @@ impl<S: BatchStateMachine> Node<S> {
     ) -> Result<R, ReadError> {
         let permit = self.0.read_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
         let (reply, result) = oneshot::channel();
-        let answer = Box::new(move |state: Result<&S, ReadError>| {
-            // A panic of the caller's closure belongs to the caller. It must not stop the actor that runs the
-            // closure.
-            let seen = state.map(|state| catch_unwind(AssertUnwindSafe(|| look(state))));
-            // The caller may have stopped waiting. That is not an error.
-            let _ = reply.send(seen);
-        });
-        self.0.consensus.send(ToConsensus::Read(Read { consistency, answer, permit }));
+        self.0.consensus.send(ToConsensus::Read(Read::new(consistency, look, reply, permit)));
         match result.await.unwrap_or(Err(ReadError::Stopped))? {
             Ok(seen) => Ok(seen),
             Err(panic) => resume_unwind(panic),
@@ -413,7 +406,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// * [`SnapshotError::Unsupported`]: the node has no snapshot storage, or its state machine has no
     ///   snapshots.
-    /// * [`SnapshotError::Busy`]: no entry has been applied yet, or the node is installing a snapshot.
+    /// * [`SnapshotError::Busy`]: no entry has been applied yet, the node is installing a snapshot, or the
+    ///   state machine has made no progress for [`Config::request_timeout`].
     /// * [`SnapshotError::Stopped`]: this node has stopped.
     pub async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
         let (reply, taken) = oneshot::channel();
@@ -432,20 +426,24 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// * [`SnapshotError::Unsupported`]: the state machine has no snapshots, or the node is a witness.
     /// * [`SnapshotError::Unconfirmed`]: no leader could confirm that the state is current.
-    /// * [`SnapshotError::Busy`]: no entry has been applied yet.
+    /// * [`SnapshotError::Busy`]: no entry has been applied yet, or the state machine did not respond within
+    ///   [`Config::request_timeout`].
     /// * [`SnapshotError::Stopped`]: this node has stopped.
     pub async fn backup(&self, consistency: Consistency) -> Result<Backup, SnapshotError> {
         if S::IS_WITNESS {
             return Err(SnapshotError::Unsupported);
         }
         // A node that has lost its state serves no reads, so it returns no copy either.
-        self.read_with(consistency, |_| ()).await.map_err(|error| match error {
-            ReadError::Stopped => SnapshotError::Stopped,
-            error => SnapshotError::Unconfirmed(error),
-        })?;
+        match self.read_with(consistency, |_| ()).await {
+            Ok(()) => {}
+            Err(ReadError::Stopped) => return Err(SnapshotError::Stopped),
+            Err(_) if self.status().await.apply_stalled_for.is_some() => return Err(SnapshotError::Busy),
+            Err(error) => return Err(SnapshotError::Unconfirmed(error)),
+        }
         let (reply, view) = oneshot::channel();
         self.0.applier.send(ToApplier::View(reply));
-        let (snapshot, view) = view.await.unwrap_or(Err(SnapshotError::Stopped))?;
+        let view = timeout(&self.0.runtime, self.0.config.request_timeout, view).await;
+        let (snapshot, view) = view.ok_or(SnapshotError::Busy)?.unwrap_or(Err(SnapshotError::Stopped))?;
         Ok(Backup { node_id: self.0.id, snapshot, view })
     }
 

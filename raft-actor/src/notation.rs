@@ -80,7 +80,11 @@ pub fn show_mail(from: NodeId, to: NodeId, message: &Message) -> String {
             };
             let Readiness { version, needs_snapshot } = reply.readiness;
             let version = if version > 1 { format!(" version={version}") } else { String::new() };
-            let needs = needs_snapshot.map(|index| format!(" needs={index}")).unwrap_or_default();
+            let needs = match needs_snapshot {
+                Some(Readiness::BLOCKED) => " blocked".to_owned(),
+                Some(index) => format!(" needs={index}"),
+                None => String::new(),
+            };
             format!("AppendEntriesReply {outcome}{version}{needs}{}", show_round(reply.round))
         }
         Message::ReplicatedIndex(message) => format!("ReplicatedIndex index={}", message.index),
@@ -218,6 +222,10 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::Purged { through } => format!("purged through {through}"),
         Input::SnapshotRestored { .. } => "has restored a snapshot".to_owned(),
         Input::SnapshotRejected { .. } => "cannot restore a snapshot".to_owned(),
+        Input::ApplyBlocked { .. } => "the state machine is blocked".to_owned(),
+        Input::ApplyResumed => "the state machine continues".to_owned(),
+        Input::SnapshotDamaged => "the snapshot is damaged".to_owned(),
+        Input::LogDamaged { through } => format!("the log is damaged up to {through}"),
         Input::FullSnapshotFailed => "cannot write a snapshot for a peer".to_owned(),
         #[allow(unreachable_patterns, reason = "a new input may have no notation yet")]
         other => format!("{other:?}"),

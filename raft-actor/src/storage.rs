@@ -60,6 +60,12 @@ pub trait LogStorage: Send + 'static {
     async fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
+
+    /// Returns the background checks of this storage. The node calls this method once, after `recover`. A
+    /// storage that wraps another one should forward the call. Default: `None`.
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        None
+    }
 }
 
 /// Stores snapshots of the state machine.
@@ -89,8 +95,9 @@ pub trait LogStorage: Send + 'static {
 ///   fails with an [`std::io::Error`], or `open` fails with [`StorageError::Corrupt`].
 /// * `retain` removes every snapshot except the newest and those in `ids`.
 /// * Several calls may run at the same time, and do not affect each other.
-/// * After an error, the node stops, as with [`LogStorage`]. The only exception is a failed `write` of a
-///   snapshot that only another node needs: the node continues, and calls `write` again later.
+/// * After an error, the node stops, as with [`LogStorage`]. There are two exceptions, after which the node
+///   continues and calls `write` again: [`StorageError::Corrupt`] from `read_chunk`, and a failed `write` of
+///   a snapshot that only another node needs, or that replaces damaged data.
 #[async_trait]
 pub trait SnapshotStorage: Send + Sync + 'static {
     /// Returns the newest complete snapshot. The node calls this method first.
@@ -124,6 +131,45 @@ pub trait SnapshotStorage: Send + Sync + 'static {
 
     /// Removes all snapshots except the newest and those in `ids`.
     async fn retain(&self, ids: &[u64]) -> Result<(), StorageError>;
+
+    /// Returns the background checks of this storage. The node calls this method once, after `recover`. A
+    /// storage that wraps another one should forward the call. Default: `None`.
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        None
+    }
+}
+
+/// Checks a storage while the node uses it, to find problems before the node needs the data.
+///
+/// # Contract
+///
+/// * The node calls `check` about once per second, on a worker thread. The call may block, but must not make
+///   writes wait for the data that it reads.
+/// * `check` reports a problem in every call, until the problem is gone. Data that the storage has purged or
+///   replaced in the meantime is not damaged.
+/// * An error stops the node. Return one if new writes would not survive a restart.
+/// * A scrubber can outlive its storage, and must not keep it locked.
+pub trait Scrubber: Send + 'static {
+    /// Checks that the storage still exists and has space. Then verifies about `bytes_max` bytes, starting
+    /// where the previous call ended. `bytes_max` can be 0.
+    fn check(&mut self, bytes_max: u64) -> Result<Findings, StorageError>;
+}
+
+/// The result of [`Scrubber::check`]. Both texts appear in `Status::storage_warning`, so they should name the
+/// cause, and what to do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Findings {
+    /// Describes damage in the log, or in the newest snapshot. The node then takes a new snapshot.
+    pub damage: Option<String>,
+    /// For a damaged log: a purge through this entry removes the damage.
+    pub purge_through: LogIndex,
+    /// Describes any other problem, such as a full disk.
+    pub warning: Option<String>,
+    /// How many bytes the call has verified.
+    pub bytes_read: u64,
+    /// Whether the call has reached the end of the data. The node pauses before the next pass.
+    pub is_pass_complete: bool,
 }
 
 /// Provides the storages of groups that start and stop while the process runs, such as the groups of a

@@ -62,6 +62,7 @@ impl StateMachine for Blocking {
 fn config() -> Config {
     let mut config = Config::default();
     (config.snapshot_entries, config.trailing_entries) = (10, 0);
+    config.request_timeout = BLOCKED * 10;
     config
 }
 
@@ -90,7 +91,6 @@ impl Nodes {
         // A busy machine must not cause an election.
         let mut config = config();
         (config.election_timeout_min, config.election_timeout_max) = (BLOCKED / 2, BLOCKED * 2 / 3);
-        config.request_timeout = BLOCKED * 10;
         let mut cluster = Cluster::new(Arc::new(TokioRuntime::current()), 3, config, new_state);
         for id in (1..=3).map(NodeId) {
             cluster.start_node(id, new_runtime()).await.expect("the node starts");

@@ -10,7 +10,7 @@ use std::{
     fmt,
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Read, Seek, Write},
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt},
     path::Path,
     sync::Arc,
 };
@@ -57,6 +57,19 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// because their calls return immediately. Returns `None` if there is nothing to wait for, which is the
     /// default.
     fn settled(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+    /// Returns a number that identifies the file or directory at `path` while it is open, such as its device
+    /// and inode. Fails with [`io::ErrorKind::NotFound`] if there is none. With the default, `None`, the log
+    /// does not notice deleted files.
+    fn file_id(&self, path: &Path) -> io::Result<Option<u128>> {
+        let _ = path;
+        Ok(None)
+    }
+    /// Returns the space that is left for files in a directory, or `None` if it is unknown, which is the
+    /// default.
+    fn free_bytes(&self, folder: &Path) -> Option<u64> {
+        let _ = folder;
         None
     }
 }
@@ -150,6 +163,17 @@ impl Disk for RealDisk {
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
         File::open(folder)?.sync_all()
+    }
+
+    fn file_id(&self, path: &Path) -> io::Result<Option<u128>> {
+        let metadata = fs::metadata(path)?;
+        Ok(Some(u128::from(metadata.dev()) << 64 | u128::from(metadata.ino())))
+    }
+
+    fn free_bytes(&self, folder: &Path) -> Option<u64> {
+        // Some file systems report no size at all.
+        let space = rustix::fs::statvfs(folder).ok().filter(|space| space.f_blocks > 0)?;
+        Some(space.f_bavail.saturating_mul(space.f_frsize))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {

@@ -21,7 +21,7 @@ use async_trait::async_trait;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite},
     runtime::{Affinity, SharedRuntime, sleep_until},
-    storage::{LogStorage, StorageError},
+    storage::{LogStorage, Scrubber, StorageError},
     types::{LogId, LogIndex, Time},
 };
 use tokio::sync::oneshot;
@@ -31,6 +31,7 @@ use crate::{
     disk::{Disk, RealDisk},
     error::io_error,
     identity::Identity,
+    log_scrub::LogScrubber,
     recovery::LockedLog,
     store::Store,
 };
@@ -139,7 +140,13 @@ impl LogStorage for FileLog {
 
     async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
         let writes = writes.to_vec();
-        self.with_store(move |store| store.write(&writes)).await
+        // A simulation must not depend on the real clock.
+        let has_clock = matches!(self.mode, Mode::Thread(_));
+        self.with_store(move |store| {
+            store.write(&writes)?;
+            if has_clock { store.live_files.check_if_due() } else { Ok(()) }
+        })
+        .await
     }
 
     async fn read(
@@ -157,6 +164,40 @@ impl LogStorage for FileLog {
 
     async fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
         self.with_store(Store::exclude_older_releases).await
+    }
+
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        let link = match &self.mode {
+            Mode::Thread(thread) => Link::Thread(Arc::downgrade(thread.work.as_ref()?)),
+            Mode::Simulated(log) => Link::Simulated(Arc::downgrade(&log.timed)),
+        };
+        Some(Box::new(LogScrubber::new(WeakLog(link))))
+    }
+}
+
+/// Access to a log that does not keep it open.
+pub(crate) struct WeakLog(Link);
+
+enum Link {
+    Thread(Weak<Sender<Work>>),
+    Simulated(Weak<Mutex<TimedLog>>),
+}
+
+impl WeakLog {
+    /// Runs `work` between two calls of the log, and blocks until then. Returns `None` if the log is closed.
+    pub(crate) fn with_store<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Store) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<Option<T>, StorageError> {
+        let result = match &self.0 {
+            Link::Simulated(timed) => timed.upgrade().map(|timed| lock(&timed).log.with_store(work)),
+            Link::Thread(sender) => {
+                let (reply, result) = channel();
+                let work: Work = Box::new(move |log| drop(reply.send(log.with_store(work))));
+                sender.upgrade().and_then(|sender| sender.send(work).ok()).and_then(|()| result.recv().ok())
+            }
+        };
+        result.transpose()
     }
 }
 
@@ -246,7 +287,7 @@ type Work = Box<dyn FnOnce(&mut OpenLog) + Send>;
 #[derive(Debug)]
 struct LogThread {
     /// `None` once the thread should end.
-    work: Option<Sender<Work>>,
+    work: Option<Arc<Sender<Work>>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -263,7 +304,7 @@ impl LogThread {
             .name(format!("raft-log-{}", identity.node_id))
             .spawn(move || work_until_closed(log, &received))
             .map_err(io_error("start the thread for", folder))?;
-        Ok(LogThread { work: Some(work), thread: Some(thread) })
+        Ok(LogThread { work: Some(Arc::new(work)), thread: Some(thread) })
     }
 
     /// Runs `work` on the thread, and waits for its result.

@@ -27,6 +27,8 @@ mod hard_state;
 mod identity;
 pub mod inspect;
 pub mod layout;
+mod live_files;
+mod log_scrub;
 mod options;
 mod preallocation;
 mod read;

@@ -124,6 +124,8 @@ pub(crate) struct Preallocator {
     /// The file of a purged segment, and its size. It is not zeroed yet.
     purged: Option<(PathBuf, u64)>,
     is_cancelled: Arc<AtomicBool>,
+    /// Why the last attempt that has ended failed.
+    failure: Option<String>,
 }
 
 /// The file for the next segment.
@@ -131,16 +133,25 @@ pub(crate) struct Preallocator {
 enum Next {
     #[default]
     NotStarted,
-    InProgress(JoinHandle<Option<PreparedSegment>>),
+    InProgress(JoinHandle<Result<PreparedSegment, StorageError>>),
     Ready(PreparedSegment),
-    /// For example, because the disk is full. The next attempt comes after the next segment was created.
+    /// For example, because the disk is full. The next attempt comes with the next segment, or a retry.
     Failed,
 }
 
 impl Preallocator {
     pub(crate) fn new(disk: Arc<dyn Disk>, layout: Layout, is_in_background: bool) -> Preallocator {
         let (next, is_cancelled) = (Next::NotStarted, Arc::default());
-        Preallocator { disk, layout, is_in_background, number: 0, next, purged: None, is_cancelled }
+        Preallocator {
+            disk,
+            layout,
+            is_in_background,
+            number: 0,
+            next,
+            purged: None,
+            is_cancelled,
+            failure: None,
+        }
     }
 
     fn new_path(&mut self) -> PathBuf {
@@ -169,13 +180,11 @@ impl Preallocator {
         let (disk, is_cancelled) = (self.disk.clone(), self.is_cancelled.clone());
         let prepare = move || {
             let prepared = PreparedSegment::prepare(&*disk, &path, capacity, is_new, &is_cancelled);
-            prepared
-                .inspect_err(|error| {
-                    tracing::warn!(%error, "cannot prepare the next segment");
-                    // Free the space. If this fails, the next start deletes the file.
-                    let _ = disk.remove(&path);
-                })
-                .ok()
+            prepared.inspect_err(|error| {
+                tracing::warn!(%error, "cannot prepare the next segment");
+                // Free the space. If this fails, the next start deletes the file.
+                let _ = disk.remove(&path);
+            })
         };
         self.next = match thread::Builder::new().name("raft-log-zeros".to_owned()).spawn(prepare) {
             Ok(thread) => Next::InProgress(thread),
@@ -186,12 +195,30 @@ impl Preallocator {
         };
     }
 
+    /// Returns why the last file could not be prepared.
+    pub(crate) fn failure(&mut self) -> Option<&str> {
+        self.is_ready();
+        self.failure.as_deref()
+    }
+
+    /// Repeats a failed attempt.
+    pub(crate) fn retry(&mut self, capacity: u64) {
+        if self.failure().is_some() && !matches!(self.next, Next::InProgress(_)) {
+            self.next = Next::NotStarted;
+            self.start(capacity);
+        }
+    }
+
     /// Returns whether a file of zeros is ready.
     pub(crate) fn is_ready(&mut self) -> bool {
         if matches!(&self.next, Next::InProgress(thread) if thread.is_finished())
             && let Next::InProgress(thread) = std::mem::take(&mut self.next)
         {
-            self.next = thread.join().ok().flatten().map_or(Next::Failed, Next::Ready);
+            (self.next, self.failure) = match thread.join() {
+                Ok(Ok(prepared)) => (Next::Ready(prepared), None),
+                Ok(Err(error)) => (Next::Failed, Some(error.to_string())),
+                Err(_) => (Next::Failed, None),
+            };
         }
         matches!(self.next, Next::Ready(_))
     }

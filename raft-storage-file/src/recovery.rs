@@ -587,6 +587,19 @@ fn read_valid_frames(segment: &Segment, end: u64) -> Vec<(FrameHeader, FrameSumm
     frames
 }
 
+/// Checks a frame that was flushed, and returns its length.
+pub(crate) fn verify_frame(
+    buffer: &mut ReadBuffer,
+    segment: &Segment,
+    offset: u64,
+    seq: u64,
+) -> Result<u64, StorageError> {
+    match find_frame(buffer, segment, offset, seq).map_err(segment.unreadable(offset))? {
+        Found::Frame(header, _) => Ok(header.extent()),
+        damage => Err(segment.corrupt(offset, damage.detail())),
+    }
+}
+
 /// Reads the frame at `offset`, which should have the number `seq`.
 fn find_frame(buffer: &mut ReadBuffer, segment: &Segment, offset: u64, seq: u64) -> io::Result<Found> {
     let block = buffer.read(segment, offset, BLOCK_BYTES, segment.header.capacity)?;

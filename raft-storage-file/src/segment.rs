@@ -187,6 +187,22 @@ impl Segment {
         Ok(segment)
     }
 
+    /// Checks everything except the frames: the size, the header, and the seal if there must be one.
+    pub(crate) fn verify_ends(&self, is_sealed: bool) -> Result<(), StorageError> {
+        let (size, capacity) = (self.file.size().map_err(self.unreadable(0))?, self.header.capacity);
+        if size != capacity {
+            return Err(self.corrupt(size.min(capacity), format!("the file must have {capacity} bytes")));
+        }
+        let block = self.read(0, BLOCK_BYTES).map_err(self.unreadable(0))?;
+        if SegmentHeader::decode(&block, &self.path)? != self.header {
+            return Err(self.corrupt(0, "the header belongs to another segment"));
+        }
+        if is_sealed && self.read_seal()?.is_none() {
+            return Err(self.corrupt(self.seal_offset(), "the seal is damaged"));
+        }
+        Ok(())
+    }
+
     /// Creates a segment from a prepared file: writes the header, flushes it, and renames the file.
     pub(crate) fn create(
         disk: &dyn Disk,

@@ -288,6 +288,16 @@ impl Disk for SimulatedDisk {
         Ok(Lock::Held(Box::new(Held { disk: self.clone(), path: path.to_owned() })))
     }
 
+    fn file_id(&self, path: &Path) -> io::Result<Option<u128>> {
+        let image = &self.state().image;
+        if image.folders.contains(path) { Ok(None) } else { Ok(Some(image.find(path)? as u128)) }
+    }
+
+    fn free_bytes(&self, _: &Path) -> Option<u64> {
+        let state = self.state();
+        Some(state.bytes_max?.saturating_sub(state.image.bytes()))
+    }
+
     fn settled(&self) -> Option<BoxFuture<'static, ()>> {
         let is_flushing = self.state().before_flush.is_some();
         is_flushing.then(|| Box::pin(Settled(self.clone())) as BoxFuture<'static, ()>)

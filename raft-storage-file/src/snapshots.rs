@@ -7,6 +7,8 @@
 //!
 //! Before a file gets one of the names for complete snapshots, it is flushed and read back.
 
+mod scrub;
+
 use std::{
     io,
     path::{Path, PathBuf},
@@ -17,11 +19,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use raft_actor::{
     entry::{SnapshotMeta, SnapshotView},
-    storage::{SnapshotStorage, StorageError},
+    storage::{Scrubber, SnapshotStorage, StorageError},
     types::LogIndex,
 };
 use tokio::sync::oneshot;
 
+use self::scrub::{Condition, SnapshotScrubber};
 use crate::{
     disk::{Disk, RealDisk},
     error::io_error,
@@ -46,6 +49,7 @@ struct Folder {
     on_threads: bool,
     /// The snapshot that is being received.
     receiving: Mutex<Option<UnfinishedSnapshot>>,
+    condition: Mutex<Condition>,
 }
 
 impl FileSnapshots {
@@ -85,8 +89,8 @@ impl FileSnapshots {
     ) -> Result<FileSnapshots, StorageError> {
         let path = folder.to_owned();
         disk.create_folder(&path).map_err(io_error("create directory", &path))?;
-        let receiving = Mutex::new(None);
-        Ok(FileSnapshots(Arc::new(Folder { disk, path, identity, on_threads, receiving })))
+        let (receiving, condition) = (Mutex::new(None), Mutex::default());
+        Ok(FileSnapshots(Arc::new(Folder { disk, path, identity, on_threads, receiving, condition })))
     }
 
     /// Runs `work` on a new thread, or on the thread of the caller.
@@ -121,12 +125,17 @@ impl SnapshotStorage for FileSnapshots {
     }
 
     async fn write(&self, snapshot: SnapshotMeta, view: SnapshotView) -> Result<SnapshotMeta, StorageError> {
-        self.work(move |folder| folder.write(snapshot, view)).await
+        self.work(move |folder| {
+            let written = folder.write(snapshot, view);
+            folder.condition().write_failure = written.as_ref().err().map(StorageError::to_string);
+            written
+        })
+        .await
     }
 
     async fn read_chunk(&self, id: u64, offset: u64, bytes_max: u64) -> Result<Option<Bytes>, StorageError> {
         self.work(move |folder| match folder.find(id)? {
-            Some(path) => folder.open_file(&path)?.read(offset, bytes_max).map(Some),
+            Some(path) => folder.read_part(&path, offset, bytes_max),
             None => Ok(None),
         })
         .await
@@ -173,6 +182,10 @@ impl SnapshotStorage for FileSnapshots {
     async fn retain(&self, ids: &[u64]) -> Result<(), StorageError> {
         let ids = ids.to_vec();
         self.work(move |folder| folder.retain(&ids)).await
+    }
+
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        Some(Box::new(SnapshotScrubber::new(self.0.clone())))
     }
 }
 
@@ -239,6 +252,7 @@ impl Folder {
             self.disk.remove(&path).map_err(io_error("remove", &path))?;
         }
         self.disk.sync_folder(&self.path).map_err(io_error("flush directory", &self.path))?;
+        newest.iter().try_for_each(|file| self.stored(&file.snapshot))?;
         Ok(newest.map(|file| file.snapshot))
     }
 
@@ -247,10 +261,11 @@ impl Folder {
         let written = (|| {
             let mut part = UnfinishedSnapshot::create(&*self.disk, &path, self.identity, snapshot)?;
             view(&mut part).map_err(io_error("write a snapshot to", &path))?;
-            part.complete()
+            let snapshot = part.complete()?;
+            self.keep(&path, &name_of(&snapshot)).map(|()| snapshot)
         })();
         match written {
-            Ok(snapshot) => self.keep(&path, &name_of(&snapshot)).map(|()| snapshot),
+            Ok(snapshot) => self.stored(&snapshot).map(|()| snapshot),
             Err(error) => {
                 // If this fails, the next start deletes the file.
                 let _ = self.disk.remove(&path);
@@ -273,7 +288,7 @@ impl Folder {
     /// Turns a received snapshot into a normal snapshot of this node.
     fn adopt(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
         match self.find_received(snapshot.id)? {
-            Some(path) => self.rename(&path, &name_of(snapshot)),
+            Some(path) => self.rename(&path, &name_of(snapshot)).and_then(|()| self.stored(snapshot)),
             None if self.find(snapshot.id)?.is_some() => Ok(()),
             None => Err(no_such(snapshot.id)),
         }
@@ -342,9 +357,16 @@ impl Folder {
         let mut names = self.names()?;
         names.pop();
         for (_, _, name) in names.into_iter().filter(|(_, id, _)| !ids.contains(id)) {
-            let path = self.path.join(name);
-            self.disk.remove(&path).map_err(io_error("remove", &path))?;
+            self.remove(&self.path.join(name))?;
         }
         Ok(())
+    }
+
+    /// Deletes a snapshot, unless a concurrent call has done so.
+    fn remove(&self, path: &Path) -> Result<(), StorageError> {
+        match self.disk.remove(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(io_error("remove", path)),
+        }
     }
 }

@@ -21,6 +21,7 @@ use crate::{
     hard_state::HardStateFile,
     identity::Meta,
     layout::{BLOCK_BYTES, Layout, whole_blocks},
+    live_files::LiveFiles,
     preallocation::Preallocator,
     segment::{Segment, SegmentHeader},
 };
@@ -76,7 +77,8 @@ pub(crate) struct Store {
     needs_mark: bool,
     /// The memory in which frames are built.
     buffer: Vec<u8>,
-    preallocator: Preallocator,
+    pub(crate) preallocator: Preallocator,
+    pub(crate) live_files: LiveFiles,
     /// The moving average of the size of frames.
     average_frame_bytes: u64,
     /// This field is last, so that the directory is unlocked only after all files are closed.
@@ -93,7 +95,10 @@ impl Store {
         last_seq: u64,
     ) -> Store {
         let LogFolder { disk, layout, options, .. } = folder.clone();
+        let mut live_files = LiveFiles::new(disk.clone(), &layout);
+        segments.iter().for_each(|segment| live_files.add(&segment.path));
         Store {
+            live_files,
             folder,
             hard_state,
             index,
@@ -228,6 +233,7 @@ impl Store {
         let prepared = self.preallocator.take(needed, self.folder.capacity(id).max(needed))?;
         let next = Segment::create(&*self.folder.disk, &self.folder.layout, prepared, header)?;
         self.newest_segment().seal(&next.header)?;
+        self.live_files.add(&next.path);
         self.segments.push_back(next);
         Ok(())
     }
@@ -252,7 +258,7 @@ impl Store {
         self.remove_segments()
     }
 
-    fn remove_segments(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn remove_segments(&mut self) -> Result<(), StorageError> {
         while self.segments.len() > 1 {
             let Segment { path, header, .. } = &self.segments[0];
             if self.index.frames.front().is_some_and(|frame| frame.segment_id <= header.id) {
@@ -264,6 +270,7 @@ impl Store {
             // look damaged.
             let log = self.folder.layout.log();
             self.folder.disk.sync_folder(&log).map_err(io_error("flush directory", &log))?;
+            self.live_files.remove(path);
             self.segments.pop_front();
         }
         Ok(())

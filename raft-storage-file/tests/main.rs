@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod deleted_files;
 mod disk_errors;
 mod format;
 mod fuzz;
@@ -13,6 +14,7 @@ mod preallocation;
 mod reading;
 mod repair;
 mod restore;
+mod scrub;
 mod simulator;
 mod skip_command;
 mod snapshots;

@@ -20,7 +20,7 @@ use raft_storage_file::{
 };
 
 /// A state machine that adds numbers. If `IS_NEW` is false, it cannot decode the command `NEW_COMMAND`.
-struct Sum<const IS_NEW: bool>(u64);
+pub(crate) struct Sum<const IS_NEW: bool>(pub(crate) u64);
 
 const NEW_COMMAND: u64 = 1_000;
 
@@ -54,20 +54,20 @@ impl<const IS_NEW: bool> StateMachine for Sum<IS_NEW> {
 }
 
 /// Machines with one disk each, and the network between them.
-struct Machines {
+pub(crate) struct Machines {
     runtime: SharedRuntime,
     network: Network,
     config: Config,
-    disks: Vec<SimulatedDisk>,
+    pub(crate) disks: Vec<SimulatedDisk>,
 }
 
 impl Machines {
-    fn new(runtime: SharedRuntime, count: usize, config: Config) -> Machines {
+    pub(crate) fn new(runtime: SharedRuntime, count: usize, config: Config) -> Machines {
         let network = Network::new(runtime.clone(), 1);
         Machines { runtime, network, config, disks: (0..count).map(|_| SimulatedDisk::new()).collect() }
     }
 
-    async fn start<const IS_NEW: bool>(&self, id: u64) -> Result<Node<Sum<IS_NEW>>, StartError> {
+    pub(crate) async fn start<const IS_NEW: bool>(&self, id: u64) -> Result<Node<Sum<IS_NEW>>, StartError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disks[id as usize - 1].clone());
         let identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(id) };
         let options = Options::default().with_segment_bytes(32 << 10);
@@ -87,7 +87,7 @@ impl Machines {
     }
 }
 
-fn simulate<F: Future<Output = ()>>(test: impl FnOnce(SharedRuntime) -> F) {
+pub(crate) fn simulate<F: Future<Output = ()>>(test: impl FnOnce(SharedRuntime) -> F) {
     let simulator = SimRuntime::new(11);
     simulator.run_until(test(Arc::new(simulator.node("machine"))));
 }

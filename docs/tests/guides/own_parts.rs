@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use raft_actor::{
     LogId, LogIndex,
     entry::{Entries, LogState, LogWrite},
-    storage::{LogStorage, StorageError},
+    storage::{LogStorage, Scrubber, StorageError},
 };
 
 /// Records the longest write of another log storage, in microseconds.
@@ -46,6 +46,10 @@ impl<L: LogStorage> LogStorage for Measured<L> {
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.log.purge(through).await
+    }
+
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        self.log.scrubber()
     }
 }
 // ANCHOR_END: measured

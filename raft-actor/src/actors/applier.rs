@@ -3,12 +3,12 @@
 //!
 //! The state machine does its work on a worker thread, so it can be slow without delaying heartbeats.
 //! Everything that arrives in the meantime is the next batch. With
-//! [`Config::apply_inline`](crate::Config::apply_inline), commands and reads run on the thread of the actors
-//! instead.
+//! [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
 
 use std::{
     collections::{BTreeMap, VecDeque, vec_deque},
     io,
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -18,9 +18,11 @@ use bytes::Bytes;
 use super::{
     messages::{ToApplier, ToConsensus, ToSnapshotter},
     reads::{Condition, Read},
+    watchdog::{ProgressFlag, ProgressReader, Watchdog},
     writes::EntryWaiter,
 };
 use crate::{
+    config::Config,
     core::Input,
     entry::{Entries, Entry, Payload, SnapshotMeta, SnapshotView},
     error::{SnapshotError, WriteError},
@@ -56,9 +58,7 @@ const OVERDUE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Applier<S: BatchStateMachine> {
     /// `None` while a worker thread uses it.
     machine: Option<Box<Machine<S>>>,
-    /// The clients that wait for the next batch. They stay on this thread, because moving them to another one
-    /// and back can take longer than their commands.
-    waiters: Vec<VecDeque<EntryWaiter<S>>>,
+    watchdog: Watchdog<S>,
     consensus: Addr<ToConsensus<S>>,
     /// The snapshot storage, and the actor that writes to it.
     snapshots: Option<(Arc<dyn SnapshotStorage>, Addr<ToSnapshotter>)>,
@@ -91,10 +91,12 @@ impl<S: BatchStateMachine> Applier<S> {
         snapshots: Option<(Arc<dyn SnapshotStorage>, Addr<ToSnapshotter>)>,
         contained: SnapshotMeta,
         is_durable: bool,
-        is_inline: bool,
+        config: &Config,
     ) -> Applier<S> {
         let SnapshotMeta { last, time, membership, membership_log_id, .. } = contained;
+        let watchdog = Watchdog::new(consensus.clone(), config);
         let machine = Machine {
+            progress: watchdog.progress.clone(),
             state_machine,
             is_durable,
             applied: (last, time),
@@ -106,9 +108,8 @@ impl<S: BatchStateMachine> Applier<S> {
             new_conditions: Vec::new(),
             conditions: BTreeMap::new(),
         };
-        let turns = is_inline.then_some(Turns { began: Time(0), since_clock: 0 });
-        let (machine, waiters) = (Some(Box::new(machine)), Vec::new());
-        Applier { machine, waiters, consensus, snapshots, turns, deadline: None }
+        let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
+        Applier { machine: Some(Box::new(machine)), watchdog, consensus, snapshots, turns, deadline: None }
     }
 
     /// Handles messages. Applies all entries and runs all reads that arrive together as one batch.
@@ -117,22 +118,25 @@ impl<S: BatchStateMachine> Applier<S> {
         messages: &mut Vec<ToApplier<S>>,
         context: &Context<ToApplier<S>>,
     ) -> Result<(), Stop> {
-        for message in messages.drain(..) {
+        // The backlog is empty here, so this swaps the two buffers.
+        let backlog = VecDeque::from(std::mem::take(messages));
+        *messages = std::mem::replace(&mut self.watchdog.backlog, backlog).into();
+        while let Some(message) = self.watchdog.backlog.pop_front() {
             let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
             match message {
                 ToApplier::Apply { entries, waiters } => {
                     let is_awaited = !waiters.is_empty();
                     machine.batches.push_back(Committed { entries, received: 0, is_awaited });
                     if is_awaited {
-                        self.waiters.push(waiters);
+                        self.watchdog.waiters.push(waiters);
                     }
                 }
                 ToApplier::Read(reads) => machine.reads.extend(reads),
                 ToApplier::WaitFor { id, condition } => machine.new_conditions.push((id, condition)),
                 ToApplier::StopWaiting { id } => drop(machine.conditions.remove(&id)),
-                ToApplier::TakeSnapshot { with_state } => {
+                ToApplier::TakeSnapshot { with_state, is_optional } => {
                     self.run(context).await?;
-                    self.take_snapshot(with_state, context).await?;
+                    self.take_snapshot(with_state, is_optional, context).await?;
                 }
                 ToApplier::View(reply) => {
                     self.run(context).await?;
@@ -156,8 +160,11 @@ impl<S: BatchStateMachine> Applier<S> {
                     return Err(Stop::Shutdown);
                 }
             }
+            if self.watchdog.backlog.is_empty() {
+                self.run(context).await?;
+            }
         }
-        self.run(context).await
+        Ok(())
     }
 
     /// Lets the state machine do its pending work, and answers the clients.
@@ -169,7 +176,11 @@ impl<S: BatchStateMachine> Applier<S> {
         let before = machine.applied;
         match &mut self.turns {
             Some(turns) => machine.run_in_turns(turns, context).await?,
-            None => self.on_worker(context, Machine::run).await??,
+            None => {
+                self.watchdog.reads.extend_from_slice(&machine.reads);
+                self.on_worker(context, Machine::run).await??;
+                self.watchdog.reads.clear();
+            }
         }
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         if machine.applied == before {
@@ -185,9 +196,9 @@ impl<S: BatchStateMachine> Applier<S> {
         if std::mem::replace(&mut self.deadline, at) != at {
             self.consensus.send(Input::Deadline { at }.into());
         }
-        if !self.waiters.is_empty() {
-            let any_local = self.waiters.iter().flatten().any(|waiter| waiter.waiter.is_local());
-            answer(self.waiters.drain(..).flatten(), machine.outputs.drain(..));
+        if !self.watchdog.waiters.is_empty() {
+            let any_local = self.watchdog.waiters.iter().flatten().any(|waiter| waiter.waiter.is_local());
+            answer(self.watchdog.waiters.drain(..).flatten(), machine.outputs.drain(..));
             if any_local {
                 // Let the answered clients run first. Then their next writes have already arrived when the
                 // core learns that these entries are applied.
@@ -210,19 +221,25 @@ impl<S: BatchStateMachine> Applier<S> {
             let result = work(&mut machine);
             (machine, result)
         };
-        let done = on_worker(&**context.runtime(), "state machine", work).await;
+        let work = pin!(on_worker(&**context.runtime(), "state machine", work));
+        let done = self.watchdog.watch(context, work).await;
         let (machine, result) = done.ok_or(Stop::Shutdown)?;
         self.machine = Some(machine);
         Ok(result)
     }
 
     /// Creates a view of the state between two batches. The snapshotter writes it to disk.
-    async fn take_snapshot(&mut self, with_state: bool, context: &Context<ToApplier<S>>) -> Result<(), Stop> {
+    async fn take_snapshot(
+        &mut self,
+        with_state: bool,
+        is_optional: bool,
+        context: &Context<ToApplier<S>>,
+    ) -> Result<(), Stop> {
         let Some((_, snapshotter)) = self.snapshots.clone() else { return Ok(()) };
         let id = context.runtime().random();
         match self.on_worker(context, move |machine| machine.snapshot(id, with_state)).await?? {
             Some((snapshot, view)) => {
-                snapshotter.send(ToSnapshotter::Write { snapshot, view, for_peer: with_state });
+                snapshotter.send(ToSnapshotter::Write { snapshot, view, is_optional });
             }
             None if with_state => return Err("a peer needs a snapshot, but `snapshot` returns `None`".into()),
             None => self.consensus.send(Input::SnapshotNotTaken.into()),
@@ -235,16 +252,17 @@ impl<S: BatchStateMachine> Applier<S> {
     /// unchanged.
     async fn restore(&mut self, snapshot: SnapshotMeta, context: &Context<ToApplier<S>>) -> Result<(), Stop> {
         let Some((storage, _)) = self.snapshots.clone() else { return Ok(()) };
-        let reader = storage.open(snapshot.id).await?;
+        let reader = self.watchdog.watch(context, storage.open(snapshot.id).as_mut()).await?;
+        let reader = Box::new(ProgressReader(reader, self.watchdog.progress.clone()));
         let contained = snapshot.clone();
         let restored = self.on_worker(context, move |machine| machine.restore(contained, reader)).await??;
         if let Err(reason) = restored {
-            storage.discard_received(&snapshot).await?;
+            self.watchdog.watch(context, storage.discard_received(&snapshot).as_mut()).await?;
             let snapshot = Box::new(snapshot);
             self.consensus.send(ToConsensus::SnapshotRejected { snapshot, reason });
             return Ok(());
         }
-        storage.adopt_received(&snapshot).await?;
+        self.watchdog.watch(context, storage.adopt_received(&snapshot).as_mut()).await?;
         self.consensus.send(Input::SnapshotRestored { id: snapshot.id }.into());
         Ok(())
     }
@@ -268,6 +286,7 @@ fn answer<S: BatchStateMachine>(
 /// The state machine, what the node knows about its state, and its pending work.
 struct Machine<S: BatchStateMachine> {
     state_machine: S,
+    progress: ProgressFlag,
     /// Whether the state machine stores its state itself.
     is_durable: bool,
     /// The last applied entry, and the member list at that entry. Both are stored in snapshots.
@@ -326,6 +345,7 @@ impl<S: BatchStateMachine> Machine<S> {
     fn run(&mut self) -> Result<(), StateMachineError> {
         for read in self.reads.drain(..) {
             read.answer(Ok(&self.state_machine));
+            self.progress.set();
         }
         let has_changed = !self.batches.is_empty();
         if has_changed {
@@ -371,6 +391,7 @@ impl<S: BatchStateMachine> Machine<S> {
             membership: &mut self.membership,
             since_clock,
             is_over,
+            progress: &self.progress,
             in_progress: None,
             last: self.applied,
             is_complete: false,
@@ -485,6 +506,7 @@ struct Turn<'a, S: BatchStateMachine> {
     membership: &'a mut (LogId, Box<Membership>),
     since_clock: &'a mut usize,
     is_over: &'a dyn Fn() -> bool,
+    progress: &'a ProgressFlag,
     /// The command that the state machine is applying.
     in_progress: Option<LogId>,
     /// The last entry that the state machine has received.
@@ -501,6 +523,7 @@ impl<S: BatchStateMachine> BatchSource<S> for Turn<'_, S> {
             return Err(format!("`apply_batch` has not called `Batch::reply` for the command at {id}").into());
         }
         self.has_records = false;
+        self.progress.set();
         while self.entries.is_empty()
             && let Some(batch) = self.later.next()
         {

@@ -19,6 +19,7 @@ use super::{
     peers::Peers,
     reads::{Read, Reads},
     rejections::Rejections,
+    scrub::{Scrubbed, StorageWarnings},
     stalled_peers::StalledPeers,
     unusable::UnusableData,
     writes::{NewWrite, Writes},
@@ -41,6 +42,7 @@ use crate::{
     shutdown::ShutdownState,
     state_machine::BatchStateMachine,
     status::Status,
+    storage::Findings,
     types::{LogIndex, NodeId, Role, Term, Time},
 };
 
@@ -70,6 +72,8 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     events: EventPublisher,
     /// Whether the disk has stopped responding. This has already been logged and reported as an event.
     disk_is_stalled: bool,
+    apply_is_stalled: bool,
+    storage_warnings: StorageWarnings,
     metering: Metering,
     shutdown: Arc<ShutdownState>,
     phase: Phase,
@@ -144,6 +148,8 @@ impl<S: BatchStateMachine> Consensus<S> {
             observers: Vec::new(),
             events: EventPublisher::new(raft.id()),
             disk_is_stalled: false,
+            apply_is_stalled: false,
+            storage_warnings: StorageWarnings::default(),
             metering: Metering::default(),
             shutdown,
             phase: Phase::Running,
@@ -268,6 +274,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.unusable.snapshot_rejected(&snapshot, &reason, &self.raft);
                 self.inputs.push(Input::SnapshotRejected { id: snapshot.id });
             }
+            ToConsensus::Scrubbed(storage, findings) => self.scrubbed(storage, *findings),
             ToConsensus::Failed { reason } => self.fail(reason),
         }
     }
@@ -363,6 +370,10 @@ impl<S: BatchStateMachine> Consensus<S> {
         } else {
             self.forwarding.change_ended(id, Err(ChangeError::NotLeader { leader: Some(leader) }));
         }
+    }
+
+    fn scrubbed(&mut self, storage: Scrubbed, findings: Findings) {
+        self.inputs.extend(self.storage_warnings.update(self.raft.id(), storage, findings));
     }
 
     /// Stops the node because of an error.
@@ -465,6 +476,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.writes.expire(now);
         self.forwarding.expire(now, leader);
         self.reads.expire(now, leader);
+        self.check_state_machine(now);
         self.retry();
         self.announce_to_silent_peers(now);
     }
@@ -529,6 +541,19 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.disk_is_stalled = stalled_for.is_some();
     }
 
+    /// Logs when the state machine hangs and when it continues. Times out the requests for a snapshot.
+    fn check_state_machine(&mut self, now: Time) {
+        let (node, stalled_for) = (self.raft.id(), self.raft.apply_stalled_for(now));
+        match (std::mem::replace(&mut self.apply_is_stalled, stalled_for.is_some()), stalled_for) {
+            (false, Some(silent_for)) => tracing::warn!(%node, ?silent_for, "the state machine hangs"),
+            (true, None) => tracing::warn!(%node, "the state machine responds again"),
+            _ => {}
+        }
+        if stalled_for >= Some(self.config.request_timeout) {
+            self.answer_snapshot_clients(&Err(SnapshotError::Busy));
+        }
+    }
+
     /// Starts and ends the tasks of [`Node::while_leading`](crate::Node::while_leading).
     fn inform_leader_tasks(&self) {
         let term = self.raft.leading_term();
@@ -547,6 +572,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             refusal: self.rejections.refusal(&self.raft),
             addresses: self.peers.addresses(&self.raft),
             replication_error: self.unusable.error(&self.raft),
+            storage_warning: self.storage_warnings.text(),
             ..status
         }
     }
@@ -681,7 +707,9 @@ impl<S: BatchStateMachine> Consensus<S> {
 
     fn take_snapshot(&mut self, with_state: bool, now: Time) {
         self.metering.snapshot_begun(now);
-        self.actors.applier.send(ToApplier::TakeSnapshot { with_state });
+        // A node with damaged data must keep running, because it could not start again.
+        let is_optional = with_state || self.raft.can_heal();
+        self.actors.applier.send(ToApplier::TakeSnapshot { with_state, is_optional });
     }
 
     fn snapshot_ended(&mut self, result: &Result<SnapshotMeta, SnapshotError>, now: Time) {

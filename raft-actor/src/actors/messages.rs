@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use super::{
     forwarding::ChangeResult,
     reads::{Condition, Read},
+    scrub::Scrubbed,
     writes::{EntryWaiter, Waiter},
 };
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
     runtime::{Watch, mailbox::Addr},
     state_machine::BatchStateMachine,
     status::Status,
+    storage::Findings,
     types::{LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
 
@@ -97,6 +99,8 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
         snapshot: Box<SnapshotMeta>,
         reason: String,
     },
+    /// A storage has a problem, or no longer has one.
+    Scrubbed(Scrubbed, Box<Findings>),
     /// An actor has failed, so the node must stop at once.
     Failed {
         reason: String,
@@ -148,6 +152,8 @@ pub(crate) enum ToApplier<S: BatchStateMachine> {
     TakeSnapshot {
         /// Whether the snapshot must contain the state, even if the state machine stores it itself.
         with_state: bool,
+        /// Whether the node continues if the snapshot can't be written.
+        is_optional: bool,
     },
     /// Return a view of the current state. Nothing is stored.
     View(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>),
@@ -163,8 +169,8 @@ pub(crate) enum ToSnapshotter {
     Write {
         snapshot: SnapshotMeta,
         view: SnapshotView,
-        /// Whether only a peer needs this snapshot. Then the node continues if it can't be written.
-        for_peer: bool,
+        /// Whether the node continues if the snapshot can't be written.
+        is_optional: bool,
     },
     /// Read a chunk of a snapshot, and send it to a peer.
     Send {

@@ -1,6 +1,16 @@
 //! Clients that wait for a read: for a read index, for the state machine to reach it, or for a leader.
 
-use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+    str::FromStr,
+    sync::{Arc, Mutex, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use tokio::sync::oneshot;
 
 use crate::{
     core::Input,
@@ -68,20 +78,68 @@ impl FromStr for Consistency {
     }
 }
 
-/// The function of a read. It receives the state, or the reason why the read failed.
-pub(crate) type Answer<S> = Box<dyn FnOnce(Result<&S, ReadError>) + Send>;
+/// What the function of a read has returned, or its panic.
+type ReadResult<R> = Result<thread::Result<R>, ReadError>;
 
+/// The function of a read, and its caller. They have separate locks, so that the caller can time out while
+/// the function runs.
+struct Call<F, R> {
+    look: Mutex<Option<F>>,
+    caller: Mutex<Option<(oneshot::Sender<ReadResult<R>>, Permit)>>,
+}
+
+trait Answer<S>: Send + Sync {
+    fn answer(&self, state: Result<&S, ReadError>);
+}
+
+impl<S, R: Send, F: FnOnce(&S) -> R + Send> Answer<S> for Call<F, R> {
+    fn answer(&self, state: Result<&S, ReadError>) {
+        let result = match (state, take(&self.look)) {
+            // A panic of the caller's closure belongs to the caller. It must not stop the applier.
+            (Ok(state), Some(look)) => Ok(catch_unwind(AssertUnwindSafe(|| look(state)))),
+            (Ok(_), None) => return,
+            (Err(error), _) => Err(error),
+        };
+        if let Some((reply, permit)) = take(&self.caller) {
+            drop(permit);
+            // The caller may have stopped waiting. That is not an error.
+            let _ = reply.send(result);
+        }
+    }
+}
+
+fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
+    slot.lock().unwrap_or_else(PoisonError::into_inner).take()
+}
+
+/// Clones refer to the same read, and the first answer counts.
 pub(crate) struct Read<S: BatchStateMachine> {
-    pub(crate) consistency: Consistency,
-    pub(crate) answer: Answer<S>,
-    pub(crate) permit: Permit,
+    consistency: Consistency,
+    /// [`Reads::request`] sets this.
+    pub(crate) deadline: Time,
+    call: Arc<dyn Answer<S>>,
 }
 
 impl<S: BatchStateMachine> Read<S> {
+    pub(crate) fn new<R: Send + 'static>(
+        consistency: Consistency,
+        look: impl FnOnce(&S) -> R + Send + 'static,
+        reply: oneshot::Sender<ReadResult<R>>,
+        permit: Permit,
+    ) -> Read<S> {
+        let call = Call { look: Mutex::new(Some(look)), caller: Mutex::new(Some((reply, permit))) };
+        Read { consistency, deadline: Time(0), call: Arc::new(call) }
+    }
+
     /// Releases the permit, then answers the read.
     pub(crate) fn answer(self, state: Result<&S, ReadError>) {
-        drop(self.permit);
-        (self.answer)(state);
+        self.call.answer(state);
+    }
+}
+
+impl<S: BatchStateMachine> Clone for Read<S> {
+    fn clone(&self) -> Read<S> {
+        Read { call: self.call.clone(), ..*self }
     }
 }
 
@@ -122,7 +180,7 @@ impl<S: BatchStateMachine> Reads<S> {
     pub(crate) fn request(&mut self, reads: Vec<Read<S>>, deadline: Time) -> Vec<Input> {
         let mut groups: BTreeMap<Consistency, Vec<Read<S>>> = BTreeMap::new();
         for read in reads {
-            groups.entry(read.consistency).or_default().push(read);
+            groups.entry(read.consistency).or_default().push(Read { deadline, ..read });
         }
         let mut inputs = Vec::new();
         for (consistency, reads) in groups {

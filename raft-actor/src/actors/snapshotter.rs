@@ -2,7 +2,7 @@
 //! waits for one. A separate task writes each snapshot, while the snapshotter continues to send and receive
 //! others.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -15,29 +15,19 @@ use crate::{
         Affinity,
         actor::{Actor, Context},
         mailbox::Addr,
-        sleep_until,
     },
     state_machine::BatchStateMachine,
     storage::{SnapshotStorage, StorageError},
-    types::Time,
 };
 
 pub(crate) struct Snapshotter<S: BatchStateMachine> {
     storage: Arc<dyn SnapshotStorage>,
     consensus: Addr<ToConsensus<S>>,
-    /// The maximum rate at which snapshots are sent. 0 means no limit.
-    bytes_per_second: u64,
-    /// When the next chunk may be sent without exceeding the rate.
-    next_send: Time,
 }
 
 impl<S: BatchStateMachine> Snapshotter<S> {
-    pub(crate) fn new(
-        storage: Arc<dyn SnapshotStorage>,
-        consensus: Addr<ToConsensus<S>>,
-        bytes_per_second: u64,
-    ) -> Snapshotter<S> {
-        Snapshotter { storage, consensus, bytes_per_second, next_send: Time(0) }
+    pub(crate) fn new(storage: Arc<dyn SnapshotStorage>, consensus: Addr<ToConsensus<S>>) -> Snapshotter<S> {
+        Snapshotter { storage, consensus }
     }
 
     async fn process(
@@ -46,11 +36,11 @@ impl<S: BatchStateMachine> Snapshotter<S> {
         context: &mut Context<ToSnapshotter>,
     ) -> Result<(), StorageError> {
         match message {
-            ToSnapshotter::Write { snapshot, view, for_peer } => {
-                self.write(snapshot, view, for_peer, context);
+            ToSnapshotter::Write { snapshot, view, is_optional } => {
+                self.write(snapshot, view, is_optional, context);
             }
             ToSnapshotter::Send { term, snapshot, offset, bytes_max, replicator } => {
-                let Some(data) = self.read_chunk(snapshot.id, offset, bytes_max, context).await? else {
+                let Some(data) = self.read_chunk(snapshot.id, offset, bytes_max).await? else {
                     self.consensus.send(Input::SnapshotGone { id: snapshot.id }.into());
                     return Ok(());
                 };
@@ -86,7 +76,7 @@ impl<S: BatchStateMachine> Snapshotter<S> {
         &self,
         snapshot: SnapshotMeta,
         view: SnapshotView,
-        for_peer: bool,
+        is_optional: bool,
         context: &Context<ToSnapshotter>,
     ) {
         let (storage, consensus) = (self.storage.clone(), self.consensus.clone());
@@ -96,9 +86,9 @@ impl<S: BatchStateMachine> Snapshotter<S> {
                     tracing::info!(last = %snapshot.last, bytes = snapshot.size_bytes, "snapshot taken");
                     consensus.send(Input::SnapshotTaken { snapshot }.into());
                 }
-                Err(error) if for_peer => {
+                Err(error) if is_optional => {
                     tracing::error!(
-                        "cannot write a snapshot for another node, which needs it to catch up ({error}); \
+                        "cannot write a snapshot for another node, or to replace damaged data ({error}); \
                          this node continues, and tries again in a few minutes; if the disk is full, free \
                          some space"
                     );
@@ -110,25 +100,18 @@ impl<S: BatchStateMachine> Snapshotter<S> {
         context.runtime().spawn("snapshot", Affinity::Any, Box::pin(task));
     }
 
-    /// Reads a chunk, and waits until it may be sent. Returns `None` if the snapshot no longer exists.
-    async fn read_chunk(
-        &mut self,
-        id: u64,
-        offset: u64,
-        bytes_max: u64,
-        context: &Context<ToSnapshotter>,
-    ) -> Result<Option<Bytes>, StorageError> {
+    /// Returns `None` if the snapshot no longer exists, or is damaged.
+    async fn read_chunk(&self, id: u64, offset: u64, bytes_max: u64) -> Result<Option<Bytes>, StorageError> {
         if bytes_max == 0 {
             return Ok(Some(Bytes::new()));
         }
-        let data = self.storage.read_chunk(id, offset, bytes_max).await?;
-        if self.bytes_per_second > 0 {
-            let bytes = data.as_ref().map_or(0, Bytes::len);
-            let duration = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-            self.next_send = self.next_send.max(context.now()).after(duration);
-            sleep_until(context.runtime(), self.next_send).await;
+        match self.storage.read_chunk(id, offset, bytes_max).await {
+            Err(StorageError::Corrupt { path, offset, .. }) => {
+                tracing::warn!(?path, offset, "the snapshot is corrupt; this node sends a new one instead");
+                Ok(None)
+            }
+            result => result,
         }
-        Ok(data)
     }
 }
 

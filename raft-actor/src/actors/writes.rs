@@ -91,7 +91,7 @@ fn answer<S: BatchStateMachine>(client: Option<Client<S>>, result: WriteResult<S
 pub(crate) struct EntryWaiter<S: BatchStateMachine> {
     pub(crate) id: LogId,
     pub(crate) waiter: Waiter<S>,
-    deadline: Time,
+    pub(crate) deadline: Time,
 }
 
 /// A [`NewWrite`] while the core has its command.

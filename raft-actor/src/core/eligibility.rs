@@ -64,7 +64,9 @@ impl Raft {
         let rank = |node: NodeId| (is_able(node), membership.priority(node));
         let voters = membership.all_voters();
         let others = voters.filter(|node| membership.priority(*node) > 0 && Some(*node) != self.leader);
-        others.map(rank).filter(|other| *other > rank(self.id)).collect::<BTreeSet<_>>().len()
+        let higher = others.map(rank).filter(|other| *other > rank(self.id)).collect::<BTreeSet<_>>().len();
+        // The others don't know that this state machine hangs, so they may skip a timeout for this node.
+        if self.apply_stalled_for(self.now).is_some() { higher + 2 } else { higher }
     }
 }
 
@@ -98,7 +100,7 @@ impl Raft {
             return Some(SnapshotMeta { size_bytes: 0, without_state: true, ..latest });
         }
         // A full member needs the state. If this leader is a witness, the peer waits for another leader.
-        (!latest.without_state).then_some(latest)
+        (!latest.without_state && !self.snapshots.damage.in_snapshot).then_some(latest)
     }
 
     /// Returns the last index that this node can purge if a snapshot covers it. A witness keeps the entries

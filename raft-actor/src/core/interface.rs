@@ -9,7 +9,7 @@ use crate::{
     entry::{Entries, LogWrite, SnapshotMeta},
     membership::{ChangeError, MembershipChange, TransferError},
     message::{IdentityMismatch, Message, ReadId},
-    types::{ClusterTime, LogId, LogIndex, NodeId, Role, SenderIdentity, Term},
+    types::{ClusterTime, LogId, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
 };
 
 /// An event that the caller passes to [`Raft::step`](crate::core::Raft::step).
@@ -100,7 +100,7 @@ pub enum Input {
     SnapshotTaken { snapshot: SnapshotMeta },
     /// The state machine does not support snapshots.
     SnapshotNotTaken,
-    /// The snapshot for an [`Effect::SendSnapshot`] no longer exists.
+    /// The snapshot for an [`Effect::SendSnapshot`] no longer exists, or is damaged.
     SnapshotGone {
         /// The [`SnapshotMeta::id`] of the snapshot.
         id: u64,
@@ -137,6 +137,17 @@ pub enum Input {
     },
     /// The snapshot of an [`Effect::TakeFullSnapshot`] could not be written. The core tries again later.
     FullSnapshotFailed,
+    /// The state machine has work, but has made no progress since this time. Report this after three eighths
+    /// of `request_timeout`.
+    ApplyBlocked { since: Time },
+    /// The state machine makes progress again after an [`Input::ApplyBlocked`].
+    ApplyResumed,
+    /// The latest snapshot is damaged or missing. The core replaces it if it can. Repeat this input while the
+    /// damage exists.
+    SnapshotDamaged,
+    /// The log is damaged at or before this entry. The core takes a snapshot and purges these entries if it
+    /// can. Repeat this input while the damage exists.
+    LogDamaged { through: LogIndex },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

@@ -72,12 +72,15 @@ mod cluster_time;
 mod commit;
 mod election;
 mod eligibility;
+mod healing;
 mod identity;
 mod readiness;
 mod reads;
 mod reconfiguration;
 mod replication;
+mod retention;
 mod snapshots;
+mod stalls;
 mod transfer;
 
 // Data structures.

@@ -7,6 +7,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use super::retention::Retention;
 use crate::{
     config::Config,
     entry::SnapshotMeta,
@@ -30,6 +31,12 @@ const CATCH_UP_SHARE: u64 = 4;
 
 /// The maximum number of snapshot chunks in flight to one peer.
 const CHUNKS_INFLIGHT_MAX: u64 = 4;
+
+/// The same, if the chunks are so small that a transfer needs more of them to reach its configured rate.
+const SMALL_CHUNKS_INFLIGHT_MAX: u64 = 64;
+
+/// With a rate limit, a transfer sends at least this many chunks per second, so that it has no bursts.
+const CHUNKS_PER_SECOND_MIN: u64 = 10;
 
 /// The longest time without progress before the leader asks the peer how much of a snapshot it has.
 const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(5);
@@ -73,6 +80,8 @@ pub(super) struct Progress {
     pub(super) needs_snapshot: bool,
     /// The snapshot that the leader is sending, in the state [`PeerState::Snapshot`].
     pub(super) snapshot: Option<SnapshotTransfer>,
+    /// Set from the start of a snapshot transfer until the peer has caught up.
+    pub(super) retention: Option<Retention>,
 }
 
 impl Progress {
@@ -98,6 +107,7 @@ impl Progress {
             is_catching_up: false,
             needs_snapshot: false,
             snapshot: None,
+            retention: None,
         }
     }
 
@@ -292,6 +302,7 @@ impl Progress {
     pub(super) fn begin_snapshot(&mut self, snapshot: SnapshotTransfer, purged: LogIndex) {
         self.probe(purged.next(), true);
         self.state = PeerState::Snapshot;
+        self.retention = Some(Retention::after(snapshot.snapshot.last.index));
         self.snapshot = Some(snapshot);
     }
 
@@ -305,6 +316,8 @@ impl Progress {
     pub(super) fn follow_purge(&mut self, purged: LogIndex) {
         if self.state == PeerState::Snapshot {
             self.next_index = self.next_index.max(purged.next());
+            // The peer could not continue after such a snapshot, so the rest of it would be wasted.
+            self.needs_snapshot |= self.snapshot.take_if(|it| it.snapshot.last.index < purged).is_some();
         }
     }
 
@@ -350,12 +363,23 @@ pub(super) struct SnapshotTransfer {
     /// If there is no progress by `retry_at`, the leader asks again. It then waits for `retry_after`.
     retry_at: Time,
     retry_after: Duration,
+    /// When the rate limit allows the next chunk.
+    send_at: Time,
 }
 
 impl SnapshotTransfer {
     pub(super) fn new(snapshot: SnapshotMeta, retry_after: Duration) -> SnapshotTransfer {
         let (acknowledged, sent, is_asking, retry_at) = (0, 0, true, Time(0));
-        SnapshotTransfer { snapshot, acknowledged, sent, is_asking, retry_at, retry_after }
+        SnapshotTransfer { snapshot, acknowledged, sent, is_asking, retry_at, retry_after, send_at: Time(0) }
+    }
+
+    pub(super) fn missing_bytes(&self) -> u64 {
+        self.snapshot.size_bytes - self.acknowledged
+    }
+
+    /// Returns whether the transfer uses bandwidth.
+    pub(super) fn is_sending(&self) -> bool {
+        !self.is_asking && self.sent < self.snapshot.size_bytes
     }
 
     /// Returns whether no data was sent yet and `latest` covers more. Then the leader sends `latest` instead.
@@ -369,6 +393,7 @@ impl SnapshotTransfer {
         if self.is_asking {
             // The offset can be lower than before if the peer has restarted.
             (self.acknowledged, self.sent, self.is_asking) = (next_offset, next_offset, false);
+            self.send_at = self.send_at.max(now);
         } else if next_offset <= self.acknowledged {
             return;
         }
@@ -378,8 +403,9 @@ impl SnapshotTransfer {
         self.retry_at = now.after(retry_after);
     }
 
-    /// Returns the offset and the size of each chunk to send now.
-    pub(super) fn next_chunks(&mut self, now: Time, chunk_bytes: u64) -> Vec<(u64, u64)> {
+    /// Returns the offset and the size of each chunk to send now. `rate` is in bytes per second, and 0 means
+    /// no limit. The limit applies here, because a chunk that waited in a later queue would count as lost.
+    pub(super) fn next_chunks(&mut self, now: Time, config: &Config, rate: u64) -> Vec<(u64, u64)> {
         if now >= self.retry_at {
             self.is_asking = true;
             self.retry_at = now.after(self.retry_after);
@@ -388,9 +414,21 @@ impl SnapshotTransfer {
             return vec![(self.acknowledged, 0)];
         }
         let mut chunks = Vec::new();
-        let end = self.acknowledged.saturating_add(chunk_bytes.saturating_mul(CHUNKS_INFLIGHT_MAX));
-        while !self.is_asking && self.sent < self.snapshot.size_bytes.min(end) {
-            let bytes = chunk_bytes.min(self.snapshot.size_bytes - self.sent);
+        let (chunk_bytes, paced_bytes) = (config.snapshot_chunk_bytes, rate.div_ceil(CHUNKS_PER_SECOND_MIN));
+        let window = paced_bytes.clamp(
+            chunk_bytes.saturating_mul(CHUNKS_INFLIGHT_MAX),
+            chunk_bytes.saturating_mul(SMALL_CHUNKS_INFLIGHT_MAX),
+        );
+        let end = self.acknowledged.saturating_add(window);
+        while self.is_sending() && self.sent < end && self.send_at <= now {
+            let mut bytes = chunk_bytes.min(self.snapshot.size_bytes - self.sent);
+            if rate > 0 {
+                bytes = bytes.min(paced_bytes);
+                // The core may step only at heartbeats, so the transfer makes up for a delay of that size.
+                let forfeited = now.since(self.send_at).saturating_sub(config.election_timeout_min / 2);
+                let duration = Duration::from_secs_f64(bytes as f64 / rate as f64);
+                self.send_at = self.send_at.after(forfeited + duration);
+            }
             chunks.push((self.sent, bytes));
             self.sent += bytes;
         }

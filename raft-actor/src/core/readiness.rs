@@ -66,7 +66,10 @@ impl Raft {
 
     /// Returns whether this node can answer clients when it leads. If not, it should not lead for long.
     pub(super) fn can_serve(&self) -> bool {
-        !self.is_witness() && !self.has_lost_state && self.is_new_enough()
+        !self.is_witness()
+            && !self.has_lost_state
+            && self.is_new_enough()
+            && self.apply_stalled_for(self.now).is_none()
     }
 
     /// Returns the index of the last entry that the state machine can apply. Later entries can contain
@@ -86,6 +89,9 @@ impl Raft {
             // The limit can delay a new version, but has no effect on a version that is already in force.
             limit => self.version.min(limit.max(self.membership().version())),
         };
+        if self.declines_leadership() {
+            return Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) };
+        }
         let needs_snapshot = self.has_lost_state && self.is_new_enough();
         Readiness { version, needs_snapshot: needs_snapshot.then(|| self.log.purged().index) }
     }

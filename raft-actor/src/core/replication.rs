@@ -108,8 +108,9 @@ impl Raft {
         let round = leadership.round;
         // Take the peers out of `self`, because the methods below need the rest of it.
         let mut peers = mem::take(&mut leadership.peers);
+        let snapshot_rate = self.snapshot_rate(peers.values());
         for (id, peer) in &mut peers {
-            self.send_snapshot(*id, peer);
+            self.send_snapshot(*id, peer, snapshot_rate);
             let is_sent = self.send_entries(*id, peer);
             let is_due = is_heartbeat_due || peer.round_sent < round || peer.lacks_commit(applied);
             if is_due && !is_sent {

@@ -75,11 +75,12 @@ impl Raft {
 
     /// A snapshot waits for the end of the first layout. Its membership would announce that layout, but the
     /// state machine writes today's.
-    fn can_take_snapshot(&self) -> bool {
+    pub(super) fn can_take_snapshot(&self) -> bool {
         self.snapshots.can_take() && !self.log.is_first_layout_after(self.applied_index)
     }
 
-    fn take_snapshot(&mut self, effect: Effect) {
+    pub(super) fn take_snapshot(&mut self, effect: Effect) {
+        self.snapshots.taken_before_full = (self.snapshots.taken_index, self.snapshots.taken_bytes);
         self.snapshot_attempted(self.applied_index);
         self.snapshots.is_taking = true;
         self.effects.push(effect);
@@ -94,10 +95,12 @@ impl Raft {
 
     /// Takes a snapshot with the state if `peer` can receive it now. It can be as large as the database.
     pub(super) fn take_full_snapshot(&mut self, peer: &Progress) {
+        if self.snapshots.damage.in_snapshot {
+            return self.heal();
+        }
         let responds = peer.has_responded_within(self.config.election_timeout_max, self.now);
         let is_pause_over = self.now >= self.snapshots.full_refused_until;
         if responds && is_pause_over && self.can_take_snapshot() && self.can_serve() {
-            self.snapshots.taken_before_full = (self.snapshots.taken_index, self.snapshots.taken_bytes);
             self.take_snapshot(Effect::TakeFullSnapshot);
         }
     }
@@ -106,7 +109,10 @@ impl Raft {
     /// snapshot, because without that one, the log would keep growing.
     pub(super) fn full_snapshot_failed(&mut self) {
         self.snapshots.is_taking = false;
-        (self.snapshots.taken_index, self.snapshots.taken_bytes) = self.snapshots.taken_before_full;
+        // On a node with damaged data, the regular snapshot would fail in the same way, in an endless loop.
+        if !self.can_heal() {
+            (self.snapshots.taken_index, self.snapshots.taken_bytes) = self.snapshots.taken_before_full;
+        }
         self.snapshots.full_refused_until = self.now.after(FULL_SNAPSHOT_PAUSE);
     }
 
@@ -115,10 +121,15 @@ impl Raft {
         self.keep_latest(snapshot);
     }
 
-    /// Remembers the snapshot if it is newer than the latest one, or if only this one has a state.
+    /// Remembers the snapshot if it is newer than the latest one, or if only this one has an intact state.
     fn keep_latest(&mut self, snapshot: SnapshotMeta) {
         let rank = |snapshot: &SnapshotMeta| (snapshot.last, !snapshot.without_state);
-        if self.snapshots.latest.as_ref().is_none_or(|latest| rank(latest) < rank(&snapshot)) {
+        let is_damaged = self.snapshots.damage.in_snapshot;
+        let is_worse = |latest: &SnapshotMeta| {
+            rank(latest) < rank(&snapshot) || (is_damaged && latest.last == snapshot.last)
+        };
+        if self.snapshots.latest.as_ref().is_none_or(is_worse) {
+            self.snapshots.damage.in_snapshot = false;
             self.snapshots.latest = Some(snapshot);
         }
     }
@@ -128,7 +139,14 @@ impl Raft {
     pub(super) fn purge_log(&mut self) {
         let Some(latest) = &self.snapshots.latest else { return };
         let latest_id = latest.id;
-        let covered = LogIndex(latest.last.index.0.saturating_sub(self.config.trailing_entries));
+        let mut covered = LogIndex(latest.last.index.0.saturating_sub(self.config.trailing_entries));
+        if covered > self.log.purged().index {
+            covered = covered.min(self.retention_limit());
+        }
+        if self.snapshots.damage.through <= latest.last.index {
+            // Damaged entries are of no use to any peer.
+            covered = covered.max(self.snapshots.damage.through);
+        }
         // The leader's snapshot may cover entries that this node has in its log, but has not applied yet.
         let index = covered.min(self.applied_index).min(self.purge_limit());
         if index > self.log.purged().index
@@ -151,8 +169,17 @@ impl Raft {
 
 // Sending snapshots.
 impl Raft {
+    /// Returns each transfer's share of `snapshot_bytes_per_second`, or 0 if there is no limit.
+    pub(super) fn snapshot_rate<'a>(&self, peers: impl Iterator<Item = &'a Progress>) -> u64 {
+        if self.config.snapshot_bytes_per_second == 0 {
+            return 0;
+        }
+        let sending = peers.filter(|peer| peer.snapshot.as_ref().is_some_and(SnapshotTransfer::is_sending));
+        self.config.snapshot_bytes_per_second.div_ceil(sending.count().max(1) as u64)
+    }
+
     /// Starts a snapshot transfer if the peer needs purged entries, and sends the next chunks (Raft §7).
-    pub(super) fn send_snapshot(&mut self, to: NodeId, peer: &mut Progress) {
+    pub(super) fn send_snapshot(&mut self, to: NodeId, peer: &mut Progress, rate: u64) {
         self.send_lost_state(to, peer);
         let Some(latest) = &self.snapshots.latest else { return };
         let purged = self.log.purged().index;
@@ -170,17 +197,18 @@ impl Raft {
         } else if peer.snapshot.is_none() && peer.needs_snapshot {
             self.take_full_snapshot(peer);
         }
+        self.update_retention(peer);
         let Some(transfer) = &mut peer.snapshot else { return };
-        for (offset, bytes_max) in transfer.next_chunks(self.now, self.config.snapshot_chunk_bytes) {
+        for (offset, bytes_max) in transfer.next_chunks(self.now, &self.config, rate) {
             let (term, snapshot) = (self.hard_state.term, transfer.snapshot.clone());
             self.effects.push(Effect::SendSnapshot { to, term, snapshot, offset, bytes_max });
         }
     }
 
-    /// Called when snapshot `id` no longer exists. The peers that were receiving it get the newest one.
+    /// Called when snapshot `id` is gone or damaged. The peers that were receiving it get a newer one.
     pub(super) fn snapshot_gone(&mut self, id: u64) {
-        if self.snapshots.latest.as_ref().is_none_or(|latest| latest.id == id) {
-            return;
+        if self.snapshots.latest.as_ref().is_some_and(|latest| latest.id == id) {
+            self.snapshot_damaged();
         }
         let Some(leadership) = self.leadership_mut() else { return };
         for peer in leadership.peers.values_mut() {

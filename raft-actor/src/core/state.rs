@@ -7,6 +7,7 @@ use std::{
 
 use super::{
     cluster_time::ClusterClock,
+    healing::Damage,
     interface::{Effects, LogReader},
     log::Log,
     progress::Progress,
@@ -221,6 +222,10 @@ pub(super) struct Applying {
     pub(super) bytes: u64,
     /// When the state machine has something to do, see [`Input::Deadline`](super::Input::Deadline).
     pub(super) deadline: Option<ClusterTime>,
+    /// The last progress of a state machine that is blocked.
+    pub(super) blocked_since: Option<Time>,
+    /// The commit index when the state machine last resumed.
+    pub(super) backlog_end: LogIndex,
 }
 
 /// The snapshots of this node, and those from the leader.
@@ -231,13 +236,14 @@ pub(super) struct Snapshots {
     /// The newest snapshot on disk.
     pub(super) latest: Option<SnapshotMeta>,
     pub(super) is_taking: bool,
+    pub(super) damage: Damage,
     /// The applied index when the last snapshot was taken or attempted.
     pub(super) taken_index: LogIndex,
     /// The total size of all entries sent to the state machine so far, and the same total at the time of the
     /// last snapshot or attempt.
     pub(super) dispatched_bytes: u64,
     pub(super) taken_bytes: u64,
-    /// `taken_index` and `taken_bytes` before the last snapshot for a peer.
+    /// `taken_index` and `taken_bytes` before the last attempt.
     pub(super) taken_before_full: (LogIndex, u64),
     /// Until when the node takes no snapshot for a peer, because the last attempt failed.
     pub(super) full_refused_until: Time,
@@ -512,7 +518,7 @@ impl Raft {
             disk_stalled_for: self.disk_stalled_for(now),
             refusal: None,
             replication_error: None,
-            apply_stalled_for: None,
+            apply_stalled_for: self.apply_stalled_for(now),
             storage_warning: None,
             addresses: BTreeMap::new(),
             failure: None,

@@ -94,6 +94,10 @@ impl Raft {
             Input::SnapshotRestored { id } => self.snapshot_restored(id),
             Input::SnapshotRejected { id } => self.snapshot_rejected(id),
             Input::FullSnapshotFailed => self.full_snapshot_failed(),
+            Input::ApplyBlocked { since } => self.applying.blocked_since = Some(since),
+            Input::ApplyResumed => self.apply_resumed(),
+            Input::SnapshotDamaged => self.snapshot_damaged(),
+            Input::LogDamaged { through } => self.log_damaged(through),
         }
     }
 

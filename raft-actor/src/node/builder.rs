@@ -19,6 +19,7 @@ use crate::{
         messages::ToConsensus,
         peers::{ExpectedPeers, Peers, StartReplicator},
         replicator::{Replicator, Route},
+        scrub::{Scrubbed, scrub},
         snapshotter::Snapshotter,
     },
     config::Config,
@@ -437,17 +438,16 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             shutdown: shutdown.clone(),
         });
 
+        starter.start_scrubs(&*storage, self.snapshots.as_deref(), self.groups.as_ref(), &config);
         let log_store = LogStore::new(storage, consensus.clone());
         let log_store = starter.start("log store", Addr::new(0), log_store);
         let snapshots = self.snapshots.map(|storage| {
-            let rate = config.snapshot_bytes_per_second;
-            let snapshotter = Snapshotter::new(storage.clone(), consensus.clone(), rate);
+            let snapshotter = Snapshotter::new(storage.clone(), consensus.clone());
             (storage, starter.start("snapshotter", Addr::new(0), snapshotter))
         });
         let snapshotter = snapshots.as_ref().map(|(_, snapshotter)| snapshotter.clone());
-        let is_inline = config.apply_inline;
         let applier =
-            Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, is_inline);
+            Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
         let applier = starter.start("applier", Addr::new(0), applier);
 
         let expected_peers = Arc::new(ExpectedPeers::default());
@@ -520,6 +520,24 @@ impl<S: BatchStateMachine> ActorStarter<S> {
             drop(guard);
         });
         mailbox
+    }
+
+    /// Starts a task for each storage that has a scrubber. All storages of the process share the rate.
+    fn start_scrubs(
+        &self,
+        log: &dyn LogStorage,
+        snapshots: Option<&dyn SnapshotStorage>,
+        groups: Option<&Arc<RunningGroups>>,
+        config: &Config,
+    ) {
+        let log = log.scrubber().map(|scrubber| (Scrubbed::Log, scrubber));
+        let snapshots = snapshots.and_then(|it| Some((Scrubbed::Snapshots, it.scrubber()?)));
+        for scrubber in log.into_iter().chain(snapshots) {
+            let (rate, groups) = (config.scrub_bytes_per_second, groups.cloned());
+            let share = move || rate.div_ceil(2 * groups.as_ref().map_or(1, |it| it.count().max(1)) as u64);
+            let task = scrub(self.runtime.clone(), scrubber, share, self.consensus.clone());
+            self.runtime.spawn("scrub", Affinity::Group(self.group), Box::pin(task));
+        }
     }
 
     /// Returns a function that starts the replicator of a peer. If the process runs only this group, the

@@ -78,6 +78,11 @@ impl RunningGroups {
         groups.iter().filter_map(|(group, running)| Some((*group, running.as_ref()?.0.clone()))).collect()
     }
 
+    /// Returns the number of groups, including those that are starting.
+    pub(crate) fn count(&self) -> usize {
+        self.groups.read().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
     /// Returns whether any group accepts messages from `peer`.
     pub(crate) fn accepts_peer(&self, peer: NodeId) -> bool {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);

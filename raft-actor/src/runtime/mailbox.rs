@@ -96,6 +96,11 @@ impl<M> Addr<M> {
         take_all(self.lock(), batch);
     }
 
+    /// Removes and returns all waiting messages.
+    pub(crate) fn take_queue(&self) -> VecDeque<M> {
+        std::mem::take(&mut self.lock().messages)
+    }
+
     /// Like [`Addr::take`], but waits until there is a message.
     pub(super) fn poll_take(&self, batch: &mut Vec<M>, context: &mut Context<'_>) -> Poll<()> {
         let mut queue = self.lock();

@@ -269,4 +269,10 @@ pub const DEFINITIONS: &[Definition] = &[
         "0",
         "Maximum speed at which this node sends snapshots, in bytes per second. 0 means no limit.",
     ),
+    Definition::new(
+        "scrub_bytes_per_second",
+        "4194304",
+        "Maximum speed at which this node reads its files to find damage, in bytes per second. 0 turns the\n\
+         scrub off.",
+    ),
 ];

@@ -57,7 +57,7 @@ fault_kinds! {
     SlowDisk => "fault: slow disk",
     /// A disk does not respond for a while.
     StalledDisk => "fault: stalled disk",
-    /// A state machine takes up to three seconds for commands, reads, snapshots and restores.
+    /// A state machine is slow, or hangs for up to eight seconds, in commands, reads, snapshots and restores.
     SlowMachine => "fault: slow state machine",
     /// A disk fails to write or flush (EIO), once or permanently, or it is full (ENOSPC). The node stops. It
     /// is restarted when the disk works again.
@@ -344,7 +344,7 @@ impl Fault {
             }
             FaultKind::StalledDisk => Fault::StalledDisk { target, lasts: chance.millis(100, 4000) },
             FaultKind::SlowMachine => {
-                Fault::SlowMachine { target, by: chance.millis(1, 3000), lasts: chance.millis(100, 8000) }
+                Fault::SlowMachine { target, by: chance.millis(1, 8000), lasts: chance.millis(100, 8000) }
             }
             FaultKind::BrokenDisk => {
                 let kind = *chance.pick(&[DiskFault::Failing, DiskFault::Full, DiskFault::FlushFailsOnce]);

@@ -17,7 +17,7 @@ pub use raft_actor::storage::Storages;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
     runtime::{SharedRuntime, sleep, sleep_until},
-    storage::{LogStorage, SnapshotStorage, StorageError},
+    storage::{LogStorage, Scrubber, SnapshotStorage, StorageError},
     types::{LogId, LogIndex, NodeId, Time},
 };
 
@@ -278,6 +278,10 @@ pub(super) struct MonitoredLog {
 
 #[async_trait]
 impl LogStorage for MonitoredLog {
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        self.log.scrubber()
+    }
+
     async fn recover(&mut self) -> Result<LogState, StorageError> {
         self.context.delay().await;
         let state = self.log.recover().await?;
@@ -320,6 +324,10 @@ pub(super) struct MonitoredSnapshots {
 
 #[async_trait]
 impl SnapshotStorage for MonitoredSnapshots {
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        self.snapshots.scrubber()
+    }
+
     async fn recover(&self) -> Result<Option<SnapshotMeta>, StorageError> {
         self.context.delay().await;
         let found = self.snapshots.recover().await?;

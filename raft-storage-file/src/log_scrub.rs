@@ -1,0 +1,151 @@
+//! Verifies the segments of an open log, a few frames at a time.
+//!
+//! The scrubber reads on its own caller's thread, so appends do not wait for it. A flushed frame never
+//! changes while its segment is part of the log, not even in a truncation. But a purge recycles the file, so
+//! a bad frame counts only if the log still has the segment afterwards.
+
+use raft_actor::{
+    storage::{Findings, Scrubber, StorageError},
+    types::LogIndex,
+};
+
+use crate::{
+    error::{scrub_warning, space_warning},
+    file_log::WeakLog,
+    layout::BLOCK_BYTES,
+    read::ReadBuffer,
+    recovery::verify_frame,
+    segment::Segment,
+    store::Store,
+};
+
+/// After a segment could not be prepared, every this many checks try again.
+const RETRY_EVERY: u64 = 10;
+
+pub(crate) struct LogScrubber {
+    log: WeakLog,
+    /// The next frame to verify. It stays at a damaged frame, so that every check sees the current state.
+    cursor: Cursor,
+    /// The last segment of the current pass. Without it, a pass over a growing log would never end.
+    last_segment_id: Option<u64>,
+    is_damaged: bool,
+    checks: u64,
+}
+
+#[derive(Default)]
+struct Cursor {
+    segment_id: u64,
+    /// The size and the number of the verified frames in this segment.
+    bytes: u64,
+    frames: u64,
+}
+
+impl Cursor {
+    fn start_of(segment_id: u64) -> Cursor {
+        Cursor { segment_id, ..Cursor::default() }
+    }
+}
+
+impl Scrubber for LogScrubber {
+    fn check(&mut self, bytes_max: u64) -> Result<Findings, StorageError> {
+        self.checks += 1;
+        let retries = self.checks.is_multiple_of(RETRY_EVERY);
+        let check =
+            move |store: &mut Store| store.live_files.check_all().map(|()| store.check_space(retries));
+        let mut findings = Findings::default();
+        findings.warning = self.log.with_store(check)?.flatten();
+        let bytes_max = bytes_max.max(std::mem::take(&mut self.is_damaged).into());
+        while findings.bytes_read < bytes_max && !findings.is_pass_complete && !self.is_damaged {
+            self.continue_pass(bytes_max, &mut findings)?;
+        }
+        Ok(findings)
+    }
+}
+
+impl LogScrubber {
+    pub(crate) fn new(log: WeakLog) -> LogScrubber {
+        LogScrubber { log, cursor: Cursor::default(), last_segment_id: None, is_damaged: false, checks: 0 }
+    }
+
+    /// Verifies frames of one segment, or ends the pass.
+    fn continue_pass(&mut self, bytes_max: u64, findings: &mut Findings) -> Result<(), StorageError> {
+        let ids = self.cursor.segment_id..=self.last_segment_id.unwrap_or(u64::MAX);
+        let next = self.log.with_store(move |store| {
+            let next = store.segments.iter().find(|segment| ids.contains(&segment.header.id));
+            Ok(next.map(|segment| (segment.clone(), store.newest_segment().header.id)))
+        })?;
+        let Some((segment, newest_id)) = next.flatten() else {
+            (self.cursor, self.last_segment_id, findings.is_pass_complete) = (Cursor::default(), None, true);
+            return Ok(());
+        };
+        let id = segment.header.id;
+        self.last_segment_id.get_or_insert(newest_id);
+        if id != self.cursor.segment_id {
+            self.cursor = Cursor::start_of(id);
+        }
+        let verified = segment.verify_ends(id < newest_id);
+        let Err(error) = verified.and_then(|()| self.verify_frames(&segment, bytes_max, findings)) else {
+            return Ok(());
+        };
+        let has_space = findings.warning.is_none();
+        if let Some(through) = self.log.with_store(move |store| store.retire(id, has_space))?.flatten() {
+            (findings.damage, findings.purge_through) = (Some(scrub_warning(&error)), through);
+            self.is_damaged = true;
+        }
+        Ok(())
+    }
+
+    fn verify_frames(
+        &mut self,
+        segment: &Segment,
+        bytes_max: u64,
+        findings: &mut Findings,
+    ) -> Result<(), StorageError> {
+        let (cursor, mut buffer) = (&mut self.cursor, ReadBuffer::default());
+        while BLOCK_BYTES + cursor.bytes < segment.length {
+            if findings.bytes_read >= bytes_max {
+                return Ok(());
+            }
+            let seq = segment.header.last_seq + cursor.frames + 1;
+            let bytes = verify_frame(&mut buffer, segment, BLOCK_BYTES + cursor.bytes, seq)?;
+            (cursor.bytes, cursor.frames) = (cursor.bytes + bytes, cursor.frames + 1);
+            findings.bytes_read += bytes;
+        }
+        *cursor = Cursor::start_of(segment.header.id + 1);
+        Ok(())
+    }
+}
+
+impl Store {
+    /// Returns a warning if the log cannot get its next segment.
+    fn check_space(&mut self, retries: bool) -> Option<String> {
+        let capacity = self.folder.capacity(self.newest_segment().header.id + 1);
+        space_warning(&*self.folder.disk, &self.folder.layout.log(), "segment", capacity).or_else(|| {
+            // The free space does not show a quota, for example.
+            if retries {
+                self.preallocator.retry(capacity);
+            }
+            let error = self.preallocator.failure()?;
+            Some(format!(
+                "cannot prepare the next segment ({error}), and the node stops when a write fails; check \
+                 `df -h`, `df -i` and the quota, and free some space"
+            ))
+        })
+    }
+
+    /// Stops writing to a damaged segment. Returns the entry through which a purge deletes the segment, or
+    /// `None` if the log no longer has it.
+    fn retire(&mut self, id: u64, has_space: bool) -> Result<Option<LogIndex>, StorageError> {
+        if self.segments.iter().all(|segment| segment.header.id != id) {
+            return Ok(None);
+        }
+        if self.newest_segment().header.id == id && has_space {
+            self.start_segment(0)?;
+        }
+        // If all its entries are already purged, no later purge may come.
+        self.remove_segments()?;
+        let frames = &self.index.frames;
+        let last = frames.range(..frames.partition_point(|frame| frame.segment_id <= id)).next_back();
+        Ok(Some(last.map_or(self.index.purged.index, |frame| frame.last())))
+    }
+}
