@@ -257,9 +257,8 @@ pub struct SnapshotMeta {
     pub without_state: bool,
 }
 
-/// How many terms and log entries a cluster skips when it starts from a backup. The old cluster may have
-/// continued after the backup. Applications use terms and log indexes as ids and as fencing tokens, and so do
-/// sessions. So the new cluster must not use the same ones again.
+/// How many terms and log entries a restored cluster skips without a usable clock (see `core/skip.rs`).
+/// Release 9cbe1214 always adds these numbers to the position of the backup.
 pub(crate) const TERMS_SKIPPED: u64 = 1_000_000;
 pub(crate) const ENTRIES_SKIPPED: u64 = 1_000_000_000;
 
@@ -274,7 +273,14 @@ pub(crate) fn genesis_of(backup_id: u64, last: LogId) -> u64 {
 }
 
 impl SnapshotMeta {
-    /// Returns whether this snapshot is the backup from which the cluster has started.
+    /// Returns whether this snapshot is the backup from which the cluster starts, at its original position.
+    pub(crate) fn is_backup_before_skip(&self) -> bool {
+        let backup_id = self.id.wrapping_sub(u64::from(self.without_state));
+        self.membership_log_id == self.last
+            && genesis_of(backup_id, self.last) == self.membership.genesis() & !LOWER_HALF
+    }
+
+    /// Returns whether this snapshot is the backup from which release 9cbe1214 has started the cluster.
     pub(crate) fn is_from_backup(&self) -> bool {
         let term = self.last.term.0.checked_sub(TERMS_SKIPPED).map(Term);
         let index = self.last.index.0.checked_sub(ENTRIES_SKIPPED).map(LogIndex);

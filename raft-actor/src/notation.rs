@@ -165,6 +165,7 @@ pub fn show_effect(node: NodeId, effect: &Effect) -> String {
         Effect::FenceLifted { fence } => format!("is no longer fenced by term {fence}"),
         Effect::TakeSnapshot => "takes a snapshot".to_owned(),
         Effect::TakeFullSnapshot => "takes a snapshot for a peer".to_owned(),
+        Effect::SkipIndexes { last } => format!("skips to {last}"),
         Effect::SnapshotRefused => "refuses a snapshot".to_owned(),
         Effect::Purge { through } => format!("purges through {through}"),
         Effect::SendSnapshot { to, snapshot, bytes_max: 0, .. } => {
@@ -211,6 +212,7 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::PeerExited { peer } => format!("notices that n{peer} is gone"),
         Input::TakeSnapshot => "is asked for a snapshot".to_owned(),
         Input::SnapshotTaken { snapshot } => format!("has taken {}", show_snapshot(snapshot)),
+        Input::IndexesSkipped { .. } => "skip ended".to_owned(),
         Input::SnapshotNotTaken => "has no snapshots".to_owned(),
         Input::SnapshotGone { .. } => "has lost a snapshot".to_owned(),
         Input::SnapshotChunkStored { next_offset, .. } => format!("stored up to {next_offset}"),

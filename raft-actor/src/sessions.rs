@@ -322,6 +322,10 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         Ok(())
     }
 
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        self.machine.raise_counters(floor)
+    }
+
     fn next_deadline(&self) -> Option<ClusterTime> {
         self.machine.next_deadline()
     }

@@ -265,10 +265,23 @@ pub trait StateMachine: Send + 'static {
     /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).
     /// Default: does nothing.
     ///
-    /// The old cluster may have continued after the backup. If the state has a counter whose values must
-    /// never repeat, raise it here. The node calls this method whenever [`StateMachine::restore`] has loaded
-    /// the backup. The method must be deterministic, like `apply`.
+    /// The node calls this method whenever [`StateMachine::restore`] has loaded the backup. The method must be
+    /// deterministic, like `apply`, so it has the same result in every restore of a backup. For counters whose
+    /// values must never repeat, use [`StateMachine::raise_counters`].
     fn start_from_backup(&mut self) {}
+
+    /// Whether [`StateMachine::raise_counters`] replaces [`StateMachine::start_from_backup`]. If so, the node
+    /// calls the latter only in a cluster that release 9cbe1214 has restored. Default: `false`.
+    const REPLACES_START_FROM_BACKUP: bool = false;
+
+    /// Raises the counters whose values must never repeat to at least `floor`. Default: does nothing.
+    ///
+    /// The leader of a restored or recovered cluster calls this method before the first new command, and the
+    /// other nodes receive the result in a snapshot. The method must be deterministic. `floor` is the index at
+    /// which the log continues, and grows by a million per second of wall-clock time.
+    fn raise_counters(&mut self, floor: u64) {
+        let _ = floor;
+    }
 
     /// Decodes a command that your application wrote with the first release of raft-actor. Default:
     /// [`StateMachine::decode_command`].

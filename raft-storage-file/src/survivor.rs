@@ -41,8 +41,7 @@ pub struct Survivor {
 ///
 /// # Errors
 ///
-/// The same as for [`ClusterRecovery`]. In particular, the node must not be running. If there is an error,
-/// nothing was changed.
+/// The same as for [`ClusterRecovery`]. In particular, the node must not be running.
 pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let DataFolder { logs, snapshots } = DataFolder::find(&*disk, folder)?;

@@ -153,6 +153,10 @@ impl StateMachine for Store {
         }
     }
 
+    fn raise_counters(&mut self, floor: u64) {
+        self.revision = self.revision.max(floor);
+    }
+
     fn snapshot(&self) -> Option<SnapshotView> {
         let store = self.clone();
         Some(Box::new(move |writer| postcard::to_io(&store, writer).map(drop).map_err(io::Error::other)))

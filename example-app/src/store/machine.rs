@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{AlarmKind, Command, KeyValue, Response, Store, Versions, first_layout};
 
-/// How many revisions a cluster skips when it starts from a backup.
+/// How many revisions a cluster skips when it starts from a backup without help from the clock.
 const REVISIONS_SKIPPED: i64 = 1_000_000_000;
 
 impl StateMachine for Store {
@@ -57,10 +57,17 @@ impl StateMachine for Store {
 
     /// Clients may have seen later revisions than the backup has, and they rely on revisions that only grow
     /// (etcd#16028). The compaction cancels their watches, so they read the keys again.
-    fn start_from_backup(&mut self) {
-        self.revision = self.revision.saturating_add(REVISIONS_SKIPPED);
+    fn raise_counters(&mut self, floor: u64) {
+        let floor = i64::try_from(floor).ok().filter(|floor| *floor > self.revision);
+        self.revision = floor.unwrap_or(self.revision.saturating_add(REVISIONS_SKIPPED));
         // This cannot fail, because the revision is new.
         let _ = self.compact(self.revision);
+    }
+
+    const REPLACES_START_FROM_BACKUP: bool = true;
+
+    fn start_from_backup(&mut self) {
+        self.raise_counters(0);
     }
 
     fn decode_first_layout(bytes: &Bytes) -> Result<Command, StateMachineError> {

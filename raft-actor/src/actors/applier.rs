@@ -147,6 +147,10 @@ impl<S: BatchStateMachine> Applier<S> {
                         view => view.ok_or(SnapshotError::Unsupported),
                     });
                 }
+                ToApplier::SkipTo(last) => {
+                    self.run(context).await?;
+                    self.skip_to(last, context).await?;
+                }
                 ToApplier::Restore(snapshot) => {
                     self.run(context).await?;
                     self.restore(snapshot, context).await?;
@@ -227,6 +231,32 @@ impl<S: BatchStateMachine> Applier<S> {
             None if with_state => return Err("a peer needs a snapshot, but `snapshot` returns `None`".into()),
             None => self.consensus.send(Input::SnapshotNotTaken.into()),
         }
+        Ok(())
+    }
+
+    /// Raises the counters of the state, and stores it as a snapshot that ends at `last`.
+    async fn skip_to(&mut self, last: LogId, context: &Context<ToApplier<S>>) -> Result<(), Stop> {
+        let Some((storage, _)) = self.snapshots.clone() else { return Ok(()) };
+        let id = context.runtime().random();
+        let skip = move |machine: &mut Machine<S>| {
+            // Only the snapshot carries the raised counters across restarts, and to other nodes.
+            if machine.state_machine.snapshot()?.is_none() {
+                return Ok(None);
+            }
+            machine.state_machine.raise_counters(last.index.0)?;
+            machine.applied.0 = last;
+            machine.snapshot(id, true)
+        };
+        let snapshot = match self.on_worker(context, skip).await?? {
+            Some((snapshot, view)) => Some(storage.write(snapshot, view).await?),
+            None => {
+                tracing::warn!(
+                    "the state machine has no snapshots, so log indexes of the old cluster can repeat"
+                );
+                None
+            }
+        };
+        self.consensus.send(Input::IndexesSkipped { snapshot }.into());
         Ok(())
     }
 

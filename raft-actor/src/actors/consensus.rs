@@ -604,6 +604,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             Effect::FenceLifted { fence } => {
                 tracing::info!(node = %self.raft.id(), %fence, "the log is complete; this node votes again");
             }
+            Effect::SkipIndexes { last } => self.actors.applier.send(ToApplier::SkipTo(last)),
             Effect::TakeSnapshot => self.take_snapshot(false, now),
             Effect::TakeFullSnapshot => self.take_snapshot(true, now),
             Effect::RestoreSnapshot { snapshot } => {

@@ -144,6 +144,8 @@ pub(crate) enum ToApplier<S: BatchStateMachine> {
     StopWaiting {
         id: u64,
     },
+    /// Store the current state as a snapshot that ends at this log ID, and continue from there.
+    SkipTo(LogId),
     /// Pass a view of the current state to the snapshotter.
     TakeSnapshot {
         /// Whether the snapshot must contain the state, even if the state machine stores it itself.

@@ -41,8 +41,12 @@ impl Raft {
     }
 
     /// Returns whether this leader knows the commit index. A new leader does not know it until it has
-    /// committed an entry of its own term (thesis §6.4).
+    /// committed an entry of its own term (thesis §6.4). An entry that a skip will discard does not count.
     pub(super) fn has_committed_in_term(&self) -> bool {
+        self.is_term_start_committed() && self.skip.is_none()
+    }
+
+    pub(super) fn is_term_start_committed(&self) -> bool {
         self.leadership().is_some_and(|leadership| self.commit_index >= leadership.term_start)
     }
 
@@ -50,7 +54,7 @@ impl Raft {
     /// state then contains everything that earlier leaders have committed. Returns `None` on all other nodes.
     pub fn leading_term(&self) -> Option<Term> {
         let leadership = self.leadership()?;
-        (self.applied_index >= leadership.term_start).then(|| self.term())
+        (self.applied_index >= leadership.term_start && self.skip.is_none()).then(|| self.term())
     }
 
     /// Sends committed entries to the state machine, as long as it has room for them. Sends each entry once,

@@ -57,7 +57,7 @@ impl Raft {
     /// Starts an election: increments the term, votes for this node, and requests votes from the other voters
     /// (Raft §5.2).
     pub(super) fn start_election(&mut self, leadership_transfer: bool) {
-        let Some(term) = self.next_term() else { return };
+        let Some(term) = self.next_term().map(|term| self.skip_terms(term)) else { return };
         self.set_leader(None);
         self.restart_election_timeout();
         self.set_hard_state(term, Some(self.id));

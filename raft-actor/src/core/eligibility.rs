@@ -78,7 +78,7 @@ impl Raft {
     /// If this leader is a witness, or cannot apply the log, transfers leadership as soon as a member that
     /// can serve has the whole log.
     pub(super) fn replace_unready_leader(&mut self) {
-        if self.role() != Role::Leader || self.can_serve() || !self.has_committed_in_term() {
+        if self.role() != Role::Leader || self.can_serve() || !self.is_term_start_committed() {
             return;
         }
         let last = self.log.last().index;

@@ -137,6 +137,11 @@ pub enum Input {
     },
     /// The snapshot of an [`Effect::TakeFullSnapshot`] could not be written. The core tries again later.
     FullSnapshotFailed,
+    /// The snapshot of an [`Effect::SkipIndexes`] is durable.
+    IndexesSkipped {
+        /// `None` if the state machine has no snapshots.
+        snapshot: Option<SnapshotMeta>,
+    },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.
@@ -290,6 +295,9 @@ pub enum Effect {
         /// `Ok` if this node is no longer the leader. After an error, this node usually continues to lead.
         outcome: Result<(), TransferError>,
     },
+    /// Store the current state as a full snapshot that ends at `last`, far beyond the log. Then report
+    /// [`Input::IndexesSkipped`]. Only a node of a restored or recovered cluster does this, once.
+    SkipIndexes { last: LogId },
 }
 
 /// Why a node reads old entries from its log.

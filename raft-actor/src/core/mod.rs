@@ -77,6 +77,7 @@ mod readiness;
 mod reads;
 mod reconfiguration;
 mod replication;
+mod skip;
 mod snapshots;
 mod transfer;
 
@@ -84,6 +85,7 @@ mod transfer;
 mod log;
 mod progress;
 
+pub(crate) use self::skip::{TICK, first_term};
 pub use self::{
     interface::{Effect, Effects, Input, LogReader},
     state::Raft,

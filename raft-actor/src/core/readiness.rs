@@ -74,7 +74,7 @@ impl Raft {
     pub(super) fn last_applicable(&self) -> LogIndex {
         match (self.has_lost_state, self.is_new_enough()) {
             (true, _) => self.dispatched_index,
-            (false, true) => LogIndex(u64::MAX),
+            (false, true) => self.skip.as_ref().map_or(LogIndex(u64::MAX), |skip| skip.first),
             (false, false) => self.log.last_of_version(self.version),
         }
     }

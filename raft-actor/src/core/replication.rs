@@ -41,6 +41,7 @@ impl Raft {
             Some(transfer) => Err(Some(transfer.to)),
             // This leader transfers leadership as soon as it can (see `readiness.rs`).
             None if !self.can_serve() => Err(None),
+            None if self.skip.is_some() => Err(None),
             None => Ok(()),
         }
     }

@@ -76,7 +76,9 @@ impl Raft {
     /// A snapshot waits for the end of the first layout. Its membership would announce that layout, but the
     /// state machine writes today's.
     fn can_take_snapshot(&self) -> bool {
-        self.snapshots.can_take() && !self.log.is_first_layout_after(self.applied_index)
+        self.snapshots.can_take()
+            && self.skip.is_none()
+            && !self.log.is_first_layout_after(self.applied_index)
     }
 
     fn take_snapshot(&mut self, effect: Effect) {

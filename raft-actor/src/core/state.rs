@@ -65,6 +65,8 @@ pub struct Raft {
     pub(super) version: u32,
     /// Whether the state machine needs a snapshot from the leader before it can apply entries.
     pub(super) has_lost_state: bool,
+    /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
+    pub(super) skip: Option<super::skip::Skip>,
 
     /// The effects of the current step.
     pub(super) effects: Effects,
@@ -340,6 +342,7 @@ impl Raft {
             identity,
             version: 1,
             has_lost_state: false,
+            skip: None,
             effects: Effects::new(),
             outbox: VecDeque::new(),
             reported_role: (Role::Follower, hard_state.term, None),

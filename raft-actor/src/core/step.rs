@@ -94,6 +94,7 @@ impl Raft {
             Input::SnapshotRestored { id } => self.snapshot_restored(id),
             Input::SnapshotRejected { id } => self.snapshot_rejected(id),
             Input::FullSnapshotFailed => self.full_snapshot_failed(),
+            Input::IndexesSkipped { snapshot } => self.indexes_skipped(snapshot),
         }
     }
 
@@ -109,6 +110,9 @@ impl Raft {
         self.continue_change();
         self.record_incarnations();
         self.raise_version();
+        if self.skip.is_some() {
+            self.skip_indexes();
+        }
         self.write_due_time();
         self.update_peers();
         self.leave_if_removed();

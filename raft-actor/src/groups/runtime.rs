@@ -33,6 +33,10 @@ impl Runtime for GroupRuntime {
         self.runtime.now()
     }
 
+    fn unix_time(&self) -> std::time::Duration {
+        self.runtime.unix_time()
+    }
+
     fn timer(&self) -> Box<dyn Timer> {
         self.runtime.timer()
     }

@@ -317,6 +317,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         } else if is_durable {
             raft = raft.with_applied(contained.last.index);
         }
+        raft = raft.with_unix_time(runtime.unix_time());
         check_role::<S>(raft.membership(), id)?;
         self.log_start(&raft);
         let is_alone = reservation.is_none();

@@ -1,13 +1,14 @@
 //! Reads the storage of a node that is not running: to start the node, or to turn it into a new cluster.
 
-use std::io;
+use std::{io, time::Duration};
 
 use super::restore::{Restoration, Stored};
 use crate::{
+    core::first_term,
     entry::{Entries, Entry, LogState, LogWrite, Payload, SnapshotMeta, TermMap},
     error::StartError,
     membership::{Membership, digest},
-    runtime::{Runtime, on_worker},
+    runtime::{Runtime, on_worker, system_unix_time},
     state_machine::{BatchStateMachine, Records, position_in, position_record},
     storage::{LogStorage, SnapshotStorage, StorageError},
     types::{ClusterTime, HardState, LogId, LogIndex, NodeId},
@@ -280,7 +281,8 @@ fn refuse<T>(sentence: String) -> Result<T, StorageError> {
     Err(StorageError::Refused(sentence))
 }
 
-/// Why a cluster could not be recovered from this node. Nothing was changed.
+/// Why a cluster could not be recovered from this node. If the storage failed during the write, the recovery
+/// may have taken effect, and it is safe to repeat. After any other error, nothing was changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
@@ -328,6 +330,7 @@ pub struct ClusterRecovery<'a> {
     log: &'a mut dyn LogStorage,
     state: LogState,
     snapshot: Option<SnapshotMeta>,
+    unix_time: Duration,
 }
 
 impl<'a> ClusterRecovery<'a> {
@@ -347,7 +350,13 @@ impl<'a> ClusterRecovery<'a> {
         if state.is_new() {
             return Err(RecoveryError::Empty);
         }
-        Ok(ClusterRecovery { log, state, snapshot })
+        Ok(ClusterRecovery { log, state, snapshot, unix_time: system_unix_time() })
+    }
+
+    /// Sets the wall-clock time that determines the first term of the new cluster. In a simulation, pass
+    /// [`Runtime::unix_time`]. Default: the system clock.
+    pub fn with_unix_time(self, unix_time: Duration) -> ClusterRecovery<'a> {
+        ClusterRecovery { unix_time, ..self }
     }
 
     /// Returns the term and the vote of the node.
@@ -385,6 +394,7 @@ impl<'a> ClusterRecovery<'a> {
     ///
     /// The change is atomic and durable: after a crash, the storage is either unchanged or complete. After
     /// this call, start the node as usual. The node elects itself, and commits every entry in its log.
+    /// If it has snapshots, it then skips the log indexes that the old cluster may have used.
     ///
     /// # Errors
     ///
@@ -406,7 +416,8 @@ impl<'a> ClusterRecovery<'a> {
         let LogState { incarnation, hard_state, .. } = self.state;
         let after = before.only(node).ok_or(RecoveryError::NotAMember { node })?;
         let next_index = last.index.0.checked_add(1).filter(|index| *index < u64::MAX);
-        let next_term = hard_state.term.max(last.term).next().filter(|term| term.0 < u64::MAX);
+        let next_term =
+            Some(first_term(hard_state.term.max(last.term), self.unix_time)).filter(|term| term.0 < u64::MAX);
         let (Some(_), Some(term)) = (next_index, next_term) else {
             return Err(RecoveryError::Overflow { last });
         };

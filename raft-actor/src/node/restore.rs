@@ -3,6 +3,7 @@
 //! Every initial member stores the backup as its first snapshot, with the new members and a new genesis. Then
 //! it stores the term of the snapshot. From then on, it starts like a node that has received the snapshot
 //! from a leader, and crashed before it could shorten its log. So the normal start completes the rest.
+//! The first leader then skips the terms and indexes of the old cluster (see `core/skip.rs`).
 //!
 //! If the node crashes between these two steps, its log is still empty. It does not start without the backup
 //! then, because a snapshot without a log looks like a lost log.
@@ -11,15 +12,13 @@ use std::path::PathBuf;
 
 use crate::{
     backup::BackupReader,
-    entry::{
-        ENTRIES_SKIPPED, LOWER_HALF, LogState, LogWrite, SnapshotMeta, SnapshotView, TERMS_SKIPPED,
-        genesis_of,
-    },
+    core::TICK,
+    entry::{LOWER_HALF, LogState, LogWrite, SnapshotMeta, SnapshotView, TERMS_SKIPPED, genesis_of},
     error::StartError,
     membership::Membership,
-    runtime::{Runtime, on_worker},
+    runtime::{Runtime, on_worker, sleep},
     storage::{LogStorage, SnapshotStorage},
-    types::{HardState, LogId, LogIndex, Term},
+    types::{HardState, LogId},
 };
 
 /// A backup that a node must restore.
@@ -77,8 +76,12 @@ impl Restoration {
             if let Some(Err(error)) = verified {
                 return Err(failed(format!("{error}; use another backup")));
             }
-            let last = last_of_new_cluster(backup.last).ok_or_else(|| failed("it is damaged".to_owned()))?;
-            let snapshot = first_snapshot(&backup, last, membership?, is_witness);
+            if backup.last.term.0.max(backup.last.index.0) >= u64::MAX / 2 {
+                return Err(failed("it is damaged".to_owned()));
+            }
+            let snapshot = first_snapshot(&backup, membership?, is_witness);
+            // A cluster that was restored a moment ago has the term of the current tick.
+            sleep(runtime, TICK).await;
             let source = file.clone();
             let view: SnapshotView = Box::new(move |writer| match is_witness {
                 true => Ok(()),
@@ -110,27 +113,14 @@ impl Restoration {
     }
 }
 
-/// Returns the position at which the log of the new cluster begins, or `None` if the position in the backup
-/// is impossible.
-fn last_of_new_cluster(last: LogId) -> Option<LogId> {
-    let skip = |number: u64, skipped| number.checked_add(skipped).filter(|number| *number < u64::MAX / 2);
-    let (term, index) = (skip(last.term.0, TERMS_SKIPPED)?, skip(last.index.0, ENTRIES_SKIPPED)?);
-    Some(LogId::new(Term(term), LogIndex(index)))
-}
-
 /// Returns the description of the first snapshot. All initial members of the new cluster have the same one.
-fn first_snapshot(
-    backup: &SnapshotMeta,
-    last: LogId,
-    membership: Membership,
-    is_witness: bool,
-) -> SnapshotMeta {
-    let genesis = genesis_of(backup.id, backup.last) | membership.genesis_of_voters() & LOWER_HALF;
+fn first_snapshot(backup: &SnapshotMeta, membership: Membership, is_witness: bool) -> SnapshotMeta {
+    // Release 9cbe1214 stores the backup at another position. The inverted half keeps such nodes out.
+    let genesis = genesis_of(backup.id, backup.last) | !membership.genesis_of_voters() & LOWER_HALF;
     let membership = membership.with_genesis(genesis).with_format_of(&backup.membership);
     SnapshotMeta {
         membership: Box::new(membership),
-        last,
-        membership_log_id: last,
+        membership_log_id: backup.last,
         without_state: is_witness,
         // A witness has other content.
         id: backup.id.wrapping_add(u64::from(is_witness)),

@@ -19,6 +19,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use crate::types::{GroupId, Time};
@@ -75,6 +76,12 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns the current time.
     fn now(&self) -> Time;
 
+    /// Returns the wall-clock time since 1970. Only the first term of a restored cluster depends on it.
+    /// Default: the system clock.
+    fn unix_time(&self) -> Duration {
+        system_unix_time()
+    }
+
     /// Creates a timer that is not set yet.
     fn timer(&self) -> Box<dyn Timer>;
 
@@ -86,6 +93,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn coalesce(&self) -> bool {
         false
     }
+}
+
+pub(crate) fn system_unix_time() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 /// Forwards all calls to the shared runtime.
@@ -100,6 +111,10 @@ impl<R: Runtime + ?Sized> Runtime for Arc<R> {
 
     fn now(&self) -> Time {
         (**self).now()
+    }
+
+    fn unix_time(&self) -> Duration {
+        (**self).unix_time()
     }
 
     fn timer(&self) -> Box<dyn Timer> {

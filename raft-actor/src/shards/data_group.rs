@@ -296,6 +296,13 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
         Ok(())
     }
 
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        self.slots.values_mut().try_for_each(|slot| match &mut slot.content {
+            Content::Serving(shard) => shard.raise_counters(floor),
+            _ => Ok(()),
+        })
+    }
+
     fn next_deadline(&self) -> Option<ClusterTime> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }

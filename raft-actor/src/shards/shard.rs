@@ -39,6 +39,11 @@ impl<S: Sharded> Shard<S> {
         Ok(single.output)
     }
 
+    pub(super) fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        self.index = self.index.max(LogIndex(floor));
+        self.machine.raise_counters(floor)
+    }
+
     /// Adds the time that has passed in the group.
     pub(super) fn advance(&mut self, group_time: ClusterTime) {
         self.time = self.time.after(group_time.since(self.group_time));

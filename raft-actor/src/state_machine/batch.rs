@@ -149,6 +149,13 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Err("this state machine can't restore snapshots; implement `BatchStateMachine::restore`".into())
     }
 
+    /// See [`StateMachine::raise_counters`]. After a crash, a database can receive the same call again. A state
+    /// machine that wraps another one must forward it.
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        let _ = floor;
+        Ok(())
+    }
+
     /// See [`StateMachine::decode_first_layout`].
     fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
         Self::decode_command(bytes)
@@ -213,9 +220,14 @@ impl<M: StateMachine> BatchStateMachine for M {
             true => self.restore_first_layout(reader)?,
             false => <M as StateMachine>::restore(self, reader)?,
         }
-        if snapshot.is_from_backup() {
+        if snapshot.is_from_backup() || (snapshot.is_backup_before_skip() && !M::REPLACES_START_FROM_BACKUP) {
             self.start_from_backup();
         }
+        Ok(())
+    }
+
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        <M as StateMachine>::raise_counters(self, floor);
         Ok(())
     }
 

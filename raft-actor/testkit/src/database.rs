@@ -106,6 +106,10 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         Ok(())
     }
 
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        self.machine.raise_counters(floor)
+    }
+
     fn next_deadline(&self) -> Option<ClusterTime> {
         self.machine.next_deadline()
     }

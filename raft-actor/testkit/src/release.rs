@@ -46,6 +46,13 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         })
     }
 
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        match self {
+            Release::Previous(machine) => machine.raise_counters(floor),
+            Release::Current(machine) => machine.raise_counters(floor),
+        }
+    }
+
     fn next_deadline(&self) -> Option<ClusterTime> {
         match self {
             Release::Previous(machine) => machine.next_deadline(),

@@ -339,6 +339,11 @@ impl Runtime for SimNode {
         self.shared.executor.lock().local_time(self.shared.number)
     }
 
+    /// Every simulation begins at the start of 2026.
+    fn unix_time(&self) -> Duration {
+        Duration::from_secs(1_767_225_600) + self.shared.executor.lock().now.since(Time(0))
+    }
+
     fn timer(&self) -> Box<dyn Timer> {
         Box::new(SimTimer::new(&self.shared.executor, self.shared.number))
     }
@@ -359,6 +364,10 @@ impl Runtime for SimRuntime {
 
     fn now(&self) -> Time {
         self.main_node.now()
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.main_node.unix_time()
     }
 
     fn timer(&self) -> Box<dyn Timer> {
