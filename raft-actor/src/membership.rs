@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::{LogIndex, NodeId};
 
 mod first_layout;
+mod promotion;
 
 pub(crate) use first_layout::FirstMembership;
 
@@ -20,7 +21,7 @@ pub(crate) use first_layout::FirstMembership;
 const PRIORITY_DEFAULT: u8 = 1;
 
 /// The members of a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     members: BTreeMap<NodeId, Member>,
     /// See [`Membership::genesis`].
@@ -29,6 +30,7 @@ pub struct Membership {
     changed: bool,
     /// See [`Membership::version`]. 0 until it is raised for the first time. Also marks the first layout.
     version: u32,
+    pending: promotion::Pending,
 }
 
 /// A member of a cluster.
@@ -132,9 +134,12 @@ pub enum ChangeError {
     /// What to do: Correct the change. `MembershipError` names the problem.
     #[error(transparent)]
     Invalid(#[from] MembershipError),
-    /// Nothing was changed: the learner is too far behind to become a voter.
+    /// Nothing was changed: the learner is too far behind to become a voter, or still needs a snapshot.
     /// What to do: Wait until it has caught up. The status of the leader shows how far it is behind.
-    #[error("node {node} is {lag} entries behind; it can become a voter when it is at most {lag_max} behind")]
+    #[error(
+        "node {node} is {lag} entries behind; it can become a voter when it {}",
+        if lag > lag_max { format!("is at most {lag_max} behind") } else { "has the snapshot".to_owned() }
+    )]
     Lagging {
         node: NodeId,
         /// The number of entries that the learner does not have.
@@ -409,7 +414,7 @@ impl Membership {
     pub fn only(&self, node: NodeId) -> Option<Membership> {
         let member = Member::new(self.address(node)?.to_owned(), MemberRole::Voter);
         let members = BTreeMap::from([(node, member)]);
-        Some(Membership { members, genesis: 0, changed: true, version: self.version })
+        Some(Membership { members, changed: true, version: self.version, ..Membership::default() })
     }
 
     /// Returns this membership with another [`genesis`](Membership::genesis).
@@ -464,7 +469,7 @@ impl Membership {
     pub fn apply(&self, change: &MembershipChange) -> Result<Membership, MembershipError> {
         let mut after = self.clone();
         let mut named = BTreeSet::new();
-        for step in change.steps() {
+        for step in change.without_requested_promotions().steps() {
             let node = step.node();
             if node == NodeId(0) {
                 return Err(MembershipError::ZeroNodeId);
@@ -474,6 +479,7 @@ impl Membership {
             }
             after.take_step(step)?;
         }
+        after.update_promotions(change);
         let mut after = after.checked()?;
         after.changed |= after != *self;
         Ok(after)

@@ -47,6 +47,7 @@ mod admission;
 mod any;
 mod builder;
 mod leading;
+mod promotion;
 pub mod recovery;
 mod restore;
 pub(crate) mod running_groups;
@@ -524,6 +525,13 @@ impl<S: BatchStateMachine> Node<S> {
     /// After [`ChangeError::Unknown`], the members may have been changed, or may still be changed later.
     /// After any other error, nothing was changed, and the error says why.
     pub async fn change_membership(&self, change: MembershipChange) -> Result<LogId, ChangeError> {
+        if change.requested_promotions().next().is_some() {
+            return self.change_with_promotions(change).await;
+        }
+        self.submit_change(change).await
+    }
+
+    async fn submit_change(&self, change: MembershipChange) -> Result<LogId, ChangeError> {
         let (reply, outcome) = oneshot::channel();
         if self.0.consensus.send_or_return(ToConsensus::ChangeMembership { change, reply }).is_err() {
             return Err(ChangeError::Stopped);
@@ -577,29 +585,37 @@ impl<S: BatchStateMachine> Node<S> {
     /// Adds a node, waits until it has caught up, and makes it a voter.
     ///
     /// This method waits until the new node has caught up, however long that takes, and even if the leader
-    /// changes. If you drop the future, the node remains a learner.
+    /// changes. If you drop the future, the node remains a learner. For a promotion that survives restarts,
+    /// use [`MembershipChange::promote_when_ready`].
     ///
     /// # Errors
     ///
     /// [`ChangeError::Invalid`], [`ChangeError::NoQuorum`] or [`ChangeError::Stopped`]. This method retries
-    /// after any other error.
+    /// after any other error. Once it may have changed the members, it logs the cause of a failure, and
+    /// returns [`ChangeError::Unknown`].
     pub async fn add_voter(&self, node: NodeId, address: impl Into<String>) -> Result<LogId, ChangeError> {
         let address = address.into();
         let change = MembershipChange::new().add_learner(node, address);
-        self.change_when_ready(&change).await?;
-        self.promote_when_ready(node).await
+        self.change_when_ready(&change, false).await?;
+        self.change_when_ready(&MembershipChange::new().promote(node), true).await
     }
 
     /// Makes a learner a voter as soon as it has caught up. Waits for the node, and returns the same errors
     /// as [`Node::add_voter`].
     pub async fn promote_when_ready(&self, node: NodeId) -> Result<LogId, ChangeError> {
-        self.change_when_ready(&MembershipChange::new().promote(node)).await
+        self.change_when_ready(&MembershipChange::new().promote(node), false).await
     }
 
     /// Repeats a change until it succeeds, or until a retry would fail too.
-    async fn change_when_ready(&self, change: &MembershipChange) -> Result<LogId, ChangeError> {
+    async fn change_when_ready(
+        &self,
+        change: &MembershipChange,
+        mut may_have_changed: bool,
+    ) -> Result<LogId, ChangeError> {
         loop {
-            match self.change_membership(change.clone()).await {
+            let outcome = self.change_membership(change.clone()).await;
+            may_have_changed |= outcome == Err(ChangeError::Unknown);
+            match outcome {
                 Err(
                     ChangeError::Lagging { .. }
                     | ChangeError::Unresponsive { .. }
@@ -609,6 +625,10 @@ impl<S: BatchStateMachine> Node<S> {
                     | ChangeError::Unknown,
                 ) if !self.0.consensus.is_closed() => {
                     sleep(&*self.0.runtime, self.0.config.election_timeout_min).await;
+                }
+                Err(error) if may_have_changed => {
+                    tracing::warn!(node = %self.id(), %error, "cannot complete a membership change");
+                    return Err(ChangeError::Unknown);
                 }
                 settled => return settled,
             }

@@ -10,7 +10,6 @@
 use actix_web::web;
 use raft_actor::{
     membership::{MembershipChange, TransferError},
-    node::Node,
     state_machine::BatchStateMachine,
     status::Status,
     types::NodeId,
@@ -87,10 +86,9 @@ pub(super) async fn add<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body
         true => change.add_witness(node, address),
         false => change.add_learner(node, address),
     };
-    api.node.change_membership(change).await?;
-    if !request.is_learner {
-        promote_when_ready(api.node.clone(), node);
-    }
+    api.node
+        .change_membership(if request.is_learner { change } else { change.promote_when_ready(node) })
+        .await?;
     api.answer_change(Some(node)).await
 }
 
@@ -130,18 +128,6 @@ pub(super) async fn transfer_leadership<S: BatchStateMachine>(api: web::Data<Api
         }
         Err(error) => Err(error.into()),
     }
-}
-
-/// Promotes a new member as soon as it has caught up. Returns immediately.
-fn promote_when_ready<S: BatchStateMachine>(node: Node<S>, learner: NodeId) {
-    actix_web::rt::spawn(async move {
-        match node.promote_when_ready(learner).await {
-            Ok(_) => tracing::info!(%learner, "the new member has caught up, and is a voter now"),
-            Err(error) => {
-                tracing::warn!(%learner, %error, "cannot make the new member a voter; it stays a learner")
-            }
-        }
-    });
 }
 
 impl<S: BatchStateMachine> Api<S> {

@@ -210,7 +210,8 @@ impl Raft {
     /// version. Such a membership does not change any quorum, so the next change can start before this one is
     /// committed.
     pub(super) fn has_previous_members(&self) -> bool {
-        self.membership().has_members_of(self.log.previous_membership())
+        let (now, before) = (self.membership(), self.log.previous_membership());
+        now.has_members_of(before) && now.pending_promotions() == before.pending_promotions()
     }
 }
 

@@ -34,7 +34,7 @@ impl Raft {
             Err(reason) => return self.effects.push(Effect::MembershipRefused { id, reason }),
         };
         let (log_id, now) = self.log.membership();
-        if target == *now {
+        if target == *now && target.pending_promotions() == now.pending_promotions() {
             // There is nothing to change. Perhaps an earlier attempt succeeded, but its answer was lost.
             return self.effects.push(Effect::MembershipChanged { id, log_id });
         }
@@ -49,6 +49,24 @@ impl Raft {
         let done_by = (!is_joint).then_some(entry.index);
         if let Some(leadership) = self.leadership_mut() {
             leadership.change = Some(PendingChange { id, done_by });
+        }
+    }
+
+    /// Promotes a learner whose promotion is pending, once it has stored the current membership.
+    pub(super) fn promote_pending(&mut self) {
+        let (log_id, now) = self.log.membership();
+        let Some(leadership) = self.leadership() else { return };
+        if log_id.index > self.commit_index || self.check_can_change().is_err() {
+            return;
+        }
+        let has_caught_up = |node: &&NodeId| {
+            leadership.peers.get(node).is_some_and(|peer| peer.match_index() >= log_id.index)
+                && self.check_can_vote(**node).is_ok()
+        };
+        let mut ready = now.pending_promotions().iter().filter(has_caught_up);
+        if let Some(target) = ready.find_map(|node| self.target(&MembershipChange::new().promote(*node)).ok())
+        {
+            self.append_membership(self.with_known_voters(target).enter_joint(now));
         }
     }
 
@@ -98,6 +116,13 @@ impl Raft {
         let peer = self.leadership().and_then(|leadership| leadership.peers.get(&node));
         let lag = peer.map_or(0, |peer| self.log.last().index.0.saturating_sub(peer.match_index().0));
         let lag_max = self.config.promotion_lag_max;
+        // A snapshot of a few entries can take any time to arrive.
+        let needs_snapshot = |peer: &Progress| {
+            peer.match_index() < self.log.purged().index || peer.readiness.needs_snapshot.is_some()
+        };
+        if peer.is_some_and(needs_snapshot) {
+            return Err(ChangeError::Lagging { node, lag, lag_max });
+        }
         if lag > lag_max { Err(ChangeError::Lagging { node, lag, lag_max }) } else { Ok(()) }
     }
 

@@ -110,6 +110,9 @@ impl Raft {
         self.continue_change();
         self.record_incarnations();
         self.raise_version();
+        if !self.membership().pending_promotions().is_empty() {
+            self.promote_pending();
+        }
         if self.skip.is_some() {
             self.skip_indexes();
         }

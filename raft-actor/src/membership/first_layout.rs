@@ -60,6 +60,7 @@ impl FirstMembership {
             genesis: self.genesis.wrapping_neg(),
             changed: self.changed,
             version: MARK,
+            ..Membership::default()
         })
     }
 }

@@ -2,10 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actix_web::{
-    rt,
-    web::{self, Bytes},
-};
+use actix_web::web::{self, Bytes};
 use raft_actor::{membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, types::NodeId};
 use raft_actor_client::{
     ApiError, Cluster, changes::MembersChange, error::ErrorKind, groups::Overview, status::Members,
@@ -41,11 +38,7 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
 
 /// Makes a change through a node of this process, and returns the new members.
 pub(crate) async fn carry_out(node: &Arc<dyn AnyNode>, request: MembersChange) -> Result<Members, ApiError> {
-    let new_voters: Vec<NodeId> = request.voters.keys().chain(request.witnesses.keys()).copied().collect();
     node.change_membership(steps(request)?).await.map_err(change_error)?;
-    for learner in new_voters {
-        promote_when_ready(node.clone(), learner);
-    }
     Ok(members_after_change(&**node).await)
 }
 
@@ -90,7 +83,8 @@ fn steps(request: MembersChange) -> Result<MembershipChange, ApiError> {
         let message = format!("{wrong:?} is not an address of the form host:port");
         return Err(ApiError::new(ErrorKind::Invalid, message));
     }
-    let mut change = MembershipChange::new();
+    let new_voters = voters.keys().chain(witnesses.keys()).copied();
+    let mut change = new_voters.fold(MembershipChange::new(), MembershipChange::promote_when_ready);
     for (node, address) in voters.into_iter().chain(learners) {
         change = change.add_learner(node, address);
     }
@@ -114,18 +108,6 @@ fn is_address(text: &str) -> bool {
         let is_host = |c: char| c.is_ascii_alphanumeric() || "-._[]:".contains(c);
         !host.is_empty() && host.chars().all(is_host) && port.parse::<u16>().is_ok()
     })
-}
-
-/// Makes a new member a voter as soon as it has caught up. Returns immediately.
-fn promote_when_ready(node: Arc<dyn AnyNode>, learner: NodeId) {
-    rt::spawn(async move {
-        match node.promote_when_ready(learner).await {
-            Ok(_) => tracing::info!(%learner, "the new member has caught up, and is a voter now"),
-            Err(error) => {
-                tracing::warn!(%learner, %error, "cannot make the new member a voter; it stays a learner")
-            }
-        }
-    });
 }
 
 /// Returns the members after a change. Usually waits until this node has applied the change. If it can't

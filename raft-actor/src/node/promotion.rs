@@ -1,0 +1,58 @@
+//! Keeps a requested promotion alive while release 9cbe1214 leads, which neither records nor completes it.
+//! In that case, the promotion lasts only as long as the node that has received the request.
+
+use super::Node;
+use crate::{
+    membership::{ChangeError, MembershipChange, MembershipError},
+    runtime::{Affinity, Runtime as _, sleep},
+    state_machine::BatchStateMachine,
+    types::{LogId, NodeId},
+};
+
+/// The response of an older leader to [`MembershipChange::promote_when_ready`].
+const UNSUPPORTED: Result<LogId, ChangeError> = Err(ChangeError::Invalid(MembershipError::ZeroNodeId));
+
+impl<S: BatchStateMachine> Node<S> {
+    pub(super) async fn change_with_promotions(
+        &self,
+        change: MembershipChange,
+    ) -> Result<LogId, ChangeError> {
+        let outcome = self.submit_change(change.clone()).await;
+        let is_recorded = outcome != UNSUPPORTED;
+        let added = match is_recorded {
+            true => outcome?,
+            false => self.submit_change(change.without_requested_promotions()).await?,
+        };
+        for learner in change.requested_promotions() {
+            let task = self.clone().watch_promotion(learner, added, is_recorded);
+            self.0.runtime.spawn("promotion", Affinity::Group(self.0.group), Box::pin(task));
+        }
+        Ok(added)
+    }
+
+    async fn watch_promotion(self, learner: NodeId, added: LogId, mut is_recorded: bool) {
+        while !self.0.consensus.is_closed() {
+            sleep(&*self.0.runtime, self.0.config.heartbeat_interval).await;
+            let status = self.status().await;
+            if status.commit_index < added.index.max(status.membership_log_id.index) {
+                continue;
+            }
+            if !status.membership.learners().contains(&learner) {
+                return;
+            }
+            // Recording it twice could undo a cancellation. A request for node 0 only probes the leader.
+            let request =
+                MembershipChange::new().promote_when_ready(if is_recorded { NodeId(0) } else { learner });
+            match self.submit_change(request).await {
+                outcome if outcome == UNSUPPORTED => {
+                    is_recorded = false;
+                    // This fails until the learner has caught up.
+                    let _ = self.submit_change(MembershipChange::new().promote(learner)).await;
+                }
+                Ok(_) if is_recorded && !status.membership.pending_promotions().contains(&learner) => return,
+                Ok(_) => is_recorded = true,
+                Err(_) => {}
+            }
+        }
+    }
+}
