@@ -40,9 +40,9 @@ async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
     let keys = web::Data::new(Keys::new(api.clone(), bytes_max, revisions));
     api::compact_automatically(&keys);
     let routes = move |app: &mut web::ServiceConfig| {
-        app.configure(api::key_routes(keys.clone())).configure(api::routes(api.clone()));
+        app.configure(api::key_routes(keys.clone()));
     };
-    Ok(serve_routes(settings, &node, routes).await)
+    Ok(serve_routes(settings, &node, api, routes).await)
 }
 
 /// Runs a witness: a node that votes and keeps the log, but has no store.
@@ -54,9 +54,9 @@ async fn serve_witness(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> 
     let api = api.with_tls(settings.node.tls.is_some()).with_guard(settings.node.admin_guard());
     let api = web::Data::new(api);
     let routes = move |app: &mut web::ServiceConfig| {
-        app.configure(api::witness_routes).configure(api::routes(api.clone()));
+        app.configure(api::witness_routes);
     };
-    Ok(serve_routes(settings, &node, routes).await)
+    Ok(serve_routes(settings, &node, api, routes).await)
 }
 
 /// Starts a node that stores its log and its snapshots in files, and reaches the other nodes over HTTP.
@@ -82,14 +82,18 @@ async fn start<S: BatchStateMachine>(
     Ok(node)
 }
 
-/// Serves `routes` and the routes for operators, until the node stops.
+/// Serves `routes`, those of `api` and those for operators, until the node stops.
 async fn serve_routes<S: BatchStateMachine>(
     settings: &Settings,
     node: &Node<S>,
+    api: web::Data<Api<S>>,
     routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
 ) -> ExitCode {
     let endpoint = Endpoint::new(settings.node.cluster_id, node.id(), node.inbox());
     let admin = Admin::new(node, &endpoint).with_guard(settings.node.admin_guard());
-    let all_routes = move |app: &mut web::ServiceConfig| routes(app.configure(admin.routes()));
+    api.discover_client_addresses(&admin, &settings.node);
+    let all_routes = move |app: &mut web::ServiceConfig| {
+        app.configure(admin.routes()).configure(&routes).configure(api::routes(api.clone()));
+    };
     run(node, &endpoint, &settings.node, all_routes).await
 }

@@ -66,7 +66,9 @@ fn revisions_skip_ahead_once_after_a_restore() {
     let revision = |cluster: &Cluster, node| {
         cluster.post(node, "/v3/kv/range", &json!({ "key": "YQ==" })).1["header"]["revision"].clone()
     };
-    assert_eq!(revision(&cluster, 1), "1000000002");
+    let first: u64 = revision(&cluster, 1).as_str().unwrap().parse().unwrap();
+    assert!(first > 1_000_000_000);
+    let next = (first + 1).to_string();
     let (_, old) = cluster.post(1, "/v3/kv/range", &json!({ "key": "YQ==", "revision": 3 }));
     assert_eq!(old["message"], "etcdserver: mvcc: required revision has been compacted");
     assert_eq!(cluster.put(1, "a", "2").0, 200);
@@ -74,9 +76,32 @@ fn revisions_skip_ahead_once_after_a_restore() {
     cluster.flags.truncate(2);
     cluster.start(2);
     raftctl(&cluster.address(1), &["member", "add", "2", &cluster.address(2)]);
-    assert_eq!(revision(&cluster, 2), "1000000003", "a new node receives the backup from the leader");
+    assert_eq!(revision(&cluster, 2), next, "a new node receives the backup from the leader");
     assert_eq!(cluster.post(1, "/raft/v1/snapshot", &json!({})).0, 200);
     cluster.restart();
     let leader = cluster.wait_for_leader(TIMEOUT);
-    assert_eq!(revision(&cluster, leader), "1000000003", "a later snapshot skips no revisions");
+    assert_eq!(revision(&cluster, leader), next, "a later snapshot skips no revisions");
+}
+
+#[test]
+fn the_same_restore_never_repeats_a_revision_or_a_session() {
+    let mut cluster = Cluster::started(PROGRAM, 1);
+    let file = cluster.data(1).with_file_name("store.backup");
+    let path = file.to_str().expect("the path is text");
+    let mut last = [0; 2];
+    for round in 0..5 {
+        let revision = cluster.put(1, "a", "1").1["header"]["revision"].clone();
+        let session = cluster.post(1, "/raft/session", &json!({})).1["session"].clone();
+        let ids = [revision, session].map(|id| id.to_string().replace('"', "").parse::<u64>().unwrap());
+        assert!(ids.iter().zip(last).all(|(id, last)| (last + 1..1 << 53).contains(id)), "{ids:?}, {last:?}");
+        last = ids;
+        if round % 2 == 0 {
+            raftctl(&cluster.address(1), &["backup", "save", path]);
+        }
+        cluster.kill(1);
+        fs::remove_dir_all(cluster.data(1)).expect("the data can be deleted");
+        cluster.flags = ["--restore", path].map(str::to_owned).to_vec();
+        cluster.start(1);
+        cluster.wait_for_leader(TIMEOUT);
+    }
 }

@@ -17,6 +17,7 @@ mod leases;
 #[cfg(feature = "long-tests")]
 mod long;
 mod lost_disk;
+mod member_changes;
 mod membership;
 mod mistakes;
 mod operate;

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Starts `first` nodes, and `joining` more that wait until they are added.
-fn start(first: usize, joining: usize, groups: u32) -> Cluster {
+pub(crate) fn start(first: usize, joining: usize, groups: u32) -> Cluster {
     let mut cluster = Cluster::new(PROGRAM, first + joining);
     (cluster.subcommand, cluster.first_members) = ("serve-sharded", first);
     let flags = format!("--groups {groups} --shards 32 --snapshot-entries 200 --segment-bytes 262144");
@@ -220,4 +220,22 @@ fn nothing_is_lost_repeated_or_stale_while_groups_are_replaced_and_nodes_are_kil
         |group: u64| cluster.nodes().any(|node| cluster.data(node).join(format!("group{group}")).exists());
     wait_until(Duration::from_secs(30), "the deletion of a former group", || !exists(rounds));
     assert!(exists(rounds + 1));
+}
+
+#[test]
+fn a_recovered_data_group_skips_revisions_and_session_ids() {
+    let mut cluster = start(1, 0, 1);
+    let put = r#"write {"put":{"key":"k","value":"v"}}"#;
+    repeat(&cluster, put);
+    cluster.kill(1);
+    let directory = cluster.data(1).join("group1");
+    rt::System::new().block_on(raft_storage_file::survivor::recover(&directory, true)).unwrap();
+    cluster.start(1);
+    let written: Value = serde_json::from_str(&repeat(&cluster, put)).unwrap();
+    let open = cluster.agent.post(format!("http://{}/raft/v1/session", cluster.address(1)));
+    let opened: Value =
+        open.header("raft-shard", "0").send_json(json!({})).unwrap().body_mut().read_json().unwrap();
+    for id in [&written["revision"], &opened["session"]] {
+        assert!(id.as_u64() > Some(1_000_000_000), "{written} {opened}");
+    }
 }

@@ -18,6 +18,7 @@ use actix_web::{
 };
 use raft_actor::{
     Consistency, ReadError, WriteError,
+    error::SessionError,
     node::Node,
     sessions::{SessionCommand, SessionOutput, Sessions},
     state_machine::{BatchStateMachine, Queries, check_command},
@@ -25,7 +26,7 @@ use raft_actor::{
 };
 use raft_actor_client::{
     ApiError,
-    error::ErrorKind,
+    error::{Done, ErrorKind},
     requests::{
         CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, OpenSession, OpenedSession,
         QUERY_PATH, SESSION_PATH, WRITE_PATH,
@@ -147,7 +148,7 @@ pub async fn submit<S: BatchStateMachine>(
     command: S::Command,
 ) -> Result<S::Output, Failure> {
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    output_of(node.write(session.command(checked::<S>(command)?)).await?)
+    output_of(request, node.write(session.command(checked::<S>(command)?)).await?)
 }
 
 /// Rejects a command that cannot be encoded and decoded. A follower would reject it without the reason.
@@ -202,9 +203,16 @@ fn open_command<C>(OpenSession { name, client, limits }: OpenSession) -> Session
     }
 }
 
-fn output_of<O>(output: SessionOutput<O>) -> Result<O, Failure> {
+fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Failure> {
     match output {
         SessionOutput::Output(output) => Ok(output),
+        // The Rust client tracks its own attempts. In release 9cbe1214, it recognizes these errors only with
+        // `no`, and would otherwise never replace an expired session.
+        SessionOutput::Refused(error @ (SessionError::SessionExpired | SessionError::Forgotten))
+            if matches!(Format::of(request), Ok(Format::Postcard)) =>
+        {
+            Err(ApiError { done: Done::No, ..error.into() }.into())
+        }
         other => Err(unexpected(other)),
     }
 }

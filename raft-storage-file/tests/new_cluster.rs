@@ -1,6 +1,6 @@
 //! Creates a new cluster from the only surviving node, and cuts the power after calls to the disk.
 
-use std::{io::ErrorKind, sync::Arc};
+use std::{io::ErrorKind, sync::Arc, time::Duration};
 
 use raft_actor::{
     entry::{Entry, LogState, Payload},
@@ -15,6 +15,9 @@ use raft_storage_file::{
 };
 
 use crate::support::{FOLDER, IDENTITY, append, block_on, command, options, some_below, vote};
+
+/// The start of 2026.
+const NOW: Duration = Duration::from_secs(1_767_225_600);
 
 /// Opens the log, but does not read it.
 fn open(disk: &SimulatedDisk) -> Result<FileLog, StorageError> {
@@ -40,7 +43,9 @@ fn lost_cluster() -> SimulatedDisk {
 
 fn recover(disk: &SimulatedDisk) -> Result<(LogId, Membership), RecoveryError> {
     let mut log = open(disk)?;
-    block_on(async { ClusterRecovery::inspect(&mut log, None).await?.force_new_cluster(NodeId(3)).await })
+    block_on(async {
+        ClusterRecovery::inspect(&mut log, None).await?.with_unix_time(NOW).force_new_cluster(NodeId(3)).await
+    })
 }
 
 fn state(disk: &SimulatedDisk) -> LogState {
@@ -52,10 +57,13 @@ fn the_new_members_follow_the_old_entries_in_a_new_term() {
     let disk = lost_cluster();
     let before = state(&disk);
     let (log_id, membership) = recover(&disk).unwrap();
-    assert_eq!(log_id, LogId::new(Term(5), LogIndex(3)));
+    assert_eq!(log_id, LogId::new(Term(315_360_000), LogIndex(3)));
     let after = state(&disk);
     assert_eq!(after.last(), log_id);
-    assert_eq!(after.hard_state, HardState { term: Term(5), voted_for: Some(NodeId(3)), fence: None });
+    assert_eq!(
+        after.hard_state,
+        HardState { term: Term(315_360_000), voted_for: Some(NodeId(3)), fence: None }
+    );
     assert_eq!(after.tail[..2], before.tail[..]);
     assert_eq!(after.memberships.last(), Some(&(log_id, membership.clone())));
     assert_eq!(membership.nodes().collect::<Vec<_>>(), [NodeId(3)]);

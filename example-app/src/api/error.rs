@@ -28,6 +28,11 @@ impl ApiError {
         ApiError { status, code, text: text.into(), is_unknown: false }
     }
 
+    /// Converts an error that occurs when the request may already have changed something.
+    pub(super) fn maybe_done(error: impl Into<ApiError>) -> ApiError {
+        ApiError { is_unknown: true, ..error.into() }
+    }
+
     /// The request is invalid.
     pub(crate) fn invalid(text: impl Into<String>) -> ApiError {
         ApiError::new(StatusCode::BAD_REQUEST, 3, text)
@@ -55,7 +60,7 @@ impl ApiError {
 
     /// There is a bug in this service.
     pub(super) fn internal(text: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, 13, text)
+        ApiError::maybe_done(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, 13, text))
     }
 
     fn no_leader() -> ApiError {
@@ -159,7 +164,8 @@ impl From<SessionError> for ApiError {
                 "etcdserver: sequence is too far ahead; wait for earlier writes",
             ),
         };
-        ApiError::new(status, code, text)
+        let is_unknown = !matches!(error, SessionError::TooManySessions | SessionError::TooFarAhead);
+        ApiError { is_unknown, ..ApiError::new(status, code, text) }
     }
 }
 
@@ -208,8 +214,10 @@ impl From<TransferError> for ApiError {
             TransferError::NotAVoter(_) | TransferError::Witness(_) | TransferError::PriorityZero(_) => {
                 ApiError::precondition("etcdserver: bad leader transferee")
             }
-            TransferError::Stopped => ApiError::stopped(),
-            // No leader responds, or the new leader was not elected in time.
+            TransferError::Stopped => ApiError::maybe_done(ApiError::stopped()),
+            TransferError::TimedOut(_) => {
+                ApiError::maybe_done(ApiError::unavailable(format!("etcdserver: {error}")))
+            }
             _ => ApiError::unavailable(format!("etcdserver: leadership was not transferred: {error}")),
         }
     }

@@ -69,8 +69,11 @@ pub(super) async fn txn(keys: web::Data<Keys>, http: HttpRequest, body: Body) ->
 /// Answers when this node has deleted the old versions, regardless of `physical`.
 pub(super) async fn compaction(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let compact: Compact = body.decode()?;
-    compact_before(keys.node(), compact.revision).await?;
-    keys.write(&http, Command::Compact(compact)).await
+    SessionHeaders::read(http.headers()).map_err(ApiError::invalid)?;
+    // A large compaction takes several writes, so any of them can fail after the first has succeeded.
+    let has_begun = compact_before(keys.node(), compact.revision).await.map_err(ApiError::maybe_done)?;
+    let answer = keys.write(&http, Command::Compact(compact)).await;
+    if has_begun { answer.map_err(ApiError::maybe_done) } else { answer }
 }
 
 impl Keys {
@@ -100,9 +103,11 @@ impl Keys {
         command.check()?;
         self.check_space(&command).await?;
         match self.api.unless_rejected(self.node().write(session.command(command))).await? {
-            SessionOutput::Output(Response { revision, result }) => {
-                self.outgoing.send_applied(self.api.header(revision), result?).await
-            }
+            SessionOutput::Output(Response { revision, result }) => self
+                .outgoing
+                .send_applied(self.api.header(revision), result?)
+                .await
+                .map_err(ApiError::maybe_done),
             SessionOutput::Refused(error) => Err(error.into()),
             // Cannot happen: the state machine returns an output of the matching kind for each command.
             _ => Err(ApiError::internal("the store returned no answer to a command")),

@@ -46,7 +46,9 @@ pub(super) async fn revoke(keys: web::Data<Keys>, http: HttpRequest, body: Body)
 pub(super) async fn keep_alive(keys: web::Data<Keys>, body: Body) -> Answer {
     let mut lines = Vec::new();
     for request in body.decode_all::<LeaseRequest>()? {
-        let Response { revision, result } = keys.api.unless_rejected(keys.renew(request)).await?;
+        // An error can follow other renewals, or an attempt with an unknown outcome.
+        let renewed = keys.api.unless_rejected(keys.renew(request)).await;
+        let Response { revision, result } = renewed.map_err(ApiError::maybe_done)?;
         let line = response::message(keys.api.header(revision), &result?) + "\n";
         lines.push(Ok::<_, Infallible>(web::Bytes::from(line)));
     }

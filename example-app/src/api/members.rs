@@ -7,6 +7,8 @@
 //! A new node gets a vote only after it has caught up. If it is added as a voter, it starts as a learner and
 //! is promoted automatically.
 
+use std::collections::BTreeMap;
+
 use actix_web::web;
 use raft_actor::{
     membership::{MembershipChange, TransferError},
@@ -14,6 +16,8 @@ use raft_actor::{
     status::Status,
     types::NodeId,
 };
+use raft_actor_admin::{Admin, ClientAddress};
+use raft_net_http::settings::Settings;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -73,12 +77,12 @@ pub(super) async fn list<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Bod
 pub(super) async fn add<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let request: MemberBody = body.decode()?;
     let address = request.address()?;
-    let members = api.members_now().await?.membership;
-    if members.addresses().values().any(|taken| *taken == address) {
+    let members = peer_addresses(&api.members_now().await?);
+    if members.values().any(|taken| *taken == address) {
         return Err(ApiError::peer_urls_exist());
     }
     let node = match request.node()? {
-        NodeId(0) => NodeId(members.nodes().last().map_or(1, |last| last.0.saturating_add(1))),
+        NodeId(0) => NodeId(members.keys().last().map_or(1, |last| last.0.saturating_add(1))),
         node => node,
     };
     let change = MembershipChange::new();
@@ -110,8 +114,8 @@ pub(super) async fn remove<S: BatchStateMachine>(api: web::Data<Api<S>>, body: B
 pub(super) async fn update<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let request: MemberBody = body.decode()?;
     let (node, address) = (request.node()?, request.address()?);
-    let members = api.members_now().await?.membership;
-    if members.addresses().iter().any(|(member, taken)| *taken == address && *member != node) {
+    let members = peer_addresses(&api.members_now().await?);
+    if members.iter().any(|(member, taken)| *taken == address && *member != node) {
         return Err(ApiError::peer_urls_exist());
     }
     api.node.change_membership(MembershipChange::new().set_address(node, address)).await?;
@@ -124,13 +128,37 @@ pub(super) async fn transfer_leadership<S: BatchStateMachine>(api: web::Data<Api
     let target = target.map_err(|_| ApiError::invalid("etcdserver: targetID must not be negative"))?;
     match api.node.transfer_leadership((target > 0).then_some(NodeId(target))).await {
         Ok(_) | Err(TransferError::AlreadyLeader(_)) => {
-            Ok(api.answer(api.summary().await?.revision, json!({})))
+            let summary = api.summary().await.map_err(ApiError::maybe_done)?;
+            Ok(api.answer(summary.revision, json!({})))
         }
         Err(error) => Err(error.into()),
     }
 }
 
+/// Returns the peer address that is in use for each member.
+fn peer_addresses(status: &Status) -> BTreeMap<NodeId, String> {
+    let in_use = |(node, listed)| (node, status.addresses.get(&node).cloned().unwrap_or(listed));
+    status.membership.addresses().into_iter().map(in_use).collect()
+}
+
 impl<S: BatchStateMachine> Api<S> {
+    /// Lets each member report its own address for `clientURLs`. Without this call, a member that is missing
+    /// in the `client_addresses` of [`Api::new`] must serve clients at its peer address.
+    pub fn discover_client_addresses(&self, admin: &Admin, settings: &Settings) {
+        let separate = settings.peer_address.as_ref().map(|_| &settings.address);
+        let own = settings.client_addresses.get(&settings.node_id).or(separate);
+        let own = own.cloned().map_or(ClientAddress::SameAsPeer, ClientAddress::At);
+        self.discovery.get_or_init(|| admin.clone().with_client_address(own));
+    }
+
+    async fn client_addresses(&self, peers: &BTreeMap<NodeId, String>) -> BTreeMap<NodeId, String> {
+        let configured = self.client_addresses.clone();
+        match self.discovery.get() {
+            Some(admin) => configured.into_iter().chain(admin.client_addresses(peers).await).collect(),
+            None => peers.clone().into_iter().chain(configured).collect(),
+        }
+    }
+
     /// Waits until this node has applied all membership changes acknowledged before this call. Then returns
     /// its status. If this node is not a member, it cannot get newer information, so this method returns the
     /// current status at once.
@@ -146,19 +174,20 @@ impl<S: BatchStateMachine> Api<S> {
     async fn answer_change(&self, added: Option<NodeId>) -> Answer {
         // The change has succeeded. If this node cannot catch up, it returns the members that it knows.
         let _ = self.members_now().await;
-        self.answer_members(added).await
+        self.answer_members(added).await.map_err(ApiError::maybe_done)
     }
 
     async fn answer_members(&self, added: Option<NodeId>) -> Answer {
-        let members = self.node.status().await.membership;
+        let status = self.node.status().await;
+        let (members, peers) = (&status.membership, peer_addresses(&status));
+        let clients = self.client_addresses(&peers).await;
+        let urls = |address: &String| [format!("{}://{address}", self.scheme)];
         let member = |node: NodeId| {
-            let peer = members.address(node).unwrap_or_default();
-            let client = self.client_addresses.get(&node).map_or(peer, String::as_str);
             without_defaults(json!({
                 "ID": node.0.to_string(),
                 "name": format!("node{node}"),
-                "peerURLs": [format!("{}://{peer}", self.scheme)],
-                "clientURLs": (!members.is_witness(node)).then(|| [format!("{}://{client}", self.scheme)]),
+                "peerURLs": peers.get(&node).map(urls),
+                "clientURLs": clients.get(&node).filter(|_| !members.is_witness(node)).map(urls),
                 "isLearner": members.learners().contains(&node),
                 "isWitness": members.is_witness(node),
                 "priority": members.priorities().get(&node),

@@ -65,6 +65,8 @@ pub struct Api<S: BatchStateMachine> {
     pub(crate) node: Node<S>,
     pub(crate) cluster_id: ClusterId,
     client_addresses: BTreeMap<NodeId, String>,
+    /// Asks the members for their client addresses.
+    discovery: std::sync::OnceLock<raft_actor_admin::Admin>,
     summary: fn(&S) -> Summary,
     /// The scheme in the URLs of the members: `http` or `https`.
     scheme: &'static str,
@@ -92,6 +94,7 @@ impl<S: BatchStateMachine> Api<S> {
             node,
             cluster_id,
             client_addresses,
+            discovery: Default::default(),
             summary,
             scheme: "http",
             guard: RequestGuard::local(),
@@ -131,7 +134,8 @@ impl<S: BatchStateMachine> Api<S> {
             }
             return answer;
         }
-        self.check_rejected().await?;
+        // The request is already on its way.
+        self.check_rejected().await.map_err(ApiError::maybe_done)?;
         answer.await.map_err(E::into)
     }
 

@@ -63,12 +63,14 @@ async fn compact(node: &Node<Sessions<Store>>, revision: i64) -> Result<(), Writ
 
 /// Compacts up to a revision shortly before `revision`, in several commands. Other writes can run between
 /// them. After this, compacting at `revision` itself takes only some milliseconds.
-pub(super) async fn compact_before(node: &Node<Sessions<Store>>, revision: i64) -> Result<(), WriteError> {
+/// Returns whether there were any steps.
+pub(super) async fn compact_before(node: &Node<Sessions<Store>>, revision: i64) -> Result<bool, WriteError> {
     let steps = move |store: &Sessions<Store>| store.machine().compaction_steps(revision);
-    for revision in node.read_with(Consistency::Local, steps).await.unwrap_or_default() {
+    let steps = node.read_with(Consistency::Local, steps).await.unwrap_or_default();
+    for &revision in &steps {
         write(node, Command::Compact(Compact { revision })).await?;
     }
-    Ok(())
+    Ok(!steps.is_empty())
 }
 
 /// Ignores the output of the command, because another node or a client may have done the same already.

@@ -278,3 +278,49 @@ fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     });
     assert!(first == second && first == third, "all nodes have the same data");
 }
+
+#[test]
+fn a_promotion_works_with_either_release_as_the_leader() {
+    let mut cluster = Cluster::growing(Release::Old.program(), 1, 3);
+    let add = |cluster: &Cluster, node: usize| {
+        let change = json!({ "voters": { node.to_string(): cluster.address(node) } });
+        wait_until(TIMEOUT, "the change", || cluster.post(2, "/raft/v1/members", &change).0 == 200);
+    };
+    let voters = |cluster: &Cluster| cluster.status(1).map_or(0, |status| status.members.voters.len());
+    cluster.program = Release::New.program();
+    cluster.start(2);
+    repeat(&cluster, &format!("member add 2 {}", cluster.address(2)));
+    add(&cluster, 3);
+    cluster.start(3);
+    wait_until(TIMEOUT, "the old leader to promote node 3", || voters(&cluster) == 3);
+    repeat(&cluster, "leader move 2");
+    add(&cluster, 4);
+    // The old release reads the pending promotion from messages, and from the files of the new release.
+    cluster.wait_until_caught_up(3, TIMEOUT);
+    cluster.kill(3);
+    cluster.program = Release::Old.program();
+    cluster.start(3);
+    cluster.wait_until_caught_up(3, TIMEOUT);
+    assert_eq!(cluster.status(3).unwrap().members.learners.len(), 1);
+    repeat(&cluster, "leader move 3");
+    cluster.start(4);
+    wait_until(TIMEOUT, "the promotion of node 4", || voters(&cluster) == 4);
+}
+
+#[test]
+fn a_restored_cluster_starts_with_the_other_release() {
+    for (restores, continues) in [(Release::Old, Release::New), (Release::New, Release::Old)] {
+        let mut cluster = Cluster::started(restores.program(), 1);
+        let file = cluster.data(1).with_file_name("store.backup");
+        repeat(&cluster, &format!("backup save {}", file.display()));
+        cluster.kill(1);
+        fs::remove_dir_all(cluster.data(1)).unwrap();
+        cluster.flags = vec![format!("--restore={}", file.display())];
+        let revisions = [restores, continues].map(|release| {
+            cluster.program = release.program();
+            cluster.restart();
+            cluster.put(1, "a", "1").1["header"]["revision"].as_str().unwrap().parse::<u64>().unwrap()
+        });
+        assert!(revisions[0] > 1_000_000_000 && revisions[1] == revisions[0] + 1, "{revisions:?}");
+    }
+}

@@ -150,7 +150,8 @@ impl<S: BatchStateMachine> Producer<S> {
     ///   [`SessionLimits::answers_max`](crate::sessions::SessionLimits::answers_max) writes with higher
     ///   numbers, and no longer knows whether it has applied this one.
     /// * [`ClientError::SessionExpired`]: another client with the same name has opened the session, or the
-    ///   session was not used for too long.
+    ///   session was not used for too long. This call applied nothing, but an earlier call with the same
+    ///   number may have.
     /// * After any other error, you can repeat the write.
     pub async fn write_as(&self, sequence: u64, command: S::Command) -> Result<S::Output, ClientError>
     where

@@ -107,7 +107,8 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
-        self.machine.raise_counters(floor)
+        self.machine.raise_counters(floor);
+        Ok(())
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {

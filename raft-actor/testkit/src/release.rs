@@ -46,7 +46,7 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         })
     }
 
-    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+    fn raise_counters(&mut self, floor: u64) {
         match self {
             Release::Previous(machine) => machine.raise_counters(floor),
             Release::Current(machine) => machine.raise_counters(floor),

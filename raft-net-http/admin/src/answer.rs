@@ -5,7 +5,7 @@ use raft_actor::{
     error::SnapshotError,
     membership::{ChangeError, TransferError},
 };
-use raft_actor_client::error::{ApiError, ErrorKind};
+use raft_actor_client::error::{ApiError, Done, ErrorKind};
 pub(crate) use raft_net_http::api::Failure;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -56,7 +56,13 @@ pub(crate) fn transfer_error(error: TransferError) -> ApiError {
         _ => ErrorKind::Conflict,
     };
     let leader = if let TransferError::NotLeader { leader } = error { leader } else { None };
-    ApiError::new(kind, error.to_string()).with_leader(leader)
+    // The successor may already have been told to start its election.
+    let done = if matches!(error, TransferError::TimedOut(_) | TransferError::Stopped) {
+        Done::Maybe
+    } else {
+        Done::No
+    };
+    ApiError { done, ..ApiError::new(kind, error.to_string()).with_leader(leader) }
 }
 
 pub(crate) fn snapshot_error(error: &SnapshotError) -> ApiError {

@@ -2,6 +2,7 @@
 
 mod answer;
 mod backup;
+mod client_addresses;
 mod cluster;
 mod events;
 mod faults;
@@ -26,6 +27,7 @@ use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine};
 use raft_net_http::{Endpoint, RequestGuard};
 use tokio::sync::Semaphore;
 
+pub use self::client_addresses::ClientAddress;
 use self::{
     backup::{BACKUPS_MAX, LastBackup},
     events::LISTENERS_MAX,
@@ -50,6 +52,7 @@ struct Shared {
     /// Limits the number of backups that are sent at the same time.
     backups: Arc<Semaphore>,
     last_backup: LastBackup,
+    client_addresses: tokio::sync::Mutex<client_addresses::Reported>,
 }
 
 impl Admin {
@@ -79,6 +82,7 @@ impl Admin {
             readiness: Readiness::default(),
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
             last_backup: LastBackup::default(),
+            client_addresses: Default::default(),
         };
         Admin { shared: web::Data::new(shared), guard: RequestGuard::local() }
     }

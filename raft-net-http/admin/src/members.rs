@@ -4,9 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use actix_web::web::{self, Bytes};
 use raft_actor::{membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, types::NodeId};
-use raft_actor_client::{
-    ApiError, Cluster, changes::MembersChange, error::ErrorKind, groups::Overview, status::Members,
-};
+use raft_actor_client::{ApiError, Cluster, changes::MembersChange, error::ErrorKind, status::Members};
 
 use crate::{
     answer::{Answer, Failure, change_error, parse},
@@ -22,8 +20,9 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
     let takes_votes = !request.remove.is_empty() || !request.demote.is_empty();
     if takes_votes && !request.force {
         check_voters(&target.cluster().await?, &request)?;
-        if target.shared.process.is_sharded() && target.group == Some(MAP_GROUP) {
-            check_data_groups(&target.shared.overview().await, &request.remove)?;
+        if target.shared.process.is_sharded() && target.group == Some(MAP_GROUP) && !request.remove.is_empty()
+        {
+            check_data_groups(&target, &request.remove).await?;
         }
     }
     let member = target.member().await?;
@@ -31,14 +30,14 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
         return Ok(web::Json(carry_out(&target.local()?.node, request).await?));
     }
     // A question must be ASCII text, so check the addresses before sending them.
-    steps(request.clone())?;
+    MembershipChange::try_from(request.clone())?;
     let question = Question::ChangeMembers(Box::new(request));
     Ok(web::Json(target.ask(member.id, &member.members, question, CHANGE_TIMEOUT).await?))
 }
 
 /// Makes a change through a node of this process, and returns the new members.
 pub(crate) async fn carry_out(node: &Arc<dyn AnyNode>, request: MembersChange) -> Result<Members, ApiError> {
-    node.change_membership(steps(request)?).await.map_err(change_error)?;
+    node.change_membership(MembershipChange::try_from(request)?).await.map_err(change_error)?;
     Ok(members_after_change(&**node).await)
 }
 
@@ -65,49 +64,26 @@ fn check_voters(cluster: &Cluster, change: &MembersChange) -> Result<(), Failure
 
 /// Returns an error if one of these nodes still runs a data group. The other nodes can reach its shards only
 /// while it is in the group of the shard map.
-fn check_data_groups(overview: &Overview, removed: &[NodeId]) -> Result<(), ApiError> {
-    for (id, group) in overview.groups.iter().filter(|(id, _)| **id != MAP_GROUP) {
+async fn check_data_groups(target: &Target, removed: &[NodeId]) -> Result<(), ApiError> {
+    target.local()?.node.catch_up().await?;
+    let overview = target.shared.overview().await;
+    let map = target.shared.process.groups().and_then(|groups| groups.data_groups()).unwrap_or_default();
+    if map.is_empty() {
+        let message = "this node has no shard map yet; try again in a moment";
+        return Err(ApiError::new(ErrorKind::Unavailable, message));
+    }
+    for id in map {
+        let Some(group) = overview.groups.get(&id).filter(|group| group.leader.is_some()) else {
+            let message =
+                format!("data group {id} has no leader, and may still need the node; start it first");
+            return Err(ApiError::new(ErrorKind::Conflict, message));
+        };
         if let Some(node) = removed.iter().find(|node| group.members.addresses.contains_key(node)) {
             let message = format!("node {node} is still a member of data group {id}; remove it there first");
             return Err(ApiError::new(ErrorKind::Conflict, message));
         }
     }
     Ok(())
-}
-
-fn steps(request: MembersChange) -> Result<MembershipChange, ApiError> {
-    let MembersChange { voters, witnesses, learners, promote, demote, remove, addresses, priorities, .. } =
-        request;
-    let all = [&voters, &witnesses, &learners, &addresses];
-    if let Some(wrong) = all.into_iter().flat_map(|nodes| nodes.values()).find(|text| !is_address(text)) {
-        let message = format!("{wrong:?} is not an address of the form host:port");
-        return Err(ApiError::new(ErrorKind::Invalid, message));
-    }
-    let new_voters = voters.keys().chain(witnesses.keys()).copied();
-    let mut change = new_voters.fold(MembershipChange::new(), MembershipChange::promote_when_ready);
-    for (node, address) in voters.into_iter().chain(learners) {
-        change = change.add_learner(node, address);
-    }
-    for (node, address) in witnesses {
-        change = change.add_witness(node, address);
-    }
-    for (node, address) in addresses {
-        change = change.set_address(node, address);
-    }
-    for (node, priority) in priorities {
-        change = change.set_priority(node, priority);
-    }
-    change = promote.into_iter().fold(change, MembershipChange::promote);
-    change = demote.into_iter().fold(change, MembershipChange::demote);
-    Ok(remove.into_iter().fold(change, MembershipChange::remove))
-}
-
-fn is_address(text: &str) -> bool {
-    let parts = text.rsplit_once(':');
-    parts.is_some_and(|(host, port)| {
-        let is_host = |c: char| c.is_ascii_alphanumeric() || "-._[]:".contains(c);
-        !host.is_empty() && host.chars().all(is_host) && port.parse::<u16>().is_ok()
-    })
 }
 
 /// Returns the members after a change. Usually waits until this node has applied the change. If it can't

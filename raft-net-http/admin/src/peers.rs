@@ -36,6 +36,8 @@ pub(crate) enum Question {
     TransferLeadership { to: Option<NodeId> },
     /// The answer is a [`SnapshotTaken`](raft_actor_client::changes::SnapshotTaken).
     TakeSnapshot,
+    /// The answer is an optional [`ClientAddress`](crate::ClientAddress).
+    ClientAddress,
     /// Stops the node, if it belongs to a cluster for development.
     Fault(FaultKind),
     /// The answers are server-sent events.
@@ -97,6 +99,7 @@ async fn answer(
         Question::Status => json(&Ok::<_, ApiError>(local?.status().await)),
         Question::TransferLeadership { to } => json(&local?.transfer_leadership(to).await),
         Question::Fault(kind) => json(&faults::stop_this_process(kind)),
+        Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),
         Question::TakeSnapshot => json(&local?.take_snapshot().await),
         Question::ChangeMembers(change) => json(&members::carry_out(&local?.node, *change).await),
         Question::Events(selection) => {

@@ -32,11 +32,18 @@ pub(crate) struct Process {
     pub(crate) cluster_id: ClusterId,
     histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
     recording: Once,
+    pub(crate) client_address: std::sync::OnceLock<crate::ClientAddress>,
 }
 
 impl Process {
     pub(crate) fn new(nodes: Nodes, cluster_id: ClusterId) -> Process {
-        Process { nodes, cluster_id, histories: Mutex::default(), recording: Once::new() }
+        Process {
+            nodes,
+            cluster_id,
+            histories: Mutex::default(),
+            recording: Once::new(),
+            client_address: Default::default(),
+        }
     }
 
     pub(crate) fn id(&self) -> NodeId {

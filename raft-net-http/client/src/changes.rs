@@ -2,8 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::types::{LogIndex, NodeId, Term};
+use raft_actor::{
+    membership::MembershipChange,
+    types::{LogIndex, NodeId, Term},
+};
 use serde::{Deserialize, Serialize};
+
+use crate::error::{ApiError, ErrorKind};
 
 /// Changes of the members, which take effect together: `POST /raft/v1/members`. The answer contains the new
 /// [`Members`](crate::status::Members).
@@ -38,6 +43,47 @@ pub struct MembersChange {
     /// rejects it if they have not answered for a while.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+}
+
+impl TryFrom<MembersChange> for MembershipChange {
+    type Error = ApiError;
+
+    /// Fails if an address is not of the form `host:port`.
+    fn try_from(request: MembersChange) -> Result<MembershipChange, ApiError> {
+        let MembersChange {
+            voters, witnesses, learners, promote, demote, remove, addresses, priorities, ..
+        } = request;
+        let all = [&voters, &witnesses, &learners, &addresses];
+        if let Some(wrong) = all.into_iter().flat_map(|nodes| nodes.values()).find(|text| !is_address(text)) {
+            let message = format!("{wrong:?} is not an address of the form host:port");
+            return Err(ApiError::new(ErrorKind::Invalid, message));
+        }
+        let new_voters = voters.keys().chain(witnesses.keys()).copied();
+        let mut change = new_voters.fold(MembershipChange::new(), MembershipChange::promote_when_ready);
+        for (node, address) in voters.into_iter().chain(learners) {
+            change = change.add_learner(node, address);
+        }
+        for (node, address) in witnesses {
+            change = change.add_witness(node, address);
+        }
+        for (node, address) in addresses {
+            change = change.set_address(node, address);
+        }
+        for (node, priority) in priorities {
+            change = change.set_priority(node, priority);
+        }
+        change = promote.into_iter().fold(change, MembershipChange::promote);
+        change = demote.into_iter().fold(change, MembershipChange::demote);
+        Ok(remove.into_iter().fold(change, MembershipChange::remove))
+    }
+}
+
+fn is_address(text: &str) -> bool {
+    let parts = text.rsplit_once(':');
+    parts.is_some_and(|(host, port)| {
+        let is_host = |c: char| c.is_ascii_alphanumeric() || "-._[]:".contains(c);
+        !host.is_empty() && host.chars().all(is_host) && port.parse::<u16>().is_ok()
+    })
 }
 
 /// Transfers leadership: `POST /raft/v1/leader`.

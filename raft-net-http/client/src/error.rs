@@ -43,7 +43,7 @@ pub enum ErrorKind {
     /// What to do: Read the state before you repeat the write.
     Forgotten,
     /// The session has expired, or another client has opened the session with this name.
-    /// What to do: Open a new session.
+    /// What to do: Open a new session. If this was a retry, read the state before you repeat the write.
     SessionExpired,
     /// The write was applied, but its output is gone.
     /// What to do: Do not repeat the write. If you need its result, read the state.
@@ -75,7 +75,7 @@ pub enum ErrorKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Done {
-    /// The request was not carried out, and never will be.
+    /// The request was not carried out, and never will be. This says nothing about earlier attempts.
     No,
     /// The request was carried out.
     Yes,
@@ -124,7 +124,8 @@ impl ErrorKind {
     pub fn done(self) -> Done {
         match self {
             ErrorKind::AnswerGone => Done::Yes,
-            ErrorKind::Unknown => Done::Maybe,
+            // The cluster no longer knows whether it has applied an earlier attempt of the same write.
+            ErrorKind::Unknown | ErrorKind::Forgotten | ErrorKind::SessionExpired => Done::Maybe,
             _ => Done::No,
         }
     }

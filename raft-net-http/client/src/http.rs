@@ -289,7 +289,10 @@ fn read_answer(mut answer: ureq::http::Response<ureq::Body>) -> Answer {
     if (200..300).contains(&status) {
         return Answer::Done(body);
     }
-    if let (Some("maybe"), Some(message)) = (body["done"].as_str(), body["message"].as_str()) {
+    // Release 9cbe1214 reports these two kinds as not done.
+    let may_be_done = matches!(body["done"].as_str(), Some("maybe" | "yes"))
+        || matches!(body["error"].as_str(), Some("forgotten" | "session_expired"));
+    if may_be_done && let Some(message) = body["message"].as_str() {
         return Answer::Unknown(message.to_owned());
     }
     match (status, body["message"].as_str()) {

@@ -181,6 +181,12 @@ impl Operator {
                 Err(ClientError::Unavailable { .. } | ClientError::NoResponse { .. })
                     if unknown.is_some() => {}
                 Err(ClientError::Unavailable { .. }) if start.elapsed() < self.timeout => {}
+                Err(ClientError::Refused { node, message }) if unknown.is_some() => {
+                    return Err(ClientError::Unknown {
+                        node,
+                        message: format!("a retry was refused: {message}"),
+                    });
+                }
                 outcome => return outcome,
             }
             if start.elapsed() >= self.timeout

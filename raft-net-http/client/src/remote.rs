@@ -483,9 +483,9 @@ fn write_failure<O>(failure: Failure) -> Result<SessionOutput<O>, WriteError> {
     };
     let refused = match error {
         ErrorKind::AnswerGone => SessionError::AnswerGone,
-        _ if done != Done::No => return Err(WriteError::Unknown),
         ErrorKind::SessionExpired => SessionError::SessionExpired,
         ErrorKind::Forgotten => SessionError::Forgotten,
+        _ if done != Done::No => return Err(WriteError::Unknown),
         ErrorKind::Unavailable => return Err(WriteError::NotLeader { leader }),
         ErrorKind::Overloaded => return Err(WriteError::Overloaded),
         _ => return Err(WriteError::Rejected { reason: message }),

@@ -116,7 +116,9 @@ fn save(operator: &Operator, stale: bool, file: &Path) -> Result<Saved, Failure>
         let saved = verify(&part)?;
         fs::rename(&part, file).map_err(failed)?;
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new("."))).and_then(|folder| folder.sync_all()).map_err(failed)?;
+        File::open(folder.unwrap_or(Path::new("."))).and_then(|folder| folder.sync_all()).map_err(
+            |error| failed(error).after("the backup has its name, but a power failure can undo that"),
+        )?;
         Ok(saved)
     })();
     if written.is_err() {

@@ -1,6 +1,12 @@
 //! The command `certs new`.
 
-use std::{collections::BTreeMap, io::Write, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::Write,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use raft_actor::types::{ClusterId, NodeId};
@@ -43,11 +49,25 @@ pub(crate) fn create(flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Fail
     }
     let folder = flags.get_one::<PathBuf>("folder").cloned().unwrap_or_default();
     let valid_for = 86_400 * Duration::from_secs(flags.get_one::<u32>("days").copied().unwrap_or(1).into());
+    let before = contents(&folder);
     let created = certificates::create_for(valid_for, &folder, cluster, &nodes);
-    for folder in created.map_err(|error| Failure::Refused(error.to_string()))? {
+    let created = created.map_err(|error| match Failure::Refused(error.to_string()) {
+        failure if contents(&folder) == before => failure,
+        failure => failure.after("some certificates were already written"),
+    });
+    for folder in created? {
         writeln!(out, "{}", folder.display())?;
     }
     let authority = folder.join("authority");
     writeln!(out, "Keep {} in a safe place. It can create more certificates.", authority.display())?;
     Ok(())
+}
+
+/// Returns the files in the directories of all holders.
+fn contents(folder: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+    let list =
+        |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files =
+        list(folder.to_owned()).flat_map(list).filter(|file| file.extension() == Some("pem".as_ref()));
+    files.map(|file| (file.clone(), fs::read(file).ok())).collect()
 }

@@ -22,6 +22,20 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -> Result<(), Failure> {
     let matches = command_line().try_get_matches_from(arguments)?;
     let Some((command, flags)) = matches.subcommand() else { return Ok(()) };
+    let changes = matches!(
+        (command, flags.subcommand_name()),
+        ("member" | "leader" | "snapshot" | "write" | "certs", _)
+            | ("backup", Some("save"))
+            | ("shard", Some("join" | "leave" | "move" | "balance"))
+    );
+    run_command(command, flags, out).map_err(|failure| match failure {
+        // These commands print only after their change.
+        Failure::Output(_) if changes => failure.after("the command may have taken effect"),
+        _ => failure,
+    })
+}
+
+fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Failure> {
     let nodes: Vec<&String> = flags.get_many("node").into_iter().flatten().collect();
     let json = flags.get_flag("json");
     match command {
@@ -104,8 +118,8 @@ pub fn command_line() -> Command {
         .about("Observe and control a cluster of raft-actor nodes")
         .version(env!("CARGO_PKG_VERSION"))
         .after_help(
-            "Exit codes: 0 done, 1 refused, 2 wrong usage, 3 no node responds, 4 outcome unknown, 10 the \
-             cluster is not healthy",
+            "Exit codes: 0 done, 1 refused, 2 wrong usage, 3 no node responds, 4 outcome unknown or \
+             partly done, 10 the cluster is not healthy",
         )
         .subcommand_required(true)
         .arg_required_else_help(true)

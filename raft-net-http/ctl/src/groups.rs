@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io::Write, panic::resume_unwind, thread};
 
 use raft_actor::types::{GroupId, NodeId};
 use raft_actor_client::{
-    ClientError, Operator,
+    Operator,
     groups::{Overview, count_of_groups, describe_problems},
 };
 
@@ -38,7 +38,7 @@ pub(crate) fn row(overview: &Overview, node: NodeId) -> Vec<String> {
 
 /// Returns one line for all groups with the same text, such as "groups 1-3, 7: text". The groups must be
 /// sorted.
-fn lines(texts: impl Iterator<Item = (GroupId, String)>) -> Vec<String> {
+pub(crate) fn lines(texts: impl Iterator<Item = (GroupId, String)>) -> Vec<String> {
     let mut by_text: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     texts.for_each(|(group, text)| by_text.entry(text).or_default().push(group.0));
     let line = |(text, groups): (String, Vec<u32>)| {
@@ -75,8 +75,7 @@ pub(crate) fn change_each<I: Sync, T: Send>(
     if failed.is_empty() {
         return Ok(done);
     }
-    let is_unknown =
-        failed.values().any(|failure| matches!(failure, Failure::Client(ClientError::Unknown { .. })));
+    let is_unknown = !done.is_empty() || failed.values().any(|failure| failure.exit_code() == 4);
     let reasons = lines(failed.iter().map(|(group, failure)| (*group, failure.to_string()))).join("\n");
     let message = format!(
         "{reasons}\nthe command succeeded in {} of {}; solve the problems, then repeat it",

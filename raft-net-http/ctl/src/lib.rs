@@ -11,6 +11,7 @@ pub mod dev;
 mod groups;
 mod leader;
 mod members;
+mod preflight;
 mod replace;
 mod shards;
 mod snapshot;
@@ -41,12 +42,12 @@ pub enum Failure {
     /// Nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// The command has failed in some Raft groups. It may have changed others.
+    /// The command has failed in some of its steps or Raft groups. It may have completed others.
     #[error("{message}")]
     Incomplete {
         /// The groups that have failed, with the reasons.
         message: String,
-        /// Whether the outcome is unknown in any group.
+        /// Whether anything may have changed.
         is_unknown: bool,
     },
     /// The cluster has accepted a change of the shard map, but the command did not see its end.
@@ -75,6 +76,14 @@ fn needs_group(error: &ClientError) -> bool {
 }
 
 impl Failure {
+    /// Adds what the command has already changed, so that the exit code does not say that nothing was.
+    fn after(self, changed: &str) -> Failure {
+        match self.exit_code() {
+            0 => self,
+            _ => Failure::Incomplete { message: format!("{self}\n{changed}"), is_unknown: true },
+        }
+    }
+
     /// Returns the exit code for the process.
     pub fn exit_code(&self) -> u8 {
         match self {

@@ -3,32 +3,33 @@
 //! If the program has several Raft groups, they change all groups of the node, unless `--group` names one.
 
 use std::{
-    collections::BTreeMap,
     io::{IsTerminal, Write, stderr},
+    slice,
     sync::{Mutex, PoisonError},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use clap::ArgMatches;
-use raft_actor::{
-    shards::MAP_GROUP,
-    types::{GroupId, NodeId},
-};
+use raft_actor::{shards::MAP_GROUP, status::PeerState, types::NodeId};
 use raft_actor_client::{
-    Cluster, Operator, changes::MembersChange, cluster::Problem, groups::count_of_groups,
+    Cluster, Operator, changes::MembersChange, cluster::Problem, groups::count_of_groups, status::Members,
 };
 
 use crate::{
     Failure,
     commands::{group, node},
     groups::change_each,
+    preflight::{Groups, Scope, check_changes, checked_groups},
     replace,
     status::print_json,
 };
 
 /// How often a command looks at a new node.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// A command stops waiting if no node responds for this long, or if nobody promotes a node that is ready.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(
     operator: &Operator,
@@ -41,30 +42,31 @@ pub(crate) fn run(
         return replace::run(operator, flags, json, out);
     }
     let (node, (change, done)) = (node(flags), change_of(command, flags));
-    let waits = command == "add" && !json && !flags.get_flag("learner") && !flags.get_flag("no-wait");
+    let waits = command == "add" && !flags.get_flag("learner") && !flags.get_flag("no-wait");
     let progress = Progress::default();
-    let wait_for_vote =
-        |operator: &Operator| progress.wait(operator, node, |cluster| cluster.members.voters.contains(&node));
+    let wait_for_vote = |operator: &Operator| {
+        progress.wait(operator, node, |cluster| cluster.members.voters.contains(&node) && is_settled(cluster))
+    };
     let has_vote = format!("node {node} has caught up, and is a voter now");
-    if let Some(groups) = all_groups(operator, flags)? {
-        let groups =
-            if command == "add" { groups_without_voter(node, groups)? } else { groups_of(node, groups)? };
+    let scope = if command == "add" { Scope::WithoutVoter(node) } else { Scope::WithMember(node) };
+    let check = |group: &Cluster| check_changes(group, slice::from_ref(&change));
+    if let Some(groups) = checked_groups(operator, flags, scope, check)? {
         if groups.values().any(|group| leaves_no_spare(group, &change)) {
             eprintln!("without node {node}, a group stops if another voter fails");
         }
         let change_group = |operator: &Operator, _: &Cluster| {
             let members = operator.change_members(&change)?;
-            if waits {
-                wait_for_vote(operator);
-            }
-            Ok(members)
+            if waits { wait_for_vote(operator) } else { Ok(members) }
         };
         // In a sharded cluster, the other nodes can reach a node's shards only while it is in the group of
         // the map. So remove it from that group last, and only if it has left all others.
         let (last, first): (Groups, Groups) =
             groups.into_iter().partition(|(group, _)| command == "remove" && *group == MAP_GROUP);
         let mut members = change_each(operator, &first, change_group)?;
-        members.extend(change_each(operator, &last, change_group)?);
+        members.extend(change_each(operator, &last, change_group).map_err(|failure| match first.len() {
+            0 => failure,
+            count => failure.after(&format!("node {node} has already left {}", count_of_groups(count))),
+        })?);
         if json {
             return print_json(&members, out);
         }
@@ -80,12 +82,12 @@ pub(crate) fn run(
     }
     let members = operator.change_members(&change)?;
     if json {
-        return print_json(&members, out);
+        return print_json(&if waits { wait_for_vote(operator)? } else { members }, out);
     }
     writeln!(out, "{done}")?;
     if waits {
         // The cluster promotes the node even if this command is interrupted.
-        wait_for_vote(operator);
+        wait_for_vote(operator)?;
         writeln!(out, "{has_vote}")?;
     }
     Ok(())
@@ -135,31 +137,18 @@ fn change_of(command: &str, flags: &ArgMatches) -> (MembersChange, String) {
     (change, done)
 }
 
-pub(crate) type Groups = BTreeMap<GroupId, Cluster>;
-
-/// Returns all groups if the program has several and the command line names none.
-pub(crate) fn all_groups(operator: &Operator, flags: &ArgMatches) -> Result<Option<Groups>, Failure> {
-    match group(flags) {
-        Some(_) => Ok(None),
-        None => Ok(operator.groups()?.map(|overview| overview.groups)),
-    }
+/// Returns whether the member list is final and committed.
+fn is_settled(cluster: &Cluster) -> bool {
+    let Members { outgoing, log_id, .. } = &cluster.members;
+    let mut statuses = cluster.nodes.values().filter_map(|node| node.status.as_ref());
+    outgoing.is_empty() && statuses.any(|it| it.members.log_id == *log_id && it.commit_index >= log_id.index)
 }
 
-/// Returns the groups that have this member.
-pub(crate) fn groups_of(node: NodeId, mut groups: Groups) -> Result<Groups, Failure> {
-    groups.retain(|_, group| group.members.addresses.contains_key(&node));
-    if groups.is_empty() {
-        return Err(Failure::Refused(format!("node {node} is not a member of any group")));
-    }
-    Ok(groups)
-}
-
-fn groups_without_voter(node: NodeId, mut groups: Groups) -> Result<Groups, Failure> {
-    groups.retain(|_, group| !group.members.voters.contains(&node));
-    if groups.is_empty() {
-        return Err(Failure::Refused(format!("node {node} is already a member of every group")));
-    }
-    Ok(groups)
+pub(crate) fn has_caught_up(cluster: &Cluster, node: NodeId) -> bool {
+    cluster.problem(node).is_none()
+        && cluster.progress(node).is_some_and(|peer| {
+            peer.state == PeerState::Replicate && peer.match_index >= cluster.members.log_id.index
+        })
 }
 
 /// Returns whether a change takes a vote away, so that the cluster stops as soon as another voter fails.
@@ -174,35 +163,74 @@ fn leaves_no_spare(cluster: &Cluster, change: &MembersChange) -> bool {
 pub(crate) struct Progress(Mutex<String>);
 
 impl Progress {
-    /// Shows the progress of `node` until the cluster meets a condition.
-    pub(crate) fn wait(&self, operator: &Operator, node: NodeId, is_done: impl Fn(&Cluster) -> bool) {
-        let is_terminal = stderr().is_terminal();
-        loop {
-            // An error means that no node responds at the moment.
-            if let Ok(cluster) = operator.cluster() {
-                if is_done(&cluster) {
-                    break;
+    /// Shows the progress of the added `node` until the cluster meets a condition. Returns its members then.
+    pub(crate) fn wait(
+        &self,
+        operator: &Operator,
+        node: NodeId,
+        is_done: impl Fn(&Cluster) -> bool,
+    ) -> Result<Members, Failure> {
+        let (is_terminal, mut last_busy, mut was_member) = (stderr().is_terminal(), Instant::now(), false);
+        let outcome = loop {
+            let cluster = operator.cluster();
+            if let Ok(cluster) = &cluster {
+                if is_done(cluster) {
+                    break Ok(cluster.members.clone());
                 }
-                let progress = progress(&cluster, node, is_terminal);
+                let is_member = cluster.members.addresses.contains_key(&node);
+                if was_member && !is_member && cluster.leader.is_some() && is_settled(cluster) {
+                    break Err("another command has removed it".to_owned());
+                }
+                was_member |= is_member;
+                if is_member && !has_caught_up(cluster, node) {
+                    last_busy = Instant::now();
+                }
+                let progress = progress(cluster, node, is_terminal);
                 let mut shown = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-                if is_terminal {
-                    eprint!("\r\x1b[K{progress}");
-                } else if progress != *shown {
-                    eprintln!("{progress}");
+                // A long line wraps, so rewriting it would fill the terminal.
+                match is_terminal {
+                    _ if progress == *shown => {}
+                    true => eprint!("\r\x1b[K{progress}"),
+                    false => eprintln!("{progress}"),
                 }
                 *shown = progress;
             }
+            if last_busy.elapsed() > STALLED_AFTER {
+                break Err(cluster.map_or_else(
+                    |error| error.to_string(),
+                    |_| "the leader does not promote it".to_owned(),
+                ));
+            }
             thread::sleep(CHECK_EVERY);
-        }
+        };
         if is_terminal {
             eprint!("\r\x1b[K");
         }
+        outcome.map_err(|reason| Failure::Incomplete {
+            message: format!("node {node} was added, but {reason}; check `raftctl status`, then repeat this"),
+            is_unknown: true,
+        })
     }
 }
 
 fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> String {
-    if cluster.problem(node) == Some(Problem::Silent) {
-        return format!("waiting for node {node}: if it does not run yet, start it with the setting `join`");
+    let report = cluster.nodes.get(&node);
+    let error = report.and_then(|report| match &report.status {
+        Some(it) => it.failure.as_ref().or(it.refusal.as_ref()).or(it.replication_error.as_ref()),
+        None => report.error.as_ref(),
+    });
+    // The text can come from any server at that address.
+    let error = error.map(|error| error.replace(char::is_control, " "));
+    match (cluster.problem(node), error) {
+        (Some(Problem::Silent), error) => {
+            return format!(
+                "waiting for node {node}: {}; it must run with the setting `join`, and the address must be \
+                 its `peer_address` if it has one (`raftctl member move {node} ADDRESS` corrects it)",
+                error.as_deref().unwrap_or("it does not respond to the leader")
+            );
+        }
+        (Some(_), Some(error)) => return format!("waiting for node {node}: {error}"),
+        _ => {}
     }
     match cluster.progress(node) {
         Some(progress) if with_numbers => match progress.snapshot {

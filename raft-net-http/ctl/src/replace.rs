@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::ArgMatches;
-use raft_actor::{shards::MAP_GROUP, status::PeerState, types::NodeId};
+use raft_actor::{shards::MAP_GROUP, types::NodeId};
 use raft_actor_client::{
     Cluster, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
 };
@@ -12,7 +12,8 @@ use crate::{
     Failure,
     commands::node,
     groups::change_each,
-    members::{Groups, Progress, all_groups, groups_of},
+    members::{Progress, has_caught_up},
+    preflight::{Groups, Scope, check_changes, checked_groups},
     status::print_json,
 };
 
@@ -26,23 +27,33 @@ pub(crate) fn run(
     let address = flags.get_one::<String>("address").cloned().unwrap_or_default();
     if old == new {
         return Err(Failure::Refused(format!(
-            "the new node needs another id; to keep the id, remove node {old} and add it again"
+            "the new node needs another id, but it can have the address of node {old}"
         )));
     }
     let progress = Progress::default();
-    let replace = |operator: &Operator, cluster: &Cluster| {
-        replace(operator, &cluster.members, old, (new, &address), &progress)
+    let plan = |cluster: &Cluster| plan(&cluster.members, old, new, &address);
+    let added = |failure: Failure| {
+        failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))
     };
-    let (members, place) = match all_groups(operator, flags)? {
+    let replace = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
+        let [add, prioritize, swap] = plan(cluster).map_err(Failure::Refused)?;
+        operator.change_members(&add)?;
+        operator.change_members(&prioritize).map_err(|error| added(error.into()))?;
+        progress.wait(operator, new, |cluster| has_caught_up(cluster, new))?;
+        operator.change_members(&swap).map_err(|error| added(error.into()))
+    };
+    let check = |group: &Cluster| check_changes(group, &plan(group)?);
+    let (members, place) = match checked_groups(operator, flags, Scope::WithMember(old), check)? {
         Some(groups) => {
             // In a sharded cluster, a node needs the group of the map for as long as it runs any other group.
             let (map, others): (Groups, Groups) =
-                groups_of(old, groups)?.into_iter().partition(|(group, _)| *group == MAP_GROUP);
+                groups.into_iter().partition(|(group, _)| *group == MAP_GROUP);
             change_each(operator, &map, |operator, map| {
-                add_successor(operator, &map.members, old, (new, &address))
+                Ok(operator.change_members(&plan(map).map_err(Failure::Refused)?[0])?)
             })?;
-            let mut members = change_each(operator, &others, replace)?;
-            members.extend(change_each(operator, &map, replace)?);
+            let partial = |failure| if map.is_empty() { failure } else { added(failure) };
+            let mut members = change_each(operator, &others, replace).map_err(partial)?;
+            members.extend(change_each(operator, &map, replace).map_err(partial)?);
             (serde_json::json!(members), format!(" in {}", count_of_groups(members.len())))
         }
         None => (serde_json::json!(replace(operator, &operator.cluster()?)?), String::new()),
@@ -53,44 +64,20 @@ pub(crate) fn run(
     Ok(writeln!(out, "node {new} has replaced node {old}{place}")?)
 }
 
-/// Adds the new node as a learner. When it has caught up, a single change gives it the vote of the old node.
-/// So the number of voters stays the same, and an interrupted command can be repeated.
-fn replace(
-    operator: &Operator,
-    members: &Members,
-    old: NodeId,
-    (new, address): (NodeId, &str),
-    progress: &Progress,
-) -> Result<Members, Failure> {
-    add_successor(operator, members, old, (new, address))?;
-    progress.wait(operator, new, |cluster| {
-        cluster.problem(new).is_none()
-            && cluster.progress(new).is_some_and(|peer| peer.state == PeerState::Replicate)
-    });
-    let promote = if members.voters.contains(&old) { vec![new] } else { Vec::new() };
-    Ok(operator.change_members(&MembersChange { promote, remove: vec![old], ..MembersChange::default() })?)
-}
-
-/// Adds the new node as a learner, with the priority of the old node.
-fn add_successor(
-    operator: &Operator,
-    members: &Members,
-    old: NodeId,
-    (new, address): (NodeId, &str),
-) -> Result<(), Failure> {
+/// Returns the changes that add the new node as a learner, give it the priority of the old node, and swap the
+/// two. So the number of voters stays the same, and an interrupted command can be repeated.
+fn plan(members: &Members, old: NodeId, new: NodeId, address: &str) -> Result<[MembersChange; 3], String> {
     if !members.addresses.contains_key(&old) {
-        return Err(Failure::Refused(format!("node {old} is not a member of the cluster")));
+        return Err(format!("node {old} is not a member of the cluster"));
     }
     if members.witnesses.contains(&old) {
-        return Err(Failure::Refused(format!(
-            "node {old} is a witness; use `member add --witness` and `member remove`"
-        )));
+        return Err(format!("node {old} is a witness; use `member add --witness` and `member remove`"));
     }
-    let learners = [(new, address.to_owned())].into();
-    operator.change_members(&MembersChange { learners, ..MembersChange::default() })?;
-    if let Some(priority) = members.priorities.get(&old) {
-        let priorities = [(new, *priority)].into();
-        operator.change_members(&MembersChange { priorities, ..MembersChange::default() })?;
-    }
-    Ok(())
+    let priorities = members.priorities.get(&old).map(|priority| (new, *priority)).into_iter().collect();
+    let promote = if members.voters.contains(&old) { vec![new] } else { Vec::new() };
+    Ok([
+        MembersChange { learners: [(new, address.to_owned())].into(), ..MembersChange::default() },
+        MembersChange { priorities, ..MembersChange::default() },
+        MembersChange { promote, remove: vec![old], ..MembersChange::default() },
+    ])
 }

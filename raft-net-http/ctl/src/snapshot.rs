@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use raft_actor::error::SnapshotError;
 use raft_actor_client::Operator;
 
 use crate::{Failure, status::print_json, table::table};
@@ -24,5 +25,12 @@ pub(crate) fn take(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
     let failed =
         snapshots.failed.iter().map(|(node, reason)| format!("node {node} took no snapshot: {reason}"));
     let failed: Vec<String> = failed.collect();
-    if failed.is_empty() { Ok(()) } else { Err(Failure::Refused(failed.join("\n"))) }
+    if failed.is_empty() {
+        return Ok(());
+    }
+    // After any other reason, such as a lost response, the node may have taken its snapshot.
+    let refusals = [SnapshotError::Unsupported, SnapshotError::Busy].map(|error| error.to_string());
+    let is_unknown =
+        !snapshots.taken.is_empty() || !snapshots.failed.values().all(|it| refusals.contains(it));
+    Err(Failure::Incomplete { message: failed.join("\n"), is_unknown })
 }

@@ -7,6 +7,7 @@ mod dev;
 mod errors;
 mod groups;
 mod interface;
+mod outcomes;
 #[path = "../../tests/ports.rs"]
 mod ports;
 #[path = "../../admin/tests/support.rs"]

@@ -115,7 +115,7 @@ async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) ->
         (None, SessionCommand::WithoutSession(command)) => shared.shard_of(command).await?,
         _ => shard.ok_or_else(missing_shard)?,
     };
-    let output = output_of(shared.node.write_to(shard, write).await?)?;
+    let output = output_of(&request, shared.node.write_to(shard, write).await?)?;
     Ok(shared.add_leader(shard, write_answer(format, &output)?))
 }
 
