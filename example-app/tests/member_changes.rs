@@ -111,3 +111,21 @@ fn the_member_list_has_the_client_address_in_use_or_none() {
         cluster.exchange_addresses(2, 3);
     }
 }
+
+#[test]
+fn the_member_list_follows_nodes_that_restart_at_new_addresses() {
+    let mut cluster = Cluster::growing(PROGRAM, 2, 2);
+    for node in [1, 2] {
+        cluster.kill(node);
+        cluster.exchange_addresses(node, node + 2);
+    }
+    (1..=2).for_each(|node| cluster.start(node));
+    cluster.wait_for_leader(TIMEOUT);
+    wait_until(TIMEOUT, "the new addresses", || {
+        let list = cluster.post(1, "/v3/cluster/member/list", &json!({})).1;
+        (1..=2).all(|node| {
+            let (member, url) = (&list["members"][node - 1], format!("http://{}", cluster.address(node)));
+            member["peerURLs"][0] == url && member["clientURLs"][0] == url
+        })
+    });
+}

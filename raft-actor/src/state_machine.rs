@@ -265,9 +265,9 @@ pub trait StateMachine: Send + 'static {
     /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).
     /// Default: does nothing.
     ///
-    /// The node calls this method whenever [`StateMachine::restore`] has loaded the backup. The method must be
-    /// deterministic, like `apply`, so it has the same result in every restore of a backup. For counters whose
-    /// values must never repeat, use [`StateMachine::raise_counters`].
+    /// The node calls this method whenever [`StateMachine::restore`] has loaded the backup. The method must
+    /// be deterministic, like `apply`, so it has the same result in every restore of a backup. For counters
+    /// whose values must never repeat, use [`StateMachine::raise_counters`].
     fn start_from_backup(&mut self) {}
 
     /// Whether [`StateMachine::raise_counters`] replaces [`StateMachine::start_from_backup`]. If so, the node
@@ -277,8 +277,8 @@ pub trait StateMachine: Send + 'static {
     /// Raises the counters whose values must never repeat to at least `floor`. Default: does nothing.
     ///
     /// The leader of a restored or recovered cluster calls this method before the first new command, and the
-    /// other nodes receive the result in a snapshot. The method must be deterministic. `floor` is the index at
-    /// which the log continues, and grows by a million per second of wall-clock time.
+    /// other nodes receive the result in a snapshot. The method must be deterministic. `floor` is the index
+    /// at which the log continues, and grows by a million per second of wall-clock time.
     fn raise_counters(&mut self, floor: u64) {
         let _ = floor;
     }

@@ -185,7 +185,8 @@ async fn a_wrong_request_changes_nothing_and_the_answer_says_why() {
         let (actual, error) = parts(&answer);
         assert_eq!(actual, status, "{answer}");
         assert!(error.contains(&format!(r#""error":"{kind}""#)) && error.contains(words), "{answer}");
-        assert!(error.contains(r#""done":"no""#), "{answer}");
+        let done = if kind == "session_expired" { "maybe" } else { "no" };
+        assert!(error.contains(&format!(r#""done":"{done}""#)), "{answer}");
     }
     assert!(words(&node).await.is_empty());
     node.shutdown().await;
@@ -324,4 +325,24 @@ async fn a_client_without_certificates_learns_that_the_nodes_have_some() {
     fs::copy(certificates(CLUSTER).join("client/ca.pem"), folder.path().join("client/ca.pem")).unwrap();
     let reason = refused::<Words>(server.address(), foreign()).await;
     assert!(reason.contains("rejects the certificate of this client: UnknownCA"), "{reason}");
+}
+
+#[tokio::test]
+async fn a_forgotten_write_may_have_been_applied() {
+    let (node, server) = start(CLUSTER, RequestGuard::local()).await;
+    let session = connect::<Words>([server.address()], ClientConfig::default()).await.unwrap().session();
+    let write = |format: &str, sequence: u64, body| {
+        post(
+            &server,
+            "write",
+            &format!("{format}raft-session: {session}\r\nraft-sequence: {sequence}\r\n"),
+            body,
+        )
+    };
+    let [_, _, retry] = [1, 2000, 1].map(|sequence| write(JSON, sequence, r#"{"Add":"one"}"#));
+    assert!(retry.contains("forgotten") && retry.contains(r#""done":"maybe""#), "{retry}");
+    // The Rust client of the last release would not recognize the error with `maybe`.
+    let retry = write("content-type: application/postcard\r\n", 1, "\u{1}");
+    assert!(retry.contains("forgotten") && retry.contains(r#""done":"no""#), "{retry}");
+    node.shutdown().await;
 }

@@ -145,7 +145,7 @@ impl Progress {
     /// Records the time of a reply. If the peer was unresponsive before, a snapshot transfer continues
     /// immediately.
     pub(super) fn responded(&mut self, now: Time, timeout: Duration) {
-        let was_unresponsive = self.last_reply.is_some_and(|reply| now.since(reply) >= timeout);
+        let was_unresponsive = self.last_reply.is_none_or(|reply| now.since(reply) >= timeout);
         if let Some(snapshot) = self.snapshot.as_mut().filter(|_| was_unresponsive) {
             snapshot.is_asking = true;
             snapshot.retry_at = Time(0);

@@ -67,18 +67,21 @@ fn check_voters(cluster: &Cluster, change: &MembersChange) -> Result<(), Failure
 async fn check_data_groups(target: &Target, removed: &[NodeId]) -> Result<(), ApiError> {
     target.local()?.node.catch_up().await?;
     let overview = target.shared.overview().await;
-    let map = target.shared.process.groups().and_then(|groups| groups.data_groups()).unwrap_or_default();
+    let Some(groups) = target.shared.process.groups() else { return Ok(()) };
+    let map = groups.evidence().await.layout.unwrap_or_default().members;
     if map.is_empty() {
         let message = "this node has no shard map yet; try again in a moment";
         return Err(ApiError::new(ErrorKind::Unavailable, message));
     }
-    for id in map {
-        let Some(group) = overview.groups.get(&id).filter(|group| group.leader.is_some()) else {
-            let message =
-                format!("data group {id} has no leader, and may still need the node; start it first");
-            return Err(ApiError::new(ErrorKind::Conflict, message));
-        };
-        if let Some(node) = removed.iter().find(|node| group.members.addresses.contains_key(node)) {
+    for (id, mut members) in map {
+        if let Some(group) = overview.groups.get(&id) {
+            // The map follows a group only after a moment, so its leader knows better.
+            if group.leader.is_some() {
+                members.clear();
+            }
+            members.extend(group.members.addresses.keys());
+        }
+        if let Some(node) = removed.iter().find(|node| members.contains(node)) {
             let message = format!("node {node} is still a member of data group {id}; remove it there first");
             return Err(ApiError::new(ErrorKind::Conflict, message));
         }

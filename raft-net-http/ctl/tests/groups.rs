@@ -108,8 +108,10 @@ fn a_node_is_replaced_and_removed_in_all_its_groups() {
     wait_for_voters(&nodes, &[&[1, 2, 4], &[1, 2], &[4]]);
 
     let error = refused(&nodes, "member remove 4");
-    assert!(error.starts_with("group 3: ") && error.contains("succeeded in 1 of 2 groups"), "{error}");
-    wait_for_voters(&nodes, &[&[1, 2], &[1, 2], &[4]]);
+    assert!(error.starts_with("group 3: ") && error.contains("no group was changed"), "{error}");
+    wait_for_voters(&nodes, &[&[1, 2, 4], &[1, 2], &[4]]);
+    done(&nodes, "member remove 2");
+    wait_for_voters(&nodes, &[&[1, 4], &[1], &[4]]);
 }
 
 #[test]

@@ -100,8 +100,17 @@ fn a_change_whose_result_cannot_be_printed_is_not_a_refusal() {
 fn certificates_that_were_partly_written_are_not_a_refusal() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("node2"), "").unwrap();
-    let arguments =
-        ["raftctl", "certs", "new", "--node", "1=a", "--node", "2=b", directory.path().to_str().unwrap()];
+    let arguments = [
+        "raftctl",
+        "certs",
+        "new",
+        "--cluster=1",
+        "--node",
+        "1=a",
+        "--node",
+        "2=b",
+        directory.path().to_str().unwrap(),
+    ];
     let failure = raftctl::commands::run(arguments.map(Into::into), &mut Vec::new()).unwrap_err();
     assert_eq!(failure.exit_code(), 4, "{failure}");
 }
@@ -116,5 +125,5 @@ fn member_add_prints_the_connection_error_until_the_node_is_removed() {
     let printed = lines.find(|line| !line.contains("did not answer"));
     assert_eq!(exit_code(&nodes.address(1), "member remove 2"), 0);
     assert_eq!(add.wait().unwrap().code(), Some(4));
-    assert!(printed.as_ref().is_some_and(|line| line.contains("Connection refused")), "{printed:?}");
+    assert!(printed.as_ref().is_some_and(|line| line.contains("nothing listens at")), "{printed:?}");
 }

@@ -103,3 +103,15 @@ fn each_error_of_a_node_has_the_status_and_text_of_etcd() {
         assert_eq!((error.status_code().as_u16(), error.to_string().as_str()), (status, text));
     }
 }
+
+#[test]
+fn an_error_says_whether_the_request_may_have_taken_effect() {
+    use raft_actor::{NodeId, error::SessionError::*, membership::TransferError};
+
+    use crate::api::error::ApiError;
+
+    let errors = [SessionExpired, Forgotten, AnswerGone, TooFarAhead, TooManySessions];
+    assert_eq!(errors.map(|error| ApiError::from(error).is_unknown), [true, true, true, false, false]);
+    let errors = [TransferError::TimedOut(NodeId(2)), TransferError::Stopped, TransferError::NoCandidate];
+    assert_eq!(errors.map(|error| ApiError::from(error).is_unknown), [true, true, false]);
+}
