@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the members of each group that responds.
 fn members(cluster: &Cluster) -> Vec<[Value; 4]> {
-    let status: Value = serde_json::from_str(&repeat(cluster, "status --json")).unwrap();
+    let response = cluster.agent.get(format!("http://{}/raft/v1/groups", cluster.address(1))).call();
+    let status: Value = response.unwrap().body_mut().read_json().unwrap();
     let groups = status["groups"].as_object().unwrap().values();
     groups
         .map(|it| ["voters", "learners", "addresses", "priorities"].map(|key| it["members"][key].clone()))

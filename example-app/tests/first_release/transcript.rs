@@ -34,7 +34,8 @@ fn the_output_equals_that_of_the_first_release() {
         recorded = replay(program, &recorded);
         fs::write(FILE, &recorded).unwrap();
     }
-    let actual = replay(PROGRAM.into(), &recorded);
+    // Clients of the first release ignore this additional field.
+    let actual = replay(PROGRAM.into(), &recorded).replace(r#""done":"maybe","#, "");
     let pairs = recorded.split("\n> ").zip(actual.split("\n> ")).filter(|(old, new)| old != new);
     let differences: String = pairs.map(|(old, new)| format!("expected: {old}\nactual: {new}\n\n")).collect();
     assert!(recorded == actual, "{differences}");
