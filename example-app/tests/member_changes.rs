@@ -101,7 +101,6 @@ fn the_member_list_has_the_client_address_in_use_or_none() {
     repeat(&cluster, &format!("member add 2 {peer} --learner"));
     let listed =
         |cluster: &Cluster| cluster.post(1, "/v3/cluster/member/list", &json!({})).1["members"][1].clone();
-    assert_eq!(listed(&cluster).get("clientURLs"), None);
     cluster.flags = vec![format!("--peer-address={peer}")];
     for _ in 0..2 {
         cluster.start(2);
@@ -111,6 +110,9 @@ fn the_member_list_has_the_client_address_in_use_or_none() {
         cluster.kill(2);
         cluster.exchange_addresses(2, 3);
     }
+    let add = json!({ "peerURLs": [cluster.address(3)], "isLearner": true });
+    let silent = &cluster.post(1, "/v3/cluster/member/add", &add).1["member"];
+    assert_eq!((&silent["ID"], silent.get("clientURLs")), (&json!("3"), None));
 }
 
 #[test]

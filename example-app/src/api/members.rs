@@ -152,11 +152,16 @@ impl<S: BatchStateMachine> Api<S> {
     }
 
     async fn client_addresses(&self, peers: &BTreeMap<NodeId, String>) -> BTreeMap<NodeId, String> {
-        let configured = self.client_addresses.clone();
-        match self.discovery.get() {
-            Some(admin) => configured.into_iter().chain(admin.client_addresses(peers).await).collect(),
-            None => peers.clone().into_iter().chain(configured).collect(),
+        let mut known = self.client_addresses.clone();
+        if let Some(admin) = self.discovery.get() {
+            known.extend(admin.client_addresses(peers).await);
+            if known.iter().any(|(node, address)| peers.get(node) != Some(address)) {
+                return known;
+            }
         }
+        // No node is known to have two ports. Clients of such clusters expect an address for every member,
+        // even if it is down or runs an older release.
+        peers.clone().into_iter().chain(known).collect()
     }
 
     /// Waits until this node has applied all membership changes acknowledged before this call. Then returns

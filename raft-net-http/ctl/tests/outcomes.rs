@@ -99,7 +99,7 @@ fn a_change_whose_result_cannot_be_printed_is_not_a_refusal() {
 #[test]
 fn certificates_that_were_partly_written_are_not_a_refusal() {
     let directory = tempfile::tempdir().unwrap();
-    std::fs::write(directory.path().join("node2"), "").unwrap();
+    std::fs::write(directory.path().join("node-2"), "").unwrap();
     let arguments = [
         "raftctl",
         "certs",
