@@ -155,7 +155,10 @@ impl<S: BatchStateMachine> Watchdog<S> {
             ToApplier::WaitFor { id, .. } => !abandoned.remove(id),
             ToApplier::StopWaiting { id } => abandoned.contains(id),
             ToApplier::View(reply) => !reply.is_closed(),
-            ToApplier::TakeSnapshot { .. } | ToApplier::Restore(_) | ToApplier::Stop => true,
+            ToApplier::TakeSnapshot { .. }
+            | ToApplier::Restore(_)
+            | ToApplier::SkipTo(_)
+            | ToApplier::Stop => true,
         });
     }
 }

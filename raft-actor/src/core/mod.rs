@@ -79,6 +79,7 @@ mod reads;
 mod reconfiguration;
 mod replication;
 mod retention;
+mod skip;
 mod snapshots;
 mod stalls;
 mod transfer;
@@ -87,6 +88,7 @@ mod transfer;
 mod log;
 mod progress;
 
+pub(crate) use self::skip::{TICK, first_term};
 pub use self::{
     interface::{Effect, Effects, Input, LogReader},
     state::Raft,

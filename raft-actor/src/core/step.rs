@@ -98,6 +98,7 @@ impl Raft {
             Input::ApplyResumed => self.apply_resumed(),
             Input::SnapshotDamaged => self.snapshot_damaged(),
             Input::LogDamaged { through } => self.log_damaged(through),
+            Input::IndexesSkipped { snapshot } => self.indexes_skipped(snapshot),
         }
     }
 
@@ -113,6 +114,12 @@ impl Raft {
         self.continue_change();
         self.record_incarnations();
         self.raise_version();
+        if !self.membership().pending_promotions().is_empty() {
+            self.promote_pending();
+        }
+        if self.skip.is_some() {
+            self.skip_indexes();
+        }
         self.write_due_time();
         self.update_peers();
         self.leave_if_removed();

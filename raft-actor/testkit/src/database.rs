@@ -106,6 +106,11 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         Ok(())
     }
 
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        self.machine.raise_counters(floor);
+        Ok(())
+    }
+
     fn next_deadline(&self) -> Option<ClusterTime> {
         self.machine.next_deadline()
     }

@@ -33,12 +33,20 @@ pub(crate) struct Process {
     pub(crate) alarms: Alarms,
     histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
     recording: Once,
+    pub(crate) client_address: std::sync::OnceLock<crate::ClientAddress>,
 }
 
 impl Process {
     pub(crate) fn new(nodes: Nodes, endpoint: &Endpoint) -> Process {
         let (cluster_id, alarms) = (endpoint.cluster_id(), Alarms::new(endpoint.resources()));
-        Process { nodes, cluster_id, alarms, histories: Mutex::default(), recording: Once::new() }
+        Process {
+            nodes,
+            cluster_id,
+            alarms,
+            histories: Mutex::default(),
+            recording: Once::new(),
+            client_address: Default::default(),
+        }
     }
 
     pub(crate) fn id(&self) -> NodeId {

@@ -13,7 +13,7 @@ use raft_actor_client::{
     groups::{Overview, Statuses},
     status::Members,
 };
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -126,6 +126,16 @@ impl Shared {
         }
         survey.health = Health::of(&survey.evidence);
         survey
+    }
+
+    /// Asks another node a question that it can answer at once. Returns `None` if it does not.
+    pub(crate) async fn ask_briefly<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        address: &str,
+        question: Question,
+    ) -> Option<T> {
+        timeout(STATUS_TIMEOUT, peers::ask(self, node, address, question, STATUS_TIMEOUT)).await.ok()?.ok()
     }
 
     async fn ask_one(
