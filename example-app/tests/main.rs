@@ -25,6 +25,7 @@ mod operate;
 #[path = "../../raft-net-http/tests/ports.rs"]
 mod ports;
 mod restarts;
+mod second_cluster;
 mod sharded;
 mod snapshots;
 mod stored_data;

@@ -505,8 +505,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// A node that has a leader accepts messages only from the members it knows, because the leader sends it
     /// every membership change. A node without a leader may be new, or may have missed a change, so it
-    /// accepts messages from every node. So does a node whose cluster has never had another member: it may
-    /// have lost its disk after the cluster has grown.
+    /// accepts messages from every node. So does a node that may have formed a second cluster by mistake: it
+    /// has never had a peer, or it has no data yet and an initial member is missing.
     pub fn accepts_peer(&self, peer: NodeId) -> bool {
         self.0.expected_peers.contains(peer)
     }

@@ -151,6 +151,10 @@ pub struct HardState {
     pub fence: Option<Term>,
 }
 
+/// A fence together with a vote for this id marks a node that has retired from a second cluster. Every storage
+/// can keep this mark.
+pub(crate) const NOBODY: NodeId = NodeId(u64::MAX);
+
 impl HardState {
     /// Returns the state for a node whose log has lost entries: fenced, and in the next term. If the current
     /// leader still relies on the lost entries, the new term makes it step down. Returns `None` if there is

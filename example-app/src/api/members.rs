@@ -183,7 +183,13 @@ impl<S: BatchStateMachine> Api<S> {
     }
 
     async fn answer_members(&self, added: Option<NodeId>) -> Answer {
-        let status = self.node.status().await;
+        let mut status = self.node.status().await;
+        // Until the first change, the settings alone decide, so the node knows its address.
+        if let Some(admin) = self.discovery.get().filter(|_| status.membership.is_changed())
+            && let Some(own) = admin.own_peer_address(&status).await
+        {
+            status.addresses.insert(status.id, own);
+        }
         let (members, peers) = (&status.membership, peer_addresses(&status));
         let clients = self.client_addresses(&peers).await;
         let urls = |address: &String| [format!("{}://{address}", self.scheme)];

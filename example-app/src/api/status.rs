@@ -38,8 +38,12 @@ pub(super) async fn health<S: BatchStateMachine>(
 pub(super) async fn status<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     body.decode::<IgnoredAny>()?;
     let status = api.node.status().await;
-    let summary = api.summary().await?;
-    let mut errors: Vec<String> = status.failure.iter().cloned().collect();
+    // A rejected empty node serves no reads, but must still say why.
+    let summary = api
+        .summary()
+        .await
+        .or_else(|error| status.refusal.as_ref().map(|_| Default::default()).ok_or(error))?;
+    let mut errors: Vec<String> = status.failure.iter().chain(&status.refusal).cloned().collect();
     errors.extend(status.leader.is_none().then(|| "etcdserver: no leader".to_owned()));
     errors.extend(summary.alarm.map(|alarm| format!("alarm:{}", alarm.name())));
     let fields = json!({

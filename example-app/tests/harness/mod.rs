@@ -30,7 +30,7 @@ pub(crate) struct Cluster {
     /// The command of the program that runs a node.
     pub(crate) subcommand: &'static str,
     directory: TempDir,
-    ports: Vec<u16>,
+    pub(crate) ports: Vec<u16>,
     /// A network in which each node has its own host. Without it, all nodes use the loopback interface.
     network: Option<network::Network>,
     /// Programs that run a node at its next start, for example `strace` and its options.

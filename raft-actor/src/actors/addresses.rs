@@ -14,6 +14,9 @@ const STRANGERS_MAX: usize = 64;
 /// A node announces at most its address from the settings and its address from the log.
 const ANNOUNCED_MAX: usize = 2;
 
+/// After this many election timeouts with a rejected node, the real one may be at another address.
+const REJECTIONS_MAX: u32 = 4;
+
 pub(super) struct Addresses {
     /// The addresses from the settings, including that of this node.
     configured: BTreeMap<NodeId, String>,
@@ -31,6 +34,8 @@ struct Known {
     announced: Vec<String>,
     /// Whether the node has announced an address while it was unreachable.
     needs_announced: bool,
+    /// How often the node was rejected since the last connection has opened.
+    rejections: u32,
 }
 
 impl Addresses {
@@ -43,6 +48,11 @@ impl Addresses {
         self.nodes.retain(|node, known| known.logged.is_none() || raft.peers().contains_key(node));
         let mut moved: Vec<(NodeId, String)> = Vec::new();
         for (node, address) in raft.peers() {
+            // After a move away from the configured address, only a stray node can answer there.
+            let before: Option<&String> = self.nodes.get(node).and_then(|known| known.logged.as_ref());
+            if before != Some(address) && before == self.configured.get(node) && raft.is_settled_member() {
+                self.configured.remove(node);
+            }
             let listed: Vec<String> = self.listed(*node, Some(address), raft);
             let known: &mut Known = self.nodes.entry(*node).or_default();
             known.listed = listed;
@@ -76,8 +86,17 @@ impl Addresses {
 
     pub(super) fn connected(&mut self, node: NodeId, address: String) {
         if let Some(known) = self.nodes.get_mut(&node) {
-            (known.in_use, known.needs_announced) = (Some(address), false);
+            (known.in_use, known.needs_announced, known.rejections) = (Some(address), false, 0);
         }
+    }
+
+    /// Called when only a rejected node with this id responds. Returns the next address to try, once that node
+    /// has had time to receive the reason.
+    pub(super) fn rejected(&mut self, node: NodeId) -> Option<String> {
+        let known: &mut Known = self.nodes.get_mut(&node)?;
+        known.rejections = (known.rejections + 1) % REJECTIONS_MAX;
+        let other: &String = known.listed.iter().find(|address| Some(*address) != known.in_use.as_ref())?;
+        (known.rejections == 0).then(|| other.clone())
     }
 
     /// Records an address that a node has sent. It counts only while the node is unreachable, because the

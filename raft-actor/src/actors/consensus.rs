@@ -307,7 +307,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         let skips_identity_check =
             message.term().is_some() || matches!(message, Message::IdentityMismatch(_));
         if !skips_identity_check && let Some(reason) = self.raft.identity_mismatch(from, identity) {
-            return self.reject(from, reason, now);
+            return self.reject(from, identity.genesis, reason, now);
         }
         match message {
             Message::ForwardWrites(forward) => self.receive_writes(from, forward, now),

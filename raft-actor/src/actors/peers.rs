@@ -99,6 +99,13 @@ impl Peers {
         }
     }
 
+    /// Called when only a rejected node with this id responds.
+    pub(crate) fn look_elsewhere(&mut self, node: NodeId) {
+        if let (Some(peer), Some(address)) = (self.connected.get(&node), self.addresses.rejected(node)) {
+            peer.replicator.send(ToReplicator::ChangeAddress(address));
+        }
+    }
+
     /// Returns the addresses in use for this node and its peers.
     pub(crate) fn addresses(&self, raft: &Raft) -> BTreeMap<NodeId, String> {
         self.addresses.in_use(raft)
@@ -161,8 +168,7 @@ impl Peers {
     /// Updates the list of nodes from which this node accepts messages.
     pub(crate) fn update_expected(&self, raft: &Raft) {
         let has_leader = raft.leader().is_some() && !raft.membership().voters().is_empty();
-        // A node without peers can learn only from strangers that it has formed a second cluster.
-        let needs_strangers: bool = raft.is_main_group() && raft.was_always_alone();
+        let needs_strangers: bool = raft.is_main_group() && raft.may_be_second_cluster();
         self.expected.set((has_leader && !needs_strangers).then(|| raft.peers().keys().copied().collect()));
     }
 }
@@ -180,7 +186,7 @@ impl Drop for Peers {
 ///
 /// While a node has a leader, it learns of new members from that leader, so it can reject all other nodes.
 /// Without a leader, it may be new, or may have missed a membership change, so it accepts messages from any
-/// node. So does a node that has never had a peer.
+/// node. So does a node that only a stranger can tell that it has formed a second cluster.
 #[derive(Default)]
 pub(crate) struct ExpectedPeers(Mutex<Option<BTreeSet<NodeId>>>);
 

@@ -16,9 +16,10 @@ const REJECTED_MAX: usize = 256;
 const TIMEOUTS_VALID: u32 = 3;
 
 const YIELDED: &str = "this node started with an empty data directory although the cluster already exists, \
-    so it neither votes nor serves; if a volume is missing, mount it and restart the node; otherwise, start \
-    the node with an empty directory and `join`, and add it with `raftctl member add`; to create a new \
-    cluster or to restore a backup, stop all nodes and empty all their directories first";
+    so it neither votes nor serves; if a volume is missing, mount it and restart the node; otherwise, run \
+    `raftctl member remove` if the node is a member, start it with an empty directory and `join`, and run \
+    `raftctl member add`; to create a new cluster or to restore a backup, stop all nodes and empty all their \
+    directories first";
 
 const RETIRED: &str = "it has formed a second cluster in the meantime, so keep its directory if clients have \
     written to it: `raft-storage recover` makes that data available again";

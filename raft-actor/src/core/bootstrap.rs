@@ -20,14 +20,11 @@ use super::state::{Raft, RoleState, Votes};
 use crate::{
     entry::LOWER_HALF,
     message::{IdentityMismatch, Message, RequestVote},
-    types::{HardState, LogId, LogIndex, NodeId, SenderIdentity, Term},
+    types::{HardState, LogId, LogIndex, NOBODY, NodeId, SenderIdentity, Term},
 };
 
 /// The entry that every initial member writes itself.
 const FIRST: LogId = LogId { term: Term(1), index: LogIndex(1) };
-
-/// A fence together with a vote for this id marks a retired node. Every storage can keep this mark.
-const NOBODY: NodeId = NodeId(u64::MAX);
 
 /// How long a new quorum waits for silent voters after its first election timeout. With default settings, a
 /// write that waits for the first leader does not time out.
@@ -54,16 +51,29 @@ impl Raft {
 
     /// Returns whether this node would yield to evidence of another cluster.
     pub(crate) fn is_empty(&self) -> bool {
-        self.is_new() || (self.is_initial() && self.log.has_only_elections())
+        self.is_new() || (self.is_initial() && !self.identity.is_joining && self.log.has_only_elections())
     }
 
-    /// Returns whether a rejection by this node would be evidence of a cluster.
+    /// Returns whether this node proves to an empty node with this genesis that a cluster exists. A backup
+    /// proves nothing to a node that has restored it, too.
+    pub(crate) fn is_evidence_for(&self, genesis: u64) -> bool {
+        self.has_history() && !(self.is_new() && self.membership().genesis() ^ genesis <= LOWER_HALF)
+    }
+
+    /// Returns whether the members of this node's cluster cannot vouch that it is the only one.
+    pub(crate) fn may_be_second_cluster(&self) -> bool {
+        let lacks_member =
+            || self.identity.incarnation != 0 && self.membership().unrecorded().next().is_some();
+        self.was_always_alone() || (self.is_empty() && lacks_member())
+    }
+
+    /// Returns whether this node has entries from a leader, or a backup.
     pub(crate) fn has_history(&self) -> bool {
         self.log.last() > FIRST && !self.has_yielded()
     }
 
     /// Returns whether this node has led a cluster that has never had another member.
-    pub(crate) fn was_always_alone(&self) -> bool {
+    pub(super) fn was_always_alone(&self) -> bool {
         self.membership().members().len() == 1 && self.is_initial() && !self.is_new()
     }
 

@@ -173,7 +173,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     /// The new node needs no initial members. It starts no election, and waits until the cluster adds it with
     /// [`Node::add_learner`]. You can also call this method when the node restarts.
     ///
-    /// Also call this method for the initial members once all of them have been part of the running cluster.
+    /// Also call this method for each initial member once it has been part of the running cluster.
     /// Then no node forms a new cluster after it has lost its storage. Don't call it earlier: such a node
     /// takes no part in the first election, and starts none until a leader has recorded its storage.
     ///
@@ -282,7 +282,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             None => default_runtime()?,
         };
         let snapshots = self.snapshots.clone();
-        let restoration = self.restoration(&state_machine)?;
+        let restoration = self.restoration(&state_machine);
         let recovered =
             recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, &*runtime).await?;
         let Recovered { state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state } =
@@ -394,15 +394,15 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     }
 
     /// Returns what the node needs to restore the backup, if there is one.
-    fn restoration(&self, state_machine: &S) -> Result<Option<Restoration>, StartError> {
-        let Some(file) = self.backup.clone() else { return Ok(None) };
-        if self.joins {
-            let reason =
-                "a node that joins a cluster receives its data from there; start it without the backup";
-            return Err(StartError::Backup { file, reason: reason.to_owned() });
-        }
-        let (membership, version) = (self.initial_membership(), state_machine.version());
-        Ok(Some(Restoration { file, membership, version, is_witness: S::IS_WITNESS }))
+    fn restoration(&self, state_machine: &S) -> Option<Restoration> {
+        let file: PathBuf = self.backup.clone()?;
+        let reason = "a node that joins a cluster receives its data from there; start it without the backup, \
+                      or without `join` to restore a new cluster";
+        let membership = match self.joins {
+            true => Err(StartError::Backup { file: file.clone(), reason: reason.to_owned() }),
+            false => self.initial_membership(),
+        };
+        Some(Restoration { file, membership, version: state_machine.version(), is_witness: S::IS_WITNESS })
     }
 
     /// Returns the permits for writes and for reads. All groups of a process share them.

@@ -17,7 +17,7 @@ use crate::{
     runtime::{on_worker, sleep, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
-    types::{GroupId, LogIndex},
+    types::{GroupId, LogIndex, NOBODY},
 };
 
 /// How often the node checks the members and the leaders of its groups.
@@ -46,7 +46,12 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>) {
 /// Reports the leaders of the local groups to the router, and changes of their members to the map.
 pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
     loop {
-        router.peers.set_nodes(router.map_node.membership().await);
+        let node = router.map_node.status().await;
+        if node.fence.is_some() && node.voted_for == Some(NOBODY) {
+            // The map belongs to a second cluster. Without it, the node stops its groups and serves nothing.
+            return router.map.set(Arc::new(ShardMap { revision: u64::MAX, ..ShardMap::default() }));
+        }
+        router.peers.set_nodes(node.membership);
         let (map, replicas) = (router.map.get(), router.routes().replicas.clone());
         for (group, replica) in replicas.into_iter().filter(|(_, replica)| !replica.has_stopped()) {
             let status = replica.status().await;

@@ -82,6 +82,11 @@ fn the_wiped_first_node_of_a_grown_cluster_does_not_serve() {
 fn a_wiped_first_node_that_has_served_alone_retires_and_never_mixes_its_log() {
     plain_and_sharded(&[1], async |site| {
         grow(&site).await;
+        // No leader of this group will contact node 1.
+        for group in site.groups().filter(|group| group.0 == 1) {
+            site.change(group, MembershipChange::new().remove(NodeId(1)), |it| !it.contains(NodeId(1))).await;
+        }
+        site.sleep(2000).await;
         site.stop(&[2, 3]);
         site.unmount(&[1]);
         site.start(&[1]).await;
@@ -187,7 +192,7 @@ fn a_recovered_cluster_ignores_the_old_quorum_and_stops_an_empty_one() {
         site.stop(&[1]);
         let (mut log, snapshots) = site.machine(1).directory(GroupId(0));
         let survivor = ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.unwrap();
-        survivor.force_new_cluster(NodeId(1)).await.unwrap();
+        survivor.with_unix_time(site.runtime.unix_time()).force_new_cluster(NodeId(1)).await.unwrap();
         site.start(&[1]).await;
         site.sleep(5000).await;
         site.assert_serve(&[1]).await;
@@ -214,4 +219,48 @@ fn a_node_of_an_earlier_cluster_does_not_stop_one_with_data() {
             assert_eq!(site.refusal(1).await, "");
         });
     }
+}
+
+#[test]
+fn a_second_cluster_without_writes_hears_a_survivor_that_has_joined_later() {
+    plain(ALL, async |site| {
+        site.add(4).await;
+        site.remove(3).await;
+        site.stop(&[3, 4]);
+        site.unmount(&[1, 2]);
+        site.start(&[1, 2]).await;
+        site.sleep(5000).await;
+        site.start(&[4]).await;
+        site.assert_refuse(&[1, 2]).await;
+    });
+}
+
+#[test]
+fn with_join_a_cluster_without_writes_ignores_a_stray_node() {
+    plain(ALL, async |site| {
+        site.add(4).await;
+        site.stop(&[4]);
+        site.reset(ALL, ALL, None);
+        site.acknowledged.take();
+        site.start(ALL).await;
+        site.sleep(3000).await;
+        ALL.iter().for_each(|id| site.machine(*id).join = true);
+        site.start(&[1, 2, 3, 4]).await;
+        site.sleep(3000).await;
+        site.assert_serve(ALL).await;
+    });
+}
+
+#[test]
+fn a_restore_survives_one_wrong_member_list_and_a_later_join() {
+    plain(ALL, async |site| {
+        site.reset(ALL, ALL, Some(&site.back_up(1).await));
+        site.list(&[3], &[1, 2, 3, 4]);
+        site.start(ALL).await;
+        site.assert_serve(&[1, 2]).await;
+        site.assert_refuse(&[3]).await;
+        site.machine(1).join = true;
+        site.start(&[1]).await;
+        site.assert_serve(&[1, 2]).await;
+    });
 }

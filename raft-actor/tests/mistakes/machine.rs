@@ -129,8 +129,8 @@ impl Machine {
             let (log, snapshots) = self.directory(GroupId(0));
             let builder = Node::builder(self.id, Counters::default()).members(self.members.clone());
             let builder = builder.storage(log).snapshots(snapshots).transport(self.clone()).config(config);
+            let builder = if self.join { builder.join() } else { builder };
             let builder = match &self.restore {
-                _ if self.join => builder.join(),
                 Some(file) => builder.restore(file),
                 None => builder,
             };

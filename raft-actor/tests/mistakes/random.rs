@@ -114,6 +114,7 @@ impl Run {
         let survivors = without(members, &emptied);
         if survivors.is_empty() {
             members.iter().for_each(|id| site.machine(*id).join = true);
+            members.iter().for_each(|id| site.machine(*id).restore = None);
         }
         let volumes = site.unmount(&emptied);
         // A survivor that restarts forgets announced addresses, so the settings must be current.

@@ -237,6 +237,7 @@ impl Site {
     pub(super) async fn add(&self, id: u64) {
         self.unmount(&[id]);
         self.machine(id).join = true;
+        self.machine(id).restore = None;
         self.list(&[id], &[]);
         self.start(&[id]).await;
         let (node, new) = (NodeId(id), MembershipChange::new);

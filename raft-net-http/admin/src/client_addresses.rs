@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use futures_util::future::join_all;
-use raft_actor::types::NodeId;
+use raft_actor::{status::Status, types::NodeId};
+use raft_actor_client::NodeStatus;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -36,6 +37,8 @@ pub(crate) struct Reported {
     began: Option<Instant>,
     peers: BTreeMap<NodeId, String>,
     clients: BTreeMap<NodeId, String>,
+    /// When this node last asked for its own peer address, and the response.
+    own: (Option<Instant>, Option<String>),
 }
 
 impl Admin {
@@ -43,6 +46,22 @@ impl Admin {
     pub fn with_client_address(self, address: ClientAddress) -> Admin {
         self.shared.process.client_address.get_or_init(|| address);
         self
+    }
+
+    /// Returns the address at which a peer reaches this node, which the node itself can only guess. `status`
+    /// is that of this node. Returns `None` if the peer does not respond within a second.
+    pub async fn own_peer_address(&self, status: &Status) -> Option<String> {
+        let heard = status.peers.iter().filter_map(|(node, peer)| Some((peer.last_contact?, *node)));
+        let peer: NodeId =
+            heard.min().map(|(_, node)| node).or(status.leader).filter(|it| *it != status.id)?;
+        let (address, called) = (status.addresses.get(&peer)?, Instant::now());
+        let mut last = self.shared.client_addresses.lock().await;
+        if last.own.0 <= Some(called) {
+            let began: Instant = Instant::now();
+            let view: Option<NodeStatus> = self.shared.ask_briefly(peer, address, Question::Status).await;
+            last.own = (Some(began), view.and_then(|mut view| view.members.addresses.remove(&status.id)));
+        }
+        last.own.1.clone()
     }
 
     /// Asks the nodes at these peer addresses where they serve clients. A node that does not respond within a
@@ -65,7 +84,7 @@ impl Admin {
                 Some((*node, address))
             });
             let clients = join_all(asked).await.into_iter().flatten().collect();
-            *last = Reported { began, peers: peers.clone(), clients };
+            (last.began, last.peers, last.clients) = (began, peers.clone(), clients);
         }
         last.clients.clone()
     }

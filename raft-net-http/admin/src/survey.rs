@@ -63,6 +63,25 @@ impl Survey {
         Some(Judged { health: state.judge(&self.evidence), state })
     }
 
+    /// A node can only guess its own address, so replaces it with one at which a peer reaches the node.
+    fn show_addresses_in_use(&mut self) {
+        let mut statuses: Vec<_> = self.evidence.values().flat_map(|node| node.groups.values()).collect();
+        statuses.retain(|status| status.leader.is_some());
+        statuses.sort_by_key(|status| status.leader == Some(status.id));
+        let mut in_use: BTreeMap<NodeId, String> = BTreeMap::new();
+        for status in statuses {
+            let is_reached = |node: &NodeId| *node != status.id && !status.unreachable.contains(node);
+            in_use.extend(status.addresses.clone().into_iter().filter(|(node, _)| is_reached(node)));
+        }
+        let statuses = self.statuses.values_mut().flatten().flat_map(BTreeMap::values_mut);
+        let own = statuses.filter_map(|it| Some((&it.id, it.members.addresses.get_mut(&it.id)?)));
+        for (node, address) in own.chain(&mut self.addresses) {
+            if let Some(in_use) = in_use.get(node) {
+                address.clone_from(in_use);
+            }
+        }
+    }
+
     /// Adds the addresses of nodes that the responses name, but that have not been asked yet.
     fn discover(&mut self) {
         let mut statuses: Vec<_> = self.evidence.values().flat_map(|node| node.groups.values()).collect();
@@ -124,6 +143,7 @@ impl Shared {
         for statuses in survey.statuses.values_mut().flatten() {
             statuses.retain(|id, _| only.is_none_or(|only| only == *id));
         }
+        survey.show_addresses_in_use();
         survey.health = Health::of(&survey.evidence);
         survey
     }

@@ -14,11 +14,13 @@ impl<S: BatchStateMachine> Consensus<S> {
     pub(super) fn announce_to_silent_peers(&mut self, now: Time) {
         let mut silent: Vec<NodeId> = self.raft.unresponsive_peers(now);
         let leader: Option<NodeId> = self.raft.leader();
-        let needs_all: bool =
-            leader.is_none_or(|leader| leader != self.raft.id() && self.raft.is_main_group());
-        if needs_all && now >= self.next_announcement {
+        if now >= self.next_announcement && (leader.is_none() || self.raft.is_main_group()) {
             self.next_announcement = now.after(self.config.election_timeout_max);
-            silent.extend(self.raft.peers().keys().filter(|peer| Some(**peer) != leader));
+            if leader != Some(self.raft.id()) {
+                silent.extend(self.raft.peers().keys().filter(|peer| Some(**peer) != leader));
+            }
+            // The first write changes whether this node listens to strangers.
+            self.peers.update_expected(&self.raft);
         }
         for peer in silent {
             self.peers.announce_address(peer, &self.raft);
@@ -27,7 +29,11 @@ impl<S: BatchStateMachine> Consensus<S> {
 
     /// The core reports a rejection at most once per election timeout, so two nodes cannot flood each other.
     pub(super) fn core_rejected(&mut self, peer: NodeId, reason: IdentityMismatch, now: Time) {
-        self.reject(peer, reason, now);
+        // The genesis of the peer is unknown here. It arrives with the peer's address.
+        self.reject(peer, self.raft.membership().genesis(), reason, now);
+        if self.raft.leader().is_none() || self.raft.unresponsive_peers(now).contains(&peer) {
+            self.peers.look_elsewhere(peer);
+        }
         if self.raft.is_empty() {
             // The peer's reply shows whether its cluster is older.
             self.peers.announce_address(peer, &self.raft);
@@ -36,9 +42,9 @@ impl<S: BatchStateMachine> Consensus<S> {
 
     /// Sends a peer the reason why this node rejects it. A node without a history reports the mismatch as its
     /// own problem instead.
-    pub(super) fn reject(&mut self, peer: NodeId, reason: IdentityMismatch, now: Time) {
+    pub(super) fn reject(&mut self, peer: NodeId, genesis: u64, reason: IdentityMismatch, now: Time) {
         let own = IdentityMismatch::DifferentCluster { node: self.raft.id(), refused_by: peer };
-        if reason != own && self.raft.has_history() {
+        if reason != own && self.raft.is_evidence_for(genesis) {
             self.rejections.sent(peer, &reason, &self.raft);
             self.peers.send(peer, Message::IdentityMismatch(reason));
         } else if !self.raft.has_yielded() {

@@ -1,0 +1,141 @@
+//! Edited member lists, a lost first node, a partial restore and new addresses, with the real transport.
+
+use std::{fs, time::Duration};
+
+use serde_json::json;
+
+use super::{
+    PROGRAM,
+    harness::{Cluster, wait_until},
+    membership::{run, wait_for_voters},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Starts node 1 alone, and adds two nodes.
+fn grown() -> Cluster {
+    let mut cluster = Cluster::growing(PROGRAM, 1, 2);
+    for node in [2, 3] {
+        cluster.start(node);
+        run(&cluster, &["member", "add", &node.to_string(), &cluster.address(node)]);
+    }
+    cluster.nodes().for_each(|node| wait_for_voters(&cluster, node, &[1, 2, 3]));
+    cluster
+}
+
+fn write(cluster: &Cluster, node: usize) {
+    wait_until(TIMEOUT, &format!("a write on node {node}"), || cluster.put(node, "key", "value").0 == 200);
+}
+
+/// Returns the reason why a node does not serve.
+fn assert_refuses(cluster: &Cluster, node: usize) -> String {
+    let refusal = || cluster.status(node).and_then(|status| status.refusal).unwrap_or_default();
+    wait_until(TIMEOUT, &format!("node {node} to yield"), || refusal().contains("already exists"));
+    assert_eq!(cluster.put(node, "key", "lost").0, 503);
+    assert_eq!(cluster.post(node, "/v3/kv/range", &json!({"key": "a2V5", "serializable": true})).0, 503);
+    let ready = cluster.agent.get(format!("http://{}/readyz", cluster.address(node))).call().unwrap();
+    assert_eq!(ready.status(), 503);
+    refusal()
+}
+
+#[test]
+fn the_first_node_does_not_serve_after_it_has_lost_its_disk() {
+    let mut cluster = grown();
+    write(&cluster, 1);
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.start(1);
+    assert_refuses(&cluster, 1);
+    write(&cluster, 2);
+}
+
+#[test]
+fn a_longer_member_list_points_to_member_add() {
+    // A single node rejects the messages of the new nodes. A larger cluster refuses their connections.
+    for old in [1, 2] {
+        let mut cluster = Cluster::growing(PROGRAM, old, old + 1);
+        write(&cluster, 1);
+        cluster.kill(1);
+        cluster.first_members = 2 * old + 1;
+        cluster.start(1);
+        write(&cluster, 1);
+        cluster.nodes().skip(old).for_each(|node| cluster.start(node));
+        cluster.nodes().skip(old).for_each(|node| drop(assert_refuses(&cluster, node)));
+        write(&cluster, 1);
+        assert!(cluster.log(1).contains(&format!("raftctl member add 3 {}", cluster.address(3))));
+    }
+}
+
+#[test]
+fn nodes_without_the_backup_name_it() {
+    let old = Cluster::started(PROGRAM, 1);
+    let file = old.data(1).with_file_name("backup").to_str().unwrap().to_owned();
+    run(&old, &["backup", "save", &file]);
+    let mut cluster = Cluster::new(PROGRAM, 3);
+    cluster.flags = vec!["--restore".to_owned(), file];
+    cluster.start(1);
+    cluster.flags.clear();
+    cluster.start(2);
+    cluster.start(3);
+    assert!(assert_refuses(&cluster, 2).contains("the same backup"));
+}
+
+fn assert_addresses_are_shown(cluster: &Cluster) {
+    for node in cluster.nodes() {
+        write(cluster, node);
+        wait_until(TIMEOUT, &format!("node {node} to list the addresses in use"), || {
+            let list = cluster.post(node, "/v3/cluster/member/list", &json!({})).1;
+            cluster.nodes().all(|member| {
+                let (listed, urls) =
+                    (&list["members"][member - 1], json!([format!("http://{}", cluster.address(member))]));
+                listed["peerURLs"] == urls && listed["clientURLs"] == urls
+            })
+        });
+    }
+    run(cluster, &["health", "--wait", "60s"]);
+    let status = run(cluster, &["status"]);
+    assert!(cluster.nodes().all(|node| status.contains(&cluster.address(node))), "{status}");
+}
+
+#[test]
+fn nodes_of_a_grown_cluster_restart_at_new_addresses() {
+    let mut cluster = grown();
+    // This node has no member list, so only its listen address changes.
+    cluster.kill(3);
+    cluster.change_address(3);
+    cluster.start(3);
+    assert_addresses_are_shown(&cluster);
+
+    cluster.first_members = 3;
+    cluster.nodes().for_each(|node| cluster.change_address(node));
+    cluster.restart();
+    assert_addresses_are_shown(&cluster);
+    run(&cluster, &["member", "move", "2", &cluster.address(2)]);
+    assert_addresses_are_shown(&cluster);
+}
+
+#[test]
+fn an_empty_node_at_the_old_address_does_not_hide_a_member_that_has_moved() {
+    let mut cluster = Cluster::started(PROGRAM, 3);
+    run(&cluster, &["health", "--wait", "60s"]);
+    let old = cluster.address(3);
+    let members = format!("1={},2={},3={old}", cluster.address(1), cluster.address(2));
+    cluster.kill(3);
+    cluster.change_address(3);
+    write(&cluster, 1);
+    run(&cluster, &["member", "move", "3", &cluster.address(3)]);
+    let mut stray = Cluster::new(PROGRAM, 3);
+    (stray.first_members, stray.ports[2]) = (0, old.rsplit(':').next().unwrap().parse().unwrap());
+    stray.start(3);
+    // After a restart, the nodes no longer know that the address in their settings is the older one.
+    (cluster.first_members, cluster.flags) = (0, vec!["--members".to_owned(), members]);
+    for node in [1, 2] {
+        cluster.kill(node);
+        cluster.start(node);
+    }
+    wait_until(TIMEOUT, "the stray node to be rejected", || {
+        stray.status(3).is_some_and(|it| it.refusal.is_some())
+    });
+    cluster.start(3);
+    write(&cluster, 3);
+}
