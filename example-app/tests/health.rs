@@ -15,7 +15,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `raftctl` through one node, and returns its exit code and output.
-fn raftctl(cluster: &Cluster, node: usize, command: &str) -> (u8, String) {
+pub(crate) fn raftctl(cluster: &Cluster, node: usize, command: &str) -> (u8, String) {
     let (line, mut out) = (format!("raftctl --node {} {command}", cluster.address(node)), Vec::new());
     let result = raftctl::commands::run(line.split(' ').map(Into::into), &mut out);
     (result.map_or_else(|failure| failure.exit_code(), |()| 0), String::from_utf8(out).unwrap())
@@ -29,7 +29,7 @@ fn wait_until_healthy(cluster: &Cluster) {
 
 /// Checks that `health` fails every time, until it has said `words`.
 #[track_caller]
-fn fails_with(cluster: &Cluster, node: usize, words: &str) {
+pub(crate) fn fails_with(cluster: &Cluster, node: usize, words: &str) {
     wait_until(TIMEOUT, words, || {
         let (code, output) = raftctl(cluster, node, "health");
         assert!(code == 10 && !output.contains("can lose"), "node {node} exits with {code}: {output}");
@@ -37,7 +37,7 @@ fn fails_with(cluster: &Cluster, node: usize, words: &str) {
     });
 }
 
-fn get(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
+pub(crate) fn get(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
     let mut response = cluster.agent.get(format!("http://{}{path}", cluster.address(node))).call().unwrap();
     (response.status().as_u16(), response.body_mut().read_to_string().unwrap())
 }

@@ -7,6 +7,7 @@ use serde_json::json;
 use super::{
     PROGRAM,
     harness::{Cluster, wait_until},
+    health::{fails_with, get, raftctl},
     membership::{run, wait_for_voters},
 };
 
@@ -24,7 +25,9 @@ fn grown() -> Cluster {
 }
 
 fn write(cluster: &Cluster, node: usize) {
-    wait_until(TIMEOUT, &format!("a write on node {node}"), || cluster.put(node, "key", "value").0 == 200);
+    wait_until(TIMEOUT, &format!("a write on node {node}"), || {
+        cluster.status(node).is_some() && cluster.put(node, "key", "value").0 == 200
+    });
 }
 
 /// Returns the reason why a node does not serve.
@@ -47,6 +50,47 @@ fn the_first_node_does_not_serve_after_it_has_lost_its_disk() {
     cluster.start(1);
     assert_refuses(&cluster, 1);
     write(&cluster, 2);
+    // Its own member list is not that of the cluster, and must not suggest a recovery.
+    fails_with(&cluster, 1, "Check that its volume is mounted");
+}
+
+#[test]
+fn the_leader_of_another_cluster_does_not_count_as_added() {
+    let (cluster, mut other) = (Cluster::started(PROGRAM, 1), Cluster::new(PROGRAM, 2));
+    let (address, data) = (other.address(2), other.data(2).display().to_string());
+    let alone = r#"exec "$0" serve --node-id 2 --data "$1" --address "$2" --members "2=$2""#;
+    other.under.insert(2, ["sh", "-c", alone, PROGRAM, &data, &address].map(String::from).into());
+    other.start(2);
+    (0..20).for_each(|_| write(&other, 2));
+    run(&cluster, &["member", "add", "2", &address, "--no-wait"]);
+    wait_until(TIMEOUT, "node 2 to be recognized", || {
+        run(&cluster, &["status"]).starts_with("Node 1 leads. Node 2 belongs to another cluster")
+    });
+    run(&cluster, &["member", "remove", "2"]);
+}
+
+#[test]
+fn the_only_node_that_reaches_all_others_is_not_removed() {
+    let mut cluster = grown();
+    for node in [2, 3] {
+        cluster.kill(node);
+        cluster.change_address(node);
+        cluster.start(node);
+        write(&cluster, node);
+    }
+    wait_until(TIMEOUT, "the partition", || raftctl(&cluster, 1, "health").1.contains("cannot reach all"));
+    fails_with(&cluster, 1, "raftctl member move");
+    assert_eq!(raftctl(&cluster, 1, "member remove 1").0, 1);
+    write(&cluster, 1);
+}
+
+#[test]
+fn a_node_outside_the_cluster_exports_no_verdict() {
+    let mut cluster = Cluster::growing(PROGRAM, 1, 1);
+    cluster.start(2);
+    wait_until(TIMEOUT, "node 2", || cluster.status(2).is_some());
+    let has_verdict = |node| get(&cluster, node, "/metrics").1.contains("\nraft_cluster_writable");
+    assert!(has_verdict(1) && !has_verdict(2));
 }
 
 #[test]

@@ -151,8 +151,8 @@ pub struct HardState {
     pub fence: Option<Term>,
 }
 
-/// A fence together with a vote for this id marks a node that has retired from a second cluster. Every storage
-/// can keep this mark.
+/// A fence together with a vote for this id marks a node that has retired from a second cluster. Every
+/// storage can keep this mark.
 pub(crate) const NOBODY: NodeId = NodeId(u64::MAX);
 
 impl HardState {

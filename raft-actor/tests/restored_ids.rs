@@ -6,6 +6,7 @@ use raft_actor::{
     Config, Consistency, Node, NodeId,
     node::recovery::ClusterRecovery,
     runtime::{Runtime, sleep, timeout},
+    state_machine::Witness,
     types::{ClusterId, LogId},
 };
 use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimRuntime};
@@ -37,6 +38,7 @@ struct Restored {
     network: Network,
     disks: [(MemoryLog, MemorySnapshots); 3],
     nodes: BTreeMap<u64, Node<Sum>>,
+    witness: Option<Node<Witness>>,
 }
 
 impl Restored {
@@ -47,6 +49,7 @@ impl Restored {
             network: Network::new(simulator.clone(), simulator.random()),
             disks: [1, 2, 3].map(|disk| (MemoryLog::new().with_incarnation(disk), MemorySnapshots::new())),
             nodes: BTreeMap::new(),
+            witness: None,
         };
         cluster.network.delay(Duration::from_millis(1)..=Duration::from_millis(20));
         for node in running {
@@ -59,10 +62,22 @@ impl Restored {
         let (id, (log, snapshots)) = (NodeId(node), self.disks[node as usize - 1].clone());
         let members = [1, 2, 3].map(|node| (NodeId(node), Network::address(NodeId(node))));
         let builder = Node::builder(id, Sum::default()).members(members).restore(&self.file);
+        let builder = builder.witnesses(self.witness.as_ref().map(Node::id));
         let builder = builder.storage(log).snapshots(snapshots).transport(self.network.transport(id));
         let started = builder.runtime(self.machines.boot(id)).start().await.unwrap();
         self.network.attach(id, started.inbox());
         self.nodes.insert(node, started);
+    }
+
+    /// Starts node 3 as a witness. Call this before the other nodes start.
+    async fn start_witness(&mut self) {
+        let (id, (log, snapshots)) = (NodeId(3), self.disks[2].clone());
+        let members = [1, 2, 3].map(|node| (NodeId(node), Network::address(NodeId(node))));
+        let builder = Node::witness(id).members(members).witnesses([id]).restore(&self.file);
+        let builder = builder.storage(log).snapshots(snapshots).transport(self.network.transport(id));
+        let started = builder.runtime(self.machines.boot(id)).start().await.unwrap();
+        self.network.attach(id, started.inbox());
+        self.witness = Some(started);
     }
 
     fn crash(&mut self, node: u64) {
@@ -144,7 +159,7 @@ fn the_nodes_agree_on_one_skip_although_their_leaders_fail() {
             repeated += u32::from(snapshots.iter().any(|it| it.id != snapshots[0].id));
         });
     }
-    assert!(repeated > 0, "in some runs, several leaders write the snapshot");
+    assert!(repeated > 0, "in some runs, several nodes write the snapshot");
 }
 
 #[test]
@@ -169,4 +184,32 @@ fn a_survivor_skips_the_ids_that_it_has_missed_once() {
         let (second, sum) = test.node(survivor).write_with_id(1).await.unwrap();
         assert_eq!((second.index.0, sum), (first.index.0 + 2, 42));
     });
+}
+
+#[test]
+fn a_witness_brings_a_full_node_across_the_skip() {
+    for seed in 0..100 {
+        simulate(seed, async |simulator| {
+            let old = TestCluster::running(&simulator).await;
+            old.node(1).write(40).await.unwrap();
+            let mut new = Restored::new(&simulator, &save(old.node(1), "witness").await, &[]).await;
+            new.start_witness().await;
+            new.start(1).await;
+            for _ in 0..seed % 4 {
+                while new.nodes[&1].status().await.leader != Some(NodeId(1)) {
+                    assert!(simulator.now().0 < 200_000_000_000, "seed {seed}: node 1 never leads");
+                    sleep(&*simulator, Duration::from_millis(2)).await;
+                }
+                sleep(&*simulator, Duration::from_millis(simulator.random() % 40)).await;
+                new.crash(1);
+                new.start(1).await;
+            }
+            sleep(&*simulator, Duration::from_secs(10)).await;
+            assert_eq!(new.nodes[&1].write(2).await, Ok(42), "seed {seed}");
+            new.crash(1);
+            new.start(2).await;
+            sleep(&*simulator, Duration::from_secs(10)).await;
+            assert_eq!(new.nodes[&2].write(1).await, Ok(43), "seed {seed}");
+        });
+    }
 }

@@ -232,7 +232,7 @@ fn no_rule_is_broken_if_the_state_is_in_a_database() {
 fn no_rule_is_broken_while_nodes_are_upgraded_and_lose_their_databases() {
     let mut config = Config::default();
     (config.snapshot_entries, config.trailing_entries) = (20, 5);
-    let faults = Faults::default().with(FaultKind::Upgrade, 6).with(FaultKind::LostDatabase, 6);
+    let faults = Faults::default().with(FaultKind::Upgrade, 6).with(FaultKind::LostDatabase, 12);
     let in_memory = Simulation::new(Upgrade).faults(faults.every(Duration::from_secs(1)));
     let total = in_memory.check(1..=seeds(2));
     assert_covered(&total, &[(coverage::ACKNOWLEDGED, 50), (FaultKind::Upgrade.name(), 1)]);

@@ -90,8 +90,8 @@ impl Addresses {
         }
     }
 
-    /// Called when only a rejected node with this id responds. Returns the next address to try, once that node
-    /// has had time to receive the reason.
+    /// Called when only a rejected node with this id responds. Returns the next address to try, once that
+    /// node has had time to receive the reason.
     pub(super) fn rejected(&mut self, node: NodeId) -> Option<String> {
         let known: &mut Known = self.nodes.get_mut(&node)?;
         known.rejections = (known.rejections + 1) % REJECTIONS_MAX;
@@ -114,9 +114,9 @@ impl Addresses {
     }
 
     /// Returns the most likely address of this node and of each peer, or of every known node if the log has
-    /// no members yet.
+    /// no members of the real cluster.
     pub(super) fn in_use(&self, raft: &Raft) -> BTreeMap<NodeId, String> {
-        if raft.membership().members().is_empty() {
+        if raft.membership().members().is_empty() || raft.has_yielded() {
             let announced = self
                 .nodes
                 .keys()

@@ -265,7 +265,9 @@ impl<S: BatchStateMachine> Applier<S> {
             machine.snapshot(id, true)
         };
         let snapshot = match self.on_worker(context, skip).await?? {
-            Some((snapshot, view)) => Some(storage.write(snapshot, view).await?),
+            Some((snapshot, view)) => Some(storage.write(snapshot, view).await.inspect_err(|error| {
+                tracing::error!(%error, "a restore or a recovery needs space for a snapshot");
+            })?),
             None => {
                 tracing::warn!(
                     "the state machine has no snapshots, so log indexes of the old cluster can repeat"

@@ -59,9 +59,7 @@ impl Peers {
 
     /// Opens, moves and closes connections, so that they match the peers of the core.
     pub(crate) fn follow_members(&mut self, raft: &Raft) {
-        for (_, peer) in self.connected.extract_if(.., |node, _| !raft.peers().contains_key(node)) {
-            peer.replicator.send(ToReplicator::Stop);
-        }
+        self.close_others(raft);
         for (node, address) in self.addresses.follow_members(raft) {
             if let Some(peer) = self.connected.get(&node) {
                 peer.replicator.send(ToReplicator::ChangeAddress(address));
@@ -79,6 +77,13 @@ impl Peers {
             self.announce_address(*node, raft);
         }
         self.update_expected(raft);
+    }
+
+    /// Closes the connections to nodes that are not peers of the core. A reply opens one again.
+    pub(crate) fn close_others(&mut self, raft: &Raft) {
+        for (_, peer) in self.connected.extract_if(.., |node, _| !raft.peers().contains_key(node)) {
+            peer.replicator.send(ToReplicator::Stop);
+        }
     }
 
     fn update_candidates(&mut self, node: NodeId) {

@@ -45,6 +45,10 @@ impl Raft {
     /// Advances the clock of a leader. A long pause counts only as one election timeout: if the machine was
     /// suspended, the other nodes have probably elected another leader.
     pub(super) fn advance_cluster_time(&mut self, elapsed: Duration) {
+        if self.waits_for_skip() {
+            // No client can renew a lease in this time.
+            return;
+        }
         let elapsed = elapsed.min(self.config.election_timeout_min);
         if let Some(leadership) = self.leadership_mut() {
             leadership.clock.elapsed += elapsed;

@@ -127,6 +127,9 @@ impl Raft {
     /// log with the later last term is more up-to-date. If the last terms are equal, the longer log is more
     /// up-to-date.
     fn is_up_to_date(&self, request: &RequestVote) -> bool {
+        if let Some(is_ahead) = self.compare_skips(request.last_log_id) {
+            return is_ahead;
+        }
         request.last_log_id >= self.log.last()
     }
 

@@ -138,8 +138,8 @@ impl Raft {
         self.is_recorded_in(if counts_replies { self.own_membership() } else { self.membership() })
     }
 
-    /// Returns whether new member lists are changes by an operator, and not a part of the cluster's past or of
-    /// its first start.
+    /// Returns whether new member lists are changes by an operator, and not a part of the cluster's past or
+    /// of its first start.
     pub(crate) fn is_settled_member(&self) -> bool {
         self.membership().is_changed() && self.is_recorded()
     }

@@ -280,6 +280,9 @@ impl Raft {
         let prev = request.prev_log_id;
         // Purged entries were committed, so every leader has the same ones (Raft §5.4).
         let is_purged = prev.index < self.log.purged().index;
+        if self.skip.is_some() {
+            self.follow_skip(prev);
+        }
         // ANCHOR: same-log
         if !is_purged && !self.log.holds(prev) {
             self.reject_append(from, prev);

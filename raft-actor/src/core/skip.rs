@@ -7,17 +7,18 @@
 //! 1. A candidate for the first election takes its term from its clock. The term of the cluster's first
 //!    committed entry is the agreed reading, and determines the index at which the log continues.
 //! 2. A leader that has applied this entry stores its state as a snapshot at that index, and continues its
-//!    log there. The other nodes receive the snapshot like any other.
+//!    log there. A follower does the same when it sees the leader there, so it needs no transfer. That
+//!    matters if a witness leads, which has no state to send.
 //!
 //! Until step 2, leaders append only the no-op of their term, and no node applies more than the first entry.
-//! So all leaders that take step 2 store the same state under the same log ID, and discard only no-ops.
+//! So all nodes that take step 2 store the same state under the same log ID, and discard only no-ops.
 //! Afterwards, the cluster is an ordinary one with high numbers.
 
 use std::time::Duration;
 
 use super::{interface::Effect, state::Raft};
 use crate::{
-    entry::{ENTRIES_SKIPPED, Payload, SnapshotMeta, TERMS_SKIPPED},
+    entry::{ENTRIES_SKIPPED, Entry, Payload, SnapshotMeta, TERMS_SKIPPED},
     types::{LogId, LogIndex, Term, Time},
 };
 
@@ -61,6 +62,8 @@ pub(super) struct Skip {
     pub(super) first: LogIndex,
     /// The start of the node, on its own clock and as Unix time.
     started: (Time, Duration),
+    /// Whether a leader has been seen at the new index.
+    is_decided: bool,
 }
 
 impl Raft {
@@ -76,29 +79,66 @@ impl Raft {
             && !membership.is_first_layout();
         let first = is_recovered.then_some(id.index).or(restored);
         let first = first.filter(|first| self.snapshots.enabled && first.0 <= u64::MAX / 2);
-        self.skip = first.map(|first| Skip { first, started: (self.now, unix_time) });
+        self.skip = first.map(|first| Skip { first, started: (self.now, unix_time), is_decided: false });
         self
     }
 
     /// Returns the term for an election that would ordinarily have the term `next`.
     pub(super) fn skip_terms(&self, next: Term) -> Term {
         match &self.skip {
-            Some(Skip { first, started: (started, unix_time) }) if self.log.last().index < *first => {
+            Some(Skip { first, started: (started, unix_time), .. }) if self.log.last().index < *first => {
                 next.max(first_term(self.log.last().term, unix_time.saturating_add(self.now.since(*started))))
             }
             _ => next,
         }
     }
 
-    /// On a leader that has applied the first entry, requests the snapshot at the new index.
+    /// Called with the entry `prev` of each AppendEntries. If it has the new index, the first entry is
+    /// committed, and has the same term. The leader has purged it, but its content is the same in every term.
+    pub(super) fn follow_skip(&mut self, prev: LogId) {
+        let Some(skip) = &mut self.skip else { return };
+        let first = LogId::new(prev.term, skip.first);
+        if prev != destination(first) || self.log.purged().index.next() != first.index {
+            return;
+        }
+        skip.is_decided = true;
+        if !self.log.holds(first) && first.index > self.commit_index {
+            let time = self.log.last_time();
+            self.log.truncate(first.index);
+            let members = self.membership().end_of_first_layout();
+            let payload = members.map_or(Payload::Noop, |members| Payload::Membership(Box::new(members)));
+            self.log.append(vec![Entry::new(first, payload).with_time(time)].into());
+        }
+        self.commit_to(first.index);
+    }
+
+    /// A skip discards no-ops of later terms, so it can lower the last log ID. If only one of two logs has
+    /// skipped, returns whether that is the candidate's: it is the more up-to-date one.
+    pub(super) fn compare_skips(&self, candidate: LogId) -> Option<bool> {
+        let Some(Skip { first, .. }) = self.skip else {
+            return (candidate.index < self.log.purged().index).then_some(false);
+        };
+        let term: Term = self.log.terms().term_at(first)?.min(candidate.term);
+        (candidate.index >= destination(LogId::new(term, first)).index).then_some(true)
+    }
+
+    /// Returns whether this leader can't commit yet because it or its followers are skipping.
+    pub(super) fn waits_for_skip(&self) -> bool {
+        let begins_log =
+            |first: LogIndex| self.commit_index < first && self.log.purged().index.next() == first;
+        self.term().0 >= TERMS_SKIPPED
+            && (self.skip.is_some() || self.leadership().is_some_and(|it| begins_log(it.term_start)))
+    }
+
+    /// On a node that has applied the first entry, requests the snapshot at the new index.
     pub(super) fn skip_indexes(&mut self) {
-        let Some(Skip { first, .. }) = self.skip else { return };
+        let Some(Skip { first, is_decided, .. }) = self.skip else { return };
         let term_at = |index| self.log.terms().term_at(LogIndex(index));
         // A term has a second entry only if its leader could not skip, for example an older release.
         let is_in_use = (first.0..self.log.last().index.0).any(|index| term_at(index) == term_at(index + 1));
         if is_in_use || self.log.purged().index >= first {
             self.skip = None;
-        } else if self.leadership().is_some()
+        } else if (is_decided || self.leadership().is_some())
             && self.can_serve()
             && self.applied_index >= first
             && self.snapshots.restoring.is_none()

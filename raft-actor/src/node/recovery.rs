@@ -347,7 +347,10 @@ impl<'a> ClusterRecovery<'a> {
         let (state, snapshot) = read(log, snapshots).await?;
         // A snapshot without state is enough if the state machine stores its state itself.
         check(&state, snapshot.as_ref(), true)?;
-        if state.is_new() {
+        // Such a node has started empty, and has stored only its member list and the evidence of the cluster.
+        let has_yielded: bool =
+            state.last().index == LogIndex(1) && state.hard_state.fence == Some(state.last().term);
+        if state.is_new() || has_yielded {
             return Err(RecoveryError::Empty);
         }
         Ok(ClusterRecovery { log, state, snapshot, unix_time: system_unix_time() })

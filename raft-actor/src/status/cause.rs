@@ -88,7 +88,10 @@ impl Cause {
         let causes = [
             (status.failure.is_some(), Cause::Failed),
             (status.is_stopping, Cause::Stopping),
-            (status.refusal.is_some() && status.leader.is_none(), Cause::Rejected),
+            (
+                status.refusal.is_some() && (status.leader.is_none() || status.fence.is_some()),
+                Cause::Rejected,
+            ),
             (status.disk_stalled_for.is_some(), Cause::DiskStalled),
             (status.replication_error.is_some(), Cause::CannotReplicate),
             (status.apply_stalled_for.is_some(), Cause::ApplyStalled),

@@ -72,6 +72,9 @@ fn the_wiped_first_node_of_a_grown_cluster_does_not_serve() {
         site.start(&[1]).await;
         assert!(!site.write(1, 0).await);
         site.assert_refuse(&[1]).await;
+        site.stop(&[1]);
+        let mut log = site.machine(1).directory(GroupId(0)).0;
+        assert!(ClusterRecovery::inspect(&mut log, None).await.is_err(), "there is nothing to recover");
         site.remove(1).await;
         site.add(1).await;
         site.assert_serve(ALL).await;

@@ -19,7 +19,7 @@ impl Target {
         Ok(self.judged().await?.state)
     }
 
-    async fn judged(&self) -> Result<Judged<Cluster>, ApiError> {
+    pub(crate) async fn judged(&self) -> Result<Judged<Cluster>, ApiError> {
         let (group, asked) = match self.remote_group().await {
             Some(group) => (group, None),
             None => (self.local()?.node.group(), Some(self.shared.process.id())),

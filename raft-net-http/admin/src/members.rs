@@ -3,12 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use actix_web::web::{self, Bytes};
-use raft_actor::{membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, types::NodeId};
+use raft_actor::{
+    membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, status::Cause, types::NodeId,
+};
 use raft_actor_client::{ApiError, Cluster, changes::MembersChange, error::ErrorKind, status::Members};
 
 use crate::{
     answer::{Answer, Failure, change_error, parse},
     peers::Question,
+    survey::Judged,
     target::Target,
 };
 
@@ -19,7 +22,7 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
     let request: MembersChange = parse(&body)?;
     let takes_votes = !request.remove.is_empty() || !request.demote.is_empty();
     if takes_votes && !request.force {
-        check_voters(&target.cluster().await?, &request)?;
+        check_voters(target.judged().await?, &request)?;
         if target.shared.process.is_sharded() && target.group == Some(MAP_GROUP) && !request.remove.is_empty()
         {
             check_data_groups(&target, &request.remove).await?;
@@ -43,8 +46,17 @@ pub(crate) async fn carry_out(node: &Arc<dyn AnyNode>, request: MembersChange) -
 
 /// Returns an error if too few voters would work after a change, so that the cluster would stop. The leader
 /// also checks this, but only notices a failed node after a while.
-fn check_voters(cluster: &Cluster, change: &MembersChange) -> Result<(), Failure> {
-    let after = cluster.after(change);
+fn check_voters(judged: Judged<Cluster>, change: &MembersChange) -> Result<(), Failure> {
+    let Judged { state: cluster, health } = judged;
+    let mut after = cluster.after(change);
+    // The reports do not show these causes. A partition between followers matters in an election.
+    let loses_leader: bool = cluster.leader.is_some_and(|leader| !after.members.voters.contains(&leader));
+    let hidden = [Cause::LostData, Cause::ReplicationStalled]
+        .into_iter()
+        .chain(loses_leader.then_some(Cause::Partitioned));
+    for problem in health.problems.iter().filter(|it| hidden.clone().any(|cause| cause.name() == it.name)) {
+        after.nodes.retain(|node, _| !problem.nodes.contains(node));
+    }
     // Without a leader, the change fails anyway. A change that does not affect the voters can do no harm.
     let is_harmless = cluster.leader.is_none() || after.members.voters == cluster.members.voters;
     if is_harmless || after.failures_tolerated(None).is_some() {

@@ -217,28 +217,32 @@ pub const METRICS: &[Metric] = &[
     .with_labels(&["alarm"])
     .combined(Combined::Shared),
     Metric::gauge("raft_cluster_healthy", "Whether `raftctl health` succeeds through this node", |node| {
-        one(is(node.health.is_healthy()))
+        node.if_member(one(is(node.health.is_healthy())))
     })
     .combined(Combined::Shared),
     Metric::gauge("raft_cluster_writable", "Whether every group accepts writes", |node| {
-        one(is(node.health.is_writable()))
+        node.if_member(one(is(node.health.is_writable())))
     })
     .combined(Combined::Shared),
     Metric::gauge(
         "raft_cluster_groups_unavailable",
         "How many groups lack a working leader or a quorum, including those on other nodes",
-        |node| one(node.health.groups.values().filter(|group| !group.is_writable).count() as f64),
+        |node| {
+            node.if_member(one(node.health.groups.values().filter(|group| !group.is_writable).count() as f64))
+        },
     )
     .combined(Combined::Shared),
     Metric::gauge("raft_cluster_shards_unavailable", "How many shards need an unavailable group", |node| {
-        one(node.health.unavailable_shards.len() as f64)
+        if node.health.lacks_map {
+            Vec::new()
+        } else {
+            node.if_member(one(node.health.unavailable_shards.len() as f64))
+        }
     })
     .combined(Combined::Shared),
-    Metric::gauge(
-        "raft_cluster_node_up",
-        "Whether each member of any group responds to this node",
-        Report::nodes_up,
-    )
+    Metric::gauge("raft_cluster_node_up", "Whether each member of any group responds to this node", |node| {
+        node.if_member(node.nodes_up())
+    })
     .with_labels(&["peer"])
     .combined(Combined::Shared),
     Metric::gauge(
@@ -364,6 +368,13 @@ fn each<L: ToString, T>(values: impl IntoIterator<Item = (L, T)>) -> Values<T> {
 }
 
 impl Report {
+    /// Drops samples about the cluster on a node that was removed or waits to be added. It cannot see the
+    /// cluster, and would raise or silence alerts.
+    fn if_member<T: Default>(&self, samples: T) -> T {
+        let is_member: bool = self.health.groups.values().any(|group| group.members.contains(self.status.id));
+        if is_member { samples } else { T::default() }
+    }
+
     /// Returns whether this is one of several groups, and the node waits to join it or has left it.
     fn is_outside_group(&self) -> bool {
         self.is_in_groups && !self.status.membership.contains(self.status.id)

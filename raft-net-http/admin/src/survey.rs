@@ -83,13 +83,34 @@ impl Survey {
     }
 
     /// Adds the addresses of nodes that the responses name, but that have not been asked yet.
-    fn discover(&mut self) {
-        let mut statuses: Vec<_> = self.evidence.values().flat_map(|node| node.groups.values()).collect();
+    fn discover(&mut self, asked: NodeId) {
+        let works = |status: &Status| status.leader.is_some() && status.refusal.is_none();
+        // If the asked node works, the members of another cluster are none of its business.
+        let is_related = |(group, status): &(&GroupId, &Status)| {
+            let own =
+                self.evidence.get(&asked).and_then(|own| own.groups.get(group)).filter(|own| works(own));
+            own.is_none_or(|own| own.membership.genesis() == status.membership.genesis())
+        };
+        let mut statuses: Vec<_> =
+            self.evidence.values().flat_map(|node| &node.groups).filter(is_related).collect();
         // A node without a leader may have old addresses, so the others overwrite them.
-        statuses.sort_by_key(|status| status.leader.is_some());
-        for status in statuses {
+        statuses.sort_by_key(|(_, status)| works(status));
+        for (_, status) in statuses {
             let members = Members::new(status).addresses;
-            self.addresses.extend(if members.is_empty() { status.addresses.clone() } else { members });
+            let knows_members: bool = !members.is_empty() && (status.refusal.is_none() || status.id != asked);
+            self.addresses.extend(if knows_members { members } else { status.addresses.clone() });
+        }
+    }
+
+    /// Clients would mistake the leader and the members of another cluster for those of this one.
+    fn hide_other_clusters(&mut self, asked: NodeId) {
+        for (group, health) in &self.health.groups {
+            for (node, cause) in health.problems.iter().filter(|(node, _)| **node != asked) {
+                let has_leader = || self.evidence[node].groups[group].leader.is_some();
+                if *cause == Cause::OtherCluster && has_leader() {
+                    self.statuses.insert(*node, Err(format!("node {node} belongs to another cluster")));
+                }
+            }
         }
     }
 }
@@ -129,7 +150,7 @@ impl Shared {
                 });
                 survey.statuses.insert(node, statuses);
             }
-            survey.discover();
+            survey.discover(id);
             let missing = survey.addresses.iter().filter(|(node, _)| !survey.statuses.contains_key(node));
             let requests = missing.map(async |(node, address)| {
                 // The time for the connection counts, too. A process that hangs does not even accept one.
@@ -145,6 +166,7 @@ impl Shared {
         }
         survey.show_addresses_in_use();
         survey.health = Health::of(&survey.evidence);
+        survey.hide_other_clusters(id);
         survey
     }
 

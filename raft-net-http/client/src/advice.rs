@@ -37,7 +37,10 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool) -> String 
              in `restore`"
         }
         Cause::DiskStalled => "Check the disk",
-        Cause::NoContact | Cause::Partitioned => "If this lasts, look for `connection failed` in the logs",
+        Cause::NoContact | Cause::Partitioned => {
+            "If this lasts, look for `connection failed` in the logs. If a node has a new address, record it \
+             with `raftctl member move`"
+        }
         Cause::ApplyStalled => "Check what the state machine waits for, or restart the node",
         Cause::ReplicationStalled => "Check its log, its disk and its link to the leader",
         Cause::Disputed => {

@@ -222,7 +222,10 @@ fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> String {
     // The text can come from any server at that address.
     let error = error.map(|error| error.replace(char::is_control, " "));
     match (cluster.problem(node), error) {
-        (Some(Problem::Silent), error) => {
+        // A sharded node starts its replica when the map lists it.
+        (Some(Problem::Silent), error)
+            if !error.as_ref().is_some_and(|it| it.ends_with("run this group")) =>
+        {
             return format!(
                 "waiting for node {node}: {}; it must run with the setting `join`, and the address must be \
                  its `peer_address` if it has one (`raftctl member move {node} ADDRESS` corrects it)",

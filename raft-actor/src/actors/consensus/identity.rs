@@ -19,6 +19,10 @@ impl<S: BatchStateMachine> Consensus<S> {
             if leader != Some(self.raft.id()) {
                 silent.extend(self.raft.peers().keys().filter(|peer| Some(**peer) != leader));
             }
+            if leader.is_none() && self.raft.peers().is_empty() {
+                // Otherwise, a stray node would keep displacing the connection of the member with its id.
+                self.peers.close_others(&self.raft);
+            }
             // The first write changes whether this node listens to strangers.
             self.peers.update_expected(&self.raft);
         }
