@@ -15,10 +15,6 @@ pub(crate) async fn status(target: Target) -> Answer<NodeStatus> {
 
 impl Target {
     /// Asks all other members for their status.
-    pub(crate) async fn cluster(&self) -> Result<Cluster, ApiError> {
-        Ok(self.judged().await?.state)
-    }
-
     pub(crate) async fn judged(&self) -> Result<Judged<Cluster>, ApiError> {
         let (group, asked) = match self.remote_group().await {
             Some(group) => (group, None),
