@@ -62,6 +62,10 @@ fn the_leader_of_another_cluster_does_not_count_as_added() {
     other.under.insert(2, ["sh", "-c", alone, PROGRAM, &data, &address].map(String::from).into());
     other.start(2);
     (0..20).for_each(|_| write(&other, 2));
+    // The other cluster has the longer log, and the longer member list.
+    for learner in ["5", "6"] {
+        run(&other, &["member", "add", learner, &other.address(1), "--learner"]);
+    }
     run(&cluster, &["member", "add", "2", &address, "--no-wait"]);
     wait_until(TIMEOUT, "node 2 to be recognized", || {
         run(&cluster, &["status"]).starts_with("Node 1 leads. Node 2 belongs to another cluster")
@@ -76,9 +80,12 @@ fn the_only_node_that_reaches_all_others_is_not_removed() {
         cluster.kill(node);
         cluster.change_address(node);
         cluster.start(node);
-        write(&cluster, node);
     }
-    wait_until(TIMEOUT, "the partition", || raftctl(&cluster, 1, "health").1.contains("cannot reach all"));
+    wait_until(TIMEOUT, "the partition", || {
+        raftctl(&cluster, 1, "leader move 1");
+        let health = raftctl(&cluster, 1, "health").1;
+        health.contains("Node 1 leads") && health.contains("cannot reach all")
+    });
     fails_with(&cluster, 1, "raftctl member move");
     assert_eq!(raftctl(&cluster, 1, "member remove 1").0, 1);
     write(&cluster, 1);

@@ -276,9 +276,9 @@ pub trait StateMachine: Send + 'static {
 
     /// Raises the counters whose values must never repeat to at least `floor`. Default: does nothing.
     ///
-    /// The leader of a restored or recovered cluster calls this method before the first new command, and the
-    /// other nodes receive the result in a snapshot. The method must be deterministic. `floor` is the index
-    /// at which the log continues, and grows by a million per second of wall-clock time.
+    /// Each node of a restored or recovered cluster calls this method before the first new command, or
+    /// receives the result in a snapshot. The method must be deterministic. `floor` is the index at which the
+    /// log continues, and grows by a million per second of wall-clock time.
     fn raise_counters(&mut self, floor: u64) {
         let _ = floor;
     }

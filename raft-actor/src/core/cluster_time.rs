@@ -73,7 +73,7 @@ impl Raft {
 
     /// Returns when [`Raft::write_due_time`] has something to do.
     pub(super) fn time_entry_due(&self) -> Option<Time> {
-        let due = self.next_time_entry()?;
+        let due = self.next_time_entry().filter(|_| !self.waits_for_skip())?;
         Some(self.now.after(due.since(self.cluster_time())))
     }
 }

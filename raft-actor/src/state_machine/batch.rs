@@ -149,8 +149,8 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Err("this state machine can't restore snapshots; implement `BatchStateMachine::restore`".into())
     }
 
-    /// See [`StateMachine::raise_counters`]. After a crash, a database can receive the same call again. A
-    /// state machine that wraps another one must forward it.
+    /// See [`StateMachine::raise_counters`]. After a crash, a database can receive the same call again, so
+    /// the method must be idempotent. A state machine that wraps another one must forward it.
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
         let _ = floor;
         Ok(())

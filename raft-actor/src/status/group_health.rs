@@ -37,9 +37,8 @@ impl GroupHealth {
         // Of two clusters, judge the one with more nodes. Their log ids are not comparable.
         let geneses = || all().map(|it| it.membership.genesis()).filter(|genesis| *genesis != 0);
         let size = |status: &Status| geneses().filter(|other| *other == status.membership.genesis()).count();
-        let genesis = all()
-            .max_by_key(|it| (size(it), it.membership.members().len(), it.last_log_id))
-            .map_or(0, |it| it.membership.genesis());
+        let genesis =
+            all().max_by_key(|it| (size(it), it.last_log_id)).map_or(0, |it| it.membership.genesis());
         let related = all().filter(|it| [0, genesis].contains(&it.membership.genesis()));
         let newest = related.max_by_key(|it| (it.membership_log_id, it.last_log_id)).unwrap_or(&unknown);
         let leaders = all().filter(|it| it.role == Role::Leader && it.failure.is_none());

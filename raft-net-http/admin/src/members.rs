@@ -68,7 +68,7 @@ fn check_voters(judged: Judged<Cluster>, change: &MembersChange) -> Result<(), F
     }
     let message = format!(
         "after this change, too few voters respond, so the cluster would stop; start the other voters first, \
-         or use `force`. {}",
+         repair their connections, or use `force`. {}",
         cluster.summary
     );
     Err(ApiError::new(ErrorKind::Conflict, message).into())

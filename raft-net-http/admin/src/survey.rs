@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
     status::{Cause, Evidence, Health, Status},
-    types::{GroupId, NodeId},
+    types::{GroupId, LogId, NodeId},
 };
 use raft_actor_client::{
     Cluster, HealthReport, NodeStatus,
@@ -84,7 +84,6 @@ impl Survey {
 
     /// Adds the addresses of nodes that the responses name, but that have not been asked yet.
     fn discover(&mut self, asked: NodeId) {
-        let works = |status: &Status| status.leader.is_some() && status.refusal.is_none();
         // If the asked node works, the members of another cluster are none of its business.
         let is_related = |(group, status): &(&GroupId, &Status)| {
             let own =
@@ -102,17 +101,32 @@ impl Survey {
         }
     }
 
-    /// Clients would mistake the leader and the members of another cluster for those of this one.
-    fn hide_other_clusters(&mut self, asked: NodeId) {
-        for (group, health) in &self.health.groups {
-            for (node, cause) in health.problems.iter().filter(|(node, _)| **node != asked) {
-                let has_leader = || self.evidence[node].groups[group].leader.is_some();
-                if *cause == Cause::OtherCluster && has_leader() {
-                    self.statuses.insert(*node, Err(format!("node {node} belongs to another cluster")));
+    /// Runs the health model. Of two clusters with as many responses, it judges the one with the longer log,
+    /// so a working node that is asked ignores the log of the other.
+    fn judge(&mut self, asked: NodeId) {
+        let own = self.evidence.get(&asked).into_iter().flat_map(|own| &own.groups);
+        let own: BTreeMap<GroupId, u64> =
+            own.filter(|(_, it)| works(it)).map(|(group, it)| (*group, it.membership.genesis())).collect();
+        for (node, evidence) in &mut self.evidence {
+            for (group, status) in &mut evidence.groups {
+                let is_foreign = |genesis: &u64| ![0, *genesis].contains(&status.membership.genesis());
+                if status.leader.is_some() && own.get(group).is_some_and(is_foreign) {
+                    status.last_log_id = LogId::ZERO;
+                    // Clients would mistake its leader and its members for those of this cluster.
+                    match self.statuses.get_mut(node) {
+                        Some(Ok(statuses)) if statuses.len() > 1 => drop(statuses.remove(group)),
+                        Some(statuses) => *statuses = Err(format!("node {node} belongs to another cluster")),
+                        None => {}
+                    }
                 }
             }
         }
+        self.health = Health::of(&self.evidence);
     }
+}
+
+fn works(status: &Status) -> bool {
+    status.leader.is_some() && status.refusal.is_none()
 }
 
 impl Shared {
@@ -165,8 +179,7 @@ impl Shared {
             statuses.retain(|id, _| only.is_none_or(|only| only == *id));
         }
         survey.show_addresses_in_use();
-        survey.health = Health::of(&survey.evidence);
-        survey.hide_other_clusters(id);
+        survey.judge(id);
         survey
     }
 
