@@ -16,7 +16,10 @@
 
 use std::time::Duration;
 
-use super::state::{Raft, RoleState, Votes};
+use super::{
+    interface::Effect,
+    state::{Raft, RoleState, Votes},
+};
 use crate::{
     entry::LOWER_HALF,
     message::{IdentityMismatch, Message, RequestVote},
@@ -116,7 +119,10 @@ impl Raft {
     pub(super) fn check_evidence(&mut self, from: NodeId, sender: SenderIdentity, message: &Message) -> bool {
         let is_evidence: bool = match message {
             _ if self.is_retired() => return false,
-            Message::RequestVote(RequestVote { last_log_id: FIRST, .. }) => return !self.abstains(),
+            Message::RequestVote(RequestVote { last_log_id: FIRST, .. }) => {
+                self.reject_if_removed(from, sender);
+                return !self.abstains();
+            }
             Message::IdentityMismatch(reason) => self.is_empty() && self.is_evidence(from, sender, reason),
             Message::AppendEntries(_) | Message::InstallSnapshot(_) if self.was_always_alone() => {
                 self.membership().genesis() == sender.genesis
@@ -128,6 +134,17 @@ impl Raft {
             self.yield_to_cluster();
         }
         !is_evidence
+    }
+
+    /// An initial member that was removed and has started empty passes the identity check: its genesis is
+    /// right, and no incarnation is recorded for it. Only its request for a first election gives it away.
+    fn reject_if_removed(&mut self, peer: NodeId, sender: SenderIdentity) {
+        let is_removed: bool =
+            self.membership().genesis() == sender.genesis && !self.membership().contains(peer);
+        if is_removed && self.identity.guards_bootstrap && self.is_settled_member() {
+            self.effects
+                .push(Effect::PeerRejected { peer, reason: IdentityMismatch::ReplacedDisk { node: peer } });
+        }
     }
 
     fn is_evidence(&self, from: NodeId, sender: SenderIdentity, reason: &IdentityMismatch) -> bool {

@@ -267,3 +267,16 @@ fn a_restore_survives_one_wrong_member_list_and_a_later_join() {
         site.assert_serve(&[1, 2]).await;
     });
 }
+
+#[test]
+fn removed_initial_members_do_not_form_the_cluster_again() {
+    plain_and_sharded(ALL, async |site| {
+        site.remove(2).await;
+        site.remove(3).await;
+        site.sleep(2000).await;
+        site.unmount(&[2, 3]);
+        site.start(&[2, 3]).await;
+        site.assert_refuse(&[2, 3]).await;
+        site.assert_serve(&[1]).await;
+    });
+}
