@@ -305,8 +305,8 @@ pub enum IdentityMismatch {
     #[error(
         "node {node} was started with different initial members than node {refused_by}, or they did not \
          restore the same backup, or one of their clusters has been recovered from a single node; if node \
-         {refused_by} belongs to the right cluster, remove node {node} there if it is a member, start it \
-         with an empty data directory and `join`, and add it with `raftctl member add`"
+         {refused_by} belongs to the right cluster, remove node {node} there if it is a member, start node \
+         {node} with an empty data directory and `join`, and add it with `raftctl member add`"
     )]
     DifferentCluster {
         /// The node whose messages are rejected.
