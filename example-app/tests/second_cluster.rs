@@ -62,8 +62,8 @@ fn the_leader_of_another_cluster_does_not_count_as_added() {
     other.under.insert(2, ["sh", "-c", alone, PROGRAM, &data, &address].map(String::from).into());
     other.start(2);
     (0..20).for_each(|_| write(&other, 2));
-    // The other cluster has the longer log, and the longer member list.
-    for learner in ["5", "6"] {
+    // The other cluster has the longer log and member list. It accepts connections from its own node 1.
+    for learner in ["1", "5"] {
         run(&other, &["member", "add", learner, &other.address(1), "--learner"]);
     }
     run(&cluster, &["member", "add", "2", &address, "--no-wait"]);
