@@ -178,7 +178,9 @@ fn a_browser_shows_what_happens_and_a_keyboard_is_enough_to_change_the_leader() 
     let last = nodes.leader();
     browser.wait_for_headline(&format!("Node {last} leads. Node {next} does not respond."));
     let story = browser.run("return document.querySelector('#story').textContent");
-    assert!(story.as_str().is_some_and(|story| story.contains(&format!("Node {last} won"))), "{story}");
+    // The only vote can come from the node that stops, whose last events may never reach the page.
+    let tells = |what| story.as_str().is_some_and(|story| story.contains(&format!("Node {last} {what}")));
+    assert!(tells("won") || tells("became the leader"), "{story}");
 
     browser.resize(420);
     let sizes = browser.run("return [innerWidth, document.documentElement.scrollWidth]");
