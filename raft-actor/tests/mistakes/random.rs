@@ -239,7 +239,7 @@ fn run(seed: u64, is_sharded: bool) -> (u64, Counts) {
 
 fn check(is_sharded: bool) {
     let mut total = Counts::new();
-    for (what, count) in (0..seeds(8)).flat_map(|seed| run(seed, is_sharded).1) {
+    for (what, count) in (0..seeds(16)).flat_map(|seed| run(seed, is_sharded).1) {
         *total.entry(what).or_default() += count;
     }
     assert_eq!(total.len(), 8, "every kind occurs: {total:?}");
