@@ -31,7 +31,7 @@ pub(crate) async fn scrub<S: BatchStateMachine>(
 ) {
     // Groups start together. If they also ran their checks together, each would need a worker thread.
     sleep(&runtime, Duration::from_nanos(runtime.random() % INTERVAL.as_nanos() as u64)).await;
-    // A scrubber reads whole records, so it can exceed its limit. The next calls make up for that.
+    // A scrubber reads whole records, so it can exceed its limit. Later calls then read less.
     let (mut excess, mut pause, mut had_problem) = (0_u64, 0_u64, false);
     while !consensus.is_closed() {
         let allowed = bytes_per_second();

@@ -51,7 +51,7 @@ impl Health {
     }
 
     /// Returns how many nodes can stop now, whichever they are, so that every group stays writable. Returns
-    /// `None` if some writes fail already.
+    /// `None` if the cluster already rejects some writes.
     pub fn failures_tolerated(&self) -> Option<usize> {
         if self.lacks_map || self.alarms.keys().any(|alarm| alarm.impact > Impact::Warning) {
             return None;
