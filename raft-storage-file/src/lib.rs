@@ -5,12 +5,11 @@
 //! * [`FileLog`] and [`FileSnapshots`] are what a node uses. [`FileGroupStorage`] opens them for each group
 //!   of a sharded application. Everything else supports them.
 //! * [`inspect`] checks a directory, and [`repair`] repairs it. [`survivor`] turns one surviving node into a
-//!   new
-//!   cluster. The command `raft-storage` uses all three.
+//!   new cluster. The command `raft-storage` uses all three.
 //! * [`disk`] is the trait for all file access. Tests replace it with a disk in memory.
 //! * [`layout`] contains the names of all files. The page "File format" of the book describes their content.
 //!
-//! To read the code, follow an entry to the disk: `file_log` passes a write to the thread of the log, and
+//! To read the code, follow an entry through `log/`: `file_log` passes a write to the thread of the log, and
 //! `store` carries it out. It encodes the entries as a `frame`, and appends this frame to the newest
 //! `segment`. After a restart, `recovery` decides which frames are valid.
 //!
@@ -19,34 +18,19 @@
 pub mod disk;
 mod encoding;
 mod error;
-mod file_log;
-mod frame;
-mod frame_index;
 mod groups;
-mod hard_state;
 mod identity;
-pub mod inspect;
 pub mod layout;
-mod live_files;
-mod log_scrub;
-mod options;
-mod preallocation;
-mod read;
-mod read_only_disk;
-mod recovery;
-pub mod repair;
-mod segment;
-#[cfg(feature = "testkit")]
-pub mod simulated_disk;
-#[cfg(feature = "testkit")]
-pub mod simulation;
-mod snapshot_file;
+mod log;
 mod snapshots;
-mod store;
-pub mod survivor;
+#[cfg(feature = "testkit")]
+mod testing;
+mod tools;
 
-pub use file_log::FileLog;
 pub use groups::FileGroupStorage;
 pub use identity::Identity;
-pub use options::Options;
+pub use log::{file_log::FileLog, options::Options};
 pub use snapshots::FileSnapshots;
+#[cfg(feature = "testkit")]
+pub use testing::{simulated_disk, simulation};
+pub use tools::{inspect, repair, survivor};

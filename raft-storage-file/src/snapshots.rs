@@ -8,6 +8,7 @@
 //! Before a file gets one of the names for complete snapshots, it is flushed and read back.
 
 mod scrub;
+pub(crate) mod snapshot_file;
 
 use std::{
     io,
@@ -24,12 +25,14 @@ use raft_actor::{
 };
 use tokio::sync::oneshot;
 
-use self::scrub::{Condition, SnapshotScrubber};
+use self::{
+    scrub::{Condition, SnapshotScrubber},
+    snapshot_file::{SnapshotFile, SnapshotReader, UnfinishedSnapshot},
+};
 use crate::{
     disk::{Disk, RealDisk},
     error::io_error,
     identity::Identity,
-    snapshot_file::{SnapshotFile, SnapshotReader, UnfinishedSnapshot},
 };
 
 /// The snapshots of one node, in a separate directory. Don't use the directory of the log.

@@ -17,7 +17,7 @@ use raft_actor::{
 use super::{Folder, name_of};
 use crate::{
     error::{SCRUB_ADVICE, io_error, scrub_warning, space_warning},
-    live_files::check_in_place,
+    log::live_files::check_in_place,
 };
 
 /// What the storage knows about its files.

@@ -10,10 +10,10 @@ use raft_actor::{
     types::{LogId, Term},
 };
 
+use super::inspect::DataFolder;
 use crate::{
     FileLog, FileSnapshots, Identity,
     disk::{Disk, RealDisk},
-    inspect::DataFolder,
 };
 
 /// The data directory of a surviving node.

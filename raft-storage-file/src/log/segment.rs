@@ -14,13 +14,15 @@ use raft_actor::{
     types::{LogId, LogIndex, Term},
 };
 
+use super::{
+    frame::{FrameHeader, FramePosition, HEADER_BYTES, Kind, encode_frame},
+    preallocation::PreparedSegment,
+};
 use crate::{
     disk::{Disk, DiskFile},
     encoding::{crc32c, u32_at, u64_at, u128_at},
     error::{ADVICE, corrupt, io_error, unknown_format, unreadable},
-    frame::{FrameHeader, FramePosition, HEADER_BYTES, Kind, encode_frame},
     layout::{BLOCK_BYTES, FORMAT_MAJOR, FORMAT_MINOR, Layout},
-    preallocation::PreparedSegment,
 };
 
 const MAGIC: u32 = 0x4753_4652;

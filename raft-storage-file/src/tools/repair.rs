@@ -18,20 +18,24 @@ use raft_actor::{
     types::{HardState, LogId, LogIndex},
 };
 
+use super::{
+    inspect::{DataFolder, Verdict, inspect, inspect_log, inspect_snapshot, segments_of},
+    read_only_disk::ReadOnlyDisk,
+};
 use crate::{
     Options,
     disk::Disk,
     error::io_error,
-    frame::{self, FrameHeader, HEADER_BYTES},
-    hard_state::HardStateFile,
     identity::Meta,
-    inspect::{DataFolder, Verdict, inspect, inspect_log, inspect_snapshot, segments_of},
     layout::{BLOCK_BYTES, Layout},
-    preallocation::PreparedSegment,
-    read_only_disk::ReadOnlyDisk,
-    recovery::{LockedLog, Scan, create_first_segment, lock},
-    segment::Segment,
-    store::LogFolder,
+    log::{
+        frame::{self, FrameHeader, HEADER_BYTES},
+        hard_state::HardStateFile,
+        preallocation::PreparedSegment,
+        recovery::{LockedLog, Scan, create_first_segment, lock},
+        segment::Segment,
+        store::LogFolder,
+    },
 };
 
 /// How much to copy at once.

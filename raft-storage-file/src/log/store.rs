@@ -12,18 +12,20 @@ use raft_actor::{
     types::{HardState, LogId, LogIndex, Term},
 };
 
+use super::{
+    frame::{BODY_BYTES_MAX, DESCRIPTOR_BYTES, FrameHeader, Kind, encode_frame},
+    frame_index::{FrameIndex, IndexedFrame},
+    hard_state::HardStateFile,
+    live_files::LiveFiles,
+    preallocation::Preallocator,
+    segment::{Segment, SegmentHeader},
+};
 use crate::{
     Options,
     disk::{Disk, Lock},
     error::io_error,
-    frame::{BODY_BYTES_MAX, DESCRIPTOR_BYTES, FrameHeader, Kind, encode_frame},
-    frame_index::{FrameIndex, IndexedFrame},
-    hard_state::HardStateFile,
     identity::Meta,
     layout::{BLOCK_BYTES, Layout, whole_blocks},
-    live_files::LiveFiles,
-    preallocation::Preallocator,
-    segment::{Segment, SegmentHeader},
 };
 
 const SEGMENT_BYTES_MIN: u64 = 16 << 10;

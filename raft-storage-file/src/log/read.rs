@@ -9,14 +9,13 @@ use raft_actor::{
     types::LogIndex,
 };
 
-use crate::{
-    error::unreadable,
+use super::{
     frame::{Descriptor, FrameHeader, HEADER_BYTES, descriptors, payloads_at, scramble},
     frame_index::IndexedFrame,
-    layout::BLOCK_BYTES,
     segment::Segment,
     store::Store,
 };
+use crate::{error::unreadable, layout::BLOCK_BYTES};
 
 /// How much to read at once. This is small enough to stay in the cache of the processor until it is used.
 const READ_BYTES: u64 = 256 << 10;

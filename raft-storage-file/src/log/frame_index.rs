@@ -9,7 +9,7 @@ use raft_actor::{
     types::{LogId, LogIndex},
 };
 
-use crate::frame::{FrameHeader, Kind};
+use super::frame::{FrameHeader, Kind};
 
 /// A frame with at least one entry that is still in the log.
 #[derive(Clone, Copy, Debug)]

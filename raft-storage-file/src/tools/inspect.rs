@@ -16,17 +16,19 @@ use raft_actor::{
 };
 use serde::Serialize;
 
+use super::read_only_disk::ReadOnlyDisk;
 use crate::{
     disk::Disk,
     encoding::is_zero,
     error::{io_error, unreadable},
-    frame::{EntryError, FrameHeader, HEADER_BYTES, Kind, decode_entries},
     identity::{Identity, Meta},
     layout::{BLOCK_BYTES, Layout, LogName},
-    read_only_disk::ReadOnlyDisk,
-    recovery::{LockedLog, LogEnd},
-    segment::Segment,
-    snapshot_file::SnapshotFile,
+    log::{
+        frame::{EntryError, FrameHeader, HEADER_BYTES, Kind, decode_entries},
+        recovery::{LockedLog, LogEnd},
+        segment::Segment,
+    },
+    snapshots::snapshot_file::SnapshotFile,
 };
 
 /// Checks a data directory, or only its log or its snapshots.

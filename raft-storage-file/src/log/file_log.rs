@@ -26,14 +26,12 @@ use raft_actor::{
 };
 use tokio::sync::oneshot;
 
+use super::{log_scrub::LogScrubber, recovery::LockedLog, store::Store};
 use crate::{
     Options,
     disk::{Disk, RealDisk},
     error::io_error,
     identity::Identity,
-    log_scrub::LogScrubber,
-    recovery::LockedLog,
-    store::Store,
 };
 
 /// The log, the term and the vote of one node, in a separate directory.
@@ -264,7 +262,7 @@ impl OpenLog {
             // Never retry. After a failed flush, the system may treat pages as clean although they never
             // reached the disk.
             Err(error) => {
-                tracing::error!(%error, "the log has failed; it rejects all further requests");
+                tracing::error!(target: "raft_storage_file::file_log", %error, "the log has failed; it rejects all further requests");
                 self.state = State::Failed(error.to_string());
             }
         }

@@ -16,20 +16,22 @@ use raft_actor::{
     types::LogId,
 };
 
+use super::{
+    frame::{EntryError, FrameHeader, FrameSummary, HEADER_BYTES, Kind, check_frame},
+    frame_index::{FrameIndex, IndexedFrame},
+    hard_state::HardStateFile,
+    preallocation::PreparedSegment,
+    read::ReadBuffer,
+    segment::{Segment, SegmentHeader},
+    store::{LogFolder, Store},
+};
 use crate::{
     Options,
     disk::{Disk, Lock},
     encoding::is_zero,
     error::{ADVICE, corrupt, io_error, unreadable},
-    frame::{EntryError, FrameHeader, FrameSummary, HEADER_BYTES, Kind, check_frame},
-    frame_index::{FrameIndex, IndexedFrame},
-    hard_state::HardStateFile,
     identity::{Identity, Meta, check_set_aside},
     layout::{BLOCK_BYTES, Layout, LogName, SECTOR_BYTES},
-    preallocation::PreparedSegment,
-    read::ReadBuffer,
-    segment::{Segment, SegmentHeader},
-    store::{LogFolder, Store},
 };
 
 /// How much to read at once when looking for data after the last valid frame.
@@ -156,7 +158,9 @@ fn open_segments(folder: &LogFolder) -> Result<VecDeque<Segment>, StorageError> 
         match LogName::parse(&name) {
             LogName::Segment { first, id } => names.push((id, first, path)),
             LogName::Spare | LogName::PutAside => {}
-            LogName::Unknown => tracing::warn!(path = %path.display(), "ignoring an unknown file"),
+            LogName::Unknown => {
+                tracing::warn!(target: "raft_storage_file::recovery", path = %path.display(), "ignoring an unknown file")
+            }
         }
     }
     names.sort_unstable();
@@ -337,6 +341,7 @@ impl CheckedLog {
         if let LogEnd::Torn(bytes) = end {
             let segment = store.newest_segment();
             tracing::warn!(
+                target: "raft_storage_file::recovery",
                 path = %segment.path.display(),
                 offset = segment.length,
                 bytes,

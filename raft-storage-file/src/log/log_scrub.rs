@@ -9,14 +9,10 @@ use raft_actor::{
     types::LogIndex,
 };
 
+use super::{file_log::WeakLog, read::ReadBuffer, recovery::verify_frame, segment::Segment, store::Store};
 use crate::{
     error::{scrub_warning, space_warning},
-    file_log::WeakLog,
     layout::BLOCK_BYTES,
-    read::ReadBuffer,
-    recovery::verify_frame,
-    segment::Segment,
-    store::Store,
 };
 
 /// After a segment could not be prepared, every this many checks try again.

@@ -15,11 +15,8 @@ use raft_actor::{
 };
 use raft_actor_testkit::simulation::{Disk, DiskFault, Storages};
 
-use crate::{
-    FileLog, FileSnapshots, Identity, Options,
-    repair::repair,
-    simulated_disk::{SimulatedDisk, Unflushed},
-};
+use super::simulated_disk::{SimulatedDisk, Unflushed};
+use crate::{FileLog, FileSnapshots, Identity, Options, tools::repair::repair};
 
 const NODE: &str = "/node";
 const LOG: &str = "/node/raft";

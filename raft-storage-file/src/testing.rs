@@ -1,0 +1,4 @@
+//! Disks for tests and simulations.
+
+pub mod simulated_disk;
+pub mod simulation;
