@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 use crate::{
     book::report,
-    figure_2::{read, root},
+    figure_2::{is_script, read, root},
 };
 
 /// The number of bugs on the page.
@@ -51,10 +51,8 @@ fn problem_with((number, names): &(String, Vec<String>), tests: &str) -> Option<
     if names.is_empty() {
         return Some(format!("{number}: the row names no test; if there is none, write `not covered`"));
     }
-    let exists = |name: &&String| {
-        let script = root().join(format!("raft-actor/tests/scripts/{name}.txt"));
-        *name == "not covered" || script.is_file() || tests.contains(&format!("fn {name}("))
-    };
+    let exists =
+        |name: &&String| *name == "not covered" || is_script(name) || tests.contains(&format!("fn {name}("));
     let missing = names.iter().find(|name| !exists(name))?;
     Some(format!("{number}: there is no script or test `{missing}`"))
 }

@@ -14,6 +14,12 @@ pub(super) fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
+/// Returns whether the directory of any subject has a script with this name.
+pub(super) fn is_script(name: &str) -> bool {
+    let subjects = fs::read_dir(root().join("raft-actor/tests/scripts")).expect("the directory exists");
+    subjects.flatten().any(|subject| subject.path().join(format!("{name}.txt")).is_file())
+}
+
 /// The number of lines in each part of Figure 2.
 const PARTS: [(&str, usize); 11] = [
     ("State", 7),
@@ -61,8 +67,7 @@ fn problem_with(row: &[String; 5]) -> Option<String> {
     if !has(&read(&path), name) {
         return Some(format!("{line}: {path} has no `{name}`"));
     }
-    let script = format!("raft-actor/tests/scripts/{script}.txt");
-    (!root().join(&script).is_file()).then(|| format!("{line}: there is no {script}"))
+    (!is_script(script)).then(|| format!("{line}: there is no script `{script}`"))
 }
 
 #[test]
@@ -104,7 +109,7 @@ fn every_script_on_a_page_exists() {
         // Names of scripts are sentences with at least four words.
         let names = text.split('`').skip(1).step_by(2).filter(|name| name.matches('-').count() >= 3);
         for name in names.filter(|name| !name.contains([' ', '/'])) {
-            if !root().join(format!("raft-actor/tests/scripts/{name}.txt")).is_file() {
+            if !is_script(name) {
                 problems.push(format!("{page}: there is no script `{name}`"));
             }
         }

@@ -9,15 +9,19 @@ fn directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts")
 }
 
-/// Returns the name (without extension) and the text of every script, sorted by name.
+fn list(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
+    let files = fs::read_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
+    files.map(|file| file.expect("the directory is readable").path())
+}
+
+/// Returns `subject/name` (without extension) and the text of every script, sorted by name.
 fn scripts() -> Vec<(String, String)> {
-    let files = fs::read_dir(directory()).expect("the directory `scripts` exists");
-    let mut paths: Vec<PathBuf> = files.map(|file| file.expect("the directory is readable").path()).collect();
+    let mut paths: Vec<PathBuf> = list(directory()).flat_map(list).collect();
     paths.sort();
     let read = paths.into_iter().map(|path| {
         assert_eq!(path.extension().and_then(|end| end.to_str()), Some("txt"), "{}", path.display());
-        let name = path.file_stem().and_then(|name| name.to_str()).expect("the name is text").to_owned();
-        (name, fs::read_to_string(&path).expect("the script is text"))
+        let name = path.strip_prefix(directory()).expect("the script is in there").with_extension("");
+        (name.display().to_string(), fs::read_to_string(&path).expect("the script is text"))
     });
     read.collect()
 }
