@@ -16,7 +16,7 @@ use crate::{book::pages::assert_current, figure_2::read};
 const PAGES: [&str; 5] = ["cli", "configuration", "errors", "http-api", "metrics"];
 
 /// The files that define errors.
-const ERRORS: [&str; 5] = ["error", "membership", "storage", "node/recovery", "shards/map"];
+const ERRORS: [&str; 6] = ["error", "membership", "transfer_error", "storage", "node/recovery", "shards/map"];
 
 /// Returns the documentation of each field or variant of a type as one line, in the order of the source.
 fn documented(source: &str, item: &str) -> Vec<(String, String)> {

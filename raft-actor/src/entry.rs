@@ -1,12 +1,13 @@
 //! Entries, and what a log contains.
 
-use std::{fmt, io, ops::Deref, sync::Arc};
+use std::{fmt, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use crate::snapshot::{SnapshotMeta, SnapshotView};
 use crate::{
-    membership::{Membership, digest},
+    membership::Membership,
     types::{ClusterTime, HardState, LogId, LogIndex, Term},
 };
 
@@ -234,64 +235,6 @@ impl TermMap {
         self.purged = through;
     }
 }
-
-/// Describes a snapshot: a copy of the state, up to a certain committed entry (Raft §7).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotMeta {
-    /// A random number. Two nodes can write different bytes for the same state, so their snapshots have
-    /// different ids.
-    pub id: u64,
-    /// The last entry that the snapshot contains (`lastIncludedIndex` and `lastIncludedTerm`).
-    pub last: LogId,
-    /// The time of that entry.
-    pub time: ClusterTime,
-    /// The members at that entry. The box keeps messages small.
-    pub membership: Box<Membership>,
-    /// The entry that contained this member list.
-    pub membership_log_id: LogId,
-    /// The size of the state in bytes.
-    pub size_bytes: u64,
-    /// Whether the snapshot has no state, only the position in the log. Witnesses write and receive such
-    /// snapshots. A node whose state machine stores its state itself also writes them, but does not send them
-    /// to full members.
-    pub without_state: bool,
-}
-
-/// How many terms and log entries a restored cluster skips without a usable clock (see `core/skip.rs`).
-/// Release 9cbe1214 always adds these numbers to the position of the backup.
-pub(crate) const TERMS_SKIPPED: u64 = 1_000_000;
-pub(crate) const ENTRIES_SKIPPED: u64 = 1_000_000_000;
-
-/// The lower half of a genesis.
-pub(crate) const LOWER_HALF: u64 = u32::MAX as u64;
-
-/// Returns the upper half of the genesis of a cluster that starts from a backup. It depends only on the
-/// backup, so a node recognizes this backup even if the members have changed since. The lower half depends on
-/// the initial members.
-pub(crate) fn genesis_of(backup_id: u64, last: LogId) -> u64 {
-    digest([backup_id, last.term.0, last.index.0]) & !LOWER_HALF
-}
-
-impl SnapshotMeta {
-    /// Returns whether this snapshot is the backup from which the cluster starts, at its original position.
-    pub(crate) fn is_backup_before_skip(&self) -> bool {
-        let backup_id = self.id.wrapping_sub(u64::from(self.without_state));
-        self.membership_log_id == self.last
-            && genesis_of(backup_id, self.last) == self.membership.genesis() & !LOWER_HALF
-    }
-
-    /// Returns whether this snapshot is the backup from which release 9cbe1214 has started the cluster.
-    pub(crate) fn is_from_backup(&self) -> bool {
-        let term = self.last.term.0.checked_sub(TERMS_SKIPPED).map(Term);
-        let index = self.last.index.0.checked_sub(ENTRIES_SKIPPED).map(LogIndex);
-        let genesis = term.zip(index).map(|(term, index)| genesis_of(self.id, LogId::new(term, index)));
-        self.membership_log_id == self.last && genesis == Some(self.membership.genesis() & !LOWER_HALF)
-    }
-}
-
-/// A function that writes a consistent copy of the state. The function runs on another thread, while the
-/// state machine continues to apply commands.
-pub type SnapshotView = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 
 /// One write to the log. If a crash interrupts the write, the log then contains all of it, none of it, or
 /// only the hard state without the entries.

@@ -41,8 +41,10 @@ pub mod status;
 
 // Traits that connect a node to the outside.
 pub mod runtime;
+mod snapshot;
 pub mod state_machine;
 pub mod storage;
+mod transfer_error;
 pub mod transport;
 
 // Raft's decisions.

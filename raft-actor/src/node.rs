@@ -17,10 +17,8 @@ use tokio::sync::oneshot;
 
 use crate::{
     actors::{
-        messages::{ToApplier, ToConsensus},
-        peers::ExpectedPeers,
-        reads::Read,
-        writes::WriteResult,
+        consensus::peers::ExpectedPeers,
+        messages::{Read, ToApplier, ToConsensus, WriteResult},
     },
     backup::Backup,
     config::Config,
@@ -51,8 +49,10 @@ mod promotion;
 pub mod recovery;
 mod restore;
 pub(crate) mod running_groups;
+mod scrub;
+mod startup;
 
-pub use crate::actors::reads::Consistency;
+pub use crate::actors::messages::Consistency;
 pub use any::AnyNode;
 pub use builder::NodeBuilder;
 pub use leading::Leading;

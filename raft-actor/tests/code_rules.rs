@@ -13,8 +13,19 @@ struct Layer {
     reason: &'static str,
 }
 
-const DATA: &[&str] =
-    &["types", "entry", "membership", "message", "config", "status", "meters", "error", "stored"];
+const DATA: &[&str] = &[
+    "types",
+    "entry",
+    "membership",
+    "message",
+    "config",
+    "status",
+    "meters",
+    "error",
+    "stored",
+    "snapshot",
+    "transfer_error",
+];
 const TRAITS: &[&str] = &["storage", "state_machine", "transport", "runtime"];
 const CORE: &[&str] = &["core"];
 const BACKUP: &[&str] = &["backup"];
@@ -23,7 +34,18 @@ const EVENTS: &[&str] = &["events", "shutdown"];
 
 const LAYERS: &[Layer] = &[
     Layer {
-        modules: &["types", "entry", "membership", "message", "config", "status", "meters", "stored"],
+        modules: &[
+            "types",
+            "entry",
+            "membership",
+            "message",
+            "config",
+            "status",
+            "meters",
+            "stored",
+            "snapshot",
+            "transfer_error",
+        ],
         imports: &[DATA],
         reason: "basic types and plain data do not depend on the rest",
     },

@@ -5,6 +5,8 @@
 //! Everything that arrives in the meantime is the next batch. With
 //! [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
 
+mod watchdog;
+
 use std::{
     collections::{BTreeMap, VecDeque, vec_deque},
     io,
@@ -15,12 +17,8 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    messages::{ToApplier, ToConsensus, ToSnapshotter},
-    reads::{Condition, Read},
-    watchdog::{ProgressFlag, ProgressReader, Watchdog},
-    writes::EntryWaiter,
-};
+use self::watchdog::{ProgressFlag, ProgressReader, Watchdog};
+use super::messages::{Condition, EntryWaiter, Read, ToApplier, ToConsensus, ToSnapshotter};
 use crate::{
     config::Config,
     core::Input,

@@ -1,22 +1,24 @@
 //! Every message that an actor can receive. So this page shows how the actors work together.
 
+mod read;
+mod waiter;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{
-    forwarding::ChangeResult,
-    reads::{Condition, Read},
-    scrub::Scrubbed,
-    writes::{EntryWaiter, Waiter},
+pub use self::read::Consistency;
+pub(crate) use self::{
+    read::{Condition, Read},
+    waiter::{EntryWaiter, ReceivedWrite, Waiter, WriteResult},
 };
 use crate::{
     core::{Input, LogReader},
     entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
     error::SnapshotError,
     events::Subscriber,
-    membership::{MembershipChange, TransferError},
+    membership::{ChangeError, MembershipChange, TransferError},
     message::{Envelope, Message},
     meters::Meters,
     runtime::{Watch, mailbox::Addr},
@@ -206,4 +208,13 @@ pub(crate) enum ToReplicator {
     ChangeIdentity(SenderIdentity),
     /// Send the remaining messages and stop.
     Stop,
+}
+
+/// The result of a membership change: the log ID of the new member list, or an error.
+pub(crate) type ChangeResult = Result<LogId, ChangeError>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scrubbed {
+    Log,
+    Snapshots,
 }

@@ -21,8 +21,8 @@ use super::{
     state::{Raft, RoleState, Votes},
 };
 use crate::{
-    entry::LOWER_HALF,
     message::{IdentityMismatch, Message, RequestVote},
+    snapshot::LOWER_HALF,
     types::{HardState, LogId, LogIndex, NOBODY, NodeId, SenderIdentity, Term},
 };
 

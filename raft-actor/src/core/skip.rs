@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use super::{interface::Effect, state::Raft};
 use crate::{
-    entry::{ENTRIES_SKIPPED, Entry, Payload, SnapshotMeta, TERMS_SKIPPED},
+    entry::{Entry, Payload, SnapshotMeta},
+    snapshot::{ENTRIES_SKIPPED, TERMS_SKIPPED},
     types::{LogId, LogIndex, Term, Time},
 };
 

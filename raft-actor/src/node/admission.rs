@@ -5,10 +5,7 @@ use tokio::sync::oneshot;
 
 use super::{Node, Shared};
 use crate::{
-    actors::{
-        messages::ToConsensus,
-        writes::{Waiter, WriteResult},
-    },
+    actors::messages::{ToConsensus, Waiter, WriteResult},
     error::WriteError,
     runtime::Permit,
     state_machine::{BatchStateMachine, check_decodable, encode_or_explain},

@@ -7,19 +7,21 @@ use std::{
 
 use super::{
     Node, Shared,
-    recovery::{Recovered, recover},
     restore::Restoration,
     running_groups::RunningGroups,
+    scrub::scrub,
+    startup::{Recovered, recover},
 };
 use crate::{
     actors::{
         applier::Applier,
-        consensus::{Actors, Consensus},
+        consensus::{
+            Actors, Consensus,
+            peers::{ExpectedPeers, Peers, StartReplicator},
+        },
         log_store::LogStore,
-        messages::ToConsensus,
-        peers::{ExpectedPeers, Peers, StartReplicator},
+        messages::{Scrubbed, ToConsensus},
         replicator::{Replicator, Route},
-        scrub::{Scrubbed, scrub},
         snapshotter::Snapshotter,
     },
     config::Config,

@@ -13,10 +13,11 @@ use std::path::PathBuf;
 use crate::{
     backup::BackupReader,
     core::TICK,
-    entry::{LOWER_HALF, LogState, LogWrite, SnapshotMeta, SnapshotView, TERMS_SKIPPED, genesis_of},
+    entry::{LogState, LogWrite, SnapshotMeta, SnapshotView},
     error::StartError,
     membership::Membership,
     runtime::{Runtime, on_worker, sleep},
+    snapshot::{LOWER_HALF, TERMS_SKIPPED, genesis_of},
     storage::{LogStorage, SnapshotStorage},
     types::{HardState, LogId},
 };

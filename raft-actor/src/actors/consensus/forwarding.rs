@@ -1,26 +1,19 @@
 //! Writes and membership changes that are forwarded to the leader, or wait until there is one. This file
 //! contains both ends: the requests that this node has forwarded, and those that it has received from others.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
-use serde::Serialize;
 use tokio::sync::oneshot;
 
-use super::{
-    messages::ToReplicator,
-    writes::{NewWrite, Waiter},
-};
+use super::writes::NewWrite;
 use crate::{
+    actors::messages::{ChangeResult, ReceivedWrite, ToReplicator, Waiter},
     error::WriteError,
     membership::ChangeError,
     message::{ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, Message},
     runtime::{Permits, mailbox::Addr},
     state_machine::BatchStateMachine,
-    types::{LogId, NodeId, Term, Time},
+    types::{NodeId, Term, Time},
 };
 
 /// The maximum total size of the commands in one message to the leader. A larger command is sent alone.
@@ -31,9 +24,6 @@ const QUEUE_MAX: usize = 256;
 
 /// How many runs of each other node are remembered, to detect duplicates of their messages.
 const RUNS_MAX: usize = 16;
-
-/// The result of a membership change: the log ID of the new member list, or an error.
-pub(crate) type ChangeResult = Result<LogId, ChangeError>;
 
 pub(crate) struct Forwarding<S: BatchStateMachine> {
     /// The ID of the next message. The upper 32 bits identify this run of the node, the lower 32 bits are a
@@ -258,11 +248,9 @@ pub(crate) fn accept_writes<S: BatchStateMachine>(
     deadline: Time,
     undecodable: &WriteError,
 ) -> Vec<NewWrite<S>> {
-    let results = Mutex::new(vec![Err(WriteError::Unknown); message.commands.len()]);
-    let batch = Arc::new(ReceivedBatch { id: message.id, results, reply_to: reply_to.clone() });
+    let writes = ReceivedWrite::batch(message.id, message.commands.len(), reply_to.clone());
     let mut accepted = Vec::with_capacity(message.commands.len());
-    for (position, command) in message.commands.into_iter().enumerate() {
-        let write = ReceivedWrite { batch: batch.clone(), position };
+    for (command, write) in message.commands.into_iter().zip(writes) {
         // In the log, a command that cannot be decoded would stop every node.
         let Ok(since) = S::decode_command(&command).map(|command| S::since(&command)) else {
             write.reject(undecodable.clone());
@@ -279,42 +267,4 @@ pub(crate) fn accept_writes<S: BatchStateMachine>(
         }
     }
     accepted
-}
-
-/// A write that another node has forwarded. If it is dropped without a result, its outcome is unknown.
-pub(crate) struct ReceivedWrite {
-    batch: Arc<ReceivedBatch>,
-    position: usize,
-}
-
-impl ReceivedWrite {
-    pub(crate) fn answer<O: Serialize>(self, result: Result<(LogId, O), WriteError>) {
-        self.set(result.and_then(|(id, output)| match postcard::to_allocvec(&output) {
-            Ok(output) => Ok((id, output.into())),
-            Err(_) => Err(WriteError::Unknown),
-        }));
-    }
-
-    fn reject(self, error: WriteError) {
-        self.set(Err(error));
-    }
-
-    fn set(self, result: Result<(LogId, Bytes), WriteError>) {
-        self.batch.results.lock().unwrap_or_else(PoisonError::into_inner)[self.position] = result;
-    }
-}
-
-/// A message with forwarded writes. The reply is sent when the last write has a result, or is dropped.
-struct ReceivedBatch {
-    id: u64,
-    results: Mutex<Vec<Result<(LogId, Bytes), WriteError>>>,
-    reply_to: Addr<ToReplicator>,
-}
-
-impl Drop for ReceivedBatch {
-    fn drop(&mut self) {
-        let results = std::mem::take(self.results.get_mut().unwrap_or_else(PoisonError::into_inner));
-        let reply = ForwardWritesReply { id: self.id, results };
-        self.reply_to.send(ToReplicator::Send(Message::ForwardWritesReply(reply)));
-    }
 }

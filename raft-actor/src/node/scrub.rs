@@ -1,26 +1,18 @@
-//! The task that runs a [`Scrubber`], and the warnings that the consensus actor derives from its findings.
+//! The task that runs a [`Scrubber`], and reports its findings to the consensus actor.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use super::messages::ToConsensus;
 use crate::{
-    core::Input,
+    actors::messages::{Scrubbed, ToConsensus},
     runtime::{SharedRuntime, mailbox::Addr, on_worker, sleep},
     state_machine::BatchStateMachine,
-    storage::{Findings, Scrubber},
-    types::NodeId,
+    storage::Scrubber,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of intervals between two passes. Without a pause, a small storage would be read every second.
 const PAUSE_INTERVALS: u64 = 10;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Scrubbed {
-    Log,
-    Snapshots,
-}
 
 /// Checks a storage until the consensus actor has stopped.
 pub(crate) async fn scrub<S: BatchStateMachine>(
@@ -51,38 +43,4 @@ pub(crate) async fn scrub<S: BatchStateMachine>(
         }
         sleep(&runtime, INTERVAL).await;
     }
-}
-
-/// The current problems of each storage.
-#[derive(Default)]
-pub(super) struct StorageWarnings(BTreeMap<Scrubbed, String>);
-
-impl StorageWarnings {
-    /// Records and logs the findings. Returns the input that lets the core replace damaged data.
-    pub(super) fn update(&mut self, node: NodeId, storage: Scrubbed, findings: Findings) -> Option<Input> {
-        let input = findings.damage.as_ref().map(|_| match storage {
-            Scrubbed::Log => Input::LogDamaged { through: findings.purge_through },
-            Scrubbed::Snapshots => Input::SnapshotDamaged,
-        });
-        let warning = join(findings.damage.iter().chain(&findings.warning));
-        match warning {
-            Some(warning) if self.0.get(&storage) != Some(&warning) => {
-                tracing::warn!(%node, "{warning}");
-                self.0.insert(storage, warning);
-            }
-            None if self.0.remove(&storage).is_some() && self.0.is_empty() => {
-                tracing::warn!(%node, "the problem with the storage is resolved");
-            }
-            _ => {}
-        }
-        input
-    }
-
-    pub(super) fn text(&self) -> Option<String> {
-        join(self.0.values())
-    }
-}
-
-fn join<'a>(warnings: impl Iterator<Item = &'a String>) -> Option<String> {
-    warnings.cloned().reduce(|all, next| format!("{all}; also, {next}"))
 }

@@ -14,12 +14,8 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    messages::{ToApplier, ToConsensus},
-    reads::Read,
-    writes::EntryWaiter,
-};
 use crate::{
+    actors::messages::{EntryWaiter, Read, ToApplier, ToConsensus},
     config::Config,
     core::Input,
     error::{ReadError, WriteError},

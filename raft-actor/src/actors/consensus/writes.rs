@@ -3,18 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
-use super::forwarding::ReceivedWrite;
 use crate::{
+    actors::messages::{EntryWaiter, Waiter},
     error::WriteError,
-    runtime::Permit,
     state_machine::BatchStateMachine,
     types::{LogId, LogIndex, Time},
 };
-
-/// The result of a write: its log ID and output, or an error.
-pub(crate) type WriteResult<S> = Result<(LogId, <S as BatchStateMachine>::Output), WriteError>;
 
 /// A write that is not in the log yet.
 pub(crate) struct NewWrite<S: BatchStateMachine> {
@@ -23,74 +18,6 @@ pub(crate) struct NewWrite<S: BatchStateMachine> {
     pub(crate) since: u32,
     pub(crate) waiter: Waiter<S>,
     /// How long the client waits.
-    pub(crate) deadline: Time,
-}
-
-/// The client that waits for a write.
-pub(crate) struct Waiter<S: BatchStateMachine> {
-    /// `None` after the client has timed out.
-    client: Option<Client<S>>,
-    /// Reserves room for the write within the limits of this node. The write needs it even after its client
-    /// has timed out.
-    permit: Permit,
-}
-
-enum Client<S: BatchStateMachine> {
-    /// A caller of this node's handle.
-    Local(oneshot::Sender<WriteResult<S>>),
-    /// A task that runs while this node leads. It does not wait for another leader.
-    LeaderTask(oneshot::Sender<WriteResult<S>>),
-    /// A client of another node, which has forwarded the write.
-    Remote(ReceivedWrite),
-}
-
-impl<S: BatchStateMachine> Waiter<S> {
-    /// Creates the waiter for a caller of this node's handle.
-    pub(crate) fn local(reply: oneshot::Sender<WriteResult<S>>, permit: Permit) -> Waiter<S> {
-        Waiter { client: Some(Client::Local(reply)), permit }
-    }
-
-    /// Creates the waiter for a task that runs while this node leads.
-    pub(crate) fn leader_task(reply: oneshot::Sender<WriteResult<S>>, permit: Permit) -> Waiter<S> {
-        Waiter { client: Some(Client::LeaderTask(reply)), permit }
-    }
-
-    /// Creates the waiter for a write that another node has forwarded.
-    pub(crate) fn remote(write: ReceivedWrite, permit: Permit) -> Waiter<S> {
-        Waiter { client: Some(Client::Remote(write)), permit }
-    }
-
-    /// Returns whether a caller of this node's handle waits. Only such a write can wait for a leader.
-    pub(crate) fn is_local(&self) -> bool {
-        matches!(self.client, Some(Client::Local(_)))
-    }
-
-    pub(crate) fn answer(self, result: WriteResult<S>) {
-        // Release the permit first. Otherwise, a client that sends its next write at once could get an
-        // overload error.
-        drop(self.permit);
-        answer(self.client, result);
-    }
-
-    /// Answers the client with an unknown outcome, because the write is still in progress.
-    fn time_out(&mut self) {
-        answer(self.client.take(), Err(WriteError::Unknown));
-    }
-}
-
-fn answer<S: BatchStateMachine>(client: Option<Client<S>>, result: WriteResult<S>) {
-    match client {
-        // The caller may have stopped waiting. That is not an error.
-        Some(Client::Local(reply) | Client::LeaderTask(reply)) => drop(reply.send(result)),
-        Some(Client::Remote(write)) => write.answer(result),
-        None => {}
-    }
-}
-
-/// A client that waits until the entry with this log ID is applied.
-pub(crate) struct EntryWaiter<S: BatchStateMachine> {
-    pub(crate) id: LogId,
-    pub(crate) waiter: Waiter<S>,
     pub(crate) deadline: Time,
 }
 
@@ -122,7 +49,7 @@ impl<S: BatchStateMachine> Writes<S> {
 
     /// Returns whether any client waits for an entry.
     pub(crate) fn any_waiting(&self) -> bool {
-        self.in_log.iter().any(|write| write.waiter.client.is_some())
+        self.in_log.iter().any(|write| write.waiter.is_waiting())
     }
 
     /// Takes these writes, and returns their commands for the core.
@@ -179,6 +106,8 @@ impl<S: BatchStateMachine> Writes<S> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::oneshot;
+
     use super::*;
     use crate::{runtime::Permits, state_machine::Witness, types::Term};
 

@@ -11,8 +11,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::{addresses::Addresses, messages::ToReplicator};
+use super::addresses::Addresses;
 use crate::{
+    actors::messages::ToReplicator,
     core::Raft,
     message::{AnnounceAddress, Message},
     runtime::mailbox::Addr,

@@ -101,7 +101,7 @@ impl UnusableData {
             id.index
         );
         if self.logged != id {
-            tracing::error!("{error}");
+            tracing::error!(target: "raft_actor::actors::unusable", "{error}");
             self.logged = id;
         }
         self.error = Some((id.index, error));
@@ -120,7 +120,7 @@ impl UnusableData {
             snapshot.last
         );
         if self.logged != snapshot.last {
-            tracing::error!("{error}");
+            tracing::error!(target: "raft_actor::actors::unusable", "{error}");
             self.logged = snapshot.last;
         }
         self.error = Some((raft.commit_index().next(), error));
@@ -136,7 +136,7 @@ impl UnusableData {
              data; if the leader runs a newer version, upgrade node {node}; until then, it tries again from \
              time to time"
         );
-        tracing::error!("{error}");
+        tracing::error!(target: "raft_actor::actors::unusable", "{error}");
         self.error = Some((raft.commit_index().next(), error));
     }
 

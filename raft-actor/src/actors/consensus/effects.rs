@@ -1,0 +1,180 @@
+//! How the consensus actor carries out the effects of the core.
+
+use super::{Consensus, Phase};
+use crate::{
+    actors::messages::{ToApplier, ToLogStore, ToSnapshotter},
+    core::Effect,
+    entry::{Entries, SnapshotMeta},
+    error::SnapshotError,
+    membership::TransferError,
+    message::Message,
+    state_machine::BatchStateMachine,
+    types::{LogIndex, NodeId, Role, Term, Time},
+};
+
+impl<S: BatchStateMachine> Consensus<S> {
+    pub(super) fn carry_out(&mut self, effect: Effect, now: Time) {
+        match effect {
+            Effect::Write(write) => {
+                self.metering.flush_begun(write.sequence, now);
+                self.actors.log_store.send(ToLogStore::Write(write));
+            }
+            Effect::ReadLog { reader, first, last, bytes_max } => {
+                self.actors.log_store.send(ToLogStore::Read { reader, first, last, bytes_max });
+            }
+            Effect::Purge { through } => self.actors.log_store.send(ToLogStore::Purge(through)),
+            Effect::Send { to, message } => {
+                if matches!(message, Message::RequestVote(_)) {
+                    // The log of the voter may not contain the address of this candidate yet.
+                    self.peers.announce_address(to, &self.raft);
+                }
+                self.peers.send(to, message);
+            }
+            Effect::Apply(entries) => self.apply(entries),
+            Effect::Proposed { first, .. } => {
+                self.metering.write_appended(first.index, now);
+                self.writes.accepted(first);
+            }
+            // Each step has at most one proposal.
+            Effect::ProposalRefused { leader, commands } => {
+                for write in self.writes.rejected(commands) {
+                    self.forwarding.wait_for_leader(write, leader);
+                }
+            }
+            Effect::ReadReady { ids, read_index } => {
+                let deadline = self.reads.confirmed(&ids, read_index);
+                self.metering.reads_confirmed(deadline, self.config.request_timeout, now);
+            }
+            Effect::ReadFailed { ids } => self.reads.failed(&ids),
+            Effect::RoleChanged { role, term, leader } => self.role_changed(role, term, leader),
+            Effect::TransferEnded { outcome } => self.transfer_ended(&outcome),
+            Effect::MembershipChanged { id, log_id } => self.forwarding.change_ended(id, Ok(log_id)),
+            Effect::MembershipRefused { id, reason } => self.forwarding.change_ended(id, Err(reason)),
+            Effect::PeersChanged { .. } => self.members_changed(),
+            Effect::PeerRejected { peer, reason } => self.core_rejected(peer, reason, now),
+            Effect::EntriesLost { leader, acknowledged, fenced } => {
+                self.log_lost_entries(leader, acknowledged, fenced);
+            }
+            Effect::PeerFenced { peer } => tracing::error!(
+                node = %self.raft.id(),
+                "node {peer} has lost log entries that it had acknowledged; it catches up by itself, and \
+                 does not vote until then; see the log messages of node {peer} for what to do"
+            ),
+            Effect::FenceLifted { fence } => {
+                tracing::info!(node = %self.raft.id(), %fence, "the log is complete; this node votes again");
+            }
+            Effect::SkipIndexes { last } => self.actors.applier.send(ToApplier::SkipTo(last)),
+            Effect::TakeSnapshot => self.take_snapshot(false, now),
+            Effect::TakeFullSnapshot => self.take_snapshot(true, now),
+            Effect::RestoreSnapshot { snapshot } => {
+                self.actors.applier.send(ToApplier::Restore(snapshot));
+            }
+            Effect::SnapshotRefused => {
+                let is_supported = self.actors.snapshotter.is_some();
+                let error = if is_supported { SnapshotError::Busy } else { SnapshotError::Unsupported };
+                self.answer_snapshot_clients(&Err(error));
+            }
+            Effect::SendSnapshot { to, term, snapshot, offset, bytes_max } => {
+                if let Some(replicator) = self.peers.replicator(to).cloned() {
+                    let send = ToSnapshotter::Send { term, snapshot, offset, bytes_max, replicator };
+                    self.send_to_snapshotter(send);
+                }
+            }
+            Effect::StoreSnapshotChunk { snapshot, offset, data } => {
+                self.send_to_snapshotter(ToSnapshotter::Store { snapshot, offset, data });
+            }
+            Effect::FinishSnapshot { snapshot } => self.send_to_snapshotter(ToSnapshotter::Finish(snapshot)),
+            Effect::RetainSnapshots { ids } => self.send_to_snapshotter(ToSnapshotter::Retain(ids)),
+        }
+    }
+
+    fn send_to_snapshotter(&self, message: ToSnapshotter) {
+        if let Some(snapshotter) = &self.actors.snapshotter {
+            snapshotter.send(message);
+        }
+    }
+
+    fn apply(&mut self, entries: Entries) {
+        if let Some(last) = entries.last() {
+            self.metering.meters.entries_committed += entries.len() as u64;
+            let waiters = self.writes.committed(last.id.index);
+            self.actors.applier.send(ToApplier::Apply { entries, waiters });
+        }
+    }
+
+    fn role_changed(&mut self, role: Role, term: Term, leader: Option<NodeId>) {
+        tracing::info!(node = %self.raft.id(), %term, %role, leader = leader.map(|node| node.0), "new role");
+        self.metering.role_changed(role, term, leader);
+        // All writes in the log are from an earlier role of this node.
+        self.writes.leadership_lost();
+        if leader.is_some() {
+            self.forwarding.new_leader(term);
+        }
+        self.peers.update_expected(&self.raft);
+        self.retry();
+    }
+
+    fn transfer_ended(&mut self, result: &Result<(), TransferError>) {
+        for reply in self.transfer_clients.drain(..) {
+            // The caller may have stopped waiting. That is not an error.
+            let _ = reply.send(result.clone());
+        }
+        self.new_writes.extend(self.forwarding.take_waiting());
+        // A shutdown tries only once to transfer leadership.
+        if matches!(self.phase, Phase::TransferringLeadership { .. }) {
+            self.phase = Phase::Stopped;
+        }
+    }
+
+    fn members_changed(&mut self) {
+        let (node, membership, log_id) =
+            (self.raft.id(), self.raft.membership(), self.raft.membership_log_id());
+        let (voters, outgoing, learners) =
+            (membership.voters(), membership.outgoing(), membership.learners());
+        tracing::info!(%node, %log_id, ?voters, ?outgoing, ?learners, "new members");
+        self.peers.follow_members(&self.raft);
+        self.rejections.clear();
+        if let Some(error) = membership.role_mismatch(node, S::IS_WITNESS) {
+            self.fail(error.to_string());
+        }
+    }
+
+    fn take_snapshot(&mut self, with_state: bool, now: Time) {
+        self.metering.snapshot_begun(now);
+        // A node with damaged data must keep running, because it could not start again.
+        let is_optional = with_state || self.raft.can_heal();
+        self.actors.applier.send(ToApplier::TakeSnapshot { with_state, is_optional });
+    }
+
+    pub(super) fn snapshot_ended(&mut self, result: &Result<SnapshotMeta, SnapshotError>, now: Time) {
+        self.metering.snapshot_ended(result.is_ok(), now);
+        self.answer_snapshot_clients(result);
+    }
+
+    pub(super) fn answer_snapshot_clients(&mut self, result: &Result<SnapshotMeta, SnapshotError>) {
+        for reply in self.snapshot_clients.drain(..) {
+            // The caller may have stopped waiting. That is not an error.
+            let _ = reply.send(result.clone());
+        }
+    }
+
+    /// Logs an error: this node has acknowledged entries to the leader that are missing in its own log.
+    fn log_lost_entries(&self, leader: NodeId, acknowledged: LogIndex, fenced: bool) {
+        let (node, last) = (self.raft.id(), self.raft.last_log_id().index);
+        if fenced {
+            tracing::error!(
+                %node,
+                "this node has lost log entries that it had acknowledged: its log ends at {last}, but node \
+                 {leader} has its acknowledgement of entry {acknowledged}; if the data directory is an old \
+                 copy, replace the node; otherwise, replace the disk, because it loses flushed data; the \
+                 node catches up by itself, and does not vote until then"
+            );
+        } else {
+            tracing::error!(
+                %node,
+                "node {leader} reports that this node has acknowledged entry {acknowledged}, but the log \
+                 ends at {last}, and no entry was lost since the node started; a new election resolves this"
+            );
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Clients that wait for a read: for a read index, for the state machine to reach it, or for a leader.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{
+    actors::messages::{Consistency, Read},
+    core::Input,
+    error::ReadError,
+    message::ReadId,
+    state_machine::BatchStateMachine,
+    types::{LogIndex, NodeId, Time},
+};
+
+/// Reads that wait for a leader are combined if their deadlines differ by at most this much. The earliest
+/// deadline then applies to all of them.
+const WAIT_TOGETHER: Duration = Duration::from_millis(20);
+
+/// Reads that share a read index.
+struct Batch<S: BatchStateMachine> {
+    deadline: Time,
+    reads: Vec<Read<S>>,
+}
+
+pub(crate) struct Reads<S: BatchStateMachine> {
+    next_id: u64,
+    /// Reads that wait for a read index.
+    requested: BTreeMap<ReadId, Batch<S>>,
+    /// Reads that wait until the state machine has applied the entry at this index.
+    confirmed: Vec<(LogIndex, Batch<S>)>,
+    /// Reads that wait for a leader.
+    waiting: Vec<Batch<S>>,
+}
+
+impl<S: BatchStateMachine> Reads<S> {
+    /// `run` distinguishes the requests of this run from those of the node's other runs. Otherwise, a late
+    /// reply to a request from before a restart could confirm a new read with an old read index.
+    pub(crate) fn new(run: u32) -> Reads<S> {
+        let next_id = u64::from(run) << 32;
+        Reads { next_id, requested: BTreeMap::new(), confirmed: Vec::new(), waiting: Vec::new() }
+    }
+
+    /// Returns whether no reads are in progress.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.requested.is_empty() && self.confirmed.is_empty() && self.waiting.is_empty()
+    }
+
+    /// Stores reads that arrived together. Returns the inputs with which the core confirms them.
+    pub(crate) fn request(&mut self, reads: Vec<Read<S>>, deadline: Time) -> Vec<Input> {
+        let mut groups: BTreeMap<Consistency, Vec<Read<S>>> = BTreeMap::new();
+        for read in reads {
+            groups.entry(read.consistency).or_default().push(read.with_deadline(deadline));
+        }
+        let mut inputs = Vec::new();
+        for (consistency, reads) in groups {
+            let batch = Batch { deadline, reads };
+            inputs.push(match consistency {
+                Consistency::Linearizable => Input::Read { id: self.request_one(batch) },
+                Consistency::Lease => Input::LeaseRead { id: self.request_one(batch) },
+                Consistency::Within(bound) => Input::ReadWithin { id: self.request_one(batch), bound },
+                Consistency::Local => {
+                    self.confirmed.push((LogIndex(0), batch));
+                    continue;
+                }
+            });
+        }
+        inputs
+    }
+
+    fn request_one(&mut self, batch: Batch<S>) -> ReadId {
+        let id = ReadId(self.next_id);
+        self.next_id += 1;
+        self.requested.insert(id, batch);
+        id
+    }
+
+    /// Called when these requests have received their read index. Returns the deadline of the last one.
+    pub(crate) fn confirmed(&mut self, ids: &[ReadId], read_index: LogIndex) -> Option<Time> {
+        let before = self.confirmed.len();
+        let batches = ids.iter().filter_map(|id| self.requested.remove(id));
+        self.confirmed.extend(batches.map(|batch| (read_index, batch)));
+        self.confirmed[before..].last().map(|(_, batch)| batch.deadline)
+    }
+
+    /// Called when these requests have failed. Their reads wait for a leader.
+    pub(crate) fn failed(&mut self, ids: &[ReadId]) {
+        for batch in ids.iter().filter_map(|id| self.requested.remove(id)) {
+            match self.waiting.last_mut() {
+                // Combine reads that arrived at about the same time, so that they are retried with one
+                // request.
+                Some(last)
+                    if (last.deadline..=last.deadline.after(WAIT_TOGETHER)).contains(&batch.deadline) =>
+                {
+                    last.reads.extend(batch.reads);
+                }
+                _ => self.waiting.push(batch),
+            }
+        }
+    }
+
+    /// Retries the reads that waited for a leader. Returns the inputs for the core.
+    pub(crate) fn retry(&mut self) -> impl Iterator<Item = Input> {
+        let waiting = std::mem::take(&mut self.waiting);
+        waiting.into_iter().map(|batch| Input::Read { id: self.request_one(batch) })
+    }
+
+    /// Removes and returns the reads that can run now that the state machine has applied all entries up to
+    /// `applied`.
+    pub(crate) fn take_ready(&mut self, applied: LogIndex) -> Vec<Read<S>> {
+        let ready = self.confirmed.extract_if(.., |(read_index, _)| *read_index <= applied);
+        ready.flat_map(|(_, batch)| batch.reads).collect()
+    }
+
+    /// Fails the reads whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Time, leader: Option<NodeId>) {
+        for batch in self.waiting.extract_if(.., |batch| batch.deadline <= now) {
+            batch.reads.into_iter().for_each(|read| read.answer(Err(ReadError::NotLeader { leader })));
+        }
+        let requested = self.requested.extract_if(.., |_, batch| batch.deadline <= now);
+        let confirmed = self.confirmed.extract_if(.., |(_, batch)| batch.deadline <= now);
+        let late = requested.map(|(_, batch)| batch).chain(confirmed.map(|(_, batch)| batch));
+        late.flat_map(|batch| batch.reads).for_each(|read| read.answer(Err(ReadError::TimedOut)));
+    }
+}

@@ -1,0 +1,140 @@
+//! A read, with the client that waits for it.
+
+use std::{
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+    str::FromStr,
+    sync::{Arc, Mutex, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use tokio::sync::oneshot;
+
+use crate::{error::ReadError, runtime::Permit, state_machine::BatchStateMachine, types::Time};
+
+/// How recent the data of a [`Node::read_with`](crate::node::Node::read_with) must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub enum Consistency {
+    /// The state includes every write that succeeded before the read began.
+    /// [`Node::read`](crate::node::Node::read) uses this.
+    Linearizable,
+    /// The same, but the leader can answer from its lease, without contacting the other nodes (thesis
+    /// §6.4.1).
+    ///
+    /// This requires [`Config::lease_reads`](crate::Config::lease_reads) on every node. The read is
+    /// linearizable as long as no clock runs faster than another by more than
+    /// [`Config::clock_drift_percent_max`](crate::Config::clock_drift_percent_max). On a follower, or without
+    /// a lease, it is the same as [`Linearizable`](Consistency::Linearizable).
+    Lease,
+    /// The state is at most this old: it includes every write that was committed at least this long before
+    /// the read began.
+    ///
+    /// If this node has confirmed another read within this time, it answers immediately, without contacting
+    /// other nodes. Otherwise, this is the same as [`Linearizable`](Consistency::Linearizable).
+    Within(Duration),
+    /// The current state of this node. It can be out of date by any amount.
+    Local,
+}
+
+impl fmt::Display for Consistency {
+    /// Writes `linearizable`, `lease`, `local`, or for example `within=500`, with a number of milliseconds.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Consistency::Linearizable => f.write_str("linearizable"),
+            Consistency::Lease => f.write_str("lease"),
+            Consistency::Within(age) => write!(f, "within={}", age.as_millis()),
+            Consistency::Local => f.write_str("local"),
+        }
+    }
+}
+
+impl FromStr for Consistency {
+    type Err = &'static str;
+
+    /// Reads what `Display` has written.
+    fn from_str(text: &str) -> Result<Consistency, &'static str> {
+        let milliseconds = || text.strip_prefix("within=")?.parse().ok();
+        match text {
+            "linearizable" => Ok(Consistency::Linearizable),
+            "lease" => Ok(Consistency::Lease),
+            "local" => Ok(Consistency::Local),
+            _ => milliseconds()
+                .map(|age| Consistency::Within(Duration::from_millis(age)))
+                .ok_or("use linearizable, lease, local, or within= and a number of milliseconds"),
+        }
+    }
+}
+
+/// What the function of a read has returned, or its panic.
+type ReadResult<R> = Result<thread::Result<R>, ReadError>;
+
+/// The function of a read, and its caller. They have separate locks, so that the caller can time out while
+/// the function runs.
+struct Call<F, R> {
+    look: Mutex<Option<F>>,
+    caller: Mutex<Option<(oneshot::Sender<ReadResult<R>>, Permit)>>,
+}
+
+trait Answer<S>: Send + Sync {
+    fn answer(&self, state: Result<&S, ReadError>);
+}
+
+impl<S, R: Send, F: FnOnce(&S) -> R + Send> Answer<S> for Call<F, R> {
+    fn answer(&self, state: Result<&S, ReadError>) {
+        let result = match (state, take(&self.look)) {
+            // A panic of the caller's closure belongs to the caller. It must not stop the applier.
+            (Ok(state), Some(look)) => Ok(catch_unwind(AssertUnwindSafe(|| look(state)))),
+            (Ok(_), None) => return,
+            (Err(error), _) => Err(error),
+        };
+        if let Some((reply, permit)) = take(&self.caller) {
+            drop(permit);
+            // The caller may have stopped waiting. That is not an error.
+            let _ = reply.send(result);
+        }
+    }
+}
+
+fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
+    slot.lock().unwrap_or_else(PoisonError::into_inner).take()
+}
+
+/// Clones refer to the same read, and the first answer counts.
+pub(crate) struct Read<S: BatchStateMachine> {
+    pub(crate) consistency: Consistency,
+    /// `Reads::request` sets this.
+    pub(crate) deadline: Time,
+    call: Arc<dyn Answer<S>>,
+}
+
+impl<S: BatchStateMachine> Read<S> {
+    pub(crate) fn new<R: Send + 'static>(
+        consistency: Consistency,
+        look: impl FnOnce(&S) -> R + Send + 'static,
+        reply: oneshot::Sender<ReadResult<R>>,
+        permit: Permit,
+    ) -> Read<S> {
+        let call = Call { look: Mutex::new(Some(look)), caller: Mutex::new(Some((reply, permit))) };
+        Read { consistency, deadline: Time(0), call: Arc::new(call) }
+    }
+
+    pub(crate) fn with_deadline(self, deadline: Time) -> Read<S> {
+        Read { deadline, ..self }
+    }
+
+    /// Releases the permit, then answers the read.
+    pub(crate) fn answer(self, state: Result<&S, ReadError>) {
+        self.call.answer(state);
+    }
+}
+
+impl<S: BatchStateMachine> Clone for Read<S> {
+    fn clone(&self) -> Read<S> {
+        Read { call: self.call.clone(), ..*self }
+    }
+}
+
+/// The function of a [`Node::wait_for`](crate::node::Node::wait_for). Returns whether it must be called again
+/// when the state has changed.
+pub(crate) type Condition<S> = Box<dyn FnMut(&S) -> bool + Send>;

@@ -1,0 +1,141 @@
+//! The client that waits for a write, on this node or on another one.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::sync::oneshot;
+
+use super::ToReplicator;
+use crate::{
+    error::WriteError,
+    message::{ForwardWritesReply, Message},
+    runtime::{Permit, mailbox::Addr},
+    state_machine::BatchStateMachine,
+    types::{LogId, Time},
+};
+
+/// The result of a write: its log ID and output, or an error.
+pub(crate) type WriteResult<S> = Result<(LogId, <S as BatchStateMachine>::Output), WriteError>;
+
+/// The client that waits for a write.
+pub(crate) struct Waiter<S: BatchStateMachine> {
+    /// `None` after the client has timed out.
+    client: Option<Client<S>>,
+    /// Reserves room for the write within the limits of this node. The write needs it even after its client
+    /// has timed out.
+    permit: Permit,
+}
+
+enum Client<S: BatchStateMachine> {
+    /// A caller of this node's handle.
+    Local(oneshot::Sender<WriteResult<S>>),
+    /// A task that runs while this node leads. It does not wait for another leader.
+    LeaderTask(oneshot::Sender<WriteResult<S>>),
+    /// A client of another node, which has forwarded the write.
+    Remote(ReceivedWrite),
+}
+
+impl<S: BatchStateMachine> Waiter<S> {
+    /// Creates the waiter for a caller of this node's handle.
+    pub(crate) fn local(reply: oneshot::Sender<WriteResult<S>>, permit: Permit) -> Waiter<S> {
+        Waiter { client: Some(Client::Local(reply)), permit }
+    }
+
+    /// Creates the waiter for a task that runs while this node leads.
+    pub(crate) fn leader_task(reply: oneshot::Sender<WriteResult<S>>, permit: Permit) -> Waiter<S> {
+        Waiter { client: Some(Client::LeaderTask(reply)), permit }
+    }
+
+    /// Creates the waiter for a write that another node has forwarded.
+    pub(crate) fn remote(write: ReceivedWrite, permit: Permit) -> Waiter<S> {
+        Waiter { client: Some(Client::Remote(write)), permit }
+    }
+
+    /// Returns whether a caller of this node's handle waits. Only such a write can wait for a leader.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self.client, Some(Client::Local(_)))
+    }
+
+    /// Returns whether the client has not timed out.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.client.is_some()
+    }
+
+    pub(crate) fn answer(self, result: WriteResult<S>) {
+        // Release the permit first. Otherwise, a client that sends its next write at once could get an
+        // overload error.
+        drop(self.permit);
+        answer(self.client, result);
+    }
+
+    /// Answers the client with an unknown outcome, because the write is still in progress.
+    pub(crate) fn time_out(&mut self) {
+        answer(self.client.take(), Err(WriteError::Unknown));
+    }
+}
+
+fn answer<S: BatchStateMachine>(client: Option<Client<S>>, result: WriteResult<S>) {
+    match client {
+        // The caller may have stopped waiting. That is not an error.
+        Some(Client::Local(reply) | Client::LeaderTask(reply)) => drop(reply.send(result)),
+        Some(Client::Remote(write)) => write.answer(result),
+        None => {}
+    }
+}
+
+/// A client that waits until the entry with this log ID is applied.
+pub(crate) struct EntryWaiter<S: BatchStateMachine> {
+    pub(crate) id: LogId,
+    pub(crate) waiter: Waiter<S>,
+    pub(crate) deadline: Time,
+}
+
+/// A write that another node has forwarded. If it is dropped without a result, its outcome is unknown.
+pub(crate) struct ReceivedWrite {
+    batch: Arc<ReceivedBatch>,
+    position: usize,
+}
+
+impl ReceivedWrite {
+    /// Returns one for each of the `count` commands in the message `id`.
+    pub(crate) fn batch(
+        id: u64,
+        count: usize,
+        reply_to: Addr<ToReplicator>,
+    ) -> impl Iterator<Item = ReceivedWrite> {
+        let results = Mutex::new(vec![Err(WriteError::Unknown); count]);
+        let batch = Arc::new(ReceivedBatch { id, results, reply_to });
+        (0..count).map(move |position| ReceivedWrite { batch: batch.clone(), position })
+    }
+
+    pub(crate) fn answer<O: Serialize>(self, result: Result<(LogId, O), WriteError>) {
+        self.set(result.and_then(|(id, output)| match postcard::to_allocvec(&output) {
+            Ok(output) => Ok((id, output.into())),
+            Err(_) => Err(WriteError::Unknown),
+        }));
+    }
+
+    pub(crate) fn reject(self, error: WriteError) {
+        self.set(Err(error));
+    }
+
+    fn set(self, result: Result<(LogId, Bytes), WriteError>) {
+        self.batch.results.lock().unwrap_or_else(PoisonError::into_inner)[self.position] = result;
+    }
+}
+
+/// A message with forwarded writes. The reply is sent when the last write has a result, or is dropped.
+struct ReceivedBatch {
+    id: u64,
+    results: Mutex<Vec<Result<(LogId, Bytes), WriteError>>>,
+    reply_to: Addr<ToReplicator>,
+}
+
+impl Drop for ReceivedBatch {
+    fn drop(&mut self) {
+        let results = std::mem::take(self.results.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let reply = ForwardWritesReply { id: self.id, results };
+        self.reply_to.send(ToReplicator::Send(Message::ForwardWritesReply(reply)));
+    }
+}

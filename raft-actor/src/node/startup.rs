@@ -1,0 +1,284 @@
+//! Reads the storage of a node when it starts.
+
+use std::io;
+
+use super::restore::{Restoration, Stored};
+use crate::{
+    entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
+    error::StartError,
+    runtime::{Runtime, on_worker},
+    state_machine::{BatchStateMachine, Records, position_in, position_record},
+    storage::{LogStorage, SnapshotStorage, StorageError},
+    types::{LogId, LogIndex},
+};
+
+/// The stored data of a node when it starts.
+pub(super) struct Recovered<S> {
+    pub(super) state_machine: S,
+    pub(super) log: LogState,
+    /// The newest snapshot.
+    pub(super) snapshot: Option<SnapshotMeta>,
+    /// Describes the entries that the state contains, like those of a snapshot.
+    pub(super) contained: SnapshotMeta,
+    /// Whether the state machine stores its state itself.
+    pub(super) is_durable: bool,
+    /// Whether neither the state nor the newest snapshot can continue with the entries in the log.
+    pub(super) has_lost_state: bool,
+}
+
+/// Loads the state, or restores it from the latest snapshot. Then removes log entries that contradict the
+/// snapshot. If there is a `restoration`, first makes its backup the latest snapshot.
+pub(super) async fn recover<S: BatchStateMachine>(
+    log: &mut dyn LogStorage,
+    snapshots: Option<&dyn SnapshotStorage>,
+    state_machine: S,
+    restoration: Option<Restoration>,
+    runtime: &dyn Runtime,
+) -> Result<Recovered<S>, StartError> {
+    let (mut state_machine, records) = call(runtime, state_machine, S::load_records).await?;
+    let records = records.map_err(StartError::Load)?;
+    let is_durable = records.is_some();
+    let mut contained = position_in(&records.unwrap_or_default()).map_err(StartError::Load)?;
+    let (mut state, mut newest) = read(log, snapshots).await?;
+    if let Some(restoration) = restoration {
+        let snapshots = snapshots.ok_or(StartError::Missing { part: "snapshot storage" })?;
+        let (state, newest, applied) = (&mut state, &mut newest, contained.last);
+        restoration.restore(Stored { log, state, snapshots, newest, applied }, runtime).await?;
+    }
+    let newest_index = newest.as_ref().map_or(LogIndex(0), |snapshot| snapshot.last.index);
+    if let Some(snapshots) = snapshots
+        && contained.id != 0
+        && contained.last.index > newest_index
+        && !state.is_new()
+    {
+        // The node crashed while it installed a snapshot from the leader. It has replaced the state, but not
+        // the log. The state may not be flushed yet.
+        let synced;
+        (state_machine, synced) = call(runtime, state_machine, S::sync).await?;
+        synced.map_err(StartError::Load)?;
+        match snapshots.adopt_received(&contained).await {
+            Err(StorageError::Contract(_)) => refuse(format!(
+                "the state comes from a snapshot up to {}, which this node has not received, so the database \
+                 belongs to another node; restore the database that belongs to this log, or remove this node \
+                 from the cluster, and add it again without any data",
+                contained.last
+            ))?,
+            adopted => adopted?,
+        }
+        newest = Some(contained.clone());
+    }
+    check(&state, newest.as_ref(), is_durable || S::IS_WITNESS)?;
+    let is_complete = is_durable && continues_at(&contained, &state, newest.as_ref())?;
+    let mut has_lost_state = false;
+    if let Some(snapshot) = &newest {
+        let is_unusable = snapshot.membership.version() > state_machine.version()
+            || (snapshot.without_state && !S::IS_WITNESS);
+        if !is_complete && is_unusable {
+            refuse_alone(snapshot, &state, contained.last, state_machine.version())?;
+            has_lost_state = true;
+        } else if let (Some(snapshots), false) = (snapshots, is_complete) {
+            let records = Records::from([position_record(snapshot)]);
+            let mut reader = snapshots.open(snapshot.id).await?;
+            let restore = move |machine: &mut S| {
+                machine.restore(&records, &mut *reader)?;
+                machine.sync()
+            };
+            let restored;
+            (state_machine, restored) = call(runtime, state_machine, restore).await?;
+            restored.map_err(StartError::Restore)?;
+            contained = snapshot.clone();
+        }
+        // Change the log only after the restore, because a snapshot that can't be restored must not replace
+        // the log.
+        continue_after(snapshot, log, &mut state).await?;
+    }
+    exclude_older_releases(log, &state, newest.as_ref()).await?;
+    Ok(Recovered { state_machine, log: state, snapshot: newest, contained, is_durable, has_lost_state })
+}
+
+/// If the node has data in the first layout, keeps older releases from opening its log.
+async fn exclude_older_releases(
+    log: &mut dyn LogStorage,
+    state: &LogState,
+    newest: Option<&SnapshotMeta>,
+) -> Result<(), StorageError> {
+    let has_first_layout = state.memberships.iter().any(|(_, membership)| membership.is_first_layout())
+        || newest.is_some_and(|snapshot| snapshot.membership.is_first_layout());
+    if has_first_layout { log.exclude_older_releases().await } else { Ok(()) }
+}
+
+/// Calls the state machine on a worker thread, because the call may block.
+async fn call<S: Send + 'static, T: Send + 'static>(
+    runtime: &dyn Runtime,
+    mut state_machine: S,
+    call: impl FnOnce(&mut S) -> T + Send + 'static,
+) -> Result<(S, T), StartError> {
+    let work = move || {
+        let result = call(&mut state_machine);
+        (state_machine, result)
+    };
+    let done = on_worker(runtime, "state machine", work).await;
+    done.ok_or_else(|| StartError::Runtime(io::Error::other("it is shutting down")))
+}
+
+/// Refuses to start if the node needs a snapshot from another member, but there is none.
+fn refuse_alone(
+    snapshot: &SnapshotMeta,
+    state: &LogState,
+    contained: LogId,
+    version: u32,
+) -> Result<(), StorageError> {
+    let membership = state.memberships.last().map_or(&*snapshot.membership, |(_, membership)| membership);
+    let in_force = snapshot.membership.version();
+    if membership.voters().len() > 1 {
+        Ok(())
+    } else if in_force > version {
+        refuse(format!(
+            "this build can apply version {version} of the application, but the state has version \
+             {in_force}; start the newer build"
+        ))
+    } else {
+        refuse(format!(
+            "the state contains the entries up to {contained}, but the log begins after {}, and no other \
+             node has the missing entries; restore the current database",
+            state.purged()
+        ))
+    }
+}
+
+/// Returns whether a stored state can continue with the entries in the log. If it is too old for that, a
+/// snapshot must replace it, and this function returns `false`.
+fn continues_at(
+    contained: &SnapshotMeta,
+    state: &LogState,
+    newest: Option<&SnapshotMeta>,
+) -> Result<bool, StorageError> {
+    let last = contained.last;
+    // If the log does not contain the end of the snapshot, it will be replaced, and begin there.
+    let replaced_by = newest.filter(|snapshot| !state.terms.contains(snapshot.last));
+    let begins_after = replaced_by.map_or(state.purged(), |snapshot| snapshot.last);
+    if last.index < begins_after.index {
+        return Ok(false);
+    }
+    // Another cluster can have an entry with the same term and index, so compare the members too. If the log
+    // no longer contains their entry, the snapshot has them.
+    let of_log = state.memberships.iter().rfind(|(id, _)| replaced_by.is_none() && id.index <= last.index);
+    let of_snapshot = newest.filter(|snapshot| snapshot.membership_log_id.index <= last.index);
+    let members = of_log.map(|(id, membership)| (*id, membership));
+    let members = members.or(of_snapshot.map(|it| (it.membership_log_id, &*it.membership)));
+    let is_same_cluster =
+        members.is_none_or(|members| members == (contained.membership_log_id, &*contained.membership));
+    let has_last = replaced_by.map_or(state.terms.contains(last), |snapshot| snapshot.last == last);
+    if !has_last || !is_same_cluster {
+        return refuse(format!(
+            "the state contains entry {last}, which the log does not contain; either the log has lost \
+             entries, or the database belongs to another node; restore the log and the database that \
+             belong together, or remove this node from the cluster, and add it again without any data"
+        ));
+    }
+    Ok(true)
+}
+
+/// Reads the storage. Changes nothing.
+pub(super) async fn read(
+    log: &mut dyn LogStorage,
+    snapshots: Option<&dyn SnapshotStorage>,
+) -> Result<(LogState, Option<SnapshotMeta>), StorageError> {
+    let mut state = log.recover().await?;
+    check_vote(&state)?;
+    let last = state.last();
+    if state.tail.is_empty() && last != state.purged() {
+        // The core needs the time of the last entry.
+        state.tail = log.read(last.index, last.index, 0).await?;
+    }
+    let newest = match snapshots {
+        Some(snapshots) => snapshots.recover().await?,
+        None => None,
+    };
+    Ok((state, newest))
+}
+
+/// Checks that the snapshot and the log are complete together. `accepts_empty` says whether the snapshot may
+/// have no state.
+pub(super) fn check(
+    state: &LogState,
+    newest: Option<&SnapshotMeta>,
+    accepts_empty: bool,
+) -> Result<(), StorageError> {
+    let Some(snapshot) = newest else {
+        if state.purged().index > LogIndex(0) {
+            return refuse(format!(
+                "the log starts after {}, but there is no snapshot of the entries before that; restore the \
+                 snapshots that belong to this log",
+                state.purged()
+            ));
+        }
+        return Ok(());
+    };
+    if snapshot.without_state && !accepts_empty {
+        return refuse(format!(
+            "the snapshot up to {} contains no state, so a full node can't start from it; start the \
+             node with the state machine that it had before (a witness, or one with a \
+             database), or remove it from the cluster and add it again with an empty directory",
+            snapshot.last
+        ));
+    }
+    if state.is_new() {
+        return refuse(format!(
+            "there is a snapshot up to {}, but the log is empty, so the term and the vote are lost; restore \
+             the log, or start a new node with an empty directory",
+            snapshot.last
+        ));
+    }
+    if state.purged().index > snapshot.last.index {
+        return refuse(format!(
+            "the log starts after {}, but the latest snapshot ends at {}; restore the snapshots that belong \
+             to this log",
+            state.purged(),
+            snapshot.last
+        ));
+    }
+    Ok(())
+}
+
+/// Changes the log so that it continues after the snapshot. This is necessary if the node crashed after it
+/// had installed a snapshot from the leader, but before it had discarded its old log (Raft Figure 13, step
+/// 7).
+pub(super) async fn continue_after(
+    snapshot: &SnapshotMeta,
+    log: &mut dyn LogStorage,
+    state: &mut LogState,
+) -> Result<(), StorageError> {
+    let last = snapshot.last;
+    if state.terms.contains(last) {
+        return Ok(());
+    }
+    if state.last() != state.purged() {
+        let truncate_from = Some(state.purged().index.next());
+        log.write(&[LogWrite { truncate_from, ..LogWrite::default() }]).await?;
+    }
+    log.purge(last).await?;
+    state.terms = TermMap::new(last);
+    state.memberships.clear();
+    state.tail = Entries::empty();
+    check_vote(state)
+}
+
+/// Rejects a storage whose term is older than its last entry.
+///
+/// A node flushes a term before the first entry of that term. So if the stored term is older, the stored vote
+/// is an old copy, and the node could vote twice in a later term.
+fn check_vote(state: &LogState) -> Result<(), StorageError> {
+    let (term, last) = (state.hard_state.term, state.last());
+    if last.term <= term {
+        return Ok(());
+    }
+    refuse(format!(
+        "the log ends at {last}, but the stored vote is from term {term}, which is older; restore the whole \
+         storage, not only a part of it"
+    ))
+}
+
+pub(super) fn refuse<T>(sentence: String) -> Result<T, StorageError> {
+    Err(StorageError::Refused(sentence))
+}
