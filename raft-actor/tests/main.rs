@@ -7,6 +7,7 @@ mod code_rules;
 mod core;
 mod deadlines;
 mod durable;
+mod election_timer;
 mod encodings;
 mod events;
 mod exhaustive;

@@ -19,6 +19,7 @@ mod reads;
 mod rejections;
 mod stalled_peers;
 mod storage_warnings;
+mod timeouts;
 mod unusable;
 mod writes;
 
@@ -26,39 +27,9 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use self::{
-    forwarding::{ChangeClient, Forwarding, accept_writes},
-    metering::Metering,
-    peers::Peers,
-    reads::Reads,
-    rejections::Rejections,
-    stalled_peers::StalledPeers,
-    storage_warnings::StorageWarnings,
-    unusable::UnusableData,
-    writes::{NewWrite, Writes},
-};
-use super::messages::{ChangeResult, Read, Scrubbed, ToApplier, ToConsensus, ToLogStore, ToSnapshotter};
-use crate::{
-    config::Config,
-    core::{Effects, Input, Raft},
-    entry::SnapshotMeta,
-    error::{ReadError, SnapshotError, WriteError},
-    events::{EventKind, EventPublisher},
-    membership::{ChangeError, MembershipChange, TransferError},
-    message::{Envelope, ForwardMembershipChange, ForwardWrites, Message},
-    meters::Meters,
-    observer::{Observer, Step},
-    runtime::{
-        Permits, Watch,
-        actor::{Actor, Context},
-        mailbox::Addr,
-    },
-    shutdown::ShutdownState,
-    state_machine::BatchStateMachine,
-    status::Status,
-    storage::Findings,
-    types::{NodeId, Role, Term, Time},
-};
+use self::{forwarding::{ChangeClient, Forwarding, accept_writes}, metering::Metering, peers::Peers, reads::Reads, rejections::Rejections, stalled_peers::StalledPeers, storage_warnings::StorageWarnings, unusable::UnusableData, writes::{NewWrite, Writes}};
+use super::messages::{ChangeResult, Read, Scrubbed, ToApplier, ToConsensus, ToLogStore, ToSnapshotter, ToElectionTimer};
+use crate::{config::Config, core::{Effects, Input, Raft}, entry::SnapshotMeta, error::{ReadError, SnapshotError, WriteError}, events::{EventKind, EventPublisher}, membership::{ChangeError, MembershipChange, TransferError}, message::{Envelope, ForwardMembershipChange, ForwardWrites, Message}, meters::Meters, observer::{Observer, Step}, runtime::{Permits, Watch, actor::{Actor, Context}, mailbox::Addr}, shutdown::ShutdownState, state_machine::BatchStateMachine, status::Status, storage::Findings, types::{NodeId, Role, Term, Time}};
 
 pub(crate) struct Consensus<S: BatchStateMachine> {
     raft: Raft,
@@ -81,6 +52,8 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     /// When [`Consensus::check_clients`] is due.
     next_check: Time,
     next_announcement: Time,
+    /// The deadline that the election timer has received, until it fires.
+    timer_armed_for: Option<Time>,
 
     observers: Vec<Arc<dyn Observer>>,
     events: EventPublisher,
@@ -102,6 +75,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
 /// The actors to which the consensus actor sends messages, in addition to the replicators. They stop when it
 /// ends, even if it panics.
 pub(crate) struct Actors<S: BatchStateMachine> {
+    pub(crate) election_timer: Addr<ToElectionTimer>,
     pub(crate) log_store: Addr<ToLogStore>,
     pub(crate) applier: Addr<ToApplier<S>>,
     /// `None` if the node has no snapshot storage.
@@ -110,7 +84,8 @@ pub(crate) struct Actors<S: BatchStateMachine> {
 
 impl<S: BatchStateMachine> Drop for Actors<S> {
     fn drop(&mut self) {
-        self.log_store.send(ToLogStore::Stop);
+self.election_timer.send(ToElectionTimer::Stop);
+self.log_store.send(ToLogStore::Stop);
         self.applier.send(ToApplier::Stop);
         if let Some(snapshotter) = &self.snapshotter {
             snapshotter.send(ToSnapshotter::Stop);
@@ -158,7 +133,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             leader_tasks: Vec::new(),
             unusable: UnusableData::default(),
             next_check: Time(0),
-            next_announcement: Time(0),
+            next_announcement: Time(0), timer_armed_for: None,
             observers: Vec::new(),
             events: EventPublisher::new(raft.id()),
             disk_is_stalled: false,
@@ -186,7 +161,7 @@ impl<S: BatchStateMachine> Actor for Consensus<S> {
 
     fn started(&mut self, context: &mut Context<ToConsensus<S>>) {
         self.observers.iter().for_each(|observer| observer.started(context.now(), &self.raft));
-        context.set_deadline(self.deadline());
+        self.set_timers(context.now(), context);
     }
 
     async fn handle(&mut self, batch: &mut Vec<ToConsensus<S>>, context: &mut Context<ToConsensus<S>>) {
@@ -210,7 +185,7 @@ impl<S: BatchStateMachine> Actor for Consensus<S> {
             self.shutdown.set_final_status(self.status(now));
             context.stop();
         } else {
-            context.set_deadline(self.deadline());
+self.set_timers(now, context);
         }
     }
 }
@@ -268,9 +243,8 @@ impl<S: BatchStateMachine> Consensus<S> {
                         Phase::FinishingWrites { until: now.after(self.config.election_timeout_max) };
                 }
             }
-            ToConsensus::Deliver(batch) => {
-                batch.into_iter().for_each(|envelope| self.receive(envelope, now));
-            }
+            ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
+            ToConsensus::ElectionTimeout => self.election_timer_fired(now),
             ToConsensus::Flushed { sequence } => {
                 self.metering.flushed(sequence, now);
                 self.inputs.push(Input::Flushed { sequence });
@@ -402,7 +376,7 @@ impl<S: BatchStateMachine> Consensus<S> {
     /// Steps the core until no inputs are left, and carries out the effects. Then runs the reads that are
     /// ready.
     fn step(&mut self, now: Time) {
-        if now >= self.raft.deadline() {
+        if self.next_tick(now).is_some_and(|due| now >= due) {
             self.inputs.push(Input::Tick);
         }
         loop {
@@ -501,17 +475,6 @@ impl<S: BatchStateMachine> Consensus<S> {
             self.new_writes.extend(self.forwarding.take_waiting());
             self.inputs.extend(self.reads.retry());
         }
-    }
-
-    /// Returns when this actor has something to do even if no message arrives.
-    fn deadline(&self) -> Time {
-        let anyone_waits = !self.writes.is_empty()
-            || !self.forwarding.is_empty()
-            || !self.reads.is_empty()
-            || self.phase != Phase::Running;
-        let check = anyone_waits.then_some(self.next_check);
-        let event = self.events.committed_event_due(&self.raft);
-        [check, event].into_iter().flatten().fold(self.raft.deadline(), Time::min)
     }
 
     /// Continues a clean shutdown: finishes pending writes, transfers leadership, then stops the node.

@@ -13,20 +13,7 @@ pub(crate) use self::{
     read::{Condition, Read},
     waiter::{EntryWaiter, ReceivedWrite, Waiter, WriteResult},
 };
-use crate::{
-    core::{Input, LogReader},
-    entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
-    error::SnapshotError,
-    events::Subscriber,
-    membership::{ChangeError, MembershipChange, TransferError},
-    message::{Envelope, Message},
-    meters::Meters,
-    runtime::{Watch, mailbox::Addr},
-    state_machine::BatchStateMachine,
-    status::Status,
-    storage::Findings,
-    types::{LogId, LogIndex, NodeId, SenderIdentity, Term},
-};
+use crate::{core::{Input, LogReader}, entry::{Entries, LogWrite, SnapshotMeta, SnapshotView}, error::SnapshotError, events::Subscriber, membership::{ChangeError, MembershipChange, TransferError}, message::{Envelope, Message}, meters::Meters, runtime::{Watch, mailbox::Addr}, state_machine::BatchStateMachine, status::Status, storage::Findings, types::{LogId, LogIndex, NodeId, SenderIdentity, Term, Time}};
 
 /// The consensus actor runs the core, and keeps track of the clients that wait for something.
 pub(crate) enum ToConsensus<S: BatchStateMachine> {
@@ -74,6 +61,8 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
     Deliver(Vec<Envelope>),
 
     // From the other actors:
+    /// The deadline of the election timer has passed. The core may have postponed its own deadline since.
+    ElectionTimeout,
     /// See `Input::Flushed`.
     Flushed {
         sequence: u64,
@@ -113,6 +102,13 @@ impl<S: BatchStateMachine> From<Input> for ToConsensus<S> {
     fn from(input: Input) -> ToConsensus<S> {
         ToConsensus::Input(Box::new(input))
     }
+}
+
+/// The election timer waits for the election deadline. It reports `ElectionTimeout`.
+pub(crate) enum ToElectionTimer {
+    /// Fire once at this time, instead of the previous one.
+    Arm { deadline: Time },
+    Stop,
 }
 
 /// The log store writes and reads the log. It reports `Flushed`, `Input::LogRead` and `Input::Purged`.

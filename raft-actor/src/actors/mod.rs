@@ -2,6 +2,7 @@
 //!
 //! * [`consensus`] owns the core. It turns messages into inputs, passes them to the core in batches, and
 //!   carries out the effects.
+//! * [`election_timer`] reports that the election timeout has passed.
 //! * [`replicator`] keeps the connection to one peer and sends messages to it. There is one per peer.
 //! * [`log_store`] writes and reads the log. It flushes each group of writes once.
 //! * [`applier`] owns the state machine. Its watchdog notices if the state machine hangs.
@@ -11,6 +12,7 @@
 
 pub(crate) mod applier;
 pub(crate) mod consensus;
+pub(crate) mod election_timer;
 pub(crate) mod log_store;
 pub(crate) mod messages;
 pub(crate) mod replicator;

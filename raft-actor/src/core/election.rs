@@ -21,7 +21,7 @@ use super::{
 use crate::{
     entry::Payload,
     message::{Message, RequestVote, RequestVoteReply},
-    types::{NodeId, Role, Term},
+    types::{NodeId, Role, Term, Time},
 };
 
 /// The minimum length of the random part of the election timeout, as a multiple of the time that it takes
@@ -303,6 +303,18 @@ impl Raft {
 
 // When an election starts.
 impl Raft {
+    /// Lets only a step with a tick end the election timeout, so that the election timer of a node decides
+    /// when it ends. In a bare core, any step after the deadline does.
+    pub(crate) fn with_election_timer(mut self) -> Raft {
+        self.elections.needs_tick = true;
+        self
+    }
+
+    /// Returns when the election timeout ends. A leader has none.
+    pub(crate) fn election_deadline(&self) -> Option<Time> {
+        self.leadership().is_none().then_some(self.elections.deadline)
+    }
+
     /// Called when this node has not received anything from a leader for an election timeout.
     pub(super) fn election_timed_out(&mut self) {
         self.restart_election_timeout();

@@ -188,6 +188,8 @@ pub(super) struct ElectionClock {
     /// The state of the random number generator.
     pub(super) random: u64,
     pub(super) deadline: Time,
+    /// Whether the deadline counts only in a step with a tick. See [`Raft::with_election_timer`].
+    pub(super) needs_tick: bool,
     /// How many more election timeouts this node waits, so that nodes with a higher priority can start an
     /// election first. `None` while there is a leader.
     pub(super) timeouts_to_skip: Option<usize>,
@@ -335,7 +337,7 @@ impl Raft {
             leader: None,
             leader_contact: may_have_promised.then_some(now),
             following: Following::default(),
-            elections: ElectionClock { random: seed, deadline: now, timeouts_to_skip: None },
+            elections: ElectionClock { random: seed, deadline: now, needs_tick: false, timeouts_to_skip: None },
             term_window: TermWindow { since: now, first: hard_state.term },
             // The commit index is not stored (Raft Figure 2). The node learns it from the next leader.
             commit_index: purged,

@@ -45,7 +45,9 @@ impl Raft {
         self.advance_cluster_time(elapsed);
         // During the step, `self.effects` is the list of the caller.
         mem::swap(&mut self.effects, effects);
+        let mut may_time_out: bool = !self.elections.needs_tick;
         for input in inputs {
+may_time_out |= matches!(input, Input::Tick);
             self.handle(input);
             self.report_role();
         }
@@ -53,7 +55,7 @@ impl Raft {
         // 1. Only `handle` and `decide` change the term, the role and the log.
         // 2. So one write is enough for all changes of the step.
         // 3. After that, it is clear which messages must wait for the disk.
-        self.decide();
+        self.decide(may_time_out);
         self.persist();
         self.send_messages();
         self.apply_committed();
@@ -103,10 +105,10 @@ impl Raft {
     }
 
     /// Draws all conclusions from the inputs and the time.
-    fn decide(&mut self) {
+    fn decide(&mut self, may_time_out: bool) {
         // Check timeouts only after the inputs. If this node was paused, messages from the leader may be
         // among them.
-        self.check_timeouts();
+        self.check_timeouts(may_time_out);
         self.report_role();
         self.lift_fence();
         self.advance_commit();
@@ -129,12 +131,12 @@ impl Raft {
         self.report_role();
     }
 
-    fn check_timeouts(&mut self) {
+    fn check_timeouts(&mut self, may_time_out: bool) {
         self.expire_reads();
         self.expire_transfer();
         match self.leadership().map(|leadership| leadership.next_heartbeat) {
             Some(next_heartbeat) if self.now >= next_heartbeat => self.heartbeat_timed_out(),
-            None if self.now >= self.elections.deadline => self.election_timed_out(),
+            None if may_time_out && self.now >= self.elections.deadline => self.election_timed_out(),
             _ => {}
         }
     }

@@ -5,42 +5,8 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use super::{
-    Node, Shared,
-    restore::Restoration,
-    running_groups::RunningGroups,
-    scrub::scrub,
-    startup::{Recovered, recover},
-};
-use crate::{
-    actors::{
-        applier::Applier,
-        consensus::{
-            Actors, Consensus,
-            peers::{ExpectedPeers, Peers, StartReplicator},
-        },
-        log_store::LogStore,
-        messages::{Scrubbed, ToConsensus},
-        replicator::{Replicator, Route},
-        snapshotter::Snapshotter,
-    },
-    config::Config,
-    core::Raft,
-    entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta},
-    error::StartError,
-    membership::{Membership, MembershipError},
-    observer::Observer,
-    runtime::{
-        Affinity, Permits, Runtime, SharedRuntime,
-        actor::{Actor, Exit, start},
-        mailbox::Addr,
-    },
-    shutdown::{ActorGuard, ShutdownState},
-    state_machine::BatchStateMachine,
-    storage::{LogStorage, SnapshotStorage, Storages},
-    transport::Transport,
-    types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
-};
+use super::{Node, Shared, restore::Restoration, running_groups::RunningGroups, scrub::scrub, startup::{Recovered, recover}};
+use crate::{actors::{applier::Applier, consensus::{Actors, Consensus, peers::{ExpectedPeers, Peers, StartReplicator}}, log_store::LogStore, messages::{Scrubbed, ToConsensus}, replicator::{Replicator, Route}, snapshotter::Snapshotter, election_timer::ElectionTimer}, config::Config, core::Raft, entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta}, error::StartError, membership::{Membership, MembershipError}, observer::Observer, runtime::{Affinity, Permits, Runtime, SharedRuntime, actor::{Actor, Exit, start}, mailbox::Addr}, shutdown::{ActorGuard, ShutdownState}, state_machine::BatchStateMachine, storage::{LogStorage, SnapshotStorage, Storages}, transport::Transport, types::{GroupId, HardState, LogId, LogIndex, NodeId, Term}};
 
 /// Maximum number of messages that wait for one peer. Further messages are dropped until the peer accepts
 /// some.
@@ -303,7 +269,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         }
         let (id, config) = (self.id, self.config.clone());
         let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default())
-            .guarding_bootstrap();
+            .guarding_bootstrap().with_election_timer();
         if reservation.is_some() {
             raft = raft.in_group(self.group);
         }
@@ -442,7 +408,8 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         });
 
         starter.start_scrubs(&*storage, self.snapshots.as_deref(), self.groups.as_ref(), &config);
-        let log_store = LogStore::new(storage, consensus.clone());
+let election_timer = starter.start("election timer", Addr::new(0), ElectionTimer::new(consensus.clone()));
+let log_store = LogStore::new(storage, consensus.clone());
         let log_store = starter.start("log store", Addr::new(0), log_store);
         let snapshots = self.snapshots.map(|storage| {
             let snapshotter = Snapshotter::new(storage.clone(), consensus.clone());
@@ -460,7 +427,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         let actor = Consensus::new(
             raft,
             config.clone(),
-            Actors { log_store, applier: applier.clone(), snapshotter },
+            Actors { election_timer, log_store, applier: applier.clone(), snapshotter },
             peers,
             shutdown.clone(),
             write_permits.clone(),

@@ -1,0 +1,51 @@
+//! When the core receives [`Input::Tick`]. The election timer causes the tick at the election deadline, and
+//! the consensus actor all others.
+
+use super::{Consensus, Phase};
+use crate::{actors::messages::{ToElectionTimer, ToConsensus}, core::Input, state_machine::BatchStateMachine, types::Time, runtime::actor::Context};
+
+impl<S: BatchStateMachine> Consensus<S> {
+    pub(super) fn set_timers(&mut self, now: Time, context: &mut Context<ToConsensus<S>>) {
+        self.arm_election_timer();
+        if let Some(deadline) = self.deadline(now) {
+            context.set_deadline(deadline);
+        }
+    }
+
+    /// Arms the timer, unless it already fires in time. So its mailbox needs no limit: until the timer
+    /// responds, only a deadline that is earlier than all before it causes a message.
+    fn arm_election_timer(&mut self) {
+        if let Some(deadline) = self.raft.election_deadline()
+            && self.timer_armed_for.is_none_or(|armed| deadline < armed)
+        {
+            self.timer_armed_for = Some(deadline);
+            self.actors.election_timer.send(ToElectionTimer::Arm { deadline });
+        }
+    }
+
+    /// Ignores a timeout that is out of date. If the same batch contains a heartbeat, the core ignores it.
+    pub(super) fn election_timer_fired(&mut self, now: Time) {
+        self.timer_armed_for = None;
+        if self.raft.election_deadline().is_some_and(|deadline| now >= deadline) {
+            self.inputs.push(Input::Tick);
+        }
+    }
+
+    /// Returns when the next tick is due. Returns `None` if that tick must come from the election timer.
+    pub(super) fn next_tick(&self, now: Time) -> Option<Time> {
+        let due: Time = self.raft.deadline();
+        self.raft.election_deadline().is_none_or(|election| due.max(now) < election).then_some(due)
+    }
+
+    /// Returns when this actor has something to do even if no message arrives.
+    fn deadline(&self, now: Time) -> Option<Time> {
+        let anyone_waits = !self.writes.is_empty()
+            || !self.forwarding.is_empty()
+            || !self.reads.is_empty()
+            || self.phase != Phase::Running;
+        let check = anyone_waits.then_some(self.next_check);
+        let event = self.events.committed_event_due(&self.raft);
+        [check, event, self.next_tick(now)].into_iter().flatten().min()
+    }
+
+}

@@ -1,0 +1,46 @@
+//! The election timer (Raft §5.2). In a running node, an election timeout comes only from this actor.
+//!
+//! The core chooses the deadline, and the consensus actor arms the timer with it. A heartbeat postpones the
+//! deadline, but not the timer, so it costs no message. The timer then fires too early: the consensus actor
+//! ignores that timeout, and arms the timer again.
+
+use super::messages::{ToConsensus, ToElectionTimer};
+use crate::{
+    runtime::{
+        actor::{Actor, Context},
+        mailbox::Addr,
+    },
+    state_machine::BatchStateMachine,
+    types::Time,
+};
+
+pub(crate) struct ElectionTimer<S: BatchStateMachine> {
+    consensus: Addr<ToConsensus<S>>,
+    deadline: Option<Time>,
+}
+
+impl<S: BatchStateMachine> ElectionTimer<S> {
+    pub(crate) fn new(consensus: Addr<ToConsensus<S>>) -> ElectionTimer<S> {
+        ElectionTimer { consensus, deadline: None }
+    }
+}
+
+impl<S: BatchStateMachine> Actor for ElectionTimer<S> {
+    type Message = ToElectionTimer;
+
+    async fn handle(&mut self, batch: &mut Vec<ToElectionTimer>, context: &mut Context<ToElectionTimer>) {
+        for message in batch.drain(..) {
+            match message {
+                ToElectionTimer::Arm { deadline } => self.deadline = Some(deadline),
+                ToElectionTimer::Stop => return context.stop(),
+            }
+        }
+        let Some(deadline) = self.deadline else { return };
+        if context.now() >= deadline {
+            self.deadline = None;
+            self.consensus.send(ToConsensus::ElectionTimeout);
+        } else {
+            context.set_deadline(deadline);
+        }
+    }
+}
