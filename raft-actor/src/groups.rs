@@ -9,32 +9,19 @@ mod runtime;
 mod transport;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
-use tokio::sync::mpsc;
 
-use self::{
-    runtime::GroupRuntime,
-    transport::{GroupTransport, SharedTransport},
-};
-use crate::{
-    message::Envelope,
-    node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::RunningGroups},
-    runtime::{Runtime, SharedRuntime, Watch},
-    state_machine::{BatchStateMachine, Witness},
-    status::{Evidence, PeerState, ShardLayout, Status},
-    transport::{Inbox, PeerLink, Transport, TransportError},
-    types::{GroupId, NodeId, Role},
-};
+use self::{runtime::GroupRuntime, transport::{GroupTransport, SharedTransport}};
+use crate::{node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::{RunningGroups, Extension}}, runtime::{Runtime, SharedRuntime}, state_machine::{BatchStateMachine, Witness}, status::{Evidence, PeerState, Status}, transport::{Inbox, PeerLink, Transport, TransportError}, types::{GroupId, NodeId, Role}};
 
 /// A node that was silent for longer is not asked to lead. An idle leader sends a heartbeat every 100 ms.
 const RESPONSIVE: Duration = Duration::from_millis(500);
 
-const SHARD_MESSAGES_MAX: usize = 1 << 16;
 
 /// The Raft groups of one process. Each group is a [`Node`] with a log and a state machine of its own.
 ///
@@ -88,7 +75,6 @@ pub struct Groups {
     runtime: SharedRuntime,
     transport: Arc<SharedTransport>,
     running: Arc<RunningGroups>,
-    layout: Arc<Watch<Option<Arc<ShardLayout>>>>,
 }
 
 impl Groups {
@@ -110,7 +96,6 @@ impl Groups {
             runtime,
             transport: Arc::new(transport),
             running: Arc::new(RunningGroups::new()),
-            layout: Arc::default(),
         }
     }
 
@@ -189,7 +174,7 @@ impl Groups {
     /// Returns this process's input for [`Health::of`](crate::status::Health::of). It leaves out groups that
     /// the program has shut down.
     pub async fn evidence(&self) -> Evidence {
-        let mut evidence = Evidence { layout: self.layout.get().as_deref().cloned(), ..Evidence::default() };
+        let mut evidence: Evidence = self.extension().map(|extension| extension.evidence()).unwrap_or_default();
         for (group, node) in self.running.all() {
             let mut status = node.status().await;
             if status.failure.is_some() {
@@ -265,16 +250,14 @@ impl Groups {
     }
 }
 
-/// The parts that a [`ShardedNode`](crate::shards::ShardedNode) shares with its groups.
+/// The parts that an extension shares with the groups.
 impl Groups {
-    /// Returns the data groups of a sharded cluster, including those on other nodes. The set is empty until
-    /// this node has the shard map. Returns `None` if the application is not sharded.
-    pub fn data_groups(&self) -> Option<BTreeSet<GroupId>> {
-        self.layout.get().map(|layout| layout.members.keys().copied().collect())
+    pub(crate) fn extension(&self) -> Option<Arc<dyn Extension>> {
+        self.running.extension.get()
     }
 
-    pub(crate) fn set_layout(&self, layout: ShardLayout) {
-        self.layout.set(Some(Arc::new(layout)));
+    pub(crate) fn set_extension(&self, extension: Arc<dyn Extension>) {
+        self.running.extension.set(Some(extension));
     }
 
     pub(crate) fn runtime(&self) -> &SharedRuntime {
@@ -290,12 +273,7 @@ impl Groups {
         GroupTransport(self.transport.clone()).connect(to, address).await
     }
 
-    /// Subscribes to the requests for shards, and to their replies.
-    pub(crate) fn shard_messages(&self) -> mpsc::Receiver<Envelope> {
-        let (sender, messages) = mpsc::channel(SHARD_MESSAGES_MAX);
-        *self.running.for_shards.write().unwrap_or_else(PoisonError::into_inner) = Some(sender);
-        messages
-    }
+
 }
 
 /// Returns the node that should lead the group instead of this one, if it can take over soon.

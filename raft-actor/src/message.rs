@@ -317,6 +317,11 @@ pub enum IdentityMismatch {
 }
 
 impl Message {
+    /// Returns whether the message is addressed to a whole process instead of one of its groups.
+    pub(crate) fn is_for_process(&self) -> bool {
+        matches!(self, Message::ShardRequest(_) | Message::ShardReply(_))
+    }
+
     /// Returns the term of the message, or `None` for messages between consensus actors.
     pub fn term(&self) -> Option<Term> {
         match self {

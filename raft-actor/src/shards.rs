@@ -29,6 +29,7 @@ mod client;
 mod data_group;
 #[cfg(test)]
 mod encodings;
+mod extension;
 mod map;
 mod migration;
 mod node;

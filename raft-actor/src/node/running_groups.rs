@@ -1,22 +1,31 @@
 //! The groups that run in this process, each with its own type of state machine.
 
 use std::{
-    collections::BTreeMap,
+any::Any,    collections::BTreeMap,
     sync::{Arc, OnceLock, PoisonError, RwLock},
 };
 
 use async_trait::async_trait;
-use tokio::sync::mpsc;
 
 use super::{AnyNode, Node};
 use crate::{
     error::StartError,
-    message::{Envelope, Message},
+    message::Envelope,
+status::Evidence,
     runtime::{Permits, Watch},
     state_machine::BatchStateMachine,
     transport::Inbox,
     types::{GroupId, NodeId},
 };
+
+/// A layer above the groups that shares their connections.
+pub(crate) trait Extension: Any + Send + Sync {
+    /// Receives a message that belongs to no group. Returns `false` if it drops the message.
+    fn deliver(&self, envelope: Envelope) -> bool;
+
+    /// Returns what this layer adds to the statuses of the groups.
+    fn evidence(&self) -> Evidence;
+}
 
 /// A running group, with the inbox for its messages.
 type Running = (Arc<dyn AnyNode>, Arc<dyn Inbox>);
@@ -30,8 +39,7 @@ pub(crate) struct RunningGroups {
     is_closed: Watch<bool>,
     /// The permits for the writes and for the reads of all groups.
     pub(super) permits: OnceLock<(Permits, Permits)>,
-    /// Receives the requests for shards and their replies. If it is full, they are dropped and time out.
-    pub(crate) for_shards: RwLock<Option<mpsc::Sender<Envelope>>>,
+    pub(crate) extension: Watch<Option<Arc<dyn Extension>>>,
 }
 
 impl RunningGroups {
@@ -40,7 +48,7 @@ impl RunningGroups {
             groups: RwLock::default(),
             is_closed: Watch::default(),
             permits: OnceLock::new(),
-            for_shards: RwLock::default(),
+            extension: Watch::default(),
         }
     }
 
@@ -99,12 +107,9 @@ impl RunningGroups {
 #[async_trait]
 impl Inbox for RunningGroups {
     fn deliver(&self, mut batch: Vec<Envelope>) {
-        let is_for_shards =
-            |it: &mut Envelope| matches!(it.message, Message::ShardRequest(_) | Message::ShardReply(_));
-        for envelope in batch.extract_if(.., is_for_shards) {
-            let mailbox = self.for_shards.read().unwrap_or_else(PoisonError::into_inner);
-            if mailbox.as_ref().is_none_or(|mailbox| mailbox.try_send(envelope).is_err()) {
-                tracing::debug!("dropped a message for a shard");
+        for envelope in batch.extract_if(.., |envelope| envelope.message.is_for_process()) {
+            if !self.extension.get().is_some_and(|extension| extension.deliver(envelope)) {
+                tracing::debug!("dropped a message that belongs to no group");
             }
         }
         // This sort keeps the order of messages to the same group.

@@ -2,26 +2,8 @@
 
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
-use super::{
-    MAP_GROUP, Sharded, balance,
-    data_group::Reply,
-    map::{GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap},
-    replicas::{follow_map, report_members, run_replicas, with_storage},
-    routing::{Request, Router, read_error},
-    shard::Shard,
-    shard_of_command, shard_of_query,
-};
-use crate::{
-    client::WriteAnswer,
-    config::{Config, ConfigError},
-    error::{ReadError, StartError, WriteError},
-    groups::Groups,
-    node::{Consistency, Leading, Node},
-    runtime::{Affinity, BoxFuture, until},
-    sessions::{SessionCommand, SessionOutput},
-    storage::GroupStorage,
-    types::{NodeId, ShardId},
-};
+use super::{MAP_GROUP, Sharded, balance, data_group::Reply, map::{GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap}, replicas::{follow_map, report_members, run_replicas, with_storage}, routing::{Request, Router, read_error}, shard::Shard, shard_of_command, shard_of_query, extension::ShardExtension};
+use crate::{client::WriteAnswer, config::{Config, ConfigError}, error::{ReadError, StartError, WriteError}, groups::Groups, node::{Consistency, Leading, Node}, runtime::{Affinity, BoxFuture, until}, sessions::{SessionCommand, SessionOutput}, storage::GroupStorage, types::{NodeId, ShardId}};
 
 /// The delay after a write of the map's leader has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -254,7 +236,7 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
             lead_map(node.clone(), leading, shards, initial_groups)
         });
 
-        groups.set_layout(Default::default());
+        let (extension, messages) = ShardExtension::attach(&groups);
         let router = Arc::new(Router::new(groups.clone(), config, map_node.clone()));
         let (runtime, place) = (groups.runtime(), Affinity::Group(MAP_GROUP));
         let spawn = |name, task: BoxFuture<'static, ()>| {
@@ -265,9 +247,9 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
                 Box::pin(async move { until(node.stopped(), task).await.unwrap_or(()) }),
             );
         };
-        spawn("copy of the shard map", Box::pin(follow_map(router.clone())));
+        spawn("copy of the shard map", Box::pin(follow_map(router.clone(), extension)));
         spawn("members of groups", Box::pin(report_members(router.clone())));
-        spawn("requests for shards", Box::pin(router.clone().serve_peers(groups.shard_messages())));
+        spawn("requests for shards", Box::pin(router.clone().serve_peers(messages)));
         runtime.spawn("replicas", place, Box::pin(run_replicas(router.clone(), storage)));
         Ok(ShardedNode(router))
     }

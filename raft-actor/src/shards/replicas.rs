@@ -3,28 +3,14 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{
-    Sharded,
-    data_group::Shards,
-    map::{DataGroup, MapCommand, ShardMap},
-    migration::Migrations,
-    routing::Router,
-};
-use crate::{
-    error::StartError,
-    groups::Groups,
-    node::{AnyNode, NodeBuilder},
-    runtime::{on_worker, sleep, until},
-    state_machine::BatchStateMachine,
-    storage::{GroupStorage, StorageError},
-    types::{GroupId, LogIndex, NOBODY},
-};
+use super::{Sharded, data_group::Shards, map::{DataGroup, MapCommand, ShardMap}, migration::Migrations, routing::Router, extension::ShardExtension};
+use crate::{error::StartError, groups::Groups, node::{AnyNode, NodeBuilder}, runtime::{on_worker, sleep, until}, state_machine::BatchStateMachine, storage::{GroupStorage, StorageError}, types::{GroupId, LogIndex, NOBODY}};
 
 /// How often the node checks the members and the leaders of its groups.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// Updates the router's copy of the map.
-pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>) {
+pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>, extension: Arc<ShardExtension>) {
     // Catch up first. An old map could start a group that has left, or start it with its initial members
     // although this node was replaced since then.
     while router.map_node.read(|_| ()).await.is_err() {
@@ -35,7 +21,7 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>) {
         let known = router.map.get().revision;
         match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
             Ok(map) => {
-                router.groups.set_layout((&map).into());
+                extension.layout.set(Arc::new((&map).into()));
                 router.map.set(Arc::new(map));
             }
             Err(_) => sleep(router.runtime(), CHECK_EVERY).await,
