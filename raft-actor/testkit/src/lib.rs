@@ -3,7 +3,6 @@
 pub mod bare_cores;
 pub mod cluster;
 pub mod database;
-mod fnv;
 pub mod invariants;
 pub mod linearizability;
 pub mod memory;

@@ -12,15 +12,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::{self, Debug, Write},
+    hash::Hasher,
     rc::Rc,
     time::Duration,
 };
 
 use super::{
     bare_cores::{BareCores, Event},
-    fnv::Fnv,
     invariants::Violation,
 };
+use fnv::FnvHasher;
 use raft_actor::{
     config::Config,
     core::{Effect, Input},
@@ -108,20 +109,20 @@ struct State {
 }
 
 /// A hash of the `Debug` output of a value. It is the same in every run.
-struct Digest(Fnv);
+struct Digest(FnvHasher);
 
 impl Write for Digest {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0.add(text.as_bytes());
+        self.0.write(text.as_bytes());
         Ok(())
     }
 }
 
 fn digest(value: &impl Debug) -> u64 {
-    let mut digest = Digest(Fnv::new());
+    let mut digest = Digest(FnvHasher::default());
     // Writing to a hash cannot fail.
     let _ = write!(digest, "{value:?}");
-    digest.0.value()
+    digest.0.finish()
 }
 
 /// Searches all states within `bounds`, in order of their depth, and stops at the first broken invariant.

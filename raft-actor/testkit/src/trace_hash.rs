@@ -1,19 +1,22 @@
 //! A hash that identifies a whole run. If two runs of the same seed behave differently, their hashes differ.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    hash::Hasher,
+    sync::{Arc, Mutex, PoisonError},
+};
 
-use super::fnv::Fnv;
+use fnv::FnvHasher;
 use raft_actor::trace::Trace;
 
 /// A hash of the trace lines of any number of nodes, in the order in which the lines arrive. Clones share one
 /// hash.
 #[derive(Clone, Debug)]
-pub struct TraceHash(Arc<Mutex<Fnv>>);
+pub struct TraceHash(Arc<Mutex<u64>>);
 
 impl TraceHash {
     /// Creates a hash of no lines.
     pub fn new() -> TraceHash {
-        TraceHash(Arc::new(Mutex::new(Fnv::new())))
+        TraceHash(Arc::new(Mutex::new(FnvHasher::default().finish())))
     }
 
     /// Returns a trace whose lines are added to this hash. Pass it to
@@ -25,13 +28,15 @@ impl TraceHash {
 
     fn add(&self, line: &str) {
         let mut hash = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        hash.add(line.as_bytes());
-        hash.add(b"\n");
+        let mut hasher = FnvHasher::with_key(*hash);
+        hasher.write(line.as_bytes());
+        hasher.write(b"\n");
+        *hash = hasher.finish();
     }
 
     /// Returns the hash of all lines so far.
     pub fn value(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).value()
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     future::{Future, poll_fn},
+    hash::Hasher,
     io,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -23,12 +24,12 @@ use super::{
 };
 use crate::{
     database::{DurableMachine, MemoryDatabase},
-    fnv::Fnv,
     invariants::{
         FLUSHED_IS_KEPT, Held, HeldLog, Invariants, Kept, NodeView, STATE_MACHINE_SAFETY, Violation, ensure,
         lost_behind_fence,
     },
 };
+use fnv::FnvHasher;
 use raft_actor::{
     core::{Effect, Input, Raft},
     entry::{Entry, LogState, LogWrite, Payload, SnapshotView},
@@ -585,9 +586,9 @@ const APPLIED: &[u8] = b"monitor";
 
 /// Returns a hash of an encoded output.
 fn digest(bytes: &[u8]) -> u64 {
-    let mut hash = Fnv::new();
-    hash.add(bytes);
-    hash.value()
+    let mut hash = FnvHasher::default();
+    hash.write(bytes);
+    hash.finish()
 }
 
 impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
