@@ -8,20 +8,26 @@ mod connection;
 mod runtime;
 mod transport;
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::Arc,
-    time::Duration,
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+
+use self::{
+    runtime::GroupRuntime,
+    transport::{GroupTransport, SharedTransport},
 };
-
-
-use self::{runtime::GroupRuntime, transport::{GroupTransport, SharedTransport}};
-use crate::{node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::{RunningGroups, Extension}}, runtime::{Runtime, SharedRuntime}, state_machine::{BatchStateMachine, Witness}, status::{Evidence, PeerState, Status}, transport::{Inbox, PeerLink, Transport, TransportError}, types::{GroupId, NodeId, Role}};
+use crate::{
+    node::{
+        AnyNode, Node, NodeBuilder, ShutdownOutcome,
+        running_groups::{Extension, RunningGroups},
+    },
+    runtime::{Runtime, SharedRuntime},
+    state_machine::{BatchStateMachine, Witness},
+    status::{Evidence, PeerState, Status},
+    transport::{Inbox, PeerLink, Transport, TransportError},
+    types::{GroupId, NodeId, Role},
+};
 
 /// A node that was silent for longer is not asked to lead. An idle leader sends a heartbeat every 100 ms.
 const RESPONSIVE: Duration = Duration::from_millis(500);
-
 
 /// The Raft groups of one process. Each group is a [`Node`] with a log and a state machine of its own.
 ///
@@ -91,12 +97,7 @@ impl Groups {
         let runtime: SharedRuntime = Arc::new(runtime);
         let addresses = addresses.into_iter().map(|(node, address)| (node, address.into())).collect();
         let transport = SharedTransport::new(id, addresses, Arc::new(transport), runtime.clone());
-        Groups {
-            id,
-            runtime,
-            transport: Arc::new(transport),
-            running: Arc::new(RunningGroups::new()),
-        }
+        Groups { id, runtime, transport: Arc::new(transport), running: Arc::new(RunningGroups::new()) }
     }
 
     /// Returns the id of this node. It is the same in all groups.
@@ -174,7 +175,8 @@ impl Groups {
     /// Returns this process's input for [`Health::of`](crate::status::Health::of). It leaves out groups that
     /// the program has shut down.
     pub async fn evidence(&self) -> Evidence {
-        let mut evidence: Evidence = self.extension().map(|extension| extension.evidence()).unwrap_or_default();
+        let mut evidence: Evidence =
+            self.extension().map(|extension| extension.evidence()).unwrap_or_default();
         for (group, node) in self.running.all() {
             let mut status = node.status().await;
             if status.failure.is_some() {
@@ -272,8 +274,6 @@ impl Groups {
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         GroupTransport(self.transport.clone()).connect(to, address).await
     }
-
-
 }
 
 /// Returns the node that should lead the group instead of this one, if it can take over soon.

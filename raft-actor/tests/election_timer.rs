@@ -11,7 +11,9 @@ use raft_actor::{
     Config, NodeId, Role,
     core::{Effect, Input, Raft},
     observer::{Observer, Step},
-    runtime::{ActixRuntime, Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer, TokioRuntime, timeout},
+    runtime::{
+        ActixRuntime, Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer, TokioRuntime, timeout,
+    },
     types::Time,
 };
 use raft_actor_testkit::Cluster;
@@ -92,7 +94,8 @@ impl Observer for Probe {
     fn stepped(&self, step: Step<'_>) {
         let mut state = self.state.lock().unwrap();
         state.ticks += usize::from(step.inputs.contains(&Input::Tick));
-        state.role_changes += step.effects.iter().filter(|it| matches!(it, Effect::RoleChanged { .. })).count();
+        state.role_changes +=
+            step.effects.iter().filter(|it| matches!(it, Effect::RoleChanged { .. })).count();
     }
 }
 
@@ -159,7 +162,11 @@ fn a_late_timeout_is_ignored_and_the_next_one_counts() {
                 cluster.sleep(LONG).await;
             }
             let after = probe.state();
-            assert_eq!((after.role_changes, after.ticks), (before.role_changes, before.ticks + ticks), "{actor}");
+            assert_eq!(
+                (after.role_changes, after.ticks),
+                (before.role_changes, before.ticks + ticks),
+                "{actor}"
+            );
 
             cluster.network().cut(cluster.leader().await, id);
             cluster.sleep(Config::default().election_timeout_max).await;

@@ -27,9 +27,41 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use self::{forwarding::{ChangeClient, Forwarding, accept_writes}, metering::Metering, peers::Peers, reads::Reads, rejections::Rejections, stalled_peers::StalledPeers, storage_warnings::StorageWarnings, unusable::UnusableData, writes::{NewWrite, Writes}};
-use super::messages::{ChangeResult, Read, Scrubbed, ToApplier, ToConsensus, ToLogStore, ToSnapshotter, ToElectionTimer};
-use crate::{config::Config, core::{Effects, Input, Raft}, entry::SnapshotMeta, error::{ReadError, SnapshotError, WriteError}, events::{EventKind, EventPublisher}, membership::{ChangeError, MembershipChange, TransferError}, message::{Envelope, ForwardMembershipChange, ForwardWrites, Message}, meters::Meters, observer::{Observer, Step}, runtime::{Permits, Watch, actor::{Actor, Context}, mailbox::Addr}, shutdown::ShutdownState, state_machine::BatchStateMachine, status::Status, storage::Findings, types::{NodeId, Role, Term, Time}};
+use self::{
+    forwarding::{ChangeClient, Forwarding, accept_writes},
+    metering::Metering,
+    peers::Peers,
+    reads::Reads,
+    rejections::Rejections,
+    stalled_peers::StalledPeers,
+    storage_warnings::StorageWarnings,
+    unusable::UnusableData,
+    writes::{NewWrite, Writes},
+};
+use super::messages::{
+    ChangeResult, Read, Scrubbed, ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter,
+};
+use crate::{
+    config::Config,
+    core::{Effects, Input, Raft},
+    entry::SnapshotMeta,
+    error::{ReadError, SnapshotError, WriteError},
+    events::{EventKind, EventPublisher},
+    membership::{ChangeError, MembershipChange, TransferError},
+    message::{Envelope, ForwardMembershipChange, ForwardWrites, Message},
+    meters::Meters,
+    observer::{Observer, Step},
+    runtime::{
+        Permits, Watch,
+        actor::{Actor, Context},
+        mailbox::Addr,
+    },
+    shutdown::ShutdownState,
+    state_machine::BatchStateMachine,
+    status::Status,
+    storage::Findings,
+    types::{NodeId, Role, Term, Time},
+};
 
 pub(crate) struct Consensus<S: BatchStateMachine> {
     raft: Raft,
@@ -84,8 +116,8 @@ pub(crate) struct Actors<S: BatchStateMachine> {
 
 impl<S: BatchStateMachine> Drop for Actors<S> {
     fn drop(&mut self) {
-self.election_timer.send(ToElectionTimer::Stop);
-self.log_store.send(ToLogStore::Stop);
+        self.election_timer.send(ToElectionTimer::Stop);
+        self.log_store.send(ToLogStore::Stop);
         self.applier.send(ToApplier::Stop);
         if let Some(snapshotter) = &self.snapshotter {
             snapshotter.send(ToSnapshotter::Stop);
@@ -133,7 +165,8 @@ impl<S: BatchStateMachine> Consensus<S> {
             leader_tasks: Vec::new(),
             unusable: UnusableData::default(),
             next_check: Time(0),
-            next_announcement: Time(0), timer_armed_for: None,
+            next_announcement: Time(0),
+            timer_armed_for: None,
             observers: Vec::new(),
             events: EventPublisher::new(raft.id()),
             disk_is_stalled: false,
@@ -185,7 +218,7 @@ impl<S: BatchStateMachine> Actor for Consensus<S> {
             self.shutdown.set_final_status(self.status(now));
             context.stop();
         } else {
-self.set_timers(now, context);
+            self.set_timers(now, context);
         }
     }
 }

@@ -13,7 +13,20 @@ pub(crate) use self::{
     read::{Condition, Read},
     waiter::{EntryWaiter, ReceivedWrite, Waiter, WriteResult},
 };
-use crate::{core::{Input, LogReader}, entry::{Entries, LogWrite, SnapshotMeta, SnapshotView}, error::SnapshotError, events::Subscriber, membership::{ChangeError, MembershipChange, TransferError}, message::{Envelope, Message}, meters::Meters, runtime::{Watch, mailbox::Addr}, state_machine::BatchStateMachine, status::Status, storage::Findings, types::{LogId, LogIndex, NodeId, SenderIdentity, Term, Time}};
+use crate::{
+    core::{Input, LogReader},
+    entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
+    error::SnapshotError,
+    events::Subscriber,
+    membership::{ChangeError, MembershipChange, TransferError},
+    message::{Envelope, Message},
+    meters::Meters,
+    runtime::{Watch, mailbox::Addr},
+    state_machine::BatchStateMachine,
+    status::Status,
+    storage::Findings,
+    types::{LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
+};
 
 /// The consensus actor runs the core, and keeps track of the clients that wait for something.
 pub(crate) enum ToConsensus<S: BatchStateMachine> {
@@ -107,7 +120,9 @@ impl<S: BatchStateMachine> From<Input> for ToConsensus<S> {
 /// The election timer waits for the election deadline. It reports `ElectionTimeout`.
 pub(crate) enum ToElectionTimer {
     /// Fire once at this time, instead of the previous one.
-    Arm { deadline: Time },
+    Arm {
+        deadline: Time,
+    },
     Stop,
 }
 

@@ -337,7 +337,12 @@ impl Raft {
             leader: None,
             leader_contact: may_have_promised.then_some(now),
             following: Following::default(),
-            elections: ElectionClock { random: seed, deadline: now, needs_tick: false, timeouts_to_skip: None },
+            elections: ElectionClock {
+                random: seed,
+                deadline: now,
+                needs_tick: false,
+                timeouts_to_skip: None,
+            },
             term_window: TermWindow { since: now, first: hard_state.term },
             // The commit index is not stored (Raft Figure 2). The node learns it from the next leader.
             commit_index: purged,

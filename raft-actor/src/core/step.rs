@@ -47,7 +47,7 @@ impl Raft {
         mem::swap(&mut self.effects, effects);
         let mut may_time_out: bool = !self.elections.needs_tick;
         for input in inputs {
-may_time_out |= matches!(input, Input::Tick);
+            may_time_out |= matches!(input, Input::Tick);
             self.handle(input);
             self.report_role();
         }

@@ -5,8 +5,43 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use super::{Node, Shared, restore::Restoration, running_groups::RunningGroups, scrub::scrub, startup::{Recovered, recover}};
-use crate::{actors::{applier::Applier, consensus::{Actors, Consensus, peers::{ExpectedPeers, Peers, StartReplicator}}, log_store::LogStore, messages::{Scrubbed, ToConsensus}, replicator::{Replicator, Route}, snapshotter::Snapshotter, election_timer::ElectionTimer}, config::Config, core::Raft, entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta}, error::StartError, membership::{Membership, MembershipError}, observer::Observer, runtime::{Affinity, Permits, Runtime, SharedRuntime, actor::{Actor, Exit, start}, mailbox::Addr}, shutdown::{ActorGuard, ShutdownState}, state_machine::BatchStateMachine, storage::{LogStorage, SnapshotStorage, Storages}, transport::Transport, types::{GroupId, HardState, LogId, LogIndex, NodeId, Term}};
+use super::{
+    Node, Shared,
+    restore::Restoration,
+    running_groups::RunningGroups,
+    scrub::scrub,
+    startup::{Recovered, recover},
+};
+use crate::{
+    actors::{
+        applier::Applier,
+        consensus::{
+            Actors, Consensus,
+            peers::{ExpectedPeers, Peers, StartReplicator},
+        },
+        election_timer::ElectionTimer,
+        log_store::LogStore,
+        messages::{Scrubbed, ToConsensus},
+        replicator::{Replicator, Route},
+        snapshotter::Snapshotter,
+    },
+    config::Config,
+    core::Raft,
+    entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta},
+    error::StartError,
+    membership::{Membership, MembershipError},
+    observer::Observer,
+    runtime::{
+        Affinity, Permits, Runtime, SharedRuntime,
+        actor::{Actor, Exit, start},
+        mailbox::Addr,
+    },
+    shutdown::{ActorGuard, ShutdownState},
+    state_machine::BatchStateMachine,
+    storage::{LogStorage, SnapshotStorage, Storages},
+    transport::Transport,
+    types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
+};
 
 /// Maximum number of messages that wait for one peer. Further messages are dropped until the peer accepts
 /// some.
@@ -269,7 +304,8 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         }
         let (id, config) = (self.id, self.config.clone());
         let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default())
-            .guarding_bootstrap().with_election_timer();
+            .guarding_bootstrap()
+            .with_election_timer();
         if reservation.is_some() {
             raft = raft.in_group(self.group);
         }
@@ -408,8 +444,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         });
 
         starter.start_scrubs(&*storage, self.snapshots.as_deref(), self.groups.as_ref(), &config);
-let election_timer = starter.start("election timer", Addr::new(0), ElectionTimer::new(consensus.clone()));
-let log_store = LogStore::new(storage, consensus.clone());
+        let election_timer =
+            starter.start("election timer", Addr::new(0), ElectionTimer::new(consensus.clone()));
+        let log_store = LogStore::new(storage, consensus.clone());
         let log_store = starter.start("log store", Addr::new(0), log_store);
         let snapshots = self.snapshots.map(|storage| {
             let snapshotter = Snapshotter::new(storage.clone(), consensus.clone());

@@ -1,7 +1,8 @@
 //! The groups that run in this process, each with its own type of state machine.
 
 use std::{
-any::Any,    collections::BTreeMap,
+    any::Any,
+    collections::BTreeMap,
     sync::{Arc, OnceLock, PoisonError, RwLock},
 };
 
@@ -11,9 +12,9 @@ use super::{AnyNode, Node};
 use crate::{
     error::StartError,
     message::Envelope,
-status::Evidence,
     runtime::{Permits, Watch},
     state_machine::BatchStateMachine,
+    status::Evidence,
     transport::Inbox,
     types::{GroupId, NodeId},
 };

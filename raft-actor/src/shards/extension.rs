@@ -4,7 +4,14 @@ use std::{any::Any, collections::BTreeSet, sync::Arc};
 
 use tokio::sync::mpsc;
 
-use crate::{groups::Groups, message::Envelope, node::running_groups::Extension, runtime::Watch, status::{Evidence, ShardLayout}, types::GroupId};
+use crate::{
+    groups::Groups,
+    message::Envelope,
+    node::running_groups::Extension,
+    runtime::Watch,
+    status::{Evidence, ShardLayout},
+    types::GroupId,
+};
 
 const SHARD_MESSAGES_MAX: usize = 1 << 16;
 

@@ -2,8 +2,27 @@
 
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
-use super::{MAP_GROUP, Sharded, balance, data_group::Reply, map::{GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap}, replicas::{follow_map, report_members, run_replicas, with_storage}, routing::{Request, Router, read_error}, shard::Shard, shard_of_command, shard_of_query, extension::ShardExtension};
-use crate::{client::WriteAnswer, config::{Config, ConfigError}, error::{ReadError, StartError, WriteError}, groups::Groups, node::{Consistency, Leading, Node}, runtime::{Affinity, BoxFuture, until}, sessions::{SessionCommand, SessionOutput}, storage::GroupStorage, types::{NodeId, ShardId}};
+use super::{
+    MAP_GROUP, Sharded, balance,
+    data_group::Reply,
+    extension::ShardExtension,
+    map::{GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap},
+    replicas::{follow_map, report_members, run_replicas, with_storage},
+    routing::{Request, Router, read_error},
+    shard::Shard,
+    shard_of_command, shard_of_query,
+};
+use crate::{
+    client::WriteAnswer,
+    config::{Config, ConfigError},
+    error::{ReadError, StartError, WriteError},
+    groups::Groups,
+    node::{Consistency, Leading, Node},
+    runtime::{Affinity, BoxFuture, until},
+    sessions::{SessionCommand, SessionOutput},
+    storage::GroupStorage,
+    types::{NodeId, ShardId},
+};
 
 /// The delay after a write of the map's leader has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);

@@ -3,8 +3,23 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{Sharded, data_group::Shards, map::{DataGroup, MapCommand, ShardMap}, migration::Migrations, routing::Router, extension::ShardExtension};
-use crate::{error::StartError, groups::Groups, node::{AnyNode, NodeBuilder}, runtime::{on_worker, sleep, until}, state_machine::BatchStateMachine, storage::{GroupStorage, StorageError}, types::{GroupId, LogIndex, NOBODY}};
+use super::{
+    Sharded,
+    data_group::Shards,
+    extension::ShardExtension,
+    map::{DataGroup, MapCommand, ShardMap},
+    migration::Migrations,
+    routing::Router,
+};
+use crate::{
+    error::StartError,
+    groups::Groups,
+    node::{AnyNode, NodeBuilder},
+    runtime::{on_worker, sleep, until},
+    state_machine::BatchStateMachine,
+    storage::{GroupStorage, StorageError},
+    types::{GroupId, LogIndex, NOBODY},
+};
 
 /// How often the node checks the members and the leaders of its groups.
 const CHECK_EVERY: Duration = Duration::from_millis(200);

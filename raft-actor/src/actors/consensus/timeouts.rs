@@ -2,7 +2,13 @@
 //! the consensus actor all others.
 
 use super::{Consensus, Phase};
-use crate::{actors::messages::{ToElectionTimer, ToConsensus}, core::Input, state_machine::BatchStateMachine, types::Time, runtime::actor::Context};
+use crate::{
+    actors::messages::{ToConsensus, ToElectionTimer},
+    core::Input,
+    runtime::actor::Context,
+    state_machine::BatchStateMachine,
+    types::Time,
+};
 
 impl<S: BatchStateMachine> Consensus<S> {
     pub(super) fn set_timers(&mut self, now: Time, context: &mut Context<ToConsensus<S>>) {
@@ -47,5 +53,4 @@ impl<S: BatchStateMachine> Consensus<S> {
         let event = self.events.committed_event_due(&self.raft);
         [check, event, self.next_tick(now)].into_iter().flatten().min()
     }
-
 }
