@@ -262,7 +262,11 @@ impl OpenLog {
             // Never retry. After a failed flush, the system may treat pages as clean although they never
             // reached the disk.
             Err(error) => {
-                tracing::error!(target: "raft_storage_file::file_log", %error, "the log has failed; it rejects all further requests");
+                tracing::error!(
+                    target: "raft_storage_file::file_log",
+                    %error,
+                    "the log has failed; it rejects all further requests"
+                );
                 self.state = State::Failed(error.to_string());
             }
         }

@@ -181,7 +181,11 @@ impl Preallocator {
         let prepare = move || {
             let prepared = PreparedSegment::prepare(&*disk, &path, capacity, is_new, &is_cancelled);
             prepared.inspect_err(|error| {
-                tracing::warn!(target: "raft_storage_file::preallocation", %error, "cannot prepare the next segment");
+                tracing::warn!(
+                    target: "raft_storage_file::preallocation",
+                    %error,
+                    "cannot prepare the next segment"
+                );
                 // Free the space. If this fails, the next start deletes the file.
                 let _ = disk.remove(&path);
             })
@@ -189,7 +193,11 @@ impl Preallocator {
         self.next = match thread::Builder::new().name("raft-log-zeros".to_owned()).spawn(prepare) {
             Ok(thread) => Next::InProgress(thread),
             Err(error) => {
-                tracing::warn!(target: "raft_storage_file::preallocation", %error, "cannot start the thread that prepares the next segment");
+                tracing::warn!(
+                    target: "raft_storage_file::preallocation",
+                    %error,
+                    "cannot start the thread that prepares the next segment"
+                );
                 Next::Failed
             }
         };
