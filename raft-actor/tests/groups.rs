@@ -435,7 +435,8 @@ fn the_heartbeats_of_all_groups_travel_together() {
         let [batches, messages] = [0, 1].map(|index| count()[index] - before[index]);
         // An idle leader sends ten heartbeats per second to each of two followers, which reply.
         assert!(messages >= 50 * 2 * 2 * 95, "{messages}");
-        assert!(messages > batches * 5, "{batches} batches with {messages} messages");
+        // With tasks in a random order, a batch has 4.7 to 5.1 messages, depending on the seed.
+        assert!(messages > batches * 4, "{batches} batches with {messages} messages");
     });
 }
 
