@@ -31,7 +31,7 @@ fn write(cluster: &Cluster, node: usize) {
 }
 
 /// Returns the reason why a node does not serve.
-fn assert_refuses(cluster: &Cluster, node: usize) -> String {
+pub(crate) fn assert_refuses(cluster: &Cluster, node: usize) -> String {
     let refusal = || cluster.status(node).and_then(|status| status.refusal).unwrap_or_default();
     wait_until(TIMEOUT, &format!("node {node} to yield"), || refusal().contains("already exists"));
     assert_eq!(cluster.put(node, "key", "lost").0, 503);
@@ -39,6 +39,19 @@ fn assert_refuses(cluster: &Cluster, node: usize) -> String {
     let ready = cluster.agent.get(format!("http://{}/readyz", cluster.address(node))).call().unwrap();
     assert_eq!(ready.status(), 503);
     refusal()
+}
+
+/// Lets node 1 lose its disk and lead alone, before the others return.
+pub(crate) fn with_retired_node() -> Cluster {
+    let mut cluster = grown();
+    cluster.nodes().for_each(|node| cluster.kill(node));
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.start(1);
+    write(&cluster, 1);
+    cluster.start(2);
+    cluster.start(3);
+    assert_refuses(&cluster, 1);
+    cluster
 }
 
 #[test]

@@ -54,9 +54,9 @@ pub trait LogStorage: Send + 'static {
     /// Deletes the entries up to and including `through`.
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError>;
 
-    /// The node calls this method before it continues a log of the first release, at every start. From then
-    /// on, older releases would misread the log, so the storage should make them refuse it. Default: does
-    /// nothing.
+    /// The node calls this method before it continues a log of the first release, at every start, and before
+    /// it retires from a second cluster. From then on, older releases would misread the log, so the storage
+    /// should make them refuse it. Default: does nothing.
     async fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
         Ok(())
     }

@@ -156,12 +156,17 @@ pub struct HardState {
 pub(crate) const NOBODY: NodeId = NodeId(u64::MAX);
 
 impl HardState {
+    pub(crate) fn is_retired(self) -> bool {
+        self.fence.is_some() && self.voted_for == Some(NOBODY)
+    }
+
     /// Returns the state for a node whose log has lost entries: fenced, and in the next term. If the current
     /// leader still relies on the lost entries, the new term makes it step down. Returns `None` if there is
     /// no later term.
     pub fn fenced(self) -> Option<HardState> {
         let term = self.term.next().filter(|term| term.0 < u64::MAX)?;
-        Some(HardState { term, voted_for: None, fence: Some(self.term) })
+        // A repair must not bring back a node that has retired.
+        Some(HardState { term, voted_for: self.is_retired().then_some(NOBODY), fence: Some(self.term) })
     }
 }
 

@@ -18,9 +18,12 @@ use crate::{
 const MAGIC: u32 = 0x544d_5246;
 const COPY_BYTES: usize = 4096;
 const RECORD_BYTES: usize = 64;
-/// The major version of META if the log can contain both layouts of format 1. Older releases would call such
-/// a log corrupt, and their repair would truncate it. They refuse this version instead.
+/// The major version of META if the log can contain both layouts of format 1, or if the node has retired.
+/// Older releases would misread such a log, and their repair could truncate it. They refuse this version
+/// instead.
 const MIXED_MAJOR: u16 = 2;
+/// The minor version of META if the log can contain a pending promotion.
+const PROMOTIONS_MINOR: u16 = 1;
 
 /// The node that owns a directory. The owner of a directory never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +53,8 @@ pub(crate) struct Meta {
     pub(crate) is_complete: bool,
     /// Whether META has the version [`MIXED_MAJOR`].
     pub(crate) is_mixed: bool,
+    /// Whether META has at least the version [`PROMOTIONS_MINOR`].
+    pub(crate) has_promotions: bool,
 }
 
 impl Meta {
@@ -139,7 +144,7 @@ impl Meta {
         let mut put = |at: usize, value: &[u8]| bytes[at..at + value.len()].copy_from_slice(value);
         put(0, &MAGIC.to_le_bytes());
         put(8, &if self.is_mixed { MIXED_MAJOR } else { FORMAT_MAJOR }.to_le_bytes());
-        put(10, &FORMAT_MINOR.to_le_bytes());
+        put(10, &if self.has_promotions { PROMOTIONS_MINOR } else { FORMAT_MINOR }.to_le_bytes());
         put(12, &u32::from(self.is_complete).to_le_bytes());
         put(16, &self.incarnation.to_le_bytes());
         put(32, &self.identity.cluster_id.0.to_le_bytes());
@@ -187,6 +192,7 @@ fn decode(bytes: &[u8]) -> Option<Meta> {
         incarnation: u128_at(bytes, 16),
         is_complete: u32_at(bytes, 12) != 0,
         is_mixed: major_of(bytes) == MIXED_MAJOR,
+        has_promotions: is_later_minor,
     })
 }
 

@@ -308,6 +308,9 @@ fn a_promotion_works_with_either_release_as_the_leader() {
     add(&cluster, 4);
     // The old release reads the pending promotion from messages, and from the files of the new release.
     cluster.wait_until_caught_up(3, TIMEOUT);
+    wait_until(TIMEOUT, "a snapshot", || {
+        cluster.post(3, "/raft/v1/snapshot", &json!({})).1["taken"]["3"].is_object()
+    });
     cluster.kill(3);
     cluster.program = Release::Old.program();
     cluster.start(3);
@@ -335,4 +338,15 @@ fn a_restored_cluster_starts_with_the_other_release() {
         });
         assert!(revisions[0] > 1_000_000_000 && revisions[1] == revisions[0] + 1, "{revisions:?}");
     }
+}
+
+#[test]
+#[ignore = "needs the binary of the last release"]
+fn a_downgrade_does_not_bring_back_a_retired_node() {
+    let mut cluster = crate::second_cluster::with_retired_node();
+    cluster.signal(1, "TERM");
+    cluster.program = Release::Old.program();
+    cluster.start(1);
+    assert!(cluster.wait_for_end(1, TIMEOUT).is_ok_and(|code| code != Some(0)));
+    assert!(cluster.log(1).contains("format 2"), "{}", cluster.log(1));
 }

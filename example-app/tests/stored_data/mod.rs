@@ -3,6 +3,7 @@
 mod database;
 mod encodings;
 mod first_layout;
+mod later_versions;
 mod machines;
 mod programs;
 mod unknown;
@@ -11,9 +12,10 @@ use std::{collections::BTreeMap, path::Path};
 
 use crc_fast::CrcAlgorithm;
 
-const CHECKSUMS: [(&str, u32); 5] = [
+const CHECKSUMS: [(&str, u32); 6] = [
     ("first-cluster", 0x4bc6_4448),
     ("first-store", 0xc90e_13e3),
+    ("later-versions", 0x02ab_301f),
     ("second-database", 0xdf4e_15a9),
     ("second-shards", 0x458d_1cbe),
     ("second-store", 0xb829_83e3),

@@ -11,6 +11,7 @@ use crate::{
     },
     state_machine::BatchStateMachine,
     storage::{LogStorage, StorageError},
+    types::HardState,
 };
 
 pub(crate) struct LogStore<S: BatchStateMachine> {
@@ -54,6 +55,10 @@ impl<S: BatchStateMachine> LogStore<S> {
     async fn flush(&mut self) -> Result<(), StorageError> {
         let Some(last) = self.group.last() else { return Ok(()) };
         let sequence = last.sequence;
+        if self.group.iter().any(|write| write.hard_state.is_some_and(HardState::is_retired)) {
+            // Older releases would see an ordinary fence, and let the node follow a leader again.
+            self.storage.exclude_older_releases().await?;
+        }
         self.storage.write(&self.group).await?;
         self.group.clear();
         self.consensus.send(ToConsensus::Flushed { sequence });

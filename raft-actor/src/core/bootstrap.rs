@@ -81,7 +81,7 @@ impl Raft {
     }
 
     pub(crate) fn is_retired(&self) -> bool {
-        self.is_fenced() && self.voted_for() == Some(NOBODY)
+        self.hard_state.is_retired()
     }
 
     /// Returns whether this node has seen evidence of another cluster, and must not serve its own state.

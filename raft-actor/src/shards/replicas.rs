@@ -18,7 +18,7 @@ use crate::{
     runtime::{on_worker, sleep, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
-    types::{GroupId, LogIndex, NOBODY},
+    types::{GroupId, HardState, LogIndex},
 };
 
 /// How often the node checks the members and the leaders of its groups.
@@ -48,7 +48,7 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>, extension: Ar
 pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
     loop {
         let node = router.map_node.status().await;
-        if node.fence.is_some() && node.voted_for == Some(NOBODY) {
+        if (HardState { term: node.term, voted_for: node.voted_for, fence: node.fence }).is_retired() {
             // The map belongs to a second cluster. Without it, the node stops its groups and serves nothing.
             return router.map.set(Arc::new(ShardMap { revision: u64::MAX, ..ShardMap::default() }));
         }

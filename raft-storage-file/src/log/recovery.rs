@@ -66,6 +66,7 @@ impl LockedLog {
             incarnation: random.u128(..),
             is_complete: false,
             is_mixed: false,
+            has_promotions: false,
         });
         let folder = LogFolder { disk, layout, options, incarnation: meta.incarnation };
         if !meta.is_complete {
@@ -159,7 +160,11 @@ fn open_segments(folder: &LogFolder) -> Result<VecDeque<Segment>, StorageError> 
             LogName::Segment { first, id } => names.push((id, first, path)),
             LogName::Spare | LogName::PutAside => {}
             LogName::Unknown => {
-                tracing::warn!(target: "raft_storage_file::recovery", path = %path.display(), "ignoring an unknown file")
+                tracing::warn!(
+                    target: "raft_storage_file::recovery",
+                    path = %path.display(),
+                    "ignoring an unknown file"
+                )
             }
         }
     }

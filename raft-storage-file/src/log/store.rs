@@ -124,6 +124,9 @@ impl Store {
         if group.truncate_from.is_none() && group.entries.is_empty() {
             return Ok(());
         }
+        if group.has_promotions {
+            self.raise_version(|meta| Meta { has_promotions: true, ..meta })?;
+        }
         if group.has_first_layout {
             self.exclude_older_releases()?;
         }
@@ -141,11 +144,15 @@ impl Store {
         Ok(())
     }
 
-    /// Raises the version in META. After a crash, META has either the old version or the new one.
     pub(crate) fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
+        self.raise_version(|meta| Meta { is_mixed: true, ..meta })
+    }
+
+    /// Raises the version in META. After a crash, META has either the old version or the new one.
+    fn raise_version(&mut self, raise: fn(Meta) -> Meta) -> Result<(), StorageError> {
         let (disk, layout) = (&*self.folder.disk, &self.folder.layout);
         match Meta::read(disk, layout)? {
-            Some(meta) if !meta.is_mixed => Meta { is_mixed: true, ..meta }.write(disk, layout),
+            Some(meta) if raise(meta) != meta => raise(meta).write(disk, layout),
             _ => Ok(()),
         }
     }
@@ -311,6 +318,7 @@ struct WriteGroup {
     entries: Vec<Entries>,
     /// Whether a membership among the entries announces commands in the first layout.
     has_first_layout: bool,
+    has_promotions: bool,
 }
 
 impl WriteGroup {
@@ -344,10 +352,12 @@ impl WriteGroup {
             }
             if !write.entries.is_empty() {
                 last = check_entries(last, term, &write.entries)?;
-                group.has_first_layout |= write
-                    .entries
-                    .iter()
-                    .any(|entry| matches!(&entry.payload, Payload::Membership(it) if it.is_first_layout()));
+                for entry in write.entries.iter() {
+                    if let Payload::Membership(membership) = &entry.payload {
+                        group.has_first_layout |= membership.is_first_layout();
+                        group.has_promotions |= !membership.pending_promotions().is_empty();
+                    }
+                }
                 group.entries.push(write.entries.clone());
             }
         }

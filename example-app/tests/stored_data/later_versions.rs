@@ -1,0 +1,71 @@
+//! Version 1.1 has pending promotions, and version 2.0 also marks a retired node.
+
+use std::{fs, time::Duration};
+
+use raft_actor::{NodeId, Term, backup::BackupReader, types::HardState};
+
+use super::{below, fixture};
+use crate::{
+    PROGRAM,
+    harness::{Cluster, wait_until},
+    membership::{run, wait_for_voters},
+    second_cluster::{assert_refuses, with_retired_node},
+};
+
+fn version_of_log(cluster: &Cluster, node: usize) -> (u8, u8) {
+    let meta = fs::read(cluster.data(node).join("raft/META")).unwrap();
+    (meta[8], meta[10])
+}
+
+/// Starts node 1 with this directory of the fixture. Node 2 can join it.
+fn open(directory: &str) -> Cluster {
+    let (files, mut cluster) = (fixture("later-versions"), Cluster::new(PROGRAM, 2));
+    for (path, bytes) in below(&files, directory) {
+        let path = cluster.data(1).join(path);
+        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
+    }
+    // The settings replace the recorded address of node 2.
+    cluster.start(1);
+    cluster.first_members = 1;
+    cluster
+}
+
+#[test]
+fn a_pending_promotion_raises_the_minor_version() {
+    let cluster = Cluster::growing(PROGRAM, 1, 1);
+    assert_eq!(version_of_log(&cluster, 1), (1, 0));
+    run(&cluster, &["member", "add", "2", &cluster.address(2), "--no-wait"]);
+    assert_eq!(version_of_log(&cluster, 1), (1, 1));
+    let backup = cluster.data(1).with_file_name("backup");
+    run(&cluster, &["backup", "save", backup.to_str().unwrap()]);
+    assert_eq!(fs::read(backup).unwrap()[4..8], [1, 0, 1, 0]);
+}
+
+#[test]
+fn a_stored_promotion_completes() {
+    let files = fixture("later-versions");
+    let snapshot = BackupReader::new(below(&files, "/snapshots/").last().unwrap().1).unwrap();
+    assert!(snapshot.header().snapshot.membership.pending_promotions().contains(&NodeId(2)));
+    let mut cluster = open("/promotion/");
+    cluster.start(2);
+    wait_for_voters(&cluster, 1, &[1, 2]);
+}
+
+#[test]
+fn only_the_node_that_retires_raises_the_major_version() {
+    let cluster = with_retired_node();
+    wait_until(Duration::from_secs(60), "version 2.0", || version_of_log(&cluster, 1) == (2, 0));
+    assert_eq!(version_of_log(&cluster, 2).0, 1);
+}
+
+#[test]
+fn a_stored_retirement_holds() {
+    assert_refuses(&open("/retired/"), 1);
+}
+
+#[test]
+fn a_repair_keeps_the_mark_of_a_retired_node_but_no_vote() {
+    let repaired =
+        |id| HardState { term: Term(3), voted_for: Some(NodeId(id)), fence: Some(Term(2)) }.fenced();
+    assert_eq!([u64::MAX, 2].map(|id| repaired(id).unwrap().voted_for), [Some(NodeId(u64::MAX)), None]);
+}
