@@ -164,12 +164,13 @@ fn every_picture_has_a_title_and_a_description_and_is_shown() {
 }
 
 /// Where the files are that the architecture page names.
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 10] = [
     "",
     "raft-actor/src",
     "raft-actor/testkit/src",
     "raft-storage-file/src",
     "raft-net-http/src",
+    "raft-net-http/protocol/src",
     "raft-net-http/client/src",
     "raft-net-http/admin/src",
     "raft-net-http/ctl/src",

@@ -115,7 +115,7 @@ fn name_in_json(variant: &impl serde::Serialize) -> String {
 
 /// Returns the errors of the routes that every application has.
 fn http_errors() -> String {
-    let kinds = documented(&read("raft-net-http/client/src/error.rs"), "pub enum ErrorKind");
+    let kinds = documented(&read("raft-net-http/protocol/src/error.rs"), "pub enum ErrorKind");
     assert_eq!(kinds.len(), ErrorKind::ALL.len(), "`ErrorKind::ALL` is complete");
     let rows = ErrorKind::ALL.iter().zip(kinds).map(|(kind, (variant, doc))| {
         assert_eq!(format!("{kind:?}"), variant, "`ErrorKind::ALL` has the order of the variants");

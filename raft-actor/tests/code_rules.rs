@@ -270,6 +270,7 @@ fn the_table_in_contributing_lists_every_dependency_with_its_packages() {
         ("raft-actor", "raft-actor"),
         ("raft-storage-file", "raft-storage-file"),
         ("raft-net-http", "raft-net-http"),
+        ("raft-actor-protocol", "raft-net-http/protocol"),
         ("raft-actor-client", "raft-net-http/client"),
         ("raft-actor-admin", "raft-net-http/admin"),
         ("raftctl", "raft-net-http/ctl"),

@@ -40,7 +40,7 @@ use raft_actor::{
 use serde::de::DeserializeOwned;
 
 #[cfg(feature = "tls")]
-use crate::certificates::{ClientCertificates, CredentialError, at, rejection};
+use crate::certificates::{ClientCertificates, CredentialError, at};
 use crate::{
     error::{ApiError, Done, ErrorKind},
     http::{bearer, host_of, url},
@@ -514,4 +514,19 @@ fn cause_of(error: &dyn Error) -> String {
         cause = source;
     }
     cause.to_string()
+}
+
+/// Returns the reason if a node has rejected the certificate of this client.
+#[cfg(feature = "tls")]
+fn rejection(error: &(dyn Error + 'static)) -> Option<String> {
+    let mut next = Some(error);
+    while let Some(error) = next {
+        if let Some(rustls::Error::AlertReceived(alert)) = error.downcast_ref() {
+            return Some(format!("{alert:?}"));
+        }
+        // The source of an I/O error is not the error that it contains, but the source of that one.
+        let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+        next = inner.map(|inner| inner as &dyn Error).or_else(|| error.source());
+    }
+    None
 }

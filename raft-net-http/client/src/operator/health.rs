@@ -4,7 +4,7 @@
 use serde::Deserialize;
 
 use super::Operator;
-use crate::{ClientError, Cluster, HealthReport, groups::Overview, summary::Summary};
+use crate::{ClientError, Cluster, HealthReport, groups::Overview};
 
 /// A response with the additional field `health`. `serde(flatten)` can't read maps with numbers as keys.
 struct WithHealth<T>(T, Option<HealthReport>);
@@ -46,9 +46,10 @@ impl Operator {
                 if !lacks_groups {
                     return overview.judge(&evidence);
                 }
-                let HealthReport { groups, .. } = overview.clone().judge(&evidence);
-                let summary = Summary { headline: overview.summary.clone(), ..Summary::default() };
-                HealthReport { summary, groups, ..HealthReport::default() }
+                let mut health = HealthReport::default();
+                health.groups = overview.clone().judge(&evidence).groups;
+                health.summary.headline.clone_from(&overview.summary);
+                health
             });
             (overview, health)
         }))

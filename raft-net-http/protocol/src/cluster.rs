@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     changes::MembersChange,
-    health::HealthReport,
+    describe::health::HealthReport,
     status::{Members, NodeStatus, PeerProgress},
     summary::{Summary, summarize},
 };
@@ -104,7 +104,7 @@ impl Cluster {
     }
 
     /// Returns the evidence that the reports contain.
-    pub(crate) fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
+    pub fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
         let statuses = self.nodes.iter().filter_map(|(node, report)| Some((*node, report.status.as_ref()?)));
         statuses.map(|(node, status)| (node, Status::from(status).into())).collect()
     }

@@ -12,7 +12,7 @@
 //!
 //! A client without a certificate needs only `ca.pem`, and proves with a [token](crate::tokens) who it is.
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "generate")]
 mod authority;
 #[cfg(feature = "certificates")]
 mod files;
@@ -21,12 +21,10 @@ use std::{fmt, str::FromStr};
 
 use raft_actor::types::{ClusterId, NodeId};
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "generate")]
 pub use self::authority::{create, create_for};
 #[cfg(feature = "certificates")]
-pub use self::files::Certificates;
-#[cfg(feature = "tls")]
-pub(crate) use self::files::{ClientCertificates, rejection};
+pub use self::files::{Certificates, ClientCertificates};
 
 /// The file with the certificate of the authority.
 pub const AUTHORITY_FILE: &str = "ca.pem";
@@ -92,6 +90,7 @@ pub struct CredentialError {
 
 /// Returns a function that adds a path to an error.
 #[cfg(feature = "certificates")]
-pub(crate) fn at<E: fmt::Display>(path: &std::path::Path) -> impl Fn(E) -> CredentialError {
+#[doc(hidden)]
+pub fn at<E: fmt::Display>(path: &std::path::Path) -> impl Fn(E) -> CredentialError {
     move |error| CredentialError { file: path.display().to_string(), reason: error.to_string() }
 }

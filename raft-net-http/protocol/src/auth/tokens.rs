@@ -55,7 +55,7 @@ impl KnownTokens {
 /// # Errors
 ///
 /// The system has no random numbers.
-#[cfg(feature = "tls")]
+#[cfg(feature = "generate")]
 pub fn create(role: CallerRole) -> Result<(String, String), String> {
     let mut bytes = [0; 32];
     let random = crate::certificates::Certificates::provider().secure_random;
@@ -111,7 +111,7 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "generate")]
     #[test]
     fn each_token_is_new_and_fits_its_line() {
         let (token, line) = create(CallerRole::Viewer).expect("there are random numbers");

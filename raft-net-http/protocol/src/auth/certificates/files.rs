@@ -1,7 +1,5 @@
 //! Reads the folder of a holder.
 
-#[cfg(feature = "tls")]
-use std::{error::Error, io};
 use std::{path::Path, sync::Arc};
 
 use rustls::{
@@ -96,17 +94,16 @@ fn trusting(
 }
 
 /// The certificates of a client. It may have none of its own, and only know the authorities of the nodes.
-#[cfg(feature = "tls")]
+#[doc(hidden)]
 #[derive(Debug)]
-pub(crate) struct ClientCertificates {
-    pub(crate) authorities: Vec<CertificateDer<'static>>,
-    pub(crate) own: Option<Certificates>,
+pub struct ClientCertificates {
+    pub authorities: Vec<CertificateDer<'static>>,
+    pub own: Option<Certificates>,
 }
 
-#[cfg(feature = "tls")]
 impl ClientCertificates {
     /// Reads the files of a folder. If it contains only `ca.pem`, the client has no certificate of its own.
-    pub(crate) fn read(folder: &Path) -> Result<ClientCertificates, CredentialError> {
+    pub fn read(folder: &Path) -> Result<ClientCertificates, CredentialError> {
         let authorities = read(folder, AUTHORITY_FILE)?;
         let has_own = [CERTIFICATE_FILE, KEY_FILE].iter().any(|file| folder.join(file).exists());
         let own = has_own.then(|| Certificates::read(folder)).transpose()?;
@@ -115,25 +112,10 @@ impl ClientCertificates {
         Ok(certificates)
     }
 
-    pub(crate) fn config(&self) -> Result<ClientConfig, rustls::Error> {
+    pub fn config(&self) -> Result<ClientConfig, rustls::Error> {
         match &self.own {
             Some(own) => own.client_config(),
             None => Ok(trusting(&self.authorities)?.with_no_client_auth()),
         }
     }
-}
-
-/// Returns the reason if a node has rejected the certificate of this client.
-#[cfg(feature = "tls")]
-pub(crate) fn rejection(error: &(dyn Error + 'static)) -> Option<String> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(rustls::Error::AlertReceived(alert)) = error.downcast_ref() {
-            return Some(format!("{alert:?}"));
-        }
-        // The source of an I/O error is not the error that it contains, but the source of that one.
-        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        next = inner.map(|inner| inner as &dyn Error).or_else(|| error.source());
-    }
-    None
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cluster::{Cluster, NodeReport},
-    health::{HealthReport, causes},
+    describe::health::{HealthReport, causes},
     status::NodeStatus,
     summary::{Summary, alarms, describe, list, number, phrases},
 };
@@ -102,7 +102,7 @@ impl Overview {
     }
 
     /// Returns the evidence that the statuses contain.
-    pub(crate) fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
+    pub fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
         let of_node = |node: &NodeId| {
             let status = |group: &Cluster| Some(group.nodes.get(node)?.status.as_ref()?.into());
             let mut evidence = Evidence::default();

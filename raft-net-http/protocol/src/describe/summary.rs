@@ -11,7 +11,7 @@ use raft_actor::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{advice, cluster::Cluster};
+use crate::{cluster::Cluster, describe::advice};
 
 /// The state of a cluster in a few short sentences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

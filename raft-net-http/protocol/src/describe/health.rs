@@ -10,7 +10,7 @@ use raft_actor::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    advice,
+    describe::advice,
     groups::describe_group,
     summary::{Summary, list, phrases},
 };

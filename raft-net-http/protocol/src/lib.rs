@@ -1,0 +1,31 @@
+#![doc = include_str!("../README.md")]
+//!
+//! # How the code is organized
+//!
+//! * [`status`], [`cluster`], [`groups`], [`changes`], [`events`] and [`error`] contain the JSON of requests
+//!   and responses.
+//! * [`requests`] describes the requests of an application's clients.
+//! * [`summary()`] says in plain words how a cluster is, [`words`] how each node is, and [`story`] what has
+//!   happened.
+//! * [`certificates`] describes the certificates of nodes and clients, and [`tokens`] the tokens of clients.
+
+mod auth;
+pub mod changes;
+pub mod cluster;
+mod describe;
+pub mod error;
+pub mod events;
+pub mod groups;
+pub mod requests;
+pub mod status;
+
+pub use auth::{certificates, certificates::CallerRole, tokens};
+pub use cluster::Cluster;
+pub use describe::{
+    health::{Finding, HealthReport},
+    story, summary,
+    summary::summary,
+    words,
+};
+pub use error::ApiError;
+pub use status::NodeStatus;
