@@ -15,7 +15,7 @@ use raft_actor::{
 use raft_actor_client::Operator;
 use serde::Serialize;
 
-use crate::{Failure, commands::switch, status::print_json};
+use crate::{Failure, flags::switch, status::print_json};
 
 /// How much to write between two flushes. If a node uses the same disk, a large flush would delay its writes.
 const SYNC_BYTES: u64 = 8 << 20;

@@ -2,13 +2,15 @@
 
 use std::{ffi::OsString, io::Write, path::PathBuf, time::Duration};
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::types::NodeId;
 use raft_actor_client::Operator;
 
 use crate::{
-    Failure, application, backup, certs, dev, leader, members, shards, snapshot, status, tokens, trace, watch,
+    Failure, application, backup, certs, dev,
+    flags::{group, switch},
+    leader, members, shards, snapshot, status, tokens, trace, watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -96,11 +98,6 @@ fn operator(nodes: &[&String], flags: &ArgMatches, timeout: Duration) -> Result<
         operator = operator.with_group(group);
     }
     Ok(operator)
-}
-
-/// Returns the group that `--group` names.
-pub(crate) fn group(flags: &ArgMatches) -> Option<GroupId> {
-    flags.get_one("raft-group").copied().map(GroupId)
 }
 
 /// `clap_complete` needs a type with a known size.
@@ -271,15 +268,6 @@ fn id() -> Arg {
 
 fn force() -> Arg {
     switch("force", "Do it even if too few of the other voters seem to work")
-}
-
-pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
-}
-
-/// Returns the node that an argument names.
-pub(crate) fn node(flags: &ArgMatches) -> NodeId {
-    NodeId(flags.get_one::<u64>("id").copied().unwrap_or_default())
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

@@ -24,7 +24,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{child::Child, view::View};
-use crate::{Failure, commands::switch};
+use crate::{Failure, flags::switch};
 
 /// How often this process checks the nodes.
 const CHECK_EVERY: Duration = Duration::from_millis(250);

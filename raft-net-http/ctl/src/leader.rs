@@ -6,7 +6,7 @@ use clap::ArgMatches;
 use raft_actor::types::{GroupId, NodeId};
 use raft_actor_client::{Cluster, Operator, changes::LeaderChanged, groups::count_of_groups};
 
-use crate::{Failure, commands::group, groups::change_each, status::print_json};
+use crate::{Failure, flags::group, groups::change_each, status::print_json};
 
 pub(crate) fn transfer(
     operator: &Operator,

@@ -17,7 +17,7 @@ use raft_actor_client::{
     status::Members,
 };
 
-use crate::{Failure, commands::group, groups::lines};
+use crate::{Failure, flags::group, groups::lines};
 
 /// How long to wait for elections, and for nodes that are starting.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,10 +10,10 @@ use raft_actor_client::{
 
 use crate::{
     Failure,
-    commands::node,
+    flags::node,
     groups::change_each,
-    members::{Progress, has_caught_up},
     preflight::{Groups, Scope, check_changes, checked_groups},
+    progress::{Progress, has_caught_up},
     status::print_json,
 };
 

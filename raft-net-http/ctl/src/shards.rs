@@ -14,7 +14,7 @@ use raft_actor::{
 use raft_actor_client::Operator;
 use serde_json::json;
 
-use crate::{Failure, commands::switch, status::print_json, table::table};
+use crate::{Failure, flags::switch, status::print_json, table::table};
 
 /// How often the command checks whether the shards have arrived.
 const CHECK_EVERY: Duration = Duration::from_millis(100);

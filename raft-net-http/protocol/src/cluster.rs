@@ -11,9 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     changes::MembersChange,
-    describe::health::HealthReport,
     status::{Members, NodeStatus, PeerProgress},
-    summary::{Summary, summarize},
 };
 
 /// The state of a cluster: `GET /raft/v1/cluster`. The node that answers has asked all others.
@@ -66,43 +64,6 @@ pub enum Problem {
 }
 
 impl Cluster {
-    /// Combines the reports of all nodes. Uses the members and the leader that the newest report names.
-    pub fn new(cluster_id: ClusterId, collected_by: NodeId, nodes: BTreeMap<NodeId, NodeReport>) -> Cluster {
-        let statuses = || nodes.values().filter_map(|node| node.status.as_ref());
-        let newest = statuses().map(|status| &status.members).max_by_key(|members| members.log_id);
-        let members = newest.cloned().unwrap_or_default();
-        let term = statuses().map(|status| status.term).max();
-        let leader = statuses().filter(|status| Some(status.term) == term).find_map(|status| status.leader);
-        let mut cluster = Cluster {
-            summary: String::new(),
-            is_healthy: false,
-            cluster_id,
-            collected_by,
-            leader,
-            members,
-            nodes,
-        };
-        cluster.judge(&cluster.evidence());
-        cluster
-    }
-
-    /// Replaces the verdict with one that is based on `evidence`, which has more detail than the reports. It
-    /// must contain only this group.
-    pub fn judge(&mut self, evidence: &BTreeMap<NodeId, Evidence>) -> HealthReport {
-        let health = Health::of(evidence);
-        HealthReport::new(self.adopt(&health), &health, evidence)
-    }
-
-    pub(crate) fn adopt(&mut self, health: &Health) -> Summary {
-        let leader = health.groups.values().find_map(|group| self.nodes.get(&group.leader?)?.status.as_ref());
-        if let Some(leader) = leader {
-            (self.leader, self.members) = (Some(leader.id), leader.members.clone());
-        }
-        let summary = summarize(self, health);
-        (self.is_healthy, self.summary) = (health.is_healthy(), summary.to_string());
-        summary
-    }
-
     /// Returns the evidence that the reports contain.
     pub fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
         let statuses = self.nodes.iter().filter_map(|(node, report)| Some((*node, report.status.as_ref()?)));

@@ -2,6 +2,7 @@
 
 pub(crate) mod advice;
 pub(crate) mod health;
+pub(crate) mod phrases;
 pub mod story;
 pub mod summary;
 pub mod words;

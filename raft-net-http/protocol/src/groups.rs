@@ -3,16 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_actor::{
-    status::{Cause, Evidence, GroupHealth, Health, ShardLayout},
+    status::{Cause, Evidence, Health, ShardLayout},
     types::{GroupId, NodeId},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     cluster::{Cluster, NodeReport},
-    describe::health::{HealthReport, causes},
+    describe::{
+        health::{HealthReport, causes},
+        phrases::{alarms, describe, describe_group, list, number, phrases},
+        summary::Summary,
+    },
     status::NodeStatus,
-    summary::{Summary, alarms, describe, list, number, phrases},
 };
 
 /// The state of all Raft groups: `GET /raft/v1/groups`. The node that answers has asked all others.
@@ -174,13 +177,6 @@ fn cluster_of(group: GroupId, answers: &BTreeMap<NodeId, Statuses>) -> Option<Cl
 /// Describes the problems of a group. Returns `None` if the group has a leader and all its members work.
 pub fn describe_problems(group: &Cluster) -> Option<String> {
     describe_group(&group.health())
-}
-
-pub(crate) fn describe_group(group: &GroupHealth) -> Option<String> {
-    let leaderless = group.leader.is_none().then(|| "There is no leader.".to_owned());
-    let of_nodes = group.problems.iter().map(|(node, problem)| describe(*problem, &[*node]));
-    let sentences: Vec<String> = leaderless.into_iter().chain(of_nodes).collect();
-    (!sentences.is_empty()).then(|| sentences.join(" "))
 }
 
 /// Returns "1 group" or "8 groups".

@@ -7,7 +7,7 @@ use raft_actor::{
     types::NodeId,
 };
 
-use crate::summary::{list, number};
+use crate::describe::phrases::{list, number};
 
 /// Returns what the node itself says about a cause.
 pub(crate) fn detail(cause: Cause, status: &Status) -> Option<String> {

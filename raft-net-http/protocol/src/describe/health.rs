@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use raft_actor::{
     shards::MAP_GROUP,
     status::{Cause, Evidence, Health},
-    types::{GroupId, NodeId},
+    types::{ClusterId, GroupId, NodeId},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    describe::advice,
-    groups::describe_group,
-    summary::{Summary, list, phrases},
+    cluster::{Cluster, NodeReport},
+    describe::{
+        advice,
+        phrases::{describe_group, list, phrases},
+        summary::{Summary, summarize},
+    },
 };
 
 /// The field `health` of `GET /raft/v1/cluster` and `GET /raft/v1/groups`.
@@ -99,6 +102,45 @@ impl HealthReport {
             problems,
             groups,
         }
+    }
+}
+
+impl Cluster {
+    /// Combines the reports of all nodes. Uses the members and the leader that the newest report names.
+    pub fn new(cluster_id: ClusterId, collected_by: NodeId, nodes: BTreeMap<NodeId, NodeReport>) -> Cluster {
+        let statuses = || nodes.values().filter_map(|node| node.status.as_ref());
+        let newest = statuses().map(|status| &status.members).max_by_key(|members| members.log_id);
+        let members = newest.cloned().unwrap_or_default();
+        let term = statuses().map(|status| status.term).max();
+        let leader = statuses().filter(|status| Some(status.term) == term).find_map(|status| status.leader);
+        let mut cluster = Cluster {
+            summary: String::new(),
+            is_healthy: false,
+            cluster_id,
+            collected_by,
+            leader,
+            members,
+            nodes,
+        };
+        cluster.judge(&cluster.evidence());
+        cluster
+    }
+
+    /// Replaces the verdict with one that is based on `evidence`, which has more detail than the reports. It
+    /// must contain only this group.
+    pub fn judge(&mut self, evidence: &BTreeMap<NodeId, Evidence>) -> HealthReport {
+        let health = Health::of(evidence);
+        HealthReport::new(self.adopt(&health), &health, evidence)
+    }
+
+    pub(crate) fn adopt(&mut self, health: &Health) -> Summary {
+        let leader = health.groups.values().find_map(|group| self.nodes.get(&group.leader?)?.status.as_ref());
+        if let Some(leader) = leader {
+            (self.leader, self.members) = (Some(leader.id), leader.members.clone());
+        }
+        let summary = summarize(self, health);
+        (self.is_healthy, self.summary) = (health.is_healthy(), summary.to_string());
+        summary
     }
 }
 

@@ -10,7 +10,10 @@ use raft_actor::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{events::ChangeEvent, summary::list, words::grouped};
+use crate::{
+    describe::phrases::{grouped, list},
+    events::ChangeEvent,
+};
 
 /// How many events a story contains. When there are more, the oldest ones are forgotten.
 const EVENTS_MAX: usize = 1000;

@@ -1,17 +1,20 @@
 //! Says in plain words how a cluster is.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{collections::BTreeMap, fmt};
 
 use raft_actor::{
-    status::{Cause, Health, Impact},
+    status::{Cause, Health},
     types::NodeId,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{cluster::Cluster, describe::advice};
+use crate::{
+    cluster::Cluster,
+    describe::{
+        advice,
+        phrases::{alarms, describe, list, number},
+    },
+};
 
 /// The state of a cluster in a few short sentences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,54 +86,6 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
     Summary { headline: headline.join(" "), meaning: meaning.join(" "), advice: advice.unwrap_or_default() }
 }
 
-/// Names each alarm once, as in "Alarm: store full."
-pub(crate) fn alarms(health: &Health) -> BTreeSet<String> {
-    let sentences = health.alarms.keys().map(|alarm| {
-        let kind = if alarm.impact == Impact::Warning { "Warning" } else { "Alarm" };
-        format!("{kind}: {}.", alarm.name.replace(|c: char| !c.is_alphanumeric(), " "))
-    });
-    sentences.collect()
-}
-
-pub(crate) fn describe(problem: Cause, nodes: &[NodeId]) -> String {
-    let (one, several) = phrases(problem);
-    match nodes {
-        [node] => format!("Node {node} {one}."),
-        _ => format!("Nodes {} {several}.", list(nodes)),
-    }
-}
-
-/// Describes a problem of one node, and of several nodes.
-pub(crate) fn phrases(problem: Cause) -> (&'static str, &'static str) {
-    match problem {
-        Cause::Silent => ("does not respond", "do not respond"),
-        Cause::Failed => ("has stopped after an error", "have stopped after an error"),
-        Cause::Rejected => ("is rejected by the others", "are rejected by the others"),
-        Cause::CannotReplicate => {
-            ("cannot read the data of the leader", "cannot read the data of the leader")
-        }
-        Cause::DiskStalled => ("waits for its disk", "wait for their disks"),
-        Cause::Fenced => {
-            ("has lost log entries, and does not vote yet", "have lost log entries, and do not vote yet")
-        }
-        Cause::CatchingUp => ("is catching up", "are catching up"),
-        Cause::NotStarted => ("has not started its replica", "have not started their replicas"),
-        Cause::Stopping => ("is shutting down", "are shutting down"),
-        Cause::LostData => (
-            "is rejected for an empty or wrong data directory",
-            "are rejected for empty or wrong data directories",
-        ),
-        Cause::OtherCluster => ("belongs to another cluster", "belong to another cluster"),
-        Cause::NoContact => ("has no contact with the leader", "have no contact with the leader"),
-        Cause::ApplyStalled => ("waits for its state machine", "wait for their state machines"),
-        Cause::ReplicationStalled => ("stores no new entries", "store no new entries"),
-        Cause::Storage => ("has a storage problem", "have storage problems"),
-        Cause::Partitioned => ("cannot reach another voter", "cannot reach all other voters"),
-        Cause::Disputed => ("has met a second cluster", "have met a second cluster"),
-        _ => ("has a problem", "have problems"),
-    }
-}
-
 /// If some nodes can apply a newer version of the application, names those that cannot.
 fn waiting_version(cluster: &Cluster) -> Option<String> {
     let members = &cluster.members;
@@ -151,21 +106,6 @@ fn spare_nodes(cluster: &Cluster, spare: usize, has_problems: bool) -> String {
         1 => format!("The cluster can lose one{more} node."),
         count => format!("The cluster can lose {}{more} nodes.", number(count)),
     }
-}
-
-/// Returns "2", "2 and 3", or "2, 3 and 5".
-pub(crate) fn list(nodes: &[impl ToString]) -> String {
-    let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-    match names.split_last() {
-        Some((last, [])) => last.clone(),
-        Some((last, others)) => format!("{} and {last}", others.join(", ")),
-        None => String::new(),
-    }
-}
-
-pub(crate) fn number(count: usize) -> String {
-    let words = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten"];
-    words.get(count).map_or_else(|| count.to_string(), |word| (*word).to_owned())
 }
 
 #[cfg(test)]

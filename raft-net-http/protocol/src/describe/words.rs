@@ -10,9 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cluster::Cluster,
+    describe::{
+        phrases::{grouped, number, phrases},
+        story::Sentence,
+        summary::{Summary, summary},
+    },
     status::NodeStatus,
-    story::Sentence,
-    summary::{Summary, number, phrases, summary},
 };
 
 /// The data of an `event: words`: everything that the dashboard says about a cluster.
@@ -288,19 +291,6 @@ fn remove(cluster: &Cluster, node: NodeId) -> Action {
     }
     effect.push("Stop its process afterwards.".to_owned());
     Action { kind: ActionKind::Remove, label: "Remove".to_owned(), effect: effect.join(" "), obstacle }
-}
-
-/// Formats a number with commas: 9,216.
-pub(crate) fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut grouped = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            grouped.push(',');
-        }
-        grouped.push(digit);
-    }
-    grouped
 }
 
 #[cfg(test)]
