@@ -3,8 +3,9 @@
 release_commit=9cbe12146beaa1403b013377f96263d0401cca06
 # The format of rustdoc's JSON depends on the toolchain.
 release=$cache/release-${release_commit:0:8}-rust-$(rustc --version | cut -d' ' -f2)
-libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
-    raftctl)
+released_libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client
+    raft-actor-admin raftctl)
+libraries=("${released_libraries[@]}" raft-actor-protocol)
 
 # describe_api CARGO OPTIONS...: writes the API of all libraries to `doc/*.json` in the target directory.
 # cargo-semver-checks can do this itself, but builds the dependencies again for each library.
@@ -17,6 +18,14 @@ list_features() {
     cargo metadata --format-version 1 --no-deps --manifest-path "$1" | jq --raw-output '
         .packages[] | select(.publish != []) | .name as $name | .features | to_entries[]
         | "\($name)/\(.key)", "\($name)/\(.key) enables \(.value[] | select(test("[:/]") | not))"'
+}
+
+# forwards LIBRARY FEATURE PROTOCOL_FEATURE: fails unless this feature alone enables that feature of
+# raft-actor-protocol. The comparison of the APIs enables all features, so it would miss this.
+forwards() {
+    cargo tree --locked --package "$1" --no-default-features --features "$2" --edges normal --prefix none \
+        --format '{lib} {f}' >"$scratch/enabled"
+    grep -q "^raft_actor_protocol .*$3" "$scratch/enabled" || fail "$1/$2 must enable raft-actor-protocol/$3"
 }
 
 build_release() {
@@ -40,12 +49,17 @@ step_semver() {
     list_features "$release/source/Cargo.toml" >"$scratch/released-features"
     list_features Cargo.toml >"$scratch/features"
     ! grep -vxFf "$scratch/features" "$scratch/released-features" || fail "these released features are gone"
+    forwards raft-actor-client certificates certificates
+    forwards raft-actor-client tls generate
+    forwards raft-net-http tls certificates
 
     # cargo would not run rustdoc if its HTML were up to date.
     rm -rf "$CARGO_TARGET_DIR/doc"
     describe_api cargo "${documented[@]}"
-    local library broken=
-    for library in "${libraries[@]//-/_}"; do
+    local library broken= client=$CARGO_TARGET_DIR/doc/raft_actor_client.json
+    python3 .ci/inline_reexports.py "$client" "${client%client.json}protocol.json" >"$scratch/client.json"
+    mv "$scratch/client.json" "$client"
+    for library in "${released_libraries[@]//-/_}"; do
         echo "    $library"
         cargo-semver-checks semver-checks --release-type minor --baseline-rustdoc "$release/$library.json" \
             --current-rustdoc "$CARGO_TARGET_DIR/doc/$library.json" || broken+=" $library"
