@@ -3,19 +3,23 @@
 
 use std::{io, time::Duration};
 
-use raft_actor::types::{GroupId, ShardId};
+use raft_actor::types::GroupId;
+use raft_actor_protocol::{
+    Outcome, Reason,
+    error::{ApiError, Done, ErrorKind},
+};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use ureq::{
-    RequestBuilder,
+    Body, RequestBuilder,
     config::ConfigBuilder,
-    http::{HeaderValue, header::AUTHORIZATION},
+    http::Response,
     typestate::{AgentScope, WithBody, WithoutBody},
 };
 
 #[cfg(feature = "tls")]
 use crate::certificates::CredentialError;
-use crate::requests::{GROUP_HEADER, SHARD_HEADER};
+use crate::headers::{Headers, bearer};
 
 /// The timeout for opening a connection to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,10 +33,7 @@ const LONG_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct HttpClient {
     agent: ureq::Agent,
     has_certificates: bool,
-    /// The header that contains the token, if the client has one.
-    token: Option<HeaderValue>,
-    group: Option<GroupId>,
-    shard: Option<ShardId>,
+    pub(crate) headers: Headers,
     nodes: Vec<String>,
 }
 
@@ -57,15 +58,22 @@ pub enum ClientError {
     /// What to do: Start a node, or use the addresses of other nodes.
     #[error("no node responds: {}", .tried.join("; "))]
     NoResponse { tried: Vec<String> },
+    /// The write was applied, but the node can't return its output.
+    /// What to do: Do not repeat the write. If you need its result, read the state.
+    #[error("the request was carried out, so do not repeat it: {node}: {message}")]
+    Applied { node: String, message: String },
 }
 
-/// How one node has answered a request.
-enum Answer {
-    Done(Value),
-    Refused(String),
-    Unavailable(String),
-    Unknown(String),
-    NotReceived(String),
+impl ClientError {
+    /// Returns the machine-readable reason for which a node did not carry out the request, if there is one.
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            ClientError::Refused { message, .. } | ClientError::Unavailable { message, .. } => {
+                Reason::of(message)
+            }
+            _ => None,
+        }
+    }
 }
 
 impl HttpClient {
@@ -74,7 +82,7 @@ impl HttpClient {
     pub fn new(nodes: impl IntoIterator<Item = impl AsRef<str>>, timeout: Duration) -> HttpClient {
         let nodes = nodes.into_iter().map(|node| host_of(node.as_ref())).collect();
         let agent = HttpClient::config(timeout).build().into();
-        HttpClient { agent, has_certificates: false, token: None, group: None, shard: None, nodes }
+        HttpClient { agent, has_certificates: false, headers: Headers::default(), nodes }
     }
 
     /// Encrypts all connections, and identifies the caller with the certificate in this folder. See
@@ -95,25 +103,22 @@ impl HttpClient {
     /// Identifies the caller with a [token](crate::tokens). Without certificates, everyone in the network can
     /// read it.
     pub fn with_token(mut self, token: &str) -> HttpClient {
-        self.token = Some(bearer(token));
+        self.headers.token = Some(bearer(token));
         self
     }
 
     /// Sends all requests to one Raft group of a program that has several.
     pub fn with_group(mut self, group: GroupId) -> HttpClient {
-        self.group = Some(group);
+        self.headers.group = Some(group);
         self
     }
 
-    /// Sends all requests to one shard.
-    pub(crate) fn with_shard(self, shard: ShardId) -> HttpClient {
-        HttpClient { shard: Some(shard), ..self }
-    }
-
-    fn add_headers<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
-        let request = self.token.iter().fold(request, |request, token| request.header(AUTHORIZATION, token));
-        let request = self.shard.iter().fold(request, |request, shard| request.header(SHARD_HEADER, shard.0));
-        self.group.iter().fold(request, |request, group| request.header(GROUP_HEADER, group.0))
+    fn add_headers<B>(&self, mut request: RequestBuilder<B>) -> RequestBuilder<B> {
+        // A request without a map has an invalid URL, and fails when it is sent.
+        if let Some(map) = request.headers_mut() {
+            self.headers.clone().add_to(map);
+        }
+        request
     }
 
     fn config(timeout: Duration) -> ConfigBuilder<AgentScope> {
@@ -149,7 +154,7 @@ impl HttpClient {
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.call(true, |node| self.to_get(node, path)?.call())
+        self.call(path, true, |node| self.to_get(node, path)?.call())
     }
 
     /// Like [`HttpClient::get`], but returns the body as a stream without a timeout.
@@ -167,7 +172,7 @@ impl HttpClient {
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn read<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
-        self.call(true, |node| self.to_post(node, path)?.send_json(body))
+        self.call(path, true, |node| self.to_post(node, path)?.send_json(body))
     }
 
     /// Posts a request that changes something. Tries the next node only if the previous one has definitely
@@ -177,77 +182,62 @@ impl HttpClient {
     ///
     /// Every [`ClientError`].
     pub fn write<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
-        self.write_with(path, &[], body)
-    }
-
-    /// Does the same as [`HttpClient::write`], with these headers.
-    pub(crate) fn write_with<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        headers: &[(&str, String)],
-        body: &impl Serialize,
-    ) -> Result<T, ClientError> {
-        self.call(false, |node| {
-            let request = self.to_post(node, path)?;
-            let add =
-                |request: RequestBuilder<_>, (name, value): &(&str, String)| request.header(*name, value);
-            headers.iter().fold(request, add).send_json(body)
-        })
+        self.call(path, false, |node| self.to_post(node, path)?.send_json(body))
     }
 
     /// Opens an answer that is too large for the memory, or that does not end on its own, such as a stream of
     /// events.
-    pub(crate) fn open(&self, path: &str) -> Result<(String, ureq::Body), ClientError> {
-        let (mut tried, mut unavailable) = (Vec::new(), None);
-        for node in &self.nodes {
-            let request = self.to_get(node, path).and_then(|request| {
-                let config = request.config().timeout_global(None);
-                config.timeout_recv_response(Some(LONG_ANSWER_TIMEOUT)).build().call()
-            });
-            match request {
-                Ok(answer) if answer.status() == 200 => return Ok((node.clone(), answer.into_body())),
-                Ok(answer) => match read_answer(answer) {
-                    Answer::Refused(message) => {
-                        return Err(ClientError::Refused { node: node.clone(), message });
-                    }
-                    Answer::Unavailable(message) | Answer::Unknown(message) => {
-                        unavailable = Some(ClientError::Unavailable { node: node.clone(), message });
-                    }
-                    Answer::Done(_) | Answer::NotReceived(_) => {}
-                },
-                Err(error) => tried.push(format!("{node}: {}", describe(&error))),
-            }
-        }
-        Err(unavailable.unwrap_or(ClientError::NoResponse { tried }))
+    pub(crate) fn open(&self, path: &str) -> Result<(String, Body), ClientError> {
+        let send = |node: &str| {
+            let config = self.to_get(node, path)?.config().timeout_global(None);
+            config.timeout_recv_response(Some(LONG_ANSWER_TIMEOUT)).build().call()
+        };
+        self.first_success(path, true, send, Ok)
     }
 
     fn call<T: DeserializeOwned>(
         &self,
+        path: &str,
         is_harmless: bool,
-        send: impl Fn(&str) -> Result<ureq::http::Response<ureq::Body>, ureq::Error>,
+        send: impl Fn(&str) -> Result<Response<Body>, ureq::Error>,
     ) -> Result<T, ClientError> {
+        let (node, body) = self.first_success(path, is_harmless, send, read_body)?;
+        serde_json::from_value(serde_json::from_slice(&body).unwrap_or(Value::Null)).map_err(|error| {
+            ClientError::Unknown { node, message: format!("cannot read the answer: {error}") }
+        })
+    }
+
+    /// Tries one node after the other while that is safe. Returns the node that succeeds, and its body.
+    fn first_success<T>(
+        &self,
+        path: &str,
+        is_harmless: bool,
+        send: impl Fn(&str) -> Result<Response<Body>, ureq::Error>,
+        read: impl Fn(Body) -> Result<T, ureq::Error>,
+    ) -> Result<(String, T), ClientError> {
         let (mut tried, mut unavailable) = (Vec::new(), None);
-        for address in &self.nodes {
-            let node = address.clone();
-            let answer = match send(address) {
-                Ok(answer) => read_answer(answer),
-                Err(error) if is_harmless || never_sent(&error) => Answer::NotReceived(describe(&error)),
-                Err(error) => Answer::Unknown(describe(&error)),
+        let broken = |error| ApiError::new(ErrorKind::Unknown, describe(&error));
+        for node in self.nodes.iter().cloned() {
+            let ApiError { error, message, done, .. } = match send(&node).map(Response::into_parts) {
+                Ok((head, body)) if head.status.is_success() => match read(body) {
+                    Ok(body) => return Ok((node, body)),
+                    Err(error) => broken(error),
+                },
+                Ok((head, body)) => read_body(body)
+                    .map_or_else(broken, |body| Outcome::of(path, head.status.as_u16(), &body).error),
+                Err(error) if is_harmless || never_sent(&error) => {
+                    tried.push(format!("{node}: {}", describe(&error)));
+                    continue;
+                }
+                Err(error) => broken(error),
             };
-            match answer {
-                Answer::Done(answer) => {
-                    let parsed = serde_json::from_value(answer);
-                    let message = |error| format!("cannot read the answer: {error}");
-                    return parsed.map_err(|error| ClientError::Unknown { node, message: message(error) });
+            match done {
+                Done::Yes if !is_harmless => return Err(ClientError::Applied { node, message }),
+                Done::Maybe if !is_harmless => return Err(ClientError::Unknown { node, message }),
+                Done::No if !matches!(error, ErrorKind::Unavailable | ErrorKind::Overloaded) => {
+                    return Err(ClientError::Refused { node, message });
                 }
-                Answer::Refused(message) => return Err(ClientError::Refused { node, message }),
-                Answer::Unknown(message) if !is_harmless => {
-                    return Err(ClientError::Unknown { node, message });
-                }
-                Answer::Unavailable(message) | Answer::Unknown(message) => {
-                    unavailable = Some(ClientError::Unavailable { node, message });
-                }
-                Answer::NotReceived(error) => tried.push(format!("{address}: {error}")),
+                _ => unavailable = Some(ClientError::Unavailable { node, message }),
             }
         }
         Err(unavailable.unwrap_or(ClientError::NoResponse { tried }))
@@ -269,42 +259,8 @@ pub(crate) fn url(address: &str, has_certificates: bool, path: &str) -> Result<S
     }
 }
 
-/// Returns the value of the header `authorization` for a token.
-pub(crate) fn bearer(token: &str) -> HeaderValue {
-    let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-    // No token contains such characters, so the nodes reject it anyway.
-    let mut value = value.unwrap_or_else(|_| HeaderValue::from_static("Bearer not-a-token"));
-    // Debug output must not contain the token.
-    value.set_sensitive(true);
-    value
-}
-
-fn read_answer(mut answer: ureq::http::Response<ureq::Body>) -> Answer {
-    let status = answer.status().as_u16();
-    let text = match answer.body_mut().with_config().limit(u64::MAX).read_to_string() {
-        Ok(text) => text,
-        Err(error) => return Answer::Unknown(error.to_string()),
-    };
-    let body = serde_json::from_str(&text).unwrap_or(Value::Null);
-    if (200..300).contains(&status) {
-        return Answer::Done(body);
-    }
-    // Release 9cbe1214 reports these two kinds as not done.
-    let may_be_done = matches!(body["done"].as_str(), Some("maybe" | "yes"))
-        || matches!(body["error"].as_str(), Some("forgotten" | "session_expired"));
-    if may_be_done && let Some(message) = body["message"].as_str() {
-        return Answer::Unknown(message.to_owned());
-    }
-    match (status, body["message"].as_str()) {
-        // The node has no leader or is overloaded. Another node may be able to carry out the request.
-        (429 | 503, Some(message)) => Answer::Unavailable(message.to_owned()),
-        (504, Some(message)) => Answer::Unknown(message.to_owned()),
-        (_, Some(message)) => Answer::Refused(message.to_owned()),
-        (404, None) => Answer::Refused(format!("its program has no route for this request (HTTP {status})")),
-        (400..500, None) => Answer::Refused(format!("{} (HTTP {status})", text.trim())),
-        // This answer does not come from a node. A proxy can return it after it has forwarded the request.
-        (_, None) => Answer::Unknown(format!("HTTP {status}")),
-    }
+fn read_body(mut body: Body) -> Result<Vec<u8>, ureq::Error> {
+    body.with_config().limit(u64::MAX).read_to_vec()
 }
 
 fn describe(error: &ureq::Error) -> String {

@@ -8,6 +8,8 @@
 //! * All other modules come from [`raft_actor_protocol`], which servers use, too.
 
 #[cfg(feature = "http")]
+mod headers;
+#[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "http")]
 pub mod operator;
@@ -21,8 +23,8 @@ pub use operator::Operator;
 // Whole modules, so that an item appears here whichever crate has enabled its feature.
 #[doc(inline)]
 pub use raft_actor_protocol::{
-    ApiError, CallerRole, Cluster, Finding, HealthReport, NodeStatus, certificates, changes, cluster, error,
-    events, groups, requests, status, story, summary, tokens, words,
+    ApiError, CallerRole, Cluster, Finding, HealthReport, NodeStatus, Outcome, Reason, certificates, changes,
+    cluster, error, events, groups, requests, status, story, summary, tokens, words,
 };
 #[cfg(feature = "http")]
 pub use remote::{ConnectOptions, connect, connect_named, connect_sharded};

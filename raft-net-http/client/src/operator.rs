@@ -16,14 +16,15 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
+    Reason,
     changes::{LeaderChange, LeaderChanged, MembersChange, SnapshotsTaken},
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
     groups::Overview,
+    headers::Headers,
     http::{ClientError, HttpClient},
     requests::{
-        CLUSTER_HEADER, FIND_SHARD_PATH, OpenSession, OpenedSession, QUERY_PATH, SEQUENCE_HEADER,
-        SESSION_HEADER, SESSION_PATH, SHARD_HEADER, SHARDS_PATH, WRITE_PATH,
+        FIND_SHARD_PATH, OpenSession, OpenedSession, QUERY_PATH, SESSION_PATH, SHARDS_PATH, WRITE_PATH,
     },
     status::Members,
 };
@@ -163,40 +164,33 @@ impl Operator {
         let mut http = self.http.clone();
         let opened = match open(&http) {
             // In a sharded application, the session must belong to the shard of the command.
-            Err(ClientError::Refused { message, .. }) if message.contains(SHARD_HEADER) => {
-                http = http.with_shard(self.repeat(|| self.http.read(FIND_SHARD_PATH, command))?);
+            Err(error) if error.reason() == Some(Reason::ShardRequired) => {
+                http.headers.shard = Some(self.repeat(|| self.http.read(FIND_SHARD_PATH, command))?);
                 open(&http)
             }
             opened => opened,
         };
         let OpenedSession { session, cluster_id, .. } = opened?;
-        let headers = [
-            (CLUSTER_HEADER, cluster_id.to_string()),
-            (SESSION_HEADER, session.to_string()),
-            (SEQUENCE_HEADER, "1".to_owned()),
-        ];
-        let (start, mut unknown) = (Instant::now(), None);
-        loop {
-            match http.write_with(WRITE_PATH, &headers, command) {
-                Err(error @ ClientError::Unknown { .. }) => unknown = Some(error),
-                // An earlier attempt may have been applied.
-                Err(ClientError::Unavailable { .. } | ClientError::NoResponse { .. })
-                    if unknown.is_some() => {}
-                Err(ClientError::Unavailable { .. }) if start.elapsed() < self.timeout => {}
-                Err(ClientError::Refused { node, message }) if unknown.is_some() => {
-                    return Err(ClientError::Unknown {
-                        node,
-                        message: format!("a retry was refused: {message}"),
-                    });
-                }
-                outcome => return outcome,
+        http.headers =
+            Headers { cluster: Some(cluster_id), session: Some(session), sequence: Some(1), ..http.headers };
+        let mut unknown = None;
+        let can_repeat = |error: &ClientError| match error {
+            ClientError::Unknown { node, message } => {
+                unknown = Some(ClientError::Unknown { node: node.clone(), message: message.clone() });
+                true
             }
-            if start.elapsed() >= self.timeout
-                && let Some(unknown) = unknown
-            {
-                return Err(unknown);
+            ClientError::NoResponse { .. } => unknown.is_some(),
+            error => matches!(error, ClientError::Unavailable { .. }),
+        };
+        // If an earlier attempt may have been applied, the failure of the last one proves nothing.
+        match (self.repeat_while(can_repeat, || http.write(WRITE_PATH, command)), unknown) {
+            (Err(ClientError::Refused { node, message }), Some(_)) => {
+                Err(ClientError::Unknown { node, message: format!("a retry was refused: {message}") })
             }
-            thread::sleep(RETRY_EVERY);
+            (Err(ClientError::Unavailable { .. } | ClientError::NoResponse { .. }), Some(unknown)) => {
+                Err(unknown)
+            }
+            (last, _) => last,
         }
     }
 
@@ -226,10 +220,18 @@ impl Operator {
 
     /// Repeats a request as long as the cluster can't carry it out.
     fn repeat<T>(&self, send: impl Fn() -> Result<T, ClientError>) -> Result<T, ClientError> {
+        self.repeat_while(|error| matches!(error, ClientError::Unavailable { .. }), send)
+    }
+
+    fn repeat_while<T>(
+        &self,
+        mut can_repeat: impl FnMut(&ClientError) -> bool,
+        send: impl Fn() -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         let start = Instant::now();
         loop {
             match send() {
-                Err(ClientError::Unavailable { .. }) if start.elapsed() < self.timeout => {
+                Err(error) if can_repeat(&error) && start.elapsed() < self.timeout => {
                     thread::sleep(RETRY_EVERY);
                 }
                 outcome => return outcome,

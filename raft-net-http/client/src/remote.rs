@@ -20,7 +20,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::{
     HeaderMap, Request, Response, StatusCode,
     body::Incoming,
-    header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue},
+    header::{CONTENT_TYPE, HeaderValue},
 };
 #[cfg(feature = "tls")]
 use hyper_rustls::HttpsConnector;
@@ -42,12 +42,13 @@ use serde::de::DeserializeOwned;
 #[cfg(feature = "tls")]
 use crate::certificates::{ClientCertificates, CredentialError, at};
 use crate::{
+    Outcome,
     error::{ApiError, Done, ErrorKind},
-    http::{bearer, host_of, url},
+    headers::{Headers, bearer},
+    http::{host_of, url},
     requests::{
-        CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, LEADER_HEADER, LOWEST_AWAITED_HEADER,
-        OpenSession, OpenedSession, POSTCARD, QUERY_PATH, SEQUENCE_HEADER, SESSION_HEADER, SESSION_PATH,
-        SHARD_COUNT_PATH, SHARD_HEADER, WRITE_PATH,
+        FROM_HEADER, LEADER_HEADER, OpenSession, OpenedSession, POSTCARD, QUERY_PATH, SESSION_PATH,
+        SHARD_COUNT_PATH, WRITE_PATH,
     },
 };
 
@@ -119,8 +120,11 @@ pub async fn connect_sharded<S: Sharded>(
     let mut last = ReadError::Unreachable { reason: "the list of addresses is empty".to_owned() };
     let start = Instant::now();
     for node in nodes.iter().cycle() {
-        let count =
-            timeout(&runtime, config.attempt_timeout, node.read(SHARD_COUNT_PATH, &[], Ok(Vec::new())));
+        let count = timeout(
+            &runtime,
+            config.attempt_timeout,
+            node.read(SHARD_COUNT_PATH, node.headers(), Ok(Vec::new())),
+        );
         last = match count.await.unwrap_or(Err(ReadError::TimedOut)) {
             Ok(shards) => return Ok(ShardClient::new(runtime, shards, connect, config)),
             Err(error) => error,
@@ -153,8 +157,7 @@ pub struct ConnectOptions {
     config: ClientConfig,
     #[cfg(feature = "tls")]
     tls: Option<rustls::ClientConfig>,
-    token: Option<HeaderValue>,
-    group: Option<GroupId>,
+    headers: Headers,
 }
 
 impl From<ClientConfig> for ConnectOptions {
@@ -183,13 +186,13 @@ impl ConnectOptions {
     /// Identifies the client with a [token](crate::tokens). Without certificates, everyone in the network can
     /// read it.
     pub fn with_token(mut self, token: &str) -> ConnectOptions {
-        self.token = Some(bearer(token));
+        self.headers.token = Some(bearer(token));
         self
     }
 
     /// Sends all requests to this Raft group. A program with several groups needs this.
     pub fn with_group(mut self, group: GroupId) -> ConnectOptions {
-        self.group = Some(group);
+        self.headers.group = Some(group);
         self
     }
 
@@ -221,8 +224,7 @@ impl ConnectOptions {
         let http = Http::Plain(builder.build(connector));
         let shared = Arc::new(Shared {
             http,
-            token: self.token,
-            group: self.group,
+            headers: self.headers,
             cluster: OnceLock::new(),
             unreachable: Mutex::default(),
         });
@@ -259,9 +261,7 @@ impl Http {
 /// The data that all connections of a client share.
 struct Shared {
     http: Http,
-    /// The header that contains the token, if the client has one.
-    token: Option<HeaderValue>,
-    group: Option<GroupId>,
+    headers: Headers,
     /// The cluster that the session belongs to.
     cluster: OnceLock<ClusterId>,
     /// When the last attempt to connect to each node has failed.
@@ -305,11 +305,20 @@ impl RemoteNode {
         RemoteNode { address, node, shard: Some(shard), leader: AtomicU64::new(0), shared }
     }
 
-    /// Sends a request once. `headers` contains names and values.
+    /// Returns the headers that every request to this node has.
+    fn headers(&self) -> Headers {
+        Headers {
+            cluster: self.shared.cluster.get().copied(),
+            shard: self.shard,
+            ..self.shared.headers.clone()
+        }
+    }
+
+    /// Sends a request once.
     async fn send<T: DeserializeOwned>(
         &self,
         path: &str,
-        headers: &[(&'static str, String)],
+        headers: Headers,
         body: Result<Vec<u8>, postcard::Error>,
     ) -> Result<T, Failure> {
         let not_sent = |reason: String| Failure::NotSent(format!("{}: {reason}", self.address));
@@ -318,35 +327,21 @@ impl RemoteNode {
             let message = format!("cannot encode the request: {error}");
             Failure::Answer(ApiError::new(ErrorKind::Invalid, message))
         })?;
-        let Shared { http, token, group, cluster, .. } = &*self.shared;
+        let http = &self.shared.http;
         let url = url(&self.address, http.is_encrypted(), path).map_err(not_sent)?;
-        let mut request = Request::post(url).header(CONTENT_TYPE, POSTCARD);
-        if let Some(token) = token {
-            request = request.header(AUTHORIZATION, token);
-        }
-        if let Some(cluster) = cluster.get() {
-            request = request.header(CLUSTER_HEADER, cluster.0);
-        }
-        if let Some(group) = group {
-            request = request.header(GROUP_HEADER, group.0);
-        }
-        if let Some(shard) = self.shard {
-            request = request.header(SHARD_HEADER, shard.0);
-        }
-        for (name, value) in headers {
-            request = request.header(*name, value);
-        }
-        let request = request.body(Full::from(body)).map_err(|error| not_sent(error.to_string()))?;
+        let request = Request::post(url).header(CONTENT_TYPE, POSTCARD).body(Full::from(body));
+        let mut request = request.map_err(|error| not_sent(error.to_string()))?;
+        headers.add_to(request.headers_mut());
         let answer = http.send(request).await.map_err(|error| self.failure(&error))?;
         self.remember_node(answer.headers());
-        read_answer(answer).await
+        read_answer(path, answer).await
     }
 
     /// Sends a request that changes nothing.
     async fn read<T: DeserializeOwned>(
         &self,
         path: &str,
-        headers: &[(&'static str, String)],
+        headers: Headers,
         body: Result<Vec<u8>, postcard::Error>,
     ) -> Result<T, ReadError> {
         self.send(path, headers, body).await.map_err(|failure| match failure {
@@ -395,7 +390,8 @@ impl RemoteNode {
 
     /// Opens a session.
     async fn open<O>(&self, request: OpenSession) -> Result<SessionOutput<O>, WriteError> {
-        match self.send::<OpenedSession>(SESSION_PATH, &[], postcard::to_allocvec(&request)).await {
+        match self.send::<OpenedSession>(SESSION_PATH, self.headers(), postcard::to_allocvec(&request)).await
+        {
             Ok(OpenedSession { session, is_resumed, cluster_id }) => {
                 // All later requests must reach the cluster of the first session.
                 let _ = self.shared.cluster.set(cluster_id);
@@ -450,27 +446,28 @@ impl<S: BatchStateMachine> Connection<S> for RemoteNode {
                 let request = OpenSession { name: Some(name), client, limits: Some(limits) };
                 return self.open(request).await;
             }
-            SessionCommand::WithoutSession(command) => (Vec::new(), command),
+            SessionCommand::WithoutSession(command) => (self.headers(), command),
             SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
-                let headers = vec![
-                    (SESSION_HEADER, session.to_string()),
-                    (SEQUENCE_HEADER, sequence.to_string()),
-                    (LOWEST_AWAITED_HEADER, lowest_awaited.to_string()),
-                ];
+                let headers = Headers {
+                    session: Some(session),
+                    sequence: Some(sequence),
+                    lowest_awaited: Some(lowest_awaited),
+                    ..self.headers()
+                };
                 (headers, command)
             }
         };
         let command = postcard::to_allocvec(&command);
-        self.send(WRITE_PATH, &headers, command).await.map(SessionOutput::Output).or_else(write_failure)
+        self.send(WRITE_PATH, headers, command).await.map(SessionOutput::Output).or_else(write_failure)
     }
 
     async fn query(&self, consistency: Consistency, query: S::Query) -> Result<S::Answer, ReadError>
     where
         S: Queries,
     {
-        let headers = [(CONSISTENCY_HEADER, consistency.to_string())];
+        let headers = Headers { consistency: Some(consistency), ..self.headers() };
         let query = postcard::to_allocvec(&query);
-        self.read(QUERY_PATH, &headers, query).await
+        self.read(QUERY_PATH, headers, query).await
     }
 }
 
@@ -482,10 +479,10 @@ fn write_failure<O>(failure: Failure) -> Result<SessionOutput<O>, WriteError> {
         Failure::Answer(error) => error,
     };
     let refused = match error {
-        ErrorKind::AnswerGone => SessionError::AnswerGone,
+        _ if done == Done::Yes => SessionError::AnswerGone,
         ErrorKind::SessionExpired => SessionError::SessionExpired,
         ErrorKind::Forgotten => SessionError::Forgotten,
-        _ if done != Done::No => return Err(WriteError::Unknown),
+        _ if done == Done::Maybe => return Err(WriteError::Unknown),
         ErrorKind::Unavailable => return Err(WriteError::NotLeader { leader }),
         ErrorKind::Overloaded => return Err(WriteError::Overloaded),
         _ => return Err(WriteError::Rejected { reason: message }),
@@ -493,7 +490,7 @@ fn write_failure<O>(failure: Failure) -> Result<SessionOutput<O>, WriteError> {
     Ok(SessionOutput::Refused(refused))
 }
 
-async fn read_answer<T: DeserializeOwned>(answer: Response<Incoming>) -> Result<T, Failure> {
+async fn read_answer<T: DeserializeOwned>(path: &str, answer: Response<Incoming>) -> Result<T, Failure> {
     let status = answer.status();
     let is_postcard = answer.headers().get(CONTENT_TYPE) == Some(&HeaderValue::from_static(POSTCARD));
     let body = answer.into_body().collect().await.map_err(|_| Failure::Broken)?.to_bytes();
@@ -504,7 +501,8 @@ async fn read_answer<T: DeserializeOwned>(answer: Response<Incoming>) -> Result<
             _ => Err(Failure::NoNode(status)),
         };
     }
-    Err(serde_json::from_slice(&body).map_or(Failure::NoNode(status), Failure::Answer))
+    let Outcome { error, is_explicit, .. } = Outcome::of(path, status.as_u16(), &body);
+    Err(if is_explicit { Failure::Answer(error) } else { Failure::NoNode(status) })
 }
 
 /// Returns the innermost cause of an error, for example "Connection refused".

@@ -29,7 +29,7 @@ use std::{
     process::ExitCode,
 };
 
-use raft_actor_client::{ClientError, requests::GROUP_HEADER};
+use raft_actor_client::{ClientError, Reason};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -67,14 +67,9 @@ fn advice(error: &ClientError) -> &'static str {
     match error {
         ClientError::NoResponse { .. } => "; start a node, or name another one with --node",
         ClientError::Unknown { .. } => "; look at the cluster before you repeat the command",
-        error if needs_group(error) => ", or with the option --group",
+        error if error.reason() == Some(Reason::GroupRequired) => ", or with the option --group",
         _ => "",
     }
-}
-
-/// Returns whether a node has rejected a request because its program has several groups.
-fn needs_group(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { message, .. } if message.ends_with(GROUP_HEADER))
 }
 
 impl Failure {
@@ -92,7 +87,7 @@ impl Failure {
             Failure::Usage(error) if !error.use_stderr() => 0,
             Failure::Usage(_) => 2,
             Failure::Client(ClientError::NoResponse { .. }) => 3,
-            Failure::Client(ClientError::Unknown { .. })
+            Failure::Client(ClientError::Unknown { .. } | ClientError::Applied { .. })
             | Failure::Incomplete { is_unknown: true, .. }
             | Failure::Unfinished(_) => 4,
             Failure::Unhealthy => 10,

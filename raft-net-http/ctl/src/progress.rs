@@ -8,7 +8,7 @@ use std::{
 };
 
 use raft_actor::{status::PeerState, types::NodeId};
-use raft_actor_client::{Cluster, Operator, cluster::Problem, status::Members};
+use raft_actor_client::{Cluster, Operator, Reason, cluster::Problem, status::Members};
 
 use crate::Failure;
 
@@ -98,7 +98,7 @@ fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> String {
     match (cluster.problem(node), error) {
         // A sharded node starts its replica when the map lists it.
         (Some(Problem::Silent), error)
-            if !error.as_ref().is_some_and(|it| it.ends_with("run this group")) =>
+            if error.as_deref().and_then(Reason::of) != Some(Reason::ReplicaNotStarted) =>
         {
             return format!(
                 "waiting for node {node}: {}; it must run with the setting `join`, and the address must be \

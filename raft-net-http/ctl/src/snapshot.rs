@@ -2,8 +2,7 @@
 
 use std::io::Write;
 
-use raft_actor::error::SnapshotError;
-use raft_actor_client::Operator;
+use raft_actor_client::{Operator, Reason};
 
 use crate::{Failure, status::print_json, table::table};
 
@@ -29,8 +28,8 @@ pub(crate) fn take(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
         return Ok(());
     }
     // After any other reason, such as a lost response, the node may have taken its snapshot.
-    let refusals = [SnapshotError::Unsupported, SnapshotError::Busy].map(|error| error.to_string());
-    let is_unknown =
-        !snapshots.taken.is_empty() || !snapshots.failed.values().all(|it| refusals.contains(it));
+    let refusals = [Some(Reason::SnapshotUnsupported), Some(Reason::SnapshotBusy)];
+    let is_unknown = !snapshots.taken.is_empty()
+        || !snapshots.failed.values().all(|it| refusals.contains(&Reason::of(it)));
     Err(Failure::Incomplete { message: failed.join("\n"), is_unknown })
 }

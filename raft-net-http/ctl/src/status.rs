@@ -7,9 +7,9 @@ use std::{
 };
 
 use raft_actor::types::NodeId;
-use raft_actor_client::{ClientError, Cluster, HealthReport, Operator, groups::Overview, words};
+use raft_actor_client::{ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, words};
 
-use crate::{Failure, groups, needs_group, table::table};
+use crate::{Failure, groups, table::table};
 
 /// How often `health --wait` looks at the cluster.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -47,7 +47,7 @@ struct Judged {
 impl Judged {
     fn of(operator: &Operator) -> Result<Judged, ClientError> {
         match operator.cluster_health() {
-            Err(error) if needs_group(&error) => {
+            Err(error) if error.reason() == Some(Reason::GroupRequired) => {
                 let (mut overview, health) = operator.groups_health()?.ok_or(error)?;
                 overview.groups.retain(|id, _| health.groups.contains_key(id));
                 Ok(Judged { report: Report::All(overview), health })

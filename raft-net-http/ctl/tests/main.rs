@@ -2,6 +2,7 @@
 //! which the tests of `example-app` and `docs` include.
 
 mod backup;
+mod clients;
 mod commands;
 mod dev;
 mod errors;

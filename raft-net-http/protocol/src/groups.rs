@@ -15,6 +15,7 @@ use crate::{
         phrases::{alarms, describe, describe_group, list, number, phrases},
         summary::Summary,
     },
+    reason::replica_not_started,
     status::NodeStatus,
 };
 
@@ -166,9 +167,10 @@ fn cluster_of(group: GroupId, answers: &BTreeMap<NodeId, Statuses>) -> Option<Cl
     let members =
         answers.iter().filter(|(node, _)| newest.members.addresses.contains_key(node) || **node == newest.id);
     let reports = members.map(|(node, answer)| {
-        let status = answer.as_ref().map_err(String::clone).and_then(|statuses| {
-            statuses.get(&group).ok_or_else(|| format!("node {node} does not run this group"))
-        });
+        let status = answer
+            .as_ref()
+            .map_err(String::clone)
+            .and_then(|statuses| statuses.get(&group).ok_or_else(|| replica_not_started(*node)));
         (*node, NodeReport { status: status.clone().ok().cloned(), error: status.err() })
     });
     Some(Cluster::new(newest.cluster_id, newest.id, reports.collect()))

@@ -5,6 +5,7 @@
 //! * [`status`], [`cluster`], [`groups`], [`changes`], [`events`] and [`error`] contain the JSON of requests
 //!   and responses.
 //! * [`requests`] describes the requests of an application's clients.
+//! * [`Outcome`] decides whether a failed request was applied, and [`Reason`] names the cause of an error.
 //! * [`summary()`] says in plain words how a cluster is, [`words`] how each node is, and [`story`] what has
 //!   happened.
 //! * [`certificates`] describes the certificates of nodes and clients, and [`tokens`] the tokens of clients.
@@ -16,6 +17,8 @@ mod describe;
 pub mod error;
 pub mod events;
 pub mod groups;
+mod outcome;
+mod reason;
 pub mod requests;
 pub mod status;
 
@@ -28,4 +31,6 @@ pub use describe::{
     words,
 };
 pub use error::ApiError;
+pub use outcome::Outcome;
+pub use reason::Reason;
 pub use status::NodeStatus;

@@ -1,0 +1,146 @@
+//! The machine-readable reasons of errors. This is the only file that looks at the text of a message.
+//!
+//! A response names its reason in the field `reason`. Nodes of release 9cbe1214 do not send it, and types
+//! such as [`ApiError`] can't get another field. So each reason also has a fixed phrase, with which its
+//! message begins. Clients of that release search these messages, so their wording must stay.
+
+use raft_actor::types::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::{ApiError, ErrorKind},
+    requests::{FIND_SHARD_PATH, GROUP_HEADER, SHARD_HEADER},
+};
+
+/// The cause of an error, for clients that need more detail than its [`ErrorKind`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Reason {
+    /// The program has several Raft groups, and the request names none.
+    GroupRequired,
+    /// The application is sharded, and the request names no shard.
+    ShardRequired,
+    /// No node that responds runs the group. Its members are down, or it does not exist.
+    GroupNotFound,
+    /// A member responds, but has not started its replica of the group.
+    ReplicaNotStarted,
+    /// The node takes no snapshots.
+    SnapshotUnsupported,
+    /// The node can't take a snapshot at the moment.
+    SnapshotBusy,
+}
+
+const PHRASES: [(Reason, &str); 6] = [
+    (Reason::GroupRequired, "this program has several Raft groups"),
+    (Reason::ShardRequired, "each session belongs to one shard"),
+    (Reason::GroupNotFound, "none of the nodes that respond runs group"),
+    (Reason::ReplicaNotStarted, "does not run this group"),
+    (Reason::SnapshotUnsupported, "this node takes no snapshots"),
+    (Reason::SnapshotBusy, "no snapshot can be taken now"),
+];
+
+impl Reason {
+    /// Returns the reason of a message from a node, such as one in [`ApiError`],
+    /// [`NodeReport`](crate::cluster::NodeReport) or [`SnapshotsTaken`](crate::changes::SnapshotsTaken).
+    pub fn of(message: &str) -> Option<Reason> {
+        // Only the beginning counts, after an optional "node 3". The rest can quote a user's text.
+        let after_node = message.strip_prefix("node ").and_then(|rest| rest.split_once(' '));
+        let message = after_node.map_or(message, |(_, rest)| rest);
+        PHRASES.iter().find(|(_, phrase)| message.starts_with(phrase)).map(|(reason, _)| *reason)
+    }
+
+    fn phrase(self) -> &'static str {
+        PHRASES.iter().find(|(reason, _)| *reason == self).expect("each reason has a phrase").1
+    }
+
+    /// Returns a message for which [`Reason::of`] returns this reason, however the node has worded it.
+    pub(crate) fn mark(self, message: String) -> String {
+        if Reason::of(&message) == Some(self) { message } else { format!("{}: {message}", self.phrase()) }
+    }
+}
+
+impl ApiError {
+    /// Returns the error for [`Reason::GroupRequired`].
+    pub fn group_required() -> ApiError {
+        let phrase = Reason::GroupRequired.phrase();
+        ApiError::new(ErrorKind::Invalid, format!("{phrase}; name one in the header {GROUP_HEADER}"))
+    }
+
+    /// Returns the error for [`Reason::ShardRequired`].
+    pub fn shard_required() -> ApiError {
+        let message = format!(
+            "{}; name it in the header {SHARD_HEADER} ({FIND_SHARD_PATH} returns the shard of a command)",
+            Reason::ShardRequired.phrase()
+        );
+        ApiError::new(ErrorKind::Invalid, message)
+    }
+
+    /// Returns the error for [`Reason::GroupNotFound`].
+    pub fn group_not_found(group: GroupId) -> ApiError {
+        let phrase = Reason::GroupNotFound.phrase();
+        let message = format!("{phrase} {group}; check the number, and run `raftctl health`");
+        ApiError::new(ErrorKind::Conflict, message)
+    }
+
+    /// Returns the JSON body of the response: this error, and its `reason` if it has one.
+    pub fn body(&self) -> impl Serialize {
+        #[derive(Serialize)]
+        struct Body<'a> {
+            #[serde(flatten)]
+            error: &'a ApiError,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            reason: Option<Reason>,
+        }
+        Body { error: self, reason: Reason::of(&self.message) }
+    }
+}
+
+pub(crate) fn replica_not_started(node: NodeId) -> String {
+    format!("node {node} {}", Reason::ReplicaNotStarted.phrase())
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::error::SnapshotError;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_reason_keeps_its_name_and_the_message_of_the_last_release() {
+        for (name, message, released) in [
+            (
+                "group_required",
+                ApiError::group_required().message,
+                "this program has several Raft groups; name one in the header raft-group",
+            ),
+            (
+                "shard_required",
+                ApiError::shard_required().message,
+                "each session belongs to one shard; name it in the header raft-shard",
+            ),
+            (
+                "group_not_found",
+                ApiError::group_not_found(GroupId(3)).message,
+                "none of the nodes that respond runs group 3; check the number",
+            ),
+            ("replica_not_started", replica_not_started(NodeId(12)), "node 12 does not run this group"),
+            ("snapshot_unsupported", SnapshotError::Unsupported.to_string(), "this node takes no snapshots"),
+            ("snapshot_busy", SnapshotError::Busy.to_string(), "no snapshot can be taken now"),
+        ] {
+            assert!(message.starts_with(released), "{message}");
+            assert_eq!(json!(Reason::of(released)), name);
+            let error = ApiError::new(ErrorKind::Invalid, message);
+            assert_eq!(json!(error.body())["reason"], name);
+            assert_eq!(ApiError::deserialize(json!(error.body())).unwrap(), error);
+        }
+    }
+
+    #[test]
+    fn a_quoted_phrase_is_no_reason() {
+        let message = format!("unknown variant: {}", ApiError::group_required());
+        let error = ApiError::new(ErrorKind::Invalid, message);
+        assert_eq!(json!(error.body()), json!(error));
+    }
+}
