@@ -1,7 +1,7 @@
 //! The commands `backup save`, `backup verify` and `backup show`.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Read, Write},
     path::{Path, PathBuf},
 };
@@ -99,33 +99,28 @@ impl std::fmt::Display for Saved {
 
 /// Writes a backup to a temporary file, checks it, and gives it its name.
 fn save(operator: &Operator, stale: bool, file: &Path) -> Result<Saved, Failure> {
-    let mut name = file.file_name().unwrap_or_default().to_owned();
-    name.push(".part");
-    let part = file.with_file_name(name);
-    let failed = |error: io::Error| Failure::Refused(format!("cannot write {}: {error}", part.display()));
-    let written = (|| {
-        let mut backup = operator.backup(stale)?;
-        let mut writer = File::create(&part).map_err(failed)?;
-        let incomplete = |error: io::Error| {
-            Failure::Refused(format!("the backup is incomplete ({error}), so it was not saved; try again"))
-        };
-        while io::copy(&mut (&mut backup).take(SYNC_BYTES), &mut writer).map_err(incomplete)? > 0 {
-            writer.sync_data().map_err(failed)?;
-        }
-        writer.sync_all().map_err(failed)?;
-        let saved = verify(&part)?;
-        fs::rename(&part, file).map_err(failed)?;
-        let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new("."))).and_then(|folder| folder.sync_all()).map_err(
-            |error| failed(error).after("the backup has its name, but a power failure can undo that"),
-        )?;
-        Ok(saved)
-    })();
-    if written.is_err() {
-        // The file may not exist. If it remains, the next backup replaces it.
-        let _ = fs::remove_file(&part);
+    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let failed = |error: io::Error| Failure::Refused(format!("cannot write {}: {error}", file.display()));
+    let incomplete = |error: io::Error| {
+        Failure::Refused(format!("the backup is incomplete ({error}), so it was not saved; try again"))
+    };
+    let mut backup = operator.backup(stale)?;
+    // With `File`, the umask decides who can read the backup. tempfile's default allows only the owner.
+    let part = tempfile::Builder::new()
+        .prefix("raftctl-")
+        .suffix(".part")
+        .make_in(folder, |it| File::create_new(it));
+    let (mut writer, part) = part.map_err(failed)?.into_parts();
+    while io::copy(&mut (&mut backup).take(SYNC_BYTES), &mut writer).map_err(incomplete)? > 0 {
+        writer.sync_data().map_err(failed)?;
     }
-    written
+    writer.sync_all().map_err(failed)?;
+    let saved = verify(&part)?;
+    part.persist(file).map_err(|error| failed(error.error))?;
+    File::open(folder)
+        .and_then(|folder| folder.sync_all())
+        .map_err(|error| failed(error).after("the backup has its name, but a power failure can undo that"))?;
+    Ok(saved)
 }
 
 fn open(file: &Path) -> Result<BackupReader<io::BufReader<File>>, Failure> {

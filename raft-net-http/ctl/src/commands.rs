@@ -115,7 +115,7 @@ impl Write for Output<'_> {
 
 /// Returns the definition of all commands.
 pub fn command_line() -> Command {
-    let wait = Arg::new("wait").long("wait").value_name("TIME").value_parser(duration);
+    let wait = Arg::new("wait").long("wait").value_name("TIME").value_parser(humantime::parse_duration);
     let shell = Arg::new("shell").required(true).value_parser(value_parser!(Shell));
     Command::new("raftctl")
         .about("Observe and control a cluster of raft-actor nodes")
@@ -270,19 +270,6 @@ fn force() -> Arg {
     switch("force", "Do it even if too few of the other voters seem to work")
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        _ => return Err("write a number of seconds or minutes, such as 60s or 5m".to_owned()),
-    };
-    number
-        .parse()
-        .map(|number: u32| seconds * number * Duration::from_secs(1))
-        .map_err(|error| error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -294,8 +281,12 @@ mod tests {
 
     #[test]
     fn a_time_has_a_unit() {
-        assert_eq!(duration("90s"), Ok(Duration::from_secs(90)));
-        assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
-        assert!(duration("60").is_err() && duration("s").is_err() && duration("1h").is_err());
+        let seconds = |text| {
+            let flags = command_line().try_get_matches_from(["raftctl", "health", "--wait", text]).ok()?;
+            flags.subcommand()?.1.get_one("wait").map(Duration::as_secs)
+        };
+        let valid = ["0s", "90s", "05m", "4294967295s", "71582789m", "1h"];
+        assert_eq!(valid.map(seconds), [0, 90, 300, 4_294_967_295, 4_294_967_340, 3600].map(Some));
+        assert_eq!(["60", "s", "", "99999999999999999999m"].map(seconds), [None; 4]);
     }
 }

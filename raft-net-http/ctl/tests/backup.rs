@@ -39,3 +39,17 @@ fn a_backup_is_saved_checked_and_shown() {
     assert_eq!(error.to_string(), format!("cannot use {file}: the end of the file is missing"));
     assert_eq!(error.exit_code(), 1);
 }
+
+#[test]
+fn a_backup_has_the_usual_permissions_and_touches_no_other_file() {
+    let (nodes, directory) = (Nodes::start(1, 0), tempfile::tempdir().unwrap());
+    let [file, other, taken] = ["backup", "backup.part", "taken"].map(|name| directory.path().join(name));
+    fs::write(&other, "another backup in progress").unwrap();
+    run(&nodes.address(1), &["backup", "save", file.to_str().unwrap()]).unwrap();
+    assert_eq!(fs::read_to_string(&other).unwrap(), "another backup in progress");
+    assert_eq!(file.metadata().unwrap().permissions(), other.metadata().unwrap().permissions());
+
+    fs::create_dir(&taken).unwrap();
+    run(&nodes.address(1), &["backup", "save", taken.to_str().unwrap()]).unwrap_err();
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 3, "a failure leaves no temporary file");
+}

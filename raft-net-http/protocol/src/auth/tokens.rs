@@ -10,6 +10,7 @@
 //! The line contains the role of the caller, and the SHA-256 hash of the token. A comment begins with `#`.
 
 use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
 
 use crate::certificates::CallerRole;
 
@@ -46,7 +47,11 @@ impl KnownTokens {
     /// Returns the role of the caller with this token, or `None` if the token is unknown.
     pub fn role_of(&self, token: &str) -> Option<CallerRole> {
         let hash = hash(token);
-        self.0.iter().filter(|(_, known)| is_equal(known, &hash)).map(|(role, _)| *role).max()
+        self.0
+            .iter()
+            .filter(|(_, known)| known.as_bytes().ct_eq(hash.as_bytes()).into())
+            .map(|(role, _)| *role)
+            .max()
     }
 }
 
@@ -71,12 +76,6 @@ fn hash(token: &str) -> String {
 
 fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Compares two hashes. The time does not depend on how many digits are equal, so it reveals nothing.
-fn is_equal(known: &str, hash: &str) -> bool {
-    let differences = known.bytes().zip(hash.bytes()).fold(0, |all, (one, other)| all | (one ^ other));
-    differences == 0 && known.len() == hash.len()
 }
 
 #[cfg(test)]

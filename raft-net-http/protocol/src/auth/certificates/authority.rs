@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, OpenOptions},
+    fs,
     io::{self, Write},
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
@@ -14,6 +14,7 @@ use rcgen::{
     KeyPair, KeyUsagePurpose,
 };
 use rustls::pki_types::ServerName;
+use tempfile::NamedTempFile;
 
 use super::{AUTHORITY_FILE, CERTIFICATE_FILE, CallerRole, CredentialError, KEY_FILE, at, node_name};
 
@@ -150,16 +151,11 @@ fn set_dates_and_name(parameters: &mut CertificateParams, valid_for: Duration, h
 /// Writes a file that only its owner can read, and creates its folder. A running node may read the file at
 /// the same time, so the new file replaces the old one at once.
 fn write(file: &Path, text: &str) -> Result<(), CredentialError> {
-    let new = file.with_extension("new");
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let written = fs::create_dir_all(file.parent().unwrap_or(file))
-        .and_then(|()| options.open(&new))
-        .and_then(|mut opened| opened.write_all(text.as_bytes()))
-        .and_then(|()| fs::rename(&new, file));
-    written.map_err(at(file))
+    let folder = file.parent().unwrap_or(file);
+    let mut new =
+        fs::create_dir_all(folder).and_then(|()| NamedTempFile::new_in(folder)).map_err(at(file))?;
+    new.write_all(text.as_bytes()).map_err(at(file))?;
+    new.persist(file).map(drop).map_err(at(file))
 }
 
 #[cfg(test)]
@@ -182,5 +178,10 @@ mod tests {
         let read = |file: &str| fs::read_to_string(folder.path().join(file)).expect("the file exists");
         assert_eq!(read("node-1/ca.pem"), read("node-4/ca.pem"));
         assert_ne!(read("node-1/key.pem"), read("node-4/key.pem"));
+        #[cfg(unix)]
+        for key in ["authority/key.pem", "operator/key.pem"] {
+            let metadata = fs::metadata(folder.path().join(key)).expect("the file exists");
+            assert_eq!(std::os::unix::fs::MetadataExt::mode(&metadata) & 0o077, 0, "{key} is private");
+        }
     }
 }
