@@ -3,6 +3,8 @@
 pub(crate) mod advice;
 pub(crate) mod health;
 pub(crate) mod phrases;
+#[doc(alias("timeline", "history"))]
 pub mod story;
 pub mod summary;
+#[doc(alias("dashboard", "labels"))]
 pub mod words;

@@ -33,6 +33,7 @@ const OUTAGE_MAX_MS: u64 = 60_000;
 
 /// Something that has happened, in plain words.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("TimelineEntry"))]
 pub struct Sentence {
     /// The time, in milliseconds since 1970.
     pub time: u64,
@@ -62,6 +63,7 @@ pub struct Election {
 
 /// The events of all nodes.
 #[derive(Clone, Debug, Default)]
+#[doc(alias("Timeline", "EventHistory"))]
 pub struct Story(Vec<ChangeEvent>);
 
 impl Story {

@@ -20,6 +20,7 @@ use crate::{
 
 /// The data of an `event: words`: everything that the dashboard says about a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("DashboardState", "ClusterView"))]
 pub struct Words {
     /// The id of the cluster.
     pub cluster_id: ClusterId,
@@ -45,6 +46,7 @@ pub struct Words {
 
 /// How fast a cluster works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("Throughput"))]
 pub struct Pace {
     /// How many entries the cluster commits per second.
     pub entries_per_second: u64,
@@ -54,6 +56,7 @@ pub struct Pace {
 
 /// The average time from the moment at which the leader receives a write, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("WriteLatency"))]
 pub struct WriteTimes {
     /// Until the write is on the leader's disk.
     pub flush_us: u64,
@@ -65,6 +68,7 @@ pub struct WriteTimes {
 
 /// Describes one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("NodeView"))]
 pub struct NodeWords {
     /// The address at which the other nodes reach this one.
     pub address: String,
