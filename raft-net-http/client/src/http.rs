@@ -113,6 +113,11 @@ impl HttpClient {
         self
     }
 
+    /// Returns a client for each node, in the same order.
+    pub(crate) fn each_node(&self) -> impl Iterator<Item = HttpClient> {
+        self.nodes.iter().map(|node| HttpClient { nodes: vec![node.clone()], ..self.clone() })
+    }
+
     fn add_headers<B>(&self, mut request: RequestBuilder<B>) -> RequestBuilder<B> {
         // A request without a map has an invalid URL, and fails when it is sent.
         if let Some(map) = request.headers_mut() {

@@ -7,7 +7,9 @@ use std::{
 };
 
 use raft_actor::types::NodeId;
-use raft_actor_client::{ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, words};
+use raft_actor_client::{
+    ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, summary::Summary, words,
+};
 
 use crate::{Failure, groups, table::table};
 
@@ -48,12 +50,35 @@ impl Judged {
     fn of(operator: &Operator) -> Result<Judged, ClientError> {
         match operator.cluster_health() {
             Err(error) if error.reason() == Some(Reason::GroupRequired) => {
-                let (mut overview, health) = operator.groups_health()?.ok_or(error)?;
-                overview.groups.retain(|id, _| health.groups.contains_key(id));
-                Ok(Judged { report: Report::All(overview), health })
+                Ok(Judged::all(operator.groups_health()?.ok_or(error)?))
             }
             one => one.map(|(cluster, health)| Judged { report: Report::One(Box::new(cluster)), health }),
         }
+    }
+
+    fn all((mut overview, health): (Overview, HealthReport)) -> Judged {
+        overview.groups.retain(|id, _| health.groups.contains_key(id));
+        Judged { report: Report::All(overview), health }
+    }
+
+    /// If the named group was not found because its members may be down, returns the state of all groups.
+    fn without_group(operator: &Operator, error: ClientError) -> Result<Judged, ClientError> {
+        if error.reason() != Some(Reason::GroupNotFound) {
+            return Err(error);
+        }
+        // If every node responds and everything works, the number is wrong.
+        let may_be_down = |(overview, health): &(Overview, HealthReport)| {
+            !health.is_working || overview.nodes.values().any(|node| node.error.is_some())
+        };
+        let (mut overview, mut health) = operator.groups_health()?.filter(may_be_down).ok_or(error)?;
+        health.summary = Summary {
+            headline: "No node that responds runs this group.".to_owned(),
+            advice: "Check its number, and start its members.".to_owned(),
+            ..Summary::default()
+        };
+        (health.is_healthy, health.is_working, health.failures_tolerated) = (false, false, None);
+        (overview.is_healthy, overview.summary) = (false, health.summary.to_string());
+        Ok(Judged::all((overview, health)))
     }
 
     fn print_problems(&self, out: &mut dyn Write) -> Result<(), Failure> {
@@ -132,7 +157,7 @@ pub(crate) fn check(
         let passes = |it: &Judged| if ignores_warnings { it.health.is_working } else { it.health.is_healthy };
         let is_healthy = cluster.as_ref().is_ok_and(passes);
         if is_healthy || wait.is_none_or(|wait| start.elapsed() >= wait) {
-            let cluster = cluster?;
+            let cluster = cluster.or_else(|error| Judged::without_group(operator, error))?;
             let printed = match json {
                 true => print_json(&cluster, out),
                 false => writeln!(out, "{}", cluster.report.summary())

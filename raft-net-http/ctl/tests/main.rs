@@ -7,6 +7,7 @@ mod commands;
 mod dev;
 mod errors;
 mod groups;
+mod health;
 mod interface;
 mod outcomes;
 #[path = "../../tests/ports.rs"]

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{run, support::Nodes};
 
 /// Starts a server that sends these responses, one per connection, and then stops listening.
-fn responding(responses: Vec<(u16, Value)>) -> String {
+pub(crate) fn responding(responses: Vec<(u16, Value)>) -> String {
     let listener = TcpListener::bind(crate::ports::reserve()).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {
@@ -33,7 +33,7 @@ fn error(status: u16, kind: &str, done: &str) -> (u16, Value) {
     (status, json!({ "error": kind, "message": kind, "done": done }))
 }
 
-fn exit_code(nodes: &str, command: &str) -> u8 {
+pub(crate) fn exit_code(nodes: &str, command: &str) -> u8 {
     run(nodes, &Vec::from_iter(command.split(' '))).map_or_else(|failure| failure.exit_code(), |_| 0)
 }
 
