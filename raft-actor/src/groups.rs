@@ -8,33 +8,26 @@ mod connection;
 mod runtime;
 mod transport;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
-
-use tokio::sync::mpsc;
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use self::{
     runtime::GroupRuntime,
     transport::{GroupTransport, SharedTransport},
 };
 use crate::{
-    message::Envelope,
-    node::{AnyNode, Node, NodeBuilder, ShutdownOutcome, running_groups::RunningGroups},
-    runtime::{Runtime, SharedRuntime, Watch},
+    node::{
+        AnyNode, Node, NodeBuilder, ShutdownOutcome,
+        running_groups::{Extension, RunningGroups},
+    },
+    runtime::{Runtime, SharedRuntime},
     state_machine::{BatchStateMachine, Witness},
-    status::{Evidence, PeerState, ShardLayout, Status},
+    status::{Evidence, PeerState, Status},
     transport::{Inbox, PeerLink, Transport, TransportError},
     types::{GroupId, NodeId, Role},
 };
 
 /// A node that was silent for longer is not asked to lead. An idle leader sends a heartbeat every 100 ms.
 const RESPONSIVE: Duration = Duration::from_millis(500);
-
-const SHARD_MESSAGES_MAX: usize = 1 << 16;
 
 /// The Raft groups of one process. Each group is a [`Node`] with a log and a state machine of its own.
 ///
@@ -88,7 +81,6 @@ pub struct Groups {
     runtime: SharedRuntime,
     transport: Arc<SharedTransport>,
     running: Arc<RunningGroups>,
-    layout: Arc<Watch<Option<Arc<ShardLayout>>>>,
 }
 
 impl Groups {
@@ -105,13 +97,7 @@ impl Groups {
         let runtime: SharedRuntime = Arc::new(runtime);
         let addresses = addresses.into_iter().map(|(node, address)| (node, address.into())).collect();
         let transport = SharedTransport::new(id, addresses, Arc::new(transport), runtime.clone());
-        Groups {
-            id,
-            runtime,
-            transport: Arc::new(transport),
-            running: Arc::new(RunningGroups::new()),
-            layout: Arc::default(),
-        }
+        Groups { id, runtime, transport: Arc::new(transport), running: Arc::new(RunningGroups::new()) }
     }
 
     /// Returns the id of this node. It is the same in all groups.
@@ -189,7 +175,8 @@ impl Groups {
     /// Returns this process's input for [`Health::of`](crate::status::Health::of). It leaves out groups that
     /// the program has shut down.
     pub async fn evidence(&self) -> Evidence {
-        let mut evidence = Evidence { layout: self.layout.get().as_deref().cloned(), ..Evidence::default() };
+        let mut evidence: Evidence =
+            self.extension().map(|extension| extension.evidence()).unwrap_or_default();
         for (group, node) in self.running.all() {
             let mut status = node.status().await;
             if status.failure.is_some() {
@@ -265,16 +252,14 @@ impl Groups {
     }
 }
 
-/// The parts that a [`ShardedNode`](crate::shards::ShardedNode) shares with its groups.
+/// The parts that an extension shares with the groups.
 impl Groups {
-    /// Returns the data groups of a sharded cluster, including those on other nodes. The set is empty until
-    /// this node has the shard map. Returns `None` if the application is not sharded.
-    pub fn data_groups(&self) -> Option<BTreeSet<GroupId>> {
-        self.layout.get().map(|layout| layout.members.keys().copied().collect())
+    pub(crate) fn extension(&self) -> Option<Arc<dyn Extension>> {
+        self.running.extension.get()
     }
 
-    pub(crate) fn set_layout(&self, layout: ShardLayout) {
-        self.layout.set(Some(Arc::new(layout)));
+    pub(crate) fn set_extension(&self, extension: Arc<dyn Extension>) {
+        self.running.extension.set(Some(extension));
     }
 
     pub(crate) fn runtime(&self) -> &SharedRuntime {
@@ -288,13 +273,6 @@ impl Groups {
         address: &str,
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         GroupTransport(self.transport.clone()).connect(to, address).await
-    }
-
-    /// Subscribes to the requests for shards, and to their replies.
-    pub(crate) fn shard_messages(&self) -> mpsc::Receiver<Envelope> {
-        let (sender, messages) = mpsc::channel(SHARD_MESSAGES_MAX);
-        *self.running.for_shards.write().unwrap_or_else(PoisonError::into_inner) = Some(sender);
-        messages
     }
 }
 

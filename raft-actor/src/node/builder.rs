@@ -7,19 +7,22 @@ use std::{
 
 use super::{
     Node, Shared,
-    recovery::{Recovered, recover},
     restore::Restoration,
     running_groups::RunningGroups,
+    scrub::scrub,
+    startup::{Recovered, recover},
 };
 use crate::{
     actors::{
         applier::Applier,
-        consensus::{Actors, Consensus},
+        consensus::{
+            Actors, Consensus,
+            peers::{ExpectedPeers, Peers, StartReplicator},
+        },
+        election_timer::ElectionTimer,
         log_store::LogStore,
-        messages::ToConsensus,
-        peers::{ExpectedPeers, Peers, StartReplicator},
+        messages::{Scrubbed, ToConsensus},
         replicator::{Replicator, Route},
-        scrub::{Scrubbed, scrub},
         snapshotter::Snapshotter,
     },
     config::Config,
@@ -301,7 +304,8 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         }
         let (id, config) = (self.id, self.config.clone());
         let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default())
-            .guarding_bootstrap();
+            .guarding_bootstrap()
+            .with_election_timer();
         if reservation.is_some() {
             raft = raft.in_group(self.group);
         }
@@ -440,6 +444,8 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         });
 
         starter.start_scrubs(&*storage, self.snapshots.as_deref(), self.groups.as_ref(), &config);
+        let election_timer =
+            starter.start("election timer", Addr::new(0), ElectionTimer::new(consensus.clone()));
         let log_store = LogStore::new(storage, consensus.clone());
         let log_store = starter.start("log store", Addr::new(0), log_store);
         let snapshots = self.snapshots.map(|storage| {
@@ -458,7 +464,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         let actor = Consensus::new(
             raft,
             config.clone(),
-            Actors { log_store, applier: applier.clone(), snapshotter },
+            Actors { election_timer, log_store, applier: applier.clone(), snapshotter },
             peers,
             shutdown.clone(),
             write_permits.clone(),

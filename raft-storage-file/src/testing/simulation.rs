@@ -1,0 +1,125 @@
+//! The storage of a simulated node: a [`FileLog`] and [`FileSnapshots`] on a [`SimulatedDisk`]. Pass it to a
+//! [`Simulation`](raft_actor_testkit::simulation::Simulation) as its disks.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use raft_actor::{
+    runtime::{SharedRuntime, sleep},
+    storage::StorageError,
+    types::{ClusterId, NodeId},
+};
+use raft_actor_testkit::simulation::{Disk, DiskFault, Storages};
+
+use super::simulated_disk::{SimulatedDisk, Unflushed};
+use crate::{FileLog, FileSnapshots, Identity, Options, tools::repair::repair};
+
+const NODE: &str = "/node";
+const LOG: &str = "/node/raft";
+const SNAPSHOTS: &str = "/node/snapshots";
+
+/// Small enough that a simulation seals, deletes and recycles segments.
+const SEGMENT_BYTES: u64 = 16 << 10;
+
+/// More calls than any simulation makes.
+const NEVER: u64 = u64::MAX / 2;
+
+/// The disk of a simulated machine.
+pub struct SimulatedStorage {
+    /// The maximum duration of a flush. With zero, flushes take no time.
+    flush_max: Duration,
+    /// A power failure replaces this disk.
+    disk: Mutex<SimulatedDisk>,
+}
+
+impl SimulatedStorage {
+    /// Creates an empty disk. The seed determines how long flushes take.
+    pub fn new(seed: u64) -> SimulatedStorage {
+        let flush_max = Duration::from_micros([0, 0, 500, 8_000][seed as usize % 4]);
+        let disk = SimulatedDisk::new();
+        SimulatedStorage { flush_max, disk: Mutex::new(disk) }
+    }
+
+    fn disk(&self) -> MutexGuard<'_, SimulatedDisk> {
+        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Disk for SimulatedStorage {
+    fn open(&self, node_id: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
+        let disk = self.disk().clone();
+        if !self.flush_max.is_zero() {
+            let (runtime, most) = (runtime.clone(), self.flush_max.as_nanos() as u64);
+            disk.set_flush_time(move || {
+                let (runtime, takes) = (runtime.clone(), Duration::from_nanos(runtime.random() % most));
+                Box::pin(async move { sleep(&*runtime, takes).await })
+            });
+        }
+        let identity = Identity { cluster_id: ClusterId(1), node_id };
+        let options = Options::default().with_segment_bytes(SEGMENT_BYTES);
+        let files = Arc::new(disk);
+        let log = FileLog::open_simulated(runtime.clone(), files.clone(), LOG, identity, options)?;
+        let snapshots = FileSnapshots::open_simulated(files, SNAPSHOTS, identity)?;
+        Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
+    }
+
+    fn cut_power(&self, chance: u64) {
+        let mut disk = self.disk();
+        // Handles to the old disk stay open, but what they write has no effect.
+        *disk = disk.crash(match chance % 4 {
+            0 => Unflushed::Kept,
+            1 => Unflushed::Dropped,
+            _ => Unflushed::Torn(chance),
+        });
+    }
+
+    fn inject(&self, fault: DiskFault, chance: u64) -> bool {
+        let disk = self.disk();
+        match fault {
+            DiskFault::Failing if chance.is_multiple_of(2) => {
+                disk.fail_once(chance % 7, io::ErrorKind::Other)
+            }
+            DiskFault::Failing => disk.fail_after(chance % 7, io::ErrorKind::Other),
+            DiskFault::Full if chance.is_multiple_of(2) => disk.set_bytes_max(Some(0)),
+            DiskFault::Full => disk.fail_after(chance % 7, io::ErrorKind::StorageFull),
+            DiskFault::FlushFailsOnce => disk.fail_next_sync(),
+            DiskFault::BitFlips => flip_bits(&disk, chance),
+            _ => return false,
+        }
+        true
+    }
+
+    fn repair(&self) -> bool {
+        let files: Arc<dyn crate::disk::Disk> = Arc::new(self.disk().clone());
+        files.create_folder(Path::new(NODE)).is_ok() && repair(&files, Path::new(NODE), true).is_ok()
+    }
+
+    fn copy(&self) -> Option<Arc<dyn Disk>> {
+        let disk = Mutex::new(self.disk().crash(Unflushed::Dropped));
+        Some(Arc::new(SimulatedStorage { flush_max: self.flush_max, disk }))
+    }
+
+    fn end_faults(&self) {
+        let disk = self.disk();
+        disk.fail_after(NEVER, io::ErrorKind::Other);
+        disk.fail_once(NEVER, io::ErrorKind::Other);
+        disk.set_bytes_max(None);
+    }
+}
+
+/// Flips up to four random bits.
+fn flip_bits(disk: &SimulatedDisk, chance: u64) {
+    let mut random = fastrand::Rng::with_seed(chance);
+    let paths: Vec<PathBuf> = disk.paths();
+    for _ in 0..random.u64(1..=4) {
+        let Some(path) = random.choice(&paths) else { return };
+        let bytes = disk.bytes(path).map_or(0, |bytes| bytes.len() as u64);
+        if bytes > 0 {
+            disk.flip_bit(path, random.u64(..bytes), random.u32(..8));
+        }
+    }
+}
