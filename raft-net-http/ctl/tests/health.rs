@@ -10,13 +10,20 @@ use serde_json::{Value, json};
 use crate::{
     outcomes::{exit_code, responding},
     run,
-    support::{Nodes, Queue},
+    support::{Nodes, Queue, config},
 };
+
+fn remove_node_1(nodes: &Nodes) {
+    run(&nodes.address(2), &["member", "remove", "1"]).unwrap();
+    run(&nodes.address(2), &["health", "--wait", "60s"]).unwrap();
+    // For one more election timeout, a removed node still learns about new members.
+    std::thread::sleep(2 * config().election_timeout_max);
+}
 
 #[test]
 fn a_removed_node_does_not_speak_for_the_members() {
     let mut nodes = Nodes::start(2, 1);
-    run(&nodes.address(2), &["member", "remove", "1"]).unwrap();
+    remove_node_1(&nodes);
     nodes.run(3, Queue::default());
     run(&nodes.address(2), &["member", "replace", "2", "3", &nodes.address(3)]).unwrap();
     run(&nodes.address(3), &["health", "--wait", "60s"]).unwrap();
@@ -29,7 +36,7 @@ fn a_removed_node_does_not_speak_for_the_members() {
 #[test]
 fn a_removed_node_does_not_speak_for_several_groups() {
     let mut nodes = Nodes::start_groups(2, 1, &[&[1, 2], &[1, 2]]);
-    run(&nodes.address(2), &["member", "remove", "1"]).unwrap();
+    remove_node_1(&nodes);
     nodes.run_process(3);
     (1..=2).for_each(|group| drop(nodes.run_group(3, group, &[], Queue::default())));
     run(&nodes.address(2), &["member", "replace", "2", "3", &nodes.address(3)]).unwrap();
@@ -44,13 +51,14 @@ fn a_removed_node_does_not_speak_for_several_groups() {
 
 #[test]
 fn only_a_newer_member_list_of_the_same_cluster_overrules_a_node() {
-    let nodes = Nodes::start(3, 0);
+    let mut nodes = Nodes::start(3, 0);
     run(&nodes.address(1), &["member", "priority", "3", "0"]).unwrap();
     let with = nodes.wait_until("the change", |it| it.is_healthy && it.members.log_id > LogId::ZERO);
     let mut isolated = with.clone();
     isolated.nodes.retain(|node, _| *node == NodeId(3));
     run(&nodes.address(1), &["member", "remove", "3"]).unwrap();
-    let without = nodes.wait_until("the removal", |it| it.is_healthy && it.nodes.len() == 2);
+    nodes.stop(3);
+    let without = nodes.wait_until("the removal", |it| it.is_healthy && it.members.addresses.len() == 2);
     let foreign = Cluster { cluster_id: ClusterId(99), ..without.clone() };
     let mut older = without.clone();
     older.members.log_id = LogId::ZERO;
