@@ -4,7 +4,6 @@
 //! [`raft_actor_client::requests`] describes the requests. `raft_actor_client::connect` returns a client for
 //! them, and `curl` can send them, too. [`ShardApi`] has the same routes for a sharded application.
 
-mod answer;
 mod format;
 mod session;
 mod shards;
@@ -34,8 +33,9 @@ use raft_actor_client::{
 };
 use serde::Serialize;
 
-pub use self::{answer::Failure, session::SessionHeaders, shards::ShardApi};
 use self::{format::Format, session::header};
+pub use self::{session::SessionHeaders, shards::ShardApi};
+pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard};
 
 /// The routes for clients; see the [module](self).

@@ -22,35 +22,32 @@
 //! Links have no queue, and lost messages are not repeated. If a link breaks, the sender gets an error and
 //! opens a new link. Then it sends what the other node still needs.
 
+// Users' log filters name modules without their layer, as in `raft_net_http::transport`. So a file in the
+// directory of a layer sets its own `LOG_TARGET`.
 pub mod api;
-mod caller;
-pub mod connections;
-pub mod endpoint;
-pub mod guard;
-pub mod handshake;
-pub mod requests;
-mod resources;
-pub mod run;
+mod auth;
+mod common;
+mod nodes;
+mod peer;
+mod server;
 #[cfg(feature = "settings")]
 pub mod settings;
-#[cfg(feature = "tls")]
-mod tls;
-#[cfg(not(feature = "tls"))]
-#[path = "tls/absent.rs"]
-mod tls;
-mod tokens;
-pub mod transport;
 pub mod wire;
 
 pub use api::{Api, ShardApi};
-pub use endpoint::Endpoint;
-pub use guard::RequestGuard;
-pub use handshake::LINK_PATH;
-pub use resources::{ResourceLevels, Resources};
-pub use run::{Listen, cannot_start, run};
+pub use auth::{tls::Tls, tokens::Tokens};
+pub use peer::{
+    endpoint::{self, Endpoint},
+    handshake::{self, LINK_PATH},
+    requests,
+    transport::{self, HttpTransport},
+};
+pub use server::{
+    connections,
+    guard::{self, RequestGuard},
+    resources::{ResourceLevels, Resources},
+    run::{self, Listen, cannot_start, run},
+};
 #[cfg(feature = "settings")]
 pub use settings::Settings;
-pub use tls::Tls;
-pub use tokens::Tokens;
-pub use transport::HttpTransport;
 pub use wire::FrameLimits;

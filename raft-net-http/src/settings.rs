@@ -52,8 +52,8 @@ use raft_actor::{
 
 pub use self::{
     definitions::{DEFINITIONS, Definition},
-    sources::{SettingsError, Sources, command_with_settings, reference},
-    values::Values,
+    sources::{Sources, command_with_settings, reference},
+    values::{SettingsError, Values},
 };
 use crate::{
     HttpTransport, RequestGuard, Tls, Tokens,

@@ -9,7 +9,7 @@ use std::{
 use clap::{Arg, ArgMatches, Command, value_parser};
 use config::{Environment, File, FileFormat, Source, Value};
 
-use super::{Definition, Values};
+use super::{Definition, SettingsError, Values};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -20,14 +20,6 @@ pub struct Sources {
     pub environment: HashMap<String, String>,
     /// Command-line options, by the name of the setting.
     pub flags: BTreeMap<String, String>,
-}
-
-/// All problems of a configuration.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the configuration has {} problem(s):\n  {}", .problems.len(), .problems.join("\n  "))]
-pub struct SettingsError {
-    /// One sentence per problem.
-    pub problems: Vec<String>,
 }
 
 impl Sources {

@@ -9,7 +9,15 @@ use std::{
 use config::{ConfigError, Value};
 use raft_actor::types::NodeId;
 
-use super::{Definition, SettingsError};
+use super::Definition;
+
+/// All problems of a configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the configuration has {} problem(s):\n  {}", .problems.len(), .problems.join("\n  "))]
+pub struct SettingsError {
+    /// One sentence per problem.
+    pub problems: Vec<String>,
+}
 
 /// Looks up each setting by name, converts its value, and collects all problems. [`Values::finish`] returns
 /// them.

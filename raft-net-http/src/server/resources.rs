@@ -3,17 +3,12 @@
 use std::{
     path::PathBuf,
     sync::{Arc, OnceLock},
-    time::{Duration, SystemTime},
+    time::SystemTime,
 };
 
 use raft_actor::status::{Alarm, Impact};
 
 use crate::{Endpoint, Tls};
-
-const DAY: Duration = Duration::from_secs(86_400);
-
-/// How many days before a certificate expires the node begins to warn.
-const WARN_DAYS: u64 = 30;
 
 /// A disk is almost full if less than this is free, and less than a tenth of its size.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -35,13 +30,6 @@ pub struct ResourceLevels {
     pub disk_bytes: Option<(u64, u64)>,
     /// A warning for each resource that runs out.
     pub alarms: Vec<Alarm>,
-}
-
-/// When the certificates of a node expire.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Expiry {
-    pub(crate) certificate: SystemTime,
-    pub(crate) authority: SystemTime,
 }
 
 impl Endpoint {
@@ -68,28 +56,6 @@ impl Resources {
     }
 }
 
-impl Expiry {
-    pub(crate) fn alarm(self, now: SystemTime) -> Option<Alarm> {
-        let warning = |end: SystemTime| match end.duration_since(now) {
-            Err(_) => Some("has expired".to_owned()),
-            Ok(left) => match left.as_secs().div_ceil(DAY.as_secs()) {
-                0 | 1 => Some("expires within a day".to_owned()),
-                days => (days <= WARN_DAYS).then(|| format!("expires within {days} days")),
-            },
-        };
-        let own = warning(self.certificate).map(|when| {
-            format!(
-                "The certificate {when}. Run `raftctl certs new`, and copy the new files over the old ones."
-            )
-        });
-        let authority = warning(self.authority).map(|when| {
-            format!("The CA {when}. Run `raftctl certs new` in a new directory, and rotate the CA.")
-        });
-        let message = Vec::from_iter(own.into_iter().chain(authority)).join(" ");
-        (!message.is_empty()).then(|| Alarm::new(Impact::Warning, "certificate_expires", message))
-    }
-}
-
 fn disk_alarm((free, size): (u64, u64)) -> Option<Alarm> {
     (free < FREE_BYTES_MIN.min(size / 10)).then(|| {
         let message = format!(
@@ -112,15 +78,5 @@ mod tests {
         {
             assert_eq!(disk_alarm((free << 20, size << 20)).is_some(), is_low, "{free} of {size} MiB");
         }
-    }
-
-    #[test]
-    fn the_warning_names_what_expires() {
-        let day = |days: u32| SystemTime::UNIX_EPOCH + DAY * days;
-        let alarm =
-            |own, authority| Expiry { certificate: day(own), authority: day(authority) }.alarm(day(1));
-        assert_eq!(alarm(32, 32), None);
-        assert!(alarm(31, 99).unwrap().message.starts_with("The certificate expires within 30 days."));
-        assert!(alarm(99, 0).unwrap().message.starts_with("The CA has expired."));
     }
 }

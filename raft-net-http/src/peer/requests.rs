@@ -4,37 +4,22 @@
 //!
 //! Raft itself needs no requests. With them, one node collects the status of the whole cluster.
 
-use std::{pin::pin, time::Duration};
-
-use actix_web::{
-    HttpRequest, HttpResponse,
-    http::header::{HeaderName, HeaderValue},
-    rt, web,
-};
-use futures_util::{StreamExt, future::select};
+use futures_util::StreamExt;
 use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
-use tokio::{sync::mpsc, time::timeout};
+use tokio::sync::mpsc;
 use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
 use crate::{
     Endpoint, HttpTransport,
-    endpoint::rejection,
-    guard::close_after,
-    handshake::{FROM_HEADER, REQUEST_HEADER, REQUEST_PATH},
-    transport::Connection,
+    common::stream::Connection,
+    peer::handshake::{REQUEST_HEADER, REQUEST_PATH},
 };
-
-/// If the other node reads no answer for this long, its connection is closed.
-const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// The maximum size of one answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-
-/// Returns the answers to a request. The connection is closed when the sender of this channel is dropped.
-pub(crate) type Responder = Box<dyn Fn(String) -> mpsc::Receiver<String> + Send + Sync>;
 
 impl Endpoint {
     /// Returns the cluster that this endpoint belongs to.
@@ -84,39 +69,4 @@ impl Answers {
             }
         }
     }
-}
-
-/// `GET` [`REQUEST_PATH`]: answers a request from [`Endpoint::request`].
-pub(crate) async fn respond(
-    request: HttpRequest,
-    body: web::Payload,
-    endpoint: web::Data<Endpoint>,
-) -> HttpResponse {
-    if let Err(error) = endpoint.check(&request) {
-        return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner()));
-    }
-    let text = request.headers().get(REQUEST_HEADER).and_then(|value| value.to_str().ok());
-    let (Some(text), Some(respond)) = (text, endpoint.responder.get()) else {
-        let words = "the program of this node does not answer requests of other nodes";
-        return HttpResponse::NotImplemented().content_type("text/plain; charset=utf-8").body(words);
-    };
-    let (mut response, session, mut stream) = match actix_ws::handle(&request, body) {
-        Ok(upgraded) => upgraded,
-        Err(error) => return error.as_response_error().error_response(),
-    };
-    response.headers_mut().insert(HeaderName::from_static(FROM_HEADER), HeaderValue::from(endpoint.node.0));
-    let mut answers = respond(text.to_owned());
-    rt::spawn(async move {
-        let mut sender = session.clone();
-        let sent = async {
-            while let Some(answer) = answers.recv().await {
-                let Ok(Ok(())) = timeout(STALLED_AFTER, sender.text(answer)).await else { return };
-            }
-        };
-        let closed = async { while let Some(Ok(_)) = stream.recv().await {} };
-        select(pin!(sent), pin!(closed)).await;
-        // An error means that the connection is already closed.
-        let _ = session.close(None).await;
-    });
-    response
 }

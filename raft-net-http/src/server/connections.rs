@@ -23,6 +23,8 @@ use actix_web::{dev::Extensions, rt::net::TcpStream};
 use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+const LOG_TARGET: &str = "raft_net_http::connections";
+
 /// The number of file descriptors to keep free for the log, snapshots and links.
 const RESERVED: u64 = 512;
 
@@ -47,7 +49,7 @@ pub fn raise_open_files_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
         // macOS, for example, reports no maximum, and then rejects a value that is too high.
-        tracing::warn!(limit = current, "cannot raise the limit on open files");
+        tracing::warn!(target: LOG_TARGET, limit = current, "cannot raise the limit on open files");
     }
     open_files_limit()
 }
@@ -73,7 +75,7 @@ pub fn close_when_stalled(connection: &dyn Any, _: &mut Extensions) {
             .and_then(|()| sockopt::set_tcp_keepidle(stream, IDLE_MAX))
             .and_then(|()| sockopt::set_socket_keepalive(stream, true))
     {
-        tracing::debug!("cannot limit how long a client may stall: {error}");
+        tracing::debug!(target: LOG_TARGET, "cannot limit how long a client may stall: {error}");
     }
     #[cfg(not(target_os = "linux"))]
     let _ = connection.downcast_ref::<TcpStream>();

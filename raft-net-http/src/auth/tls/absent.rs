@@ -9,7 +9,7 @@ use raft_actor::{
 };
 use raft_actor_client::certificates::CredentialError;
 
-use crate::transport::{Connection, CountingStream};
+use crate::common::stream::{Connection, CountingStream};
 
 /// The certificates of a node. This program is built without the feature `tls`, so no value of this type
 /// exists.
@@ -34,7 +34,7 @@ impl Tls {
         match self.0 {}
     }
 
-    pub(crate) fn expiry(&self) -> crate::resources::Expiry {
+    pub(crate) fn expiry(&self) -> crate::auth::expiry::Expiry {
         match self.0 {}
     }
 

@@ -41,16 +41,17 @@ use actix_web::{
 };
 use raft_actor_client::{ApiError, CallerRole, error::ErrorKind};
 
-pub(crate) use self::body::close_after;
 use self::{
     body::{Body, Budget},
     origin::Addresses,
 };
 use crate::{
-    api::Failure,
-    caller::{Caller, authorize, role_for},
-    handshake::{LINK_PATH, REQUEST_PATH},
-    tokens::{Token, Tokens},
+    auth::{
+        caller::{Caller, authorize, role_for},
+        tokens::{Token, Tokens},
+    },
+    common::{close_after::close_after, failure::Failure},
+    peer::handshake::{LINK_PATH, REQUEST_PATH},
 };
 
 /// The delay of the answer to a request with an unknown token, which makes it hard to guess one.

@@ -3,19 +3,17 @@
 use std::{
     cell::RefCell,
     future::poll_fn,
-    pin::Pin,
     rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 
 use actix_web::{
     HttpMessage, HttpResponse,
-    body::{BodySize, BoxBody, EitherBody, MessageBody},
+    body::{EitherBody, MessageBody},
     dev::{Payload, ServiceRequest, ServiceResponse},
     error::PayloadError,
     http::StatusCode,
@@ -23,6 +21,8 @@ use actix_web::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
+
+use crate::common::close_after::close_after;
 
 /// The first bytes of each body do not count towards the limit, so that small requests always get through.
 const FREE_BYTES: usize = 16 << 10;
@@ -167,35 +167,5 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.0.borrow_mut().release();
-    }
-}
-
-/// Makes the server close the connection after this response if the request body is not complete.
-///
-/// This works only if the request body is not dropped before the response has been sent. Otherwise, the
-/// server reads and discards a chunked body to its end, which may never come.
-pub(crate) fn close_after(answer: impl MessageBody + 'static, request_body: impl Unpin + 'static) -> BoxBody {
-    BoxBody::new(Answer { body: answer.boxed(), _request_body: request_body })
-}
-
-struct Answer<R> {
-    body: BoxBody,
-    _request_body: R,
-}
-
-impl<R: Unpin + 'static> MessageBody for Answer<R> {
-    type Error = <BoxBody as MessageBody>::Error;
-
-    fn size(&self) -> BodySize {
-        match self.body.size() {
-            // If the response has no body, the server drops this value, and the request body in it, before
-            // the response is sent. An empty body prevents this.
-            BodySize::None => BodySize::Sized(0),
-            size => size,
-        }
-    }
-
-    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        Pin::new(&mut self.get_mut().body).poll_next(task)
     }
 }

@@ -12,8 +12,8 @@ use actix_web::{
 };
 use tokio_rustls::server::TlsStream;
 
-use super::Tls;
-use crate::connections::close_when_stalled;
+use super::connections::close_when_stalled;
+use crate::auth::tls::Tls;
 
 impl Tls {
     /// Starts a server that accepts only connections with TLS. [`run()`](crate::run()) uses this. Pass the

@@ -7,7 +7,7 @@ use raft_actor_client::{
     error::ErrorKind,
 };
 
-use crate::tokens::Token;
+use crate::auth::tokens::Token;
 
 /// The routes of this framework. The other routes belong to the application.
 const RAFT_ROUTES: &str = "/raft/";

@@ -14,7 +14,9 @@ use raft_actor_client::{
     tokens::KnownTokens,
 };
 
-use crate::endpoint::LogLimit;
+use crate::common::log_limit::LogLimit;
+
+const LOG_TARGET: &str = "raft_net_http::tokens";
 
 /// How often to look for changes of a file with certificates or tokens.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -90,7 +92,10 @@ impl Tokens {
             None => {
                 let limit = &self.0.log_limit;
                 if limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now()) {
-                    tracing::warn!(address = ?request.peer_addr, "a caller uses an unknown token");
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        address = ?request.peer_addr, "a caller uses an unknown token"
+                    );
                 }
                 Token::Unknown
             }
@@ -119,14 +124,14 @@ fn watch(shared: &Weak<Shared>) {
         let error = match tokens.reload() {
             Ok(false) => None,
             Ok(true) => {
-                tracing::info!(file = %tokens.0.file.display(), "uses new tokens");
+                tracing::info!(target: LOG_TARGET, file = %tokens.0.file.display(), "uses new tokens");
                 None
             }
             Err(error) => Some(error),
         };
         // Log each error once.
         if let Some(error) = error.as_ref().filter(|error| last_error.as_ref() != Some(*error)) {
-            tracing::warn!("keeps the old tokens: {error}");
+            tracing::warn!(target: LOG_TARGET, "keeps the old tokens: {error}");
         }
         last_error = error;
     }

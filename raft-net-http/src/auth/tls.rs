@@ -1,7 +1,6 @@
 //! Connections with TLS. Both ends prove with a certificate who they are.
 
 mod expiry;
-mod server;
 
 use std::{
     fmt, io,
@@ -27,12 +26,14 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 use crate::{
-    caller::Caller,
-    endpoint::LogLimit,
-    resources::Expiry,
-    tokens::CHECK_EVERY,
-    transport::{Connection, CountingStream, unreachable},
+    auth::{caller::Caller, expiry::Expiry, tokens::CHECK_EVERY},
+    common::{
+        log_limit::LogLimit,
+        stream::{Connection, CountingStream, unreachable},
+    },
 };
+
+const LOG_TARGET: &str = "raft_net_http::tls";
 
 /// How long a caller may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -160,7 +161,7 @@ impl Tls {
     }
 
     /// Accepts a connection. If the caller has a certificate, it is valid.
-    async fn accept(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, ()> {
+    pub(crate) async fn accept(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, ()> {
         let address = stream.peer_addr().ok();
         let accepting = TlsAcceptor::from(self.current().server).accept(stream).into_fallible();
         let error = match timeout(HANDSHAKE_TIMEOUT, accepting).await {
@@ -185,13 +186,16 @@ impl Tls {
                 Some(rustls::Error::InvalidMessage(_)) => "the caller does not use TLS".to_owned(),
                 _ => reason(&error),
             };
-            tracing::warn!(node = %self.0.node, ?address, "rejected a connection: {words}");
+            tracing::warn!(
+                target: LOG_TARGET,
+                node = %self.0.node, ?address, "rejected a connection: {words}"
+            );
         }
         Err(())
     }
 
     /// Returns the caller at the other end of a connection.
-    fn caller(&self, stream: &TlsStream<TcpStream>) -> Caller {
+    pub(crate) fn caller(&self, stream: &TlsStream<TcpStream>) -> Caller {
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         let has_name = |certificate: CertificateDer<'static>| {
             Box::new(move |name: &str| has_name(&certificate, name).is_ok()) as Box<dyn Fn(&str) -> bool>
@@ -235,7 +239,7 @@ fn watch(shared: &Weak<Shared>) {
         let (node, folder) = (tls.0.node, tls.0.folder.display());
         let error = match tls.reload() {
             Ok(true) => {
-                tracing::info!(%node, %folder, "uses new certificates");
+                tracing::info!(target: LOG_TARGET, %node, %folder, "uses new certificates");
                 warned = None;
                 None
             }
@@ -244,12 +248,12 @@ fn watch(shared: &Weak<Shared>) {
         };
         // Log each error once. While files are being copied, they may not fit together.
         if let Some(error) = error.as_ref().filter(|error| last_error.as_ref() != Some(*error)) {
-            tracing::warn!(%node, "keeps the old certificates: {error}");
+            tracing::warn!(target: LOG_TARGET, %node, "keeps the old certificates: {error}");
         }
         last_error = error;
         let is_due = warned.is_none_or(|at: Instant| at.elapsed() >= Duration::from_secs(86_400));
         if is_due && let Some(alarm) = tls.expiry().alarm(SystemTime::now()) {
-            tracing::warn!(%node, %folder, "{}", alarm.message);
+            tracing::warn!(target: LOG_TARGET, %node, %folder, "{}", alarm.message);
             warned = Some(Instant::now());
         }
     }

@@ -9,6 +9,8 @@
 //! node is overloaded. While the task is busy, the connection fills up, so a sender that is too fast has to
 //! wait.
 
+mod respond;
+
 use std::{
     collections::BTreeMap,
     fmt,
@@ -35,14 +37,15 @@ use raft_actor::{
 };
 use tracing::{debug, error, info, warn};
 
+use self::respond::{Responder, respond};
 use crate::{
-    Tls,
-    caller::Caller,
-    guard::close_after,
-    handshake::{Channel, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, REQUEST_PATH},
-    requests::{self, Responder},
+    auth::{caller::Caller, tls::Tls},
+    common::{close_after::close_after, log_limit::LogLimit},
+    peer::handshake::{Channel, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, REQUEST_PATH},
     wire::{self, FrameLimits, WireError},
 };
+
+const LOG_TARGET: &str = "raft_net_http::endpoint";
 
 /// How long a process keeps its link after its last message, although another process uses the same node id.
 /// Without a limit, a connection that sends nothing could keep a node from its peers.
@@ -50,10 +53,6 @@ const ALIVE_FOR: Duration = Duration::from_secs(2);
 
 /// How many rejected nodes to remember, so that each rejection is logged only once.
 const REJECTED_MAX: usize = 256;
-
-/// How many messages about links to log per second. Without a limit, a flood of connections could fill the
-/// disk.
-const LOG_LINES_MAX: u32 = 10;
 
 /// The links of an endpoint.
 #[derive(Default)]
@@ -139,27 +138,6 @@ impl Links {
         }
         self.rejected.insert(from, error.clone()).as_ref() != Some(error)
             && self.log_limit.allows(Instant::now())
-    }
-}
-
-/// Counts log messages per second.
-#[derive(Default)]
-pub(crate) struct LogLimit {
-    second: Option<Instant>,
-    lines: u32,
-}
-
-impl LogLimit {
-    pub(crate) fn allows(&mut self, now: Instant) -> bool {
-        if self.second.is_none_or(|start| now.duration_since(start) >= Duration::from_secs(1)) {
-            let skipped = self.lines.saturating_sub(LOG_LINES_MAX);
-            if skipped > 0 {
-                warn!("did not log {skipped} more messages about rejected connections");
-            }
-            *self = LogLimit { second: Some(now), lines: 0 };
-        }
-        self.lines = self.lines.saturating_add(1);
-        self.lines <= LOG_LINES_MAX
     }
 }
 
@@ -283,7 +261,7 @@ impl Endpoint {
             let link = web::resource(LINK_PATH).app_data(endpoint.clone());
             let request = web::resource(REQUEST_PATH).app_data(endpoint);
             config.service(link.route(web::get().to(accept)));
-            config.service(request.route(web::get().to(requests::respond)));
+            config.service(request.route(web::get().to(respond)));
         }
     }
 
@@ -306,7 +284,7 @@ impl Endpoint {
     }
 
     /// Returns the node that sends the request, if it may open a link.
-    pub(crate) fn check(&self, request: &HttpRequest) -> Result<NodeId, HandshakeError> {
+    fn check(&self, request: &HttpRequest) -> Result<NodeId, HandshakeError> {
         let handshake = Handshake::read(request.headers());
         let from = handshake.as_ref().map(|handshake| handshake.from).ok();
         let checked = handshake.and_then(|handshake| {
@@ -352,12 +330,12 @@ impl Endpoint {
     fn log_rejection(&self, from: Option<NodeId>, error: &HandshakeError, request: &HttpRequest) {
         let (node, address) = (self.node, request.peer_addr());
         if !self.links().is_new_rejection(from, error) {
-            debug!(%node, ?from, ?address, "rejected a link again: {error}");
+            debug!(target: LOG_TARGET, %node, ?from, ?address, "rejected a link again: {error}");
         } else if matches!(error, HandshakeError::IdInUse { .. }) {
             let process = Process::read(request.headers()).map(|process| process.id);
-            error!(%node, ?from, ?address, ?process, "rejected a link: {error}");
+            error!(target: LOG_TARGET, %node, ?from, ?address, ?process, "rejected a link: {error}");
         } else {
-            warn!(%node, ?from, ?address, "rejected a link: {error}");
+            warn!(target: LOG_TARGET, %node, ?from, ?address, "rejected a link: {error}");
         }
     }
 
@@ -460,7 +438,7 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
         Err(error) => return rejection(&error),
     };
     if endpoint.links().log_limit.allows(Instant::now()) {
-        info!(node = %endpoint.node, peer = %from, ?channel, "accepted a link");
+        info!(target: LOG_TARGET, node = %endpoint.node, peer = %from, ?channel, "accepted a link");
     }
     rt::spawn(async move {
         let receive = endpoint.receive((from, channel), &mut session, stream);
@@ -471,7 +449,7 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
     response
 }
 
-pub(crate) fn rejection(error: &HandshakeError) -> HttpResponse {
+fn rejection(error: &HandshakeError) -> HttpResponse {
     HttpResponse::build(error.status()).content_type("text/plain; charset=utf-8").body(error.to_string())
 }
 
@@ -487,26 +465,10 @@ async fn close(endpoint: &Endpoint, from: NodeId, session: Session, end: Option<
     match end {
         _ if !may_log => {}
         LinkEnd::Closed | LinkEnd::Replaced(_) | LinkEnd::ShuttingDown => {
-            info!(%node, peer = %from, "closed a link: {end}");
+            info!(target: LOG_TARGET, %node, peer = %from, "closed a link: {end}");
         }
-        _ => warn!(%node, peer = %from, "closed a link: {end}"),
+        _ => warn!(target: LOG_TARGET, %node, peer = %from, "closed a link: {end}"),
     }
     // An error means that the connection is already closed.
     let _ = session.close(Some(CloseReason { code: end.code(), description: Some(end.to_string()) })).await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_flood_of_links_logs_a_few_lines_per_second() {
-        let mut limit = LogLimit::default();
-        let start = Instant::now();
-        let mut logged = |milliseconds: std::ops::Range<u64>| {
-            milliseconds.filter(|number| limit.allows(start + Duration::from_millis(*number))).count()
-        };
-        assert_eq!(logged(0..1000), 10);
-        assert_eq!(logged(1000..3000), 20);
-    }
 }

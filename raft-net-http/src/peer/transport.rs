@@ -12,7 +12,7 @@
 use std::{
     future::{Future, poll_fn},
     io,
-    pin::{Pin, pin},
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -30,7 +30,6 @@ use raft_actor::{
     types::{ClusterId, NodeId},
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
     time::{Instant, timeout},
 };
@@ -46,13 +45,16 @@ use tokio_tungstenite::{
 };
 
 use crate::{
-    Tls,
-    handshake::{
+    auth::tls::Tls,
+    common::stream::{Connection, CountingStream, Source, unreachable},
+    peer::handshake::{
         CHANNEL_HEADER, CLUSTER_HEADER, Channel, FROM_HEADER, LINK_PATH, PROCESS_HEADER, Process, TO_HEADER,
         VERSION_HEADER,
     },
     wire::{self, EncodeError, FrameLimits, VERSION},
 };
+
+const LOG_TARGET: &str = "raft_net_http::transport";
 
 /// Minimum time between two pings. A ping is only sent after a batch of messages.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -210,19 +212,8 @@ impl Transport for HttpTransport {
     }
 }
 
-/// A connection to another node, with or without TLS.
-pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Connection for S {}
-
 /// A WebSocket, and the number of bytes that its connection has accepted.
 type Socket = (WebSocketStream<Box<dyn Connection>>, Arc<AtomicU64>);
-
-type Source = Box<dyn std::error::Error + Send + Sync>;
-
-pub(crate) fn unreachable(peer: NodeId, address: &str, source: Source) -> TransportError {
-    TransportError::Unreachable { peer, address: address.to_owned(), source }
-}
 
 /// Returns whether a response comes from `peer`.
 fn is_from(headers: &HeaderMap, peer: NodeId) -> bool {
@@ -259,50 +250,6 @@ enum LinkError {
     Silent(Duration),
     #[error("an earlier send has failed or was cancelled")]
     Broken,
-}
-
-/// A TCP connection that counts the bytes it has accepted. This distinguishes a slow connection from a stuck
-/// one. TLS accepts data before it is sent, so the counter is below it.
-#[derive(Debug)]
-pub(crate) struct CountingStream {
-    stream: TcpStream,
-    written: Arc<AtomicU64>,
-}
-
-impl CountingStream {
-    fn new(stream: TcpStream) -> (CountingStream, Arc<AtomicU64>) {
-        let written = Arc::new(AtomicU64::new(0));
-        (CountingStream { stream, written: written.clone() }, written)
-    }
-}
-
-impl AsyncRead for CountingStream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for CountingStream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let outcome = Pin::new(&mut this.stream).poll_write(context, bytes);
-        if let Poll::Ready(Ok(taken)) = &outcome {
-            this.written.fetch_add(*taken as u64, Ordering::Relaxed);
-        }
-        outcome
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
-    }
 }
 
 /// A link from one node to another.
@@ -405,7 +352,10 @@ impl HttpLink {
         match HttpLink::open(&self.transport, self.peer, &self.address, self.channel).await {
             Ok(link) => *self = HttpLink { broken: self.broken, ..link },
             Err(error) => {
-                tracing::warn!(peer = %self.peer, "cannot open a link with the new certificates: {error}");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    peer = %self.peer, "cannot open a link with the new certificates: {error}"
+                );
                 self.reopen_after = Instant::now() + REOPEN_EVERY;
             }
         }

@@ -9,7 +9,7 @@ use rustls::{
     pki_types::{CertificateDer, UnixTime},
 };
 
-use crate::resources::Expiry;
+use crate::auth::expiry::Expiry;
 
 /// `certificates` must be valid at `now`.
 pub(super) fn read(certificates: &Certificates, now: UnixTime) -> Result<Expiry, rustls::Error> {

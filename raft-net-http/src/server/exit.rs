@@ -1,0 +1,45 @@
+//! The exit codes of the process, and its messages about starting and stopping.
+
+use std::{error::Error, process::ExitCode};
+
+use raft_actor::{error::StartError, storage::StorageError};
+use tracing::level_filters::LevelFilter;
+
+const LOG_TARGET: &str = "raft_net_http::run";
+
+/// The exit code if the node could not start, for example because of its configuration, its address or its
+/// data directory. If the process starts again, the same happens.
+pub const EXIT_REFUSED: u8 = 1;
+/// The exit code after a permanent error, such as a failing disk or a corrupt file.
+pub const EXIT_FAILED: u8 = 70;
+/// The exit code if the node did not shut down in time, or if the process received a second signal.
+pub const EXIT_FORCED: u8 = 75;
+
+/// Reports why a node could not start, and returns the exit code for the process: [`EXIT_FAILED`] for a
+/// failing disk or a corrupt file, and [`EXIT_REFUSED`] for everything else.
+pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
+    let error = error.into();
+    report_error(&format!("cannot start: {error}"));
+    let storage = match error.downcast_ref() {
+        Some(StartError::Storage(storage)) => Some(storage),
+        _ => error.downcast_ref(),
+    };
+    match storage {
+        Some(StorageError::Io { .. } | StorageError::Corrupt { .. }) => ExitCode::from(EXIT_FAILED),
+        _ => ExitCode::from(EXIT_REFUSED),
+    }
+}
+
+pub(super) fn report(message: &str) {
+    match LevelFilter::current() {
+        LevelFilter::OFF => eprintln!("{message}"),
+        _ => tracing::info!(target: LOG_TARGET, "{message}"),
+    }
+}
+
+pub(super) fn report_error(message: &str) {
+    match LevelFilter::current() {
+        LevelFilter::OFF => eprintln!("{message}"),
+        _ => tracing::error!(target: LOG_TARGET, "{message}"),
+    }
+}

@@ -1,0 +1,199 @@
+//! Binds the addresses of a node, and starts its HTTP servers.
+
+use std::{io, net::TcpListener, path::PathBuf};
+
+use actix_web::{
+    App, HttpServer,
+    body::MessageBody,
+    dev::{Server, ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse},
+    rt, web,
+};
+
+use super::{connections, exit::report};
+use crate::{Endpoint, RequestGuard, Tls, nodes::Served};
+
+/// The addresses and the limits of the HTTP servers that [`run()`](crate::run()) starts.
+#[derive(Clone)]
+pub struct Listen {
+    address: String,
+    peer_address: Option<String>,
+    workers: usize,
+    body_bytes_max: usize,
+    guard: RequestGuard,
+    tls: Option<Tls>,
+    is_insecure: bool,
+    data: Option<PathBuf>,
+}
+
+impl Listen {
+    /// Listens for clients and for other nodes on this address, which has the form `host:port`.
+    pub fn on(address: impl Into<String>) -> Listen {
+        let address = address.into();
+        let guard = RequestGuard::new([&address], "address");
+        Listen {
+            address,
+            peer_address: None,
+            workers: 1,
+            body_bytes_max: 2 << 20,
+            guard,
+            tls: None,
+            is_insecure: false,
+            data: None,
+        }
+    }
+
+    /// Encrypts all connections, and identifies nodes and clients by their certificates. Also pass the value
+    /// to [`HttpTransport::with_tls`](crate::HttpTransport::with_tls).
+    pub fn with_tls(mut self, tls: Tls) -> Listen {
+        self.tls = Some(tls);
+        self
+    }
+
+    /// Allows addresses that other machines can reach, although there is no TLS. Everyone who can reach the
+    /// port can then read and change all data. Without this, [`run()`](crate::run()) returns an error.
+    pub fn insecure(mut self) -> Listen {
+        self.is_insecure = true;
+        self
+    }
+
+    /// Listens for other nodes on an address of its own.
+    pub fn with_peer_address(mut self, address: impl Into<String>) -> Listen {
+        self.peer_address = Some(address.into());
+        self
+    }
+
+    /// Names the data directory, so that the [resources](Endpoint::resources) include its free space.
+    pub fn with_data_directory(mut self, directory: impl Into<PathBuf>) -> Listen {
+        self.data = Some(directory.into());
+        self
+    }
+
+    /// Sets the number of threads that serve clients. Default: 1.
+    pub fn with_workers(mut self, workers: usize) -> Listen {
+        self.workers = workers;
+        self
+    }
+
+    /// Sets the maximum size of a request body, in bytes. Default: 2 MiB.
+    pub fn with_body_bytes_max(mut self, bytes: usize) -> Listen {
+        self.body_bytes_max = bytes;
+        self
+    }
+
+    /// Replaces the guard, which by default accepts requests to IP addresses, to `localhost`, and to the host
+    /// name in the address.
+    pub fn with_guard(mut self, guard: RequestGuard) -> Listen {
+        self.guard = guard;
+        self
+    }
+}
+
+impl From<&str> for Listen {
+    fn from(address: &str) -> Listen {
+        Listen::on(address)
+    }
+}
+
+impl From<String> for Listen {
+    fn from(address: String) -> Listen {
+        Listen::on(address)
+    }
+}
+
+/// Why [`run()`](crate::run()) could not start the servers.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ListenError {
+    #[error(
+        "cannot listen on {address}: {source}; stop the program that uses the port, or choose another address"
+    )]
+    Address { address: String, source: io::Error },
+    #[error(
+        "other machines can reach {address}, but this node has no certificate, so everyone there could read \
+         and change all data; set `certs`, listen on 127.0.0.1, or set `insecure` if you trust the network"
+    )]
+    Insecure { address: String },
+    #[error("cannot receive signals: {0}")]
+    Signals(#[source] io::Error),
+}
+
+/// Starts the server for clients and for the other nodes, or two servers if nodes have a separate address.
+pub(super) fn start_servers(
+    node: &impl Served,
+    endpoint: &Endpoint,
+    listen: Listen,
+    routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
+) -> Result<Vec<ServerHandle>, ListenError> {
+    connections::raise_open_files_limit();
+    if let Some(tls) = &listen.tls {
+        endpoint.use_tls(tls.clone());
+    }
+    if let Some(data) = &listen.data {
+        endpoint.data.get_or_init(|| data.clone());
+    }
+    // Once the node knows the members, only they can connect.
+    let member = node.clone();
+    let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
+    let (guard, body_bytes_max) = (listen.guard.clone(), listen.body_bytes_max);
+    let app = move |for_clients: bool, for_nodes: bool| {
+        let app = App::new().wrap(guard.clone()).app_data(web::PayloadConfig::new(body_bytes_max));
+        let app = if for_nodes { app.configure(endpoint.routes()) } else { app };
+        if for_clients { app.configure(|config| routes(config)) } else { app }
+    };
+
+    let (address, workers, is_shared) = (&listen.address, listen.workers, listen.peer_address.is_none());
+    let clients_app = app.clone();
+    let connections_max = connections::max_per_worker(workers);
+    let mut servers =
+        vec![start_server(&listen, address, workers, connections_max, move || clients_app(true, is_shared))?];
+    if let Some(address) = &listen.peer_address {
+        servers.push(start_server(&listen, address, 1, connections::PEERS_MAX, move || app(false, true))?);
+    }
+    let handles = servers.iter().map(Server::handle).collect();
+    for server in servers {
+        rt::spawn(server);
+    }
+    let scheme = if listen.tls.is_some() { "https" } else { "http" };
+    report(&format!("node {} is ready at {scheme}://{address}", node.id()));
+    Ok(handles)
+}
+
+/// Starts one server, with or without TLS.
+fn start_server<T, B>(
+    listen: &Listen,
+    address: &str,
+    workers: usize,
+    connections_max: usize,
+    app: impl Fn() -> App<T> + Clone + Send + 'static,
+) -> Result<Server, ListenError>
+where
+    T: ServiceFactory<
+            ServiceRequest,
+            Config = (),
+            Response = ServiceResponse<B>,
+            Error = actix_web::Error,
+            InitError = (),
+        > + 'static,
+    B: MessageBody + 'static,
+{
+    let failed = |source| ListenError::Address { address: address.to_owned(), source };
+    let listener = TcpListener::bind(address).map_err(failed)?;
+    let is_local = listener.local_addr().map_err(failed)?.ip().to_canonical().is_loopback();
+    if listen.tls.is_none() && !is_local && !listen.is_insecure {
+        return Err(ListenError::Insecure { address: address.to_owned() });
+    }
+    // The standard library lets only a few new connections wait.
+    rustix::net::listen(&listener, 4096).map_err(|error| failed(error.into()))?;
+    if let Some(tls) = &listen.tls {
+        return tls.serve(listener, workers, connections_max, app).map_err(failed);
+    }
+    let server = HttpServer::new(app)
+        .on_connect(connections::close_when_stalled)
+        .max_connections(connections_max)
+        .workers(workers)
+        .tcp_nodelay(true)
+        // Otherwise, an open stream such as a watch does not notice that its client has gone.
+        .h1_allow_half_closed(false)
+        .disable_signals()
+        .shutdown_timeout(2);
+    Ok(server.listen(listener).map_err(failed)?.run())
+}

@@ -1,0 +1,113 @@
+//! Runs a node and its HTTP servers until the process is asked to stop, or until the node fails.
+
+use std::{process::ExitCode, time::Duration};
+
+use actix_web::{dev::ServerHandle, web};
+use raft_actor::node::ShutdownOutcome;
+use tokio::time::timeout;
+
+pub use super::{
+    exit::{EXIT_FAILED, EXIT_FORCED, EXIT_REFUSED, cannot_start},
+    listen::Listen,
+    signals::EXIT_WITH_PARENT,
+};
+use super::{
+    exit::{report, report_error},
+    listen::{ListenError, start_servers},
+    signals::StopSignals,
+};
+use crate::Endpoint;
+pub use crate::nodes::Served;
+
+/// How long the HTTP servers wait for open requests during a shutdown.
+const SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves a node over HTTP until the process receives SIGINT or SIGTERM, or until the node fails. Returns the
+/// exit code for the process: 0 after a clean shutdown, [`EXIT_REFUSED`] or [`EXIT_FAILED`].
+///
+/// `routes` adds the routes of the application. The routes for other nodes and a [`RequestGuard`] are added
+/// automatically, and the limits in [`connections`] apply.
+///
+/// On a signal, the node completes the requests in progress, transfers leadership, and closes its files. Only
+/// then do the servers stop. If this takes too long, or after a second signal, the process exits at once,
+/// with [`EXIT_FORCED`]. No acknowledged write is lost.
+///
+/// Messages go to the log. If the program has not installed a logger for `tracing`, they go to standard
+/// error.
+///
+/// [`RequestGuard`]: crate::RequestGuard
+/// [`connections`]: crate::connections
+pub async fn run(
+    node: &impl Served,
+    endpoint: &Endpoint,
+    listen: impl Into<Listen>,
+    routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
+) -> ExitCode {
+    let started = async {
+        let signals = StopSignals::new().map_err(ListenError::Signals)?;
+        Ok::<_, ListenError>((signals, start_servers(node, endpoint, listen.into(), routes)?))
+    };
+    let (mut signals, servers) = match started.await {
+        Ok(started) => started,
+        Err(error) => {
+            node.shutdown().await;
+            return cannot_start(error);
+        }
+    };
+    tokio::select! {
+        biased;
+        reason = node.stopped() => {
+            let reason = reason.unwrap_or_else(|| "the program has shut it down".to_owned());
+            report_error(&format!(
+                "stopped after an error: {reason}. Solve the problem, then start the node again. The other \
+                 nodes continue as long as they are a majority"
+            ));
+            return ExitCode::from(EXIT_FAILED);
+        }
+        signal = signals.next() => report(&format!("{signal}: shutting down")),
+    }
+    // Standard input often ends after the first signal. So from now on, wait only for another signal.
+    signals.parent = None;
+    let outcome = tokio::select! {
+        outcome = shut_down(node, &servers) => outcome,
+        signal = signals.next() => {
+            ShutdownOutcome::TimedOut { reason: format!("{signal} again: exiting without waiting") }
+        }
+    };
+    match outcome {
+        ShutdownOutcome::Clean => {
+            report("stopped");
+            ExitCode::SUCCESS
+        }
+        ShutdownOutcome::Failed { reason } => {
+            report_error(&format!("stopped after an error: {reason}"));
+            ExitCode::from(EXIT_FAILED)
+        }
+        outcome => {
+            report_error(&format!("the shutdown did not finish: {outcome:?}"));
+            // Exit without cleaning up, because a part of the process may hang forever. All acknowledged
+            // writes are already on disk.
+            std::process::exit(EXIT_FORCED.into());
+        }
+    }
+}
+
+/// Shuts down the node, and then the servers. Until then, the servers answer the requests in progress.
+async fn shut_down(node: &impl Served, servers: &[ServerHandle]) -> ShutdownOutcome {
+    let outcome = node.shutdown().await;
+    if outcome != ShutdownOutcome::Clean {
+        return outcome;
+    }
+    let stopped = async {
+        for server in servers {
+            server.stop(true).await;
+        }
+    };
+    match timeout(SERVERS_TIMEOUT, stopped).await {
+        Ok(()) => ShutdownOutcome::Clean,
+        Err(_) => {
+            let reason = format!("HTTP requests are still in progress after {SERVERS_TIMEOUT:?}");
+            ShutdownOutcome::TimedOut { reason }
+        }
+    }
+}
