@@ -1,45 +1,13 @@
 //! Finds out at which addresses the members serve clients. The member list has only their peer addresses.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use raft_actor::{status::Status, types::NodeId};
 use raft_actor_client::NodeStatus;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{Admin, peers::Question};
-
-/// Where a node serves clients.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum ClientAddress {
-    /// Clients and other nodes use the same port.
-    SameAsPeer,
-    /// At this `host:port`. An unspecified host, such as `0.0.0.0`, stands for the host of the peer address.
-    At(String),
-}
-
-impl ClientAddress {
-    fn resolve(&self, peer: &str) -> String {
-        let ClientAddress::At(address) = self else { return peer.to_owned() };
-        match (address.parse::<SocketAddr>(), peer.rsplit_once(':')) {
-            (Ok(bound), Some((host, _))) if bound.ip().is_unspecified() => format!("{host}:{}", bound.port()),
-            _ => address.clone(),
-        }
-    }
-}
-
-/// The result of the latest round of requests.
-#[derive(Default)]
-pub(crate) struct Reported {
-    began: Option<Instant>,
-    peers: BTreeMap<NodeId, String>,
-    clients: BTreeMap<NodeId, String>,
-    /// When this node last asked for its own peer address, and the response.
-    own: (Option<Instant>, Option<String>),
-}
+use crate::{Admin, ClientAddress, rpc::Question};
 
 impl Admin {
     /// Sets what this node reports to [`Admin::client_addresses`]. Only the first call has an effect.
@@ -87,17 +55,5 @@ impl Admin {
             (last.began, last.peers, last.clients) = (began, peers.clone(), clients);
         }
         last.clients.clone()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_listens_on_all_interfaces_has_the_host_of_its_peer_address() {
-        for (bound, expected) in [("0.0.0.0:1", "db:1"), ("[::]:1", "db:1"), ("10.0.0.1:1", "10.0.0.1:1")] {
-            assert_eq!(ClientAddress::At(bound.to_owned()).resolve("db:2"), expected);
-        }
     }
 }

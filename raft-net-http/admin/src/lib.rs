@@ -1,26 +1,13 @@
 #![doc = include_str!("../README.md")]
 
-mod alarms;
 mod answer;
-mod backup;
 mod client_addresses;
-mod cluster;
-mod events;
-mod faults;
-mod groups;
-mod health;
-mod history;
-mod leadership;
-mod local;
-mod members;
-pub mod metrics;
-mod page;
-mod peers;
-mod process;
-mod snapshots;
+mod responder;
+mod routes;
+mod rpc;
+mod state;
 mod survey;
 mod target;
-mod words;
 
 use std::sync::Arc;
 
@@ -29,32 +16,27 @@ use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine, s
 use raft_net_http::{Endpoint, RequestGuard};
 use tokio::sync::Semaphore;
 
-pub use self::client_addresses::ClientAddress;
 use self::{
-    backup::{BACKUPS_MAX, LastBackup},
-    events::LISTENERS_MAX,
-    health::Readiness,
-    process::{Nodes, Process},
+    responder::responder,
+    routes::{
+        backup::{self, BACKUPS_MAX},
+        cluster,
+        events::{self, LISTENERS_MAX},
+        faults, groups, health, leadership, members, page, snapshots,
+    },
+    state::{
+        process::{Nodes, Process},
+        readiness::Readiness,
+        shared::{LastBackup, Shared},
+    },
 };
+pub use self::{routes::metrics, state::client_address::ClientAddress};
 
 /// The routes that observe and control a node and its cluster. See the [first page](crate) for a list.
 #[derive(Clone)]
 pub struct Admin {
     shared: web::Data<Shared>,
     guard: RequestGuard,
-}
-
-/// The data that all routes share.
-struct Shared {
-    process: Arc<Process>,
-    endpoint: Endpoint,
-    /// Limits the number of clients that receive events.
-    listeners: Arc<Semaphore>,
-    readiness: Readiness,
-    /// Limits the number of backups that are sent at the same time.
-    backups: Arc<Semaphore>,
-    last_backup: LastBackup,
-    client_addresses: tokio::sync::Mutex<client_addresses::Reported>,
 }
 
 impl Admin {
@@ -76,7 +58,7 @@ impl Admin {
 
     fn for_nodes(nodes: Nodes, endpoint: &Endpoint) -> Admin {
         let process = Arc::new(Process::new(nodes, endpoint));
-        endpoint.respond_with(peers::responder(process.clone()));
+        endpoint.respond_with(responder(process.clone()));
         let shared = Shared {
             process,
             endpoint: endpoint.clone(),

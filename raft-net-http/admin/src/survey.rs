@@ -9,7 +9,8 @@ use raft_actor::{
     types::{GroupId, LogId, NodeId},
 };
 use raft_actor_client::{
-    Cluster, HealthReport, NodeStatus,
+    ApiError, Cluster, HealthReport, NodeStatus,
+    error::ErrorKind,
     groups::{Overview, Statuses},
     status::Members,
 };
@@ -17,8 +18,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    Shared,
-    peers::{self, Question},
+    rpc::{self, Question},
+    state::shared::Shared,
 };
 
 /// How long to wait for the status of another node.
@@ -145,6 +146,17 @@ impl Shared {
         }
     }
 
+    /// Asks all known nodes for the status of their groups. If these groups have further members, asks them
+    /// too.
+    pub(crate) async fn overview(&self) -> Overview {
+        self.survey(None).await.overview().state
+    }
+
+    /// Returns the state of a group, whichever nodes run it.
+    pub(crate) async fn find(&self, group: GroupId) -> Result<Cluster, ApiError> {
+        Ok(self.survey(Some(group)).await.cluster(None).ok_or_else(|| not_running(group))?.state)
+    }
+
     async fn ask_all(&self, only: Option<GroupId>) -> Survey {
         let (id, mut survey) = (self.process.id(), Survey::default());
         let mut own = self.process.evidence().await;
@@ -190,7 +202,7 @@ impl Shared {
         address: &str,
         question: Question,
     ) -> Option<T> {
-        timeout(STATUS_TIMEOUT, peers::ask(self, node, address, question, STATUS_TIMEOUT)).await.ok()?.ok()
+        timeout(STATUS_TIMEOUT, rpc::ask(self, node, address, question, STATUS_TIMEOUT)).await.ok()?.ok()
     }
 
     async fn ask_one(
@@ -199,19 +211,26 @@ impl Shared {
         address: &str,
         group: Option<GroupId>,
     ) -> Result<(BTreeMap<GroupId, NodeStatus>, Evidence), String> {
-        let opened = peers::open(self, node, address, Question::Groups.about(group)).await;
+        let opened = rpc::open(self, node, address, Question::Groups.about(group)).await;
         let mut answers = opened.map_err(|error| error.to_string())?;
         let mut statuses: BTreeMap<GroupId, NodeStatus> =
-            peers::parse(node, answers.next().await).map_err(|error| error.message)?;
+            rpc::parse(node, answers.next().await).map_err(|error| error.message)?;
         // Release 9cbe1214 sends all its groups, and no evidence.
         statuses.retain(|id, _| group.is_none_or(|group| group == *id));
         let mut evidence = Evidence::default();
         match answers.next().await {
             None => evidence.groups.extend(statuses.iter().map(|(id, status)| (*id, status.into()))),
-            answer => evidence = peers::parse(node, answer).map_err(|error| error.message)?,
+            answer => evidence = rpc::parse(node, answer).map_err(|error| error.message)?,
         }
         Ok((statuses, evidence))
     }
+}
+
+pub(crate) fn not_running(group: GroupId) -> ApiError {
+    let message = format!(
+        "none of the nodes that respond runs group {group}; check the number, and run `raftctl health`"
+    );
+    ApiError::new(ErrorKind::Conflict, message)
 }
 
 /// Removes all other groups from the evidence.

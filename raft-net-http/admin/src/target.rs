@@ -1,12 +1,23 @@
 //! The Raft group that a request is about.
 
-use std::future::{Ready, ready};
+use std::{
+    future::{Ready, ready},
+    time::Duration,
+};
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, web};
-use raft_actor::types::GroupId;
-use raft_actor_client::{ApiError, NodeStatus, error::ErrorKind, requests::GROUP_HEADER};
+use raft_actor::types::{GroupId, NodeId};
+use raft_actor_client::{
+    ApiError, Cluster, NodeStatus, error::ErrorKind, requests::GROUP_HEADER, status::Members,
+};
+use serde::de::DeserializeOwned;
 
-use crate::{Shared, answer::Failure, local::LocalNode};
+use crate::{
+    answer::Failure,
+    rpc::{self, Question},
+    state::{local::LocalNode, shared::Shared},
+    survey::{Judged, not_running},
+};
 
 /// The group that a request names, if any. This node may not run it.
 #[derive(Clone)]
@@ -56,5 +67,28 @@ impl Target {
             let message = format!("group {group} has failed on all nodes that respond; see their logs");
             ApiError::new(ErrorKind::Unavailable, message)
         })
+    }
+
+    /// Asks all other members for their status.
+    pub(crate) async fn judged(&self) -> Result<Judged<Cluster>, ApiError> {
+        let (group, asked) = match self.remote_group().await {
+            Some(group) => (group, None),
+            None => (self.local()?.node.group(), Some(self.shared.process.id())),
+        };
+        self.shared.survey(Some(group)).await.cluster(asked).ok_or_else(|| not_running(group))
+    }
+
+    /// Asks another member about this group, and waits for its only answer.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        peer: NodeId,
+        members: &Members,
+        question: Question,
+        at_most: Duration,
+    ) -> Result<T, ApiError> {
+        let address = members.addresses.get(&peer).ok_or_else(|| {
+            ApiError::new(ErrorKind::Invalid, format!("node {peer} is not a member of the cluster"))
+        })?;
+        rpc::ask(&self.shared, peer, address, question.about(self.group), at_most).await
     }
 }

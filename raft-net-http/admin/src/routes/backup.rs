@@ -2,9 +2,7 @@
 
 use std::{
     io::{self, Write},
-    sync::atomic::{AtomicU64, Ordering},
     thread,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use actix_web::{HttpResponse, web};
@@ -60,7 +58,7 @@ pub(crate) async fn save(
         match backup.write_to(shared.process.cluster_id, &mut Pieces(&pieces)) {
             Ok(()) => shared.last_backup.set_to_now(),
             Err(error) => {
-                tracing::warn!(%error, "a backup was not completed");
+                tracing::warn!(target: "raft_actor_admin::backup", %error, "a backup was not completed");
                 // This closes the connection. The client may have closed it already.
                 let _ = pieces.blocking_send(Err(error));
             }
@@ -85,20 +83,5 @@ impl Write for Pieces<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-/// When this node has last sent a complete backup, in seconds since 1970. 0 means never.
-#[derive(Default)]
-pub(crate) struct LastBackup(AtomicU64);
-
-impl LastBackup {
-    fn set_to_now(&self) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.0.store(now.as_secs(), Ordering::Relaxed);
-    }
-
-    pub(crate) fn seconds(&self) -> Option<u64> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0)
     }
 }

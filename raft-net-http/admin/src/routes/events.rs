@@ -7,12 +7,14 @@
 //! A comment every second keeps the connection alive. If a client reads nothing for some seconds, the stream
 //! ends.
 
+mod words;
+
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     convert::Infallible,
     pin::Pin,
     task::{Context, Poll},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use actix_web::{
@@ -23,26 +25,29 @@ use actix_web::{
 };
 use raft_actor::{
     events::{Event, EventKind},
-    types::{NodeId, Time},
+    types::NodeId,
 };
 use raft_actor_client::{
     ApiError, NodeStatus,
     error::ErrorKind,
     events::{ChangeEvent, StatusEvent},
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep, timeout, timeout_at},
 };
 
+use self::words::{Unreachable, Writes, narrate};
 use crate::{
     answer::{Failure, json},
-    local::LocalNode,
-    peers::{self, Question},
+    rpc::{self, Question, Selection},
+    state::{
+        clock::{Clock, now},
+        local::LocalNode,
+    },
     target::Target,
-    words::{Unreachable, Writes, narrate},
 };
 
 /// How many events are queued per client. Further events are dropped and counted.
@@ -104,17 +109,6 @@ pub(crate) async fn listen(
     // A proxy must neither store nor delay events.
     response.insert_header(("cache-control", "no-cache")).insert_header(("x-accel-buffering", "no"));
     Ok(response.body(Body(body)))
-}
-
-/// The events that a client wants, besides the changes.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Selection {
-    /// The current status, 10 times per second.
-    pub(crate) statuses: bool,
-    /// Everything else that the dashboard needs: earlier events, nodes that can't be reached, and how long
-    /// writes take.
-    #[serde(default)]
-    pub(crate) details: bool,
 }
 
 /// Sends the events of all nodes.
@@ -204,7 +198,7 @@ async fn forward(
     pieces: mpsc::Sender<String>,
 ) {
     let question = Question::Events(selection).about(target.group);
-    let mut answers = match peers::open(&target.shared, peer, &address, question).await {
+    let mut answers = match rpc::open(&target.shared, peer, &address, question).await {
         Ok(answers) => answers,
         Err(error) if selection.details => {
             let unreachable = Unreachable { node: peer, error: error.to_string() };
@@ -253,27 +247,6 @@ impl Format<'_> {
 
 fn change_piece(event: &ChangeEvent) -> String {
     format!("event: change\ndata: {}\n\n", json(event))
-}
-
-/// Converts the times of events.
-#[derive(Default)]
-pub(crate) struct Clock {
-    /// The time of the first event, on the clock of the node's runtime and in milliseconds since 1970.
-    began: Option<(Time, u64)>,
-}
-
-impl Clock {
-    /// Returns the time of a new event in milliseconds since 1970.
-    pub(crate) fn unix(&mut self, time: Time) -> u64 {
-        let (began, at) = *self.began.get_or_insert((time, now()));
-        at + u64::try_from(time.since(began).as_millis()).unwrap_or_default()
-    }
-}
-
-/// Returns the current time in milliseconds since 1970.
-fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A response body that ends when its senders are dropped.

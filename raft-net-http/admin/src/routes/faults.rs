@@ -12,7 +12,7 @@ use raft_actor_client::{
 
 use crate::{
     answer::{Answer, parse},
-    peers::Question,
+    rpc::Question,
     target::Target,
 };
 

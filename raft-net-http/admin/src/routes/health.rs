@@ -1,24 +1,8 @@
 //! Health checks for load balancers and orchestrators.
 
-use std::time::Duration;
-
 use actix_web::{HttpResponse, web};
-use futures_util::future::try_join_all;
-use raft_actor::{
-    status::{Health, Impact},
-    types::GroupId,
-};
-use tokio::{
-    sync::Mutex,
-    time::{Instant, timeout},
-};
 
-use crate::{Shared, process::Process};
-
-/// How long a linearizable read may take.
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long all callers share one result.
-const SHARED_FOR: Duration = Duration::from_millis(500);
+use crate::state::{readiness::with_group, shared::Shared};
 
 /// Reports whether the process works. If not, a restart can help. So this does not depend on the leader, the
 /// disk or the other nodes.
@@ -36,77 +20,5 @@ pub(crate) async fn readyz(shared: web::Data<Shared>) -> HttpResponse {
     match shared.readiness.check(&shared.process).await {
         Ok(()) => HttpResponse::Ok().body("ok\n"),
         Err(reason) => HttpResponse::ServiceUnavailable().body(format!("not ready: {reason}\n")),
-    }
-}
-
-/// The result of the last check, and when it began.
-#[derive(Default)]
-pub(crate) struct Readiness(Mutex<Option<(Instant, Result<(), String>)>>);
-
-impl Readiness {
-    /// Returns a recent result of [`read_all`].
-    async fn check(&self, process: &Process) -> Result<(), String> {
-        let mut last = self.0.lock().await;
-        if let Some((began, result)) = &*last
-            && began.elapsed() < SHARED_FOR
-        {
-            return result.clone();
-        }
-        let began = Instant::now();
-        let result = read_all(process).await;
-        *last = Some((began, result.clone()));
-        result
-    }
-}
-
-/// Returns an error unless the health model sees no obstacle on this node, and the node can serve a
-/// linearizable read in each of its groups. Problems of other nodes and warnings don't count, because they
-/// would take all nodes out of service together.
-async fn read_all(process: &Process) -> Result<(), String> {
-    let (id, evidence) = (process.id(), process.evidence().await);
-    let health = Health::of(&[(id, evidence.clone())].into());
-    // This route is public, so it leaves the details to one that needs a role.
-    let see_more = |problem: &str| format!("{problem}; run `raftctl health`");
-    if let Some((group, cause)) = health.obstacles(id).next() {
-        return Err(with_group(process, group, see_more(cause.name())));
-    }
-    if let Some(alarm) = health.alarms.keys().find(|alarm| alarm.impact == Impact::NoService) {
-        return Err(see_more(&alarm.name));
-    }
-    if health.lacks_map {
-        return Err(see_more("this node has not read the shard map yet"));
-    }
-    let assigned = evidence.layout.unwrap_or_default().members;
-    let mut nodes = process.statuses().await;
-    // A node can serve its other groups while it waits to be added to one, or after it has left one.
-    nodes.retain(|(node, status)| {
-        let is_assigned = assigned.get(&node.group()).is_some_and(|members| members.contains(&id));
-        process.groups().is_none()
-            || is_assigned
-            || status.failure.is_some()
-            || status.membership.contains(id)
-    });
-    if nodes.is_empty() {
-        return Err("this node is not a member of any group".to_owned());
-    }
-    nodes.retain(|(_, status)| !status.membership.is_witness(status.id));
-    if nodes.is_empty() {
-        return Err("this node is a witness: it votes, but serves no clients".to_owned());
-    }
-    let reads = nodes.iter().map(async |(node, _)| {
-        let read = match timeout(READ_TIMEOUT, node.catch_up()).await {
-            Ok(read) => read.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("a read has no answer after {READ_TIMEOUT:?}")),
-        };
-        read.map_err(|reason| with_group(process, node.group(), reason))
-    });
-    try_join_all(reads).await.map(drop)
-}
-
-/// Adds the group to a reason, if the program has several groups.
-fn with_group(process: &Process, group: GroupId, reason: String) -> String {
-    match process.groups() {
-        Some(_) => format!("group {group}: {reason}"),
-        None => reason,
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     answer::{Answer, parse},
-    peers::Question,
+    rpc::Question,
     target::Target,
 };
 

@@ -10,7 +10,7 @@ use raft_actor_client::{ApiError, Cluster, changes::MembersChange, error::ErrorK
 
 use crate::{
     answer::{Answer, Failure, change_error, parse},
-    peers::Question,
+    rpc::Question,
     survey::Judged,
     target::Target,
 };

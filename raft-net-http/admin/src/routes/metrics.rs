@@ -23,7 +23,7 @@ use raft_actor::{
 };
 use raft_net_http::ResourceLevels;
 
-use crate::Shared;
+use crate::state::shared::Shared;
 
 pub(crate) async fn metrics(shared: web::Data<Shared>, app: Option<web::Data<AppMetrics>>) -> HttpResponse {
     let (survey, levels) = tokio::join!(shared.survey(None), shared.process.alarms.levels());

@@ -6,7 +6,7 @@ use actix_web::web;
 use futures_util::future::join_all;
 use raft_actor_client::{NodeStatus, changes::SnapshotsTaken};
 
-use crate::{answer::Answer, peers::Question, target::Target};
+use crate::{answer::Answer, rpc::Question, target::Target};
 
 /// How long the other nodes may take. A large state takes minutes.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);

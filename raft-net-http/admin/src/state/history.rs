@@ -12,7 +12,7 @@ use actix_web::rt;
 use raft_actor::{events::EventKind, node::AnyNode};
 use raft_actor_client::{events::ChangeEvent, story::is_notable};
 
-use crate::events::Clock;
+use super::clock::Clock;
 
 /// How many events a node keeps.
 const EVENTS_MAX: usize = 256;

@@ -8,10 +8,8 @@ use raft_actor::{
 };
 use raft_actor_client::{ApiError, NodeStatus, changes::SnapshotTaken};
 
-use crate::{
-    answer::{snapshot_error, transfer_error},
-    history::History,
-};
+use super::history::History;
+use crate::answer::{snapshot_error, transfer_error};
 
 /// This node, without the rest of the cluster.
 pub(crate) struct LocalNode {

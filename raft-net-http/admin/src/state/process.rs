@@ -17,7 +17,7 @@ use raft_actor_client::{ApiError, NodeStatus, error::ErrorKind, requests::GROUP_
 use raft_net_http::Endpoint;
 use tokio::time::sleep;
 
-use crate::{alarms::Alarms, history::History, local::LocalNode};
+use super::{alarms::Alarms, history::History, local::LocalNode};
 
 /// How often to look for new groups, to record their events.
 const DISCOVER_EVERY: Duration = Duration::from_secs(1);

@@ -25,7 +25,11 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{Shared, answer::json, faults, process::Process};
+use crate::{
+    answer::json,
+    routes::faults,
+    state::{process::Process, shared::Shared},
+};
 
 /// A node that has sent no status for this long does not respond.
 const SILENT_AFTER: Duration = Duration::from_secs(1);

@@ -1,0 +1,13 @@
+//! The handlers, one file per route. [`Admin::routes`](crate::Admin::routes) mounts them.
+
+pub(crate) mod backup;
+pub(crate) mod cluster;
+pub(crate) mod events;
+pub(crate) mod faults;
+pub(crate) mod groups;
+pub(crate) mod health;
+pub(crate) mod leadership;
+pub(crate) mod members;
+pub mod metrics;
+pub(crate) mod page;
+pub(crate) mod snapshots;

@@ -1,0 +1,10 @@
+//! The state of this process. Nothing here sends an RPC.
+
+mod alarms;
+pub(crate) mod client_address;
+pub(crate) mod clock;
+mod history;
+pub(crate) mod local;
+pub(crate) mod process;
+pub(crate) mod readiness;
+pub(crate) mod shared;

@@ -1,0 +1,42 @@
+//! The state behind the routes.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use raft_net_http::Endpoint;
+use tokio::sync::Semaphore;
+
+use super::{client_address::Reported, process::Process, readiness::Readiness};
+
+/// The data that all routes share.
+pub(crate) struct Shared {
+    pub(crate) process: Arc<Process>,
+    pub(crate) endpoint: Endpoint,
+    /// Limits the number of clients that receive events.
+    pub(crate) listeners: Arc<Semaphore>,
+    pub(crate) readiness: Readiness,
+    /// Limits the number of backups that are sent at the same time.
+    pub(crate) backups: Arc<Semaphore>,
+    pub(crate) last_backup: LastBackup,
+    pub(crate) client_addresses: tokio::sync::Mutex<Reported>,
+}
+
+/// When this node has last sent a complete backup, in seconds since 1970. 0 means never.
+#[derive(Default)]
+pub(crate) struct LastBackup(AtomicU64);
+
+impl LastBackup {
+    pub(crate) fn set_to_now(&self) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.0.store(now.as_secs(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn seconds(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0)
+    }
+}
