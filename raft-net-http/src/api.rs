@@ -1,8 +1,8 @@
 //! The routes with which clients in other processes use the state machine.
 //!
 //! [`Api`] works for every state machine that implements [`Queries`] and is wrapped in [`Sessions`].
-//! [`raft_actor_client::requests`] describes the requests. `raft_actor_client::connect` returns a client for
-//! them, and `curl` can send them, too. [`ShardApi`] has the same routes for a sharded application.
+//! [`raft_actor_protocol::requests`] describes the requests. `raft_actor_client::connect` returns a client
+//! for them, and `curl` can send them, too. [`ShardApi`] has the same routes for a sharded application.
 
 mod format;
 mod session;
@@ -23,7 +23,7 @@ use raft_actor::{
     state_machine::{BatchStateMachine, Queries, check_command},
     types::{ClusterId, GroupId, NodeId},
 };
-use raft_actor_client::{
+use raft_actor_protocol::{
     ApiError,
     error::{Done, ErrorKind},
     requests::{

@@ -5,7 +5,7 @@ use raft_actor::{
     error::SnapshotError,
     membership::{ChangeError, TransferError},
 };
-use raft_actor_client::error::{ApiError, Done, ErrorKind};
+use raft_actor_protocol::error::{ApiError, Done, ErrorKind};
 pub(crate) use raft_net_http::api::Failure;
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use raft_actor::{status::Status, types::NodeId};
-use raft_actor_client::NodeStatus;
+use raft_actor_protocol::NodeStatus;
 use tokio::time::Instant;
 
 use crate::{Admin, ClientAddress, rpc::Question};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actix_web::rt;
 use raft_actor::types::GroupId;
-use raft_actor_client::{ApiError, error::ErrorKind};
+use raft_actor_protocol::{ApiError, error::ErrorKind};
 use tokio::sync::mpsc;
 
 use crate::{

@@ -6,7 +6,7 @@ use raft_actor::{
     transport::TransportError,
     types::{GroupId, NodeId},
 };
-use raft_actor_client::{
+use raft_actor_protocol::{
     ApiError,
     changes::{FaultKind, MembersChange},
     error::ErrorKind,
@@ -21,11 +21,11 @@ use crate::{answer::json, state::shared::Shared};
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
-    /// The answer is a [`NodeStatus`](raft_actor_client::NodeStatus).
+    /// The answer is a [`NodeStatus`](raft_actor_protocol::NodeStatus).
     Status,
     /// Asks the leader to transfer its leadership.
     TransferLeadership { to: Option<NodeId> },
-    /// The answer is a [`SnapshotTaken`](raft_actor_client::changes::SnapshotTaken).
+    /// The answer is a [`SnapshotTaken`](raft_actor_protocol::changes::SnapshotTaken).
     TakeSnapshot,
     /// The answer is an optional [`ClientAddress`](crate::ClientAddress).
     ClientAddress,
@@ -33,7 +33,7 @@ pub(crate) enum Question {
     Fault(FaultKind),
     /// The answers are server-sent events.
     Events(Selection),
-    /// The answer contains the new [`Members`](raft_actor_client::status::Members).
+    /// The answer contains the new [`Members`](raft_actor_protocol::status::Members).
     ChangeMembers(Box<MembersChange>),
     /// The answer contains the status of each group that the node runs. A second answer contains its
     /// [`Evidence`](raft_actor::status::Evidence). Release 9cbe1214 neither sends nor reads that one.

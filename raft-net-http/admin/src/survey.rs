@@ -8,7 +8,7 @@ use raft_actor::{
     status::{Cause, Evidence, Health, Status},
     types::{GroupId, LogId, NodeId},
 };
-use raft_actor_client::{
+use raft_actor_protocol::{
     ApiError, Cluster, HealthReport, NodeStatus,
     error::ErrorKind,
     groups::{Overview, Statuses},

@@ -7,7 +7,7 @@ use std::{
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, web};
 use raft_actor::types::{GroupId, NodeId};
-use raft_actor_client::{
+use raft_actor_protocol::{
     ApiError, Cluster, NodeStatus, error::ErrorKind, requests::GROUP_HEADER, status::Members,
 };
 use serde::de::DeserializeOwned;

@@ -1,7 +1,7 @@
 //! The formats of requests and answers: JSON for people, and postcard for programs.
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode};
-use raft_actor_client::{
+use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
     requests::{JSON, POSTCARD},

@@ -4,7 +4,7 @@ use std::{fmt::Display, str::FromStr};
 
 use actix_web::http::header::HeaderMap;
 use raft_actor::sessions::{SessionCommand, SessionId, SessionLimits};
-use raft_actor_client::requests::{LOWEST_AWAITED_HEADER, SEQUENCE_HEADER, SESSION_HEADER};
+use raft_actor_protocol::requests::{LOWEST_AWAITED_HEADER, SEQUENCE_HEADER, SESSION_HEADER};
 
 /// The session of a write, if its headers name one.
 #[derive(Clone, Copy, Debug)]

@@ -11,7 +11,7 @@ use raft_actor::{
     sessions::SessionCommand,
     shards::{MapError, shard_of_command, shard_of_query},
 };
-use raft_actor_client::{
+use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
     requests::{

@@ -2,7 +2,7 @@
 
 use actix_web::dev::RequestHead;
 use raft_actor::types::{ClusterId, NodeId};
-use raft_actor_client::{
+use raft_actor_protocol::{
     certificates::{CallerRole, node_name},
     error::ErrorKind,
 };

@@ -15,7 +15,7 @@ use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
-use raft_actor_client::certificates::{CERTIFICATE_FILE, Certificates, CredentialError, node_name};
+use raft_actor_protocol::certificates::{CERTIFICATE_FILE, Certificates, CredentialError, node_name};
 use rustls::{
     CertificateError as Invalid, ClientConfig, ServerConfig,
     client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
@@ -69,7 +69,7 @@ struct Current {
 
 impl Tls {
     /// Reads the certificates of a node from a folder that `raftctl certs new` has written, or that contains
-    /// [the same files](raft_actor_client::certificates).
+    /// [the same files](raft_actor_protocol::certificates).
     ///
     /// # Errors
     ///

@@ -9,7 +9,7 @@ use std::{
 };
 
 use actix_web::{dev::RequestHead, http::header::AUTHORIZATION};
-use raft_actor_client::{
+use raft_actor_protocol::{
     certificates::{CallerRole, CredentialError},
     tokens::KnownTokens,
 };

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use actix_web::{HttpResponse, ResponseError, http::StatusCode};
-use raft_actor_client::{ApiError, requests::JSON};
+use raft_actor_protocol::{ApiError, requests::JSON};
 
 /// An error that a route returns as JSON.
 #[derive(Debug)]

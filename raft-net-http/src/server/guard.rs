@@ -39,7 +39,7 @@ use actix_web::{
     },
     rt::time::sleep,
 };
-use raft_actor_client::{ApiError, CallerRole, error::ErrorKind};
+use raft_actor_protocol::{ApiError, CallerRole, error::ErrorKind};
 
 use self::{
     body::{Body, Budget},

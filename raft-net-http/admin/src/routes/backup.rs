@@ -8,7 +8,7 @@ use std::{
 use actix_web::{HttpResponse, web};
 use futures_util::stream::unfold;
 use raft_actor::node::Consistency;
-use raft_actor_client::{ApiError, error::ErrorKind};
+use raft_actor_protocol::{ApiError, error::ErrorKind};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 

@@ -1,7 +1,7 @@
 //! `GET /raft/v1/cluster` and `GET /raft/v1/status`: the state of the cluster, and of this node.
 
 use actix_web::web;
-use raft_actor_client::{Cluster, NodeStatus};
+use raft_actor_protocol::{Cluster, NodeStatus};
 
 use crate::{answer::Answer, survey::Judged, target::Target};
 

@@ -27,7 +27,7 @@ use raft_actor::{
     events::{Event, EventKind},
     types::NodeId,
 };
-use raft_actor_client::{
+use raft_actor_protocol::{
     ApiError, NodeStatus,
     error::ErrorKind,
     events::{ChangeEvent, StatusEvent},

@@ -4,7 +4,7 @@
 use std::{env, process::Command, thread, time::Duration};
 
 use actix_web::web::{self, Bytes};
-use raft_actor_client::{
+use raft_actor_protocol::{
     ApiError,
     changes::{Fault, FaultKind},
     error::ErrorKind,

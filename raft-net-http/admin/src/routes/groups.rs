@@ -1,7 +1,7 @@
 //! `GET /raft/v1/groups`: the state of all Raft groups on all nodes.
 
 use actix_web::web;
-use raft_actor_client::groups::Overview;
+use raft_actor_protocol::groups::Overview;
 
 use crate::{state::shared::Shared, survey::Judged};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix_web::web::{self, Bytes};
 use raft_actor::types::NodeId;
-use raft_actor_client::changes::{LeaderChange, LeaderChanged};
+use raft_actor_protocol::changes::{LeaderChange, LeaderChanged};
 use tokio::time::{Instant, sleep};
 
 use crate::{

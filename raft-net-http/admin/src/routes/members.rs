@@ -6,7 +6,7 @@ use actix_web::web::{self, Bytes};
 use raft_actor::{
     membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, status::Cause, types::NodeId,
 };
-use raft_actor_client::{ApiError, Cluster, changes::MembersChange, error::ErrorKind, status::Members};
+use raft_actor_protocol::{ApiError, Cluster, changes::MembersChange, error::ErrorKind, status::Members};
 
 use crate::{
     answer::{Answer, Failure, change_error, parse},

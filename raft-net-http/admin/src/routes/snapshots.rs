@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use actix_web::web;
 use futures_util::future::join_all;
-use raft_actor_client::{NodeStatus, changes::SnapshotsTaken};
+use raft_actor_protocol::{NodeStatus, changes::SnapshotsTaken};
 
 use crate::{answer::Answer, rpc::Question, target::Target};
 

@@ -6,7 +6,7 @@ use raft_actor::{
     node::AnyNode,
     types::{ClusterId, NodeId},
 };
-use raft_actor_client::{ApiError, NodeStatus, changes::SnapshotTaken};
+use raft_actor_protocol::{ApiError, NodeStatus, changes::SnapshotTaken};
 
 use super::history::History;
 use crate::answer::{snapshot_error, transfer_error};

@@ -13,7 +13,7 @@ use raft_actor::{
     status::{Evidence, Status},
     types::{ClusterId, GroupId, NodeId},
 };
-use raft_actor_client::{ApiError, NodeStatus, error::ErrorKind, requests::GROUP_HEADER};
+use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind, requests::GROUP_HEADER};
 use raft_net_http::Endpoint;
 use tokio::time::sleep;
 

@@ -7,7 +7,7 @@ use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
-use raft_actor_client::certificates::CredentialError;
+use raft_actor_protocol::certificates::CredentialError;
 
 use crate::common::stream::{Connection, CountingStream};
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_actor_client::certificates::Certificates;
+use raft_actor_protocol::certificates::Certificates;
 use rustls::{
     CertificateError,
     pki_types::{CertificateDer, UnixTime},

@@ -11,7 +11,7 @@ use raft_actor::{
     status::GroupHealth,
     types::{ClusterId, GroupId, NodeId},
 };
-use raft_actor_client::{
+use raft_actor_protocol::{
     Cluster, NodeStatus,
     cluster::NodeReport,
     events::{ChangeEvent, StatusEvent},
