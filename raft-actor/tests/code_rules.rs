@@ -1,5 +1,9 @@
 //! Checks the rules in CONTRIBUTING.md that the compiler and clippy cannot check.
 
+mod cycles;
+mod http_layers;
+mod imports;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
