@@ -1,29 +1,31 @@
 //! Every message that an actor can receive. So this page shows how the actors work together.
 
+mod read;
+mod waiter;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{
-    forwarding::ChangeResult,
-    reads::{Condition, Read},
-    scrub::Scrubbed,
-    writes::{EntryWaiter, Waiter},
+pub use self::read::Consistency;
+pub(crate) use self::{
+    read::{Condition, Read},
+    waiter::{EntryWaiter, ReceivedWrite, Waiter, WriteResult},
 };
 use crate::{
     core::{Input, LogReader},
     entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
     error::SnapshotError,
     events::Subscriber,
-    membership::{MembershipChange, TransferError},
+    membership::{ChangeError, MembershipChange, TransferError},
     message::{Envelope, Message},
     meters::Meters,
     runtime::{Watch, mailbox::Addr},
     state_machine::BatchStateMachine,
     status::Status,
     storage::Findings,
-    types::{LogId, LogIndex, NodeId, SenderIdentity, Term},
+    types::{LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
 };
 
 /// The consensus actor runs the core, and keeps track of the clients that wait for something.
@@ -72,6 +74,8 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
     Deliver(Vec<Envelope>),
 
     // From the other actors:
+    /// The deadline of the election timer has passed. The core may have postponed its own deadline since.
+    ElectionTimeout,
     /// See `Input::Flushed`.
     Flushed {
         sequence: u64,
@@ -111,6 +115,15 @@ impl<S: BatchStateMachine> From<Input> for ToConsensus<S> {
     fn from(input: Input) -> ToConsensus<S> {
         ToConsensus::Input(Box::new(input))
     }
+}
+
+/// The election timer waits for the election deadline. It reports `ElectionTimeout`.
+pub(crate) enum ToElectionTimer {
+    /// Fire once at this time, instead of the previous one.
+    Arm {
+        deadline: Time,
+    },
+    Stop,
 }
 
 /// The log store writes and reads the log. It reports `Flushed`, `Input::LogRead` and `Input::Purged`.
@@ -206,4 +219,13 @@ pub(crate) enum ToReplicator {
     ChangeIdentity(SenderIdentity),
     /// Send the remaining messages and stop.
     Stop,
+}
+
+/// The result of a membership change: the log ID of the new member list, or an error.
+pub(crate) type ChangeResult = Result<LogId, ChangeError>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scrubbed {
+    Log,
+    Snapshots,
 }

@@ -1,0 +1,208 @@
+//! The other nodes: the connections to them, and which of them this node accepts.
+//!
+//! There is one replicator per peer. It starts when a new member is in the log, moves with the address of the
+//! member, and stops after the member has been removed.
+//!
+//! A node that is new, or whose log is far behind, receives messages from nodes that are missing in its log.
+//! These nodes also send their addresses. The node connects to them when it has a reply to send.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use super::addresses::Addresses;
+use crate::{
+    actors::messages::ToReplicator,
+    core::Raft,
+    message::{AnnounceAddress, Message},
+    runtime::mailbox::Addr,
+    types::{NodeId, SenderIdentity},
+};
+
+/// Starts a replicator for a peer at an address.
+pub(crate) type StartReplicator = Box<dyn Fn(NodeId, String, SenderIdentity) -> Addr<ToReplicator> + Send>;
+
+pub(crate) struct Peers {
+    start_replicator: StartReplicator,
+    /// The identity that this node sends to its peers.
+    identity: SenderIdentity,
+    connected: BTreeMap<NodeId, Peer>,
+    addresses: Addresses,
+    expected: Arc<ExpectedPeers>,
+}
+
+struct Peer {
+    /// The addresses that the replicator knows.
+    candidates: Vec<String>,
+    replicator: Addr<ToReplicator>,
+    is_reachable: bool,
+}
+
+impl Peers {
+    /// `configured` contains the addresses that this node was started with.
+    pub(crate) fn new(
+        start_replicator: StartReplicator,
+        configured: BTreeMap<NodeId, String>,
+        expected: Arc<ExpectedPeers>,
+        raft: &Raft,
+    ) -> Peers {
+        let mut peers = Peers {
+            start_replicator,
+            identity: raft.identity(),
+            connected: BTreeMap::new(),
+            addresses: Addresses::new(configured),
+            expected,
+        };
+        peers.follow_members(raft);
+        peers
+    }
+
+    /// Opens, moves and closes connections, so that they match the peers of the core.
+    pub(crate) fn follow_members(&mut self, raft: &Raft) {
+        self.close_others(raft);
+        for (node, address) in self.addresses.follow_members(raft) {
+            if let Some(peer) = self.connected.get(&node) {
+                peer.replicator.send(ToReplicator::ChangeAddress(address));
+            }
+        }
+        if self.identity != raft.identity() {
+            self.identity = raft.identity();
+            for peer in self.connected.values() {
+                peer.replicator.send(ToReplicator::ChangeIdentity(self.identity));
+            }
+        }
+        for node in raft.peers().keys() {
+            self.update_candidates(*node);
+            // This also opens the connection, so that followers find each other before they need to.
+            self.announce_address(*node, raft);
+        }
+        self.update_expected(raft);
+    }
+
+    /// Closes the connections to nodes that are not peers of the core. A reply opens one again.
+    pub(crate) fn close_others(&mut self, raft: &Raft) {
+        for (_, peer) in self.connected.extract_if(.., |node, _| !raft.peers().contains_key(node)) {
+            peer.replicator.send(ToReplicator::Stop);
+        }
+    }
+
+    fn update_candidates(&mut self, node: NodeId) {
+        let candidates: Vec<String> = self.addresses.candidates(node);
+        if let Some(peer) = self.connected.get_mut(&node).filter(|peer| peer.candidates != candidates) {
+            peer.candidates.clone_from(&candidates);
+            peer.replicator.send(ToReplicator::ChangeCandidates(candidates));
+        }
+    }
+
+    /// Called when a connection has opened. The peer may have restarted, and forgotten where this node is.
+    pub(crate) fn connection_opened(&mut self, node: NodeId, address: String, raft: &Raft) {
+        if self.connected.contains_key(&node) {
+            self.set_reachable(node, true);
+            self.addresses.connected(node, address);
+            self.update_candidates(node);
+            self.announce_address(node, raft);
+        }
+    }
+
+    /// Called when only a rejected node with this id responds.
+    pub(crate) fn look_elsewhere(&mut self, node: NodeId) {
+        if let (Some(peer), Some(address)) = (self.connected.get(&node), self.addresses.rejected(node)) {
+            peer.replicator.send(ToReplicator::ChangeAddress(address));
+        }
+    }
+
+    /// Returns the addresses in use for this node and its peers.
+    pub(crate) fn addresses(&self, raft: &Raft) -> BTreeMap<NodeId, String> {
+        self.addresses.in_use(raft)
+    }
+
+    /// Records whether the connection to a peer works. Returns whether this has changed.
+    pub(crate) fn set_reachable(&mut self, node: NodeId, is_reachable: bool) -> bool {
+        let peer = self.connected.get_mut(&node);
+        peer.is_some_and(|peer| std::mem::replace(&mut peer.is_reachable, is_reachable) != is_reachable)
+    }
+
+    /// Returns the peers without a working connection.
+    pub(crate) fn unreachable(&self) -> BTreeSet<NodeId> {
+        self.connected.iter().filter(|(_, peer)| !peer.is_reachable).map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the replicator for a node, if its address is known.
+    pub(crate) fn replicator(&mut self, node: NodeId) -> Option<&Addr<ToReplicator>> {
+        if !self.connected.contains_key(&node) {
+            let address: String = self.addresses.candidates(node).into_iter().next()?;
+            let replicator = (self.start_replicator)(node, address, self.identity);
+            self.connected.insert(node, Peer { candidates: Vec::new(), replicator, is_reachable: true });
+            self.update_candidates(node);
+        }
+        self.connected.get(&node).map(|peer| &peer.replicator)
+    }
+
+    /// Returns the replicator for a node, if there is a working connection to it.
+    pub(crate) fn reachable(&mut self, node: NodeId) -> Option<&Addr<ToReplicator>> {
+        self.replicator(node)?;
+        self.connected.get(&node).filter(|peer| peer.is_reachable).map(|peer| &peer.replicator)
+    }
+
+    /// Sends a message that may get lost. If the queue of the replicator is full, the message is dropped.
+    pub(crate) fn send(&mut self, node: NodeId, message: Message) {
+        if let Some(replicator) = self.replicator(node) {
+            let _ = replicator.try_send(ToReplicator::Send(message));
+        }
+    }
+
+    /// Sends the addresses of this node to a peer. If the peer rejects this node, it replies with the reason.
+    pub(crate) fn announce_address(&mut self, peer: NodeId, raft: &Raft) {
+        // Older releases keep only the last one.
+        for address in self.addresses.own(raft).into_iter().rev() {
+            self.send(peer, Message::AnnounceAddress(AnnounceAddress { address }));
+        }
+    }
+
+    /// Called when a node has sent its address, even if this node rejects it: the reason must reach it.
+    pub(crate) fn address_announced(&mut self, node: NodeId, address: String, raft: &Raft) {
+        let is_reachable: Option<bool> = self.connected.get(&node).map(|peer| peer.is_reachable);
+        self.addresses.announced(node, address, is_reachable == Some(true));
+        self.update_candidates(node);
+        if is_reachable.is_none() && raft.is_empty() {
+            // A stranger may belong to the cluster that this node has forgotten.
+            self.announce_address(node, raft);
+        }
+    }
+
+    /// Updates the list of nodes from which this node accepts messages.
+    pub(crate) fn update_expected(&self, raft: &Raft) {
+        let has_leader = raft.leader().is_some() && !raft.membership().voters().is_empty();
+        let needs_strangers: bool = raft.is_main_group() && raft.may_be_second_cluster();
+        self.expected.set((has_leader && !needs_strangers).then(|| raft.peers().keys().copied().collect()));
+    }
+}
+
+impl Drop for Peers {
+    /// No replicator outlives the consensus actor, even if that actor panics.
+    fn drop(&mut self) {
+        for peer in self.connected.values() {
+            peer.replicator.send(ToReplicator::Stop);
+        }
+    }
+}
+
+/// The nodes from which this node expects messages. `None` if it accepts messages from any node.
+///
+/// While a node has a leader, it learns of new members from that leader, so it can reject all other nodes.
+/// Without a leader, it may be new, or may have missed a membership change, so it accepts messages from any
+/// node. So does a node that only a stranger can tell that it has formed a second cluster.
+#[derive(Default)]
+pub(crate) struct ExpectedPeers(Mutex<Option<BTreeSet<NodeId>>>);
+
+impl ExpectedPeers {
+    fn set(&self, expected: Option<BTreeSet<NodeId>>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = expected;
+    }
+
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
+        let expected = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        expected.as_ref().is_none_or(|expected| expected.contains(&node))
+    }
+}
