@@ -163,6 +163,12 @@ impl Groups {
         self.running.all()
     }
 
+    /// Returns the latest node of a group, even if it has stopped. Returns `None` if the group is not in
+    /// [`Groups::nodes`], or if its state machine is not `S`.
+    pub fn get<S: BatchStateMachine>(&self, group: GroupId) -> Option<Node<S>> {
+        self.running.get(group)
+    }
+
     /// Returns the status of each group that was started.
     pub async fn status(&self) -> BTreeMap<GroupId, Status> {
         let mut statuses = BTreeMap::new();

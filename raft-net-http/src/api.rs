@@ -8,7 +8,7 @@ mod format;
 mod session;
 mod shards;
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 
 use actix_web::{
     HttpRequest, HttpResponse, Resource,
@@ -16,7 +16,7 @@ use actix_web::{
     web::{self, Bytes},
 };
 use raft_actor::{
-    Consistency, ReadError, WriteError,
+    Consistency, Groups, ReadError, WriteError,
     error::SessionError,
     node::Node,
     sessions::{SessionCommand, SessionOutput, Sessions},
@@ -36,7 +36,7 @@ use serde::Serialize;
 use self::{format::Format, session::header};
 pub use self::{session::SessionHeaders, shards::ShardApi};
 pub use crate::common::failure::Failure;
-use crate::{Endpoint, RequestGuard};
+use crate::{Endpoint, RequestGuard, nodes::Nodes};
 
 /// The routes for clients; see the [module](self).
 pub struct Api<S: Queries> {
@@ -45,15 +45,15 @@ pub struct Api<S: Queries> {
 }
 
 struct Shared<S: Queries> {
-    groups: BTreeMap<GroupId, Node<Sessions<S>>>,
-    /// The group of requests that name none.
-    default_group: Option<GroupId>,
+    nodes: Nodes<Node<Sessions<S>>>,
     node_id: NodeId,
     cluster_id: ClusterId,
 }
 
 /// The body of a request. The error is known only when the handler runs, so that the answer can be JSON.
 type Body = Result<Bytes, actix_web::Error>;
+
+type Selected<'a, S> = Cow<'a, Node<Sessions<S>>>;
 
 type Answer = Result<HttpResponse, Failure>;
 
@@ -62,23 +62,24 @@ impl<S: Queries> Api<S> {
     ///
     /// The routes answer only requests from this machine. See [`Api::with_guard`].
     pub fn new(node: &Node<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
-        Api::with_default([node.clone()], Some(node.group()), endpoint)
+        Api::for_nodes(Nodes::Single(node.clone()), endpoint)
     }
 
-    /// Creates the routes of several Raft groups. Each request must name its group in the header
-    /// [`GROUP_HEADER`].
+    /// Creates the routes of every group whose state machine is `Sessions<S>`, including groups that start or
+    /// restart later. Each request must name its group in the header [`GROUP_HEADER`].
+    pub fn for_all_groups(groups: &Groups, endpoint: &Endpoint) -> Api<S> {
+        Api::for_nodes(Nodes::Groups(groups.clone()), endpoint)
+    }
+
+    /// Creates the routes of exactly these nodes. Each request must name its group in the header
+    /// [`GROUP_HEADER`]. If groups start or restart later, use [`Api::for_all_groups`].
     pub fn for_groups(groups: impl IntoIterator<Item = Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
-        Api::with_default(groups, None, endpoint)
+        let groups = groups.into_iter().map(|node| (node.group(), node)).collect();
+        Api::for_nodes(Nodes::Listed(endpoint.node, groups), endpoint)
     }
 
-    fn with_default(
-        groups: impl IntoIterator<Item = Node<Sessions<S>>>,
-        default_group: Option<GroupId>,
-        endpoint: &Endpoint,
-    ) -> Api<S> {
-        let groups = groups.into_iter().map(|node| (node.group(), node)).collect();
-        let shared =
-            Shared { groups, default_group, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
+    fn for_nodes(nodes: Nodes<Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
+        let shared = Shared { nodes, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
         Api { shared: web::Data::new(shared), guard: RequestGuard::local() }
     }
 
@@ -117,22 +118,10 @@ impl<S: Queries> Clone for Api<S> {
 impl<S: Queries> Shared<S> {
     /// Returns the format of a request, and the node of its group. Fails if the request is meant for another
     /// cluster.
-    fn check(&self, request: &HttpRequest) -> Result<(Format, &Node<Sessions<S>>), Failure> {
-        Ok((check(request, self.cluster_id, self.node_id)?, self.group(request)?))
-    }
-
-    fn group(&self, request: &HttpRequest) -> Result<&Node<Sessions<S>>, Failure> {
+    fn check(&self, request: &HttpRequest) -> Result<(Format, Selected<'_, S>), Failure> {
+        let format = check(request, self.cluster_id, self.node_id)?;
         let named = header(request.headers(), GROUP_HEADER).map_err(invalid)?.map(GroupId);
-        let Some(group) = named.or(self.default_group) else {
-            let message =
-                format!("this program has several Raft groups; name one in the header {GROUP_HEADER}");
-            return Err(invalid(message).into());
-        };
-        // The group may run on other nodes.
-        self.groups.get(&group).ok_or_else(|| {
-            let message = format!("node {} does not run group {group}; try another node", self.node_id);
-            ApiError::new(ErrorKind::Unavailable, message).into()
-        })
+        Ok((format, self.nodes.select(named)?))
     }
 }
 
@@ -163,7 +152,7 @@ fn invalid(message: impl Into<String>) -> ApiError {
 
 async fn write<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
     let (format, node) = shared.check(&request)?;
-    write_answer(format, &submit(node, &request, format.decode(body)?).await?)
+    write_answer(format, &submit(&node, &request, format.decode(body)?).await?)
 }
 
 async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {

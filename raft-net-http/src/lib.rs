@@ -36,6 +36,8 @@ pub mod wire;
 
 pub use api::{Api, ShardApi};
 pub use auth::{tls::Tls, tokens::Tokens};
+#[doc(hidden)]
+pub use nodes::Nodes;
 pub use peer::{
     endpoint::{self, Endpoint},
     handshake::{self, LINK_PATH},

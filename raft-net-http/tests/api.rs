@@ -159,6 +159,34 @@ async fn a_request_reaches_the_group_that_it_names() {
     groups.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_routes_follow_groups_that_start_restart_and_stop() {
+    let http = HttpTransport::new(CLUSTER, TWO);
+    let groups = Groups::new(TWO, [(TWO, "127.0.0.1:1")], http, TokioRuntime::current());
+    let api = Api::<Words>::for_all_groups(&groups, &Endpoint::new(CLUSTER, TWO, groups.inbox()));
+    let server = Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes());
+    let expect = |header: &str, status: &str, text: &str| {
+        let answer = post(&server, "write", &format!("{JSON}{header}"), r#"{"Add":"word"}"#);
+        assert!(parts(&answer).0 == status && parts(&answer).1.contains(text), "{answer}");
+    };
+    let (three, log) = ("raft-group: 3\r\n", MemoryLog::new());
+    expect(three, "503", "node 2 does not run group 3");
+    for count in ["1\n", "2\n"] {
+        let node = groups.node(GroupId(3), Sessions::new(Words::default())).storage(log.clone());
+        let node = node.start().await.unwrap();
+        expect(three, "200", count);
+        expect("", "400", "name one in the header raft-group");
+        node.shutdown().await;
+        expect(three, "503", r#""done":"no""#);
+    }
+    groups.remove(GroupId(3)).await.unwrap();
+    expect(three, "503", "node 2 does not run group 3");
+
+    groups.node(GroupId(4), Words::default()).storage(MemoryLog::new()).start().await.unwrap();
+    expect("raft-group: 4\r\n", "503", "with another state machine");
+    groups.shutdown().await;
+}
+
 #[tokio::test]
 async fn a_wrong_request_changes_nothing_and_the_answer_says_why() {
     let (node, server) = start(CLUSTER, RequestGuard::local()).await;

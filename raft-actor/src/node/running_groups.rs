@@ -29,7 +29,12 @@ pub(crate) trait Extension: Any + Send + Sync {
 }
 
 /// A running group, with the inbox for its messages.
-type Running = (Arc<dyn AnyNode>, Arc<dyn Inbox>);
+type Running = (Arc<dyn Downcast>, Arc<dyn Inbox>);
+
+/// A node whose type can be recovered.
+trait Downcast: AnyNode + Any {}
+
+impl<S: BatchStateMachine> Downcast for Node<S> {}
 
 /// The groups of this process. As an inbox, it passes each message to its group. A message to a group that
 /// does not run here is dropped, and never starts the group: the node would have forgotten its votes.
@@ -84,7 +89,16 @@ impl RunningGroups {
     /// Returns all groups that have started, including those that have stopped since.
     pub(crate) fn all(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        groups.iter().filter_map(|(group, running)| Some((*group, running.as_ref()?.0.clone()))).collect()
+        groups
+            .iter()
+            .filter_map(|(group, running)| Some((*group, running.as_ref()?.0.clone() as _)))
+            .collect()
+    }
+
+    pub(crate) fn get<S: BatchStateMachine>(&self, group: GroupId) -> Option<Node<S>> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let node: &dyn Any = &*groups.get(&group)?.as_ref()?.0;
+        node.downcast_ref().cloned()
     }
 
     /// Returns the number of groups, including those that are starting.

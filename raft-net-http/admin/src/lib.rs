@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use actix_web::{Resource, web};
 use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine, status::Alarm};
-use raft_net_http::{Endpoint, RequestGuard};
+use raft_net_http::{Endpoint, Nodes, RequestGuard};
 use tokio::sync::Semaphore;
 
 use self::{
@@ -25,7 +25,7 @@ use self::{
         faults, groups, health, leadership, members, page, snapshots,
     },
     state::{
-        process::{Nodes, Process},
+        process::Process,
         readiness::Readiness,
         shared::{LastBackup, Shared},
     },

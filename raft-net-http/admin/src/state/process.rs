@@ -1,4 +1,4 @@
-//! The nodes of this process: a single one, or one per Raft group.
+//! The nodes of this process, with their alarms and their recent events.
 
 use std::{
     collections::BTreeMap,
@@ -13,19 +13,14 @@ use raft_actor::{
     status::{Evidence, Status},
     types::{ClusterId, GroupId, NodeId},
 };
-use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind, requests::GROUP_HEADER};
-use raft_net_http::Endpoint;
+use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind};
+use raft_net_http::{Endpoint, Nodes};
 use tokio::time::sleep;
 
 use super::{alarms::Alarms, history::History, local::LocalNode};
 
 /// How often to look for new groups, to record their events.
 const DISCOVER_EVERY: Duration = Duration::from_secs(1);
-
-pub(crate) enum Nodes {
-    Single(Arc<dyn AnyNode>),
-    Groups(Groups),
-}
 
 pub(crate) struct Process {
     nodes: Nodes,
@@ -50,18 +45,12 @@ impl Process {
     }
 
     pub(crate) fn id(&self) -> NodeId {
-        match &self.nodes {
-            Nodes::Single(node) => node.id(),
-            Nodes::Groups(groups) => groups.id(),
-        }
+        self.nodes.id()
     }
 
     /// Returns `None` if the program has a single group.
     pub(crate) fn groups(&self) -> Option<&Groups> {
-        match &self.nodes {
-            Nodes::Single(_) => None,
-            Nodes::Groups(groups) => Some(groups),
-        }
+        self.nodes.groups()
     }
 
     pub(crate) fn is_sharded(&self) -> bool {
@@ -74,57 +63,30 @@ impl Process {
         nodes.filter(|(_, node)| !node.has_stopped()).map(|(group, _)| group).collect()
     }
 
-    fn nodes(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
-        match &self.nodes {
-            Nodes::Single(node) => BTreeMap::from([(node.group(), node.clone())]),
-            Nodes::Groups(groups) => groups.nodes(),
-        }
-    }
-
-    /// Returns the node of a group. A program with several groups always needs the id, even if this process
-    /// runs only one of them.
+    /// Returns the node of the group that a request names.
     pub(crate) fn local(&self, group: Option<GroupId>) -> Result<LocalNode, ApiError> {
-        let node = match (&self.nodes, group) {
-            (Nodes::Single(node), _) if group.is_none_or(|group| group == node.group()) => node.clone(),
-            (Nodes::Single(_), _) => {
-                let message = "this program has a single Raft group; do not name a group";
-                return Err(ApiError::new(ErrorKind::Invalid, message));
+        let node = self.nodes.select(group).map_err(|error| match self.groups() {
+            Some(_) => error,
+            // Another node would not help the operator.
+            None => {
+                ApiError::new(ErrorKind::Invalid, "this program has a single Raft group; do not name a group")
             }
-            (Nodes::Groups(_), None) => {
-                let message =
-                    format!("this program has several Raft groups; name one in the header {GROUP_HEADER}");
-                return Err(ApiError::new(ErrorKind::Invalid, message));
-            }
-            (Nodes::Groups(groups), Some(group)) => groups.nodes().remove(&group).ok_or_else(|| {
-                let message = format!("node {} does not run group {group}; try another node", self.id());
-                ApiError::new(ErrorKind::Unavailable, message)
-            })?,
-        };
+        })?;
+        let node = node.into_owned();
         Ok(LocalNode { history: self.history(node.group()), node, cluster_id: self.cluster_id })
     }
 
     /// Returns each node with its status. Leaves out groups that the program has shut down.
     pub(crate) async fn statuses(&self) -> Vec<(Arc<dyn AnyNode>, Status)> {
-        let (statuses, mut nodes) = (self.raft_evidence().await.groups, self.nodes());
+        let (statuses, mut nodes) = (self.nodes.evidence().await.groups, self.nodes.all());
         statuses.into_iter().filter_map(|(group, status)| Some((nodes.remove(&group)?, status))).collect()
-    }
-
-    async fn raft_evidence(&self) -> Evidence {
-        match &self.nodes {
-            Nodes::Groups(groups) => groups.evidence().await,
-            Nodes::Single(node) => {
-                let mut evidence = Evidence::default();
-                evidence.groups.insert(node.group(), node.status().await);
-                evidence
-            }
-        }
     }
 
     /// Returns the input of the health model.
     pub(crate) async fn evidence(&self) -> Evidence {
         // The alarms can take a while, and the statuses must be fresh.
         let alarms = self.alarms.current().await;
-        let mut evidence = self.raft_evidence().await;
+        let mut evidence = self.nodes.evidence().await;
         evidence.alarms = alarms;
         evidence
     }
@@ -148,7 +110,7 @@ impl Process {
         let process = self.clone();
         let record = async move {
             loop {
-                let nodes = process.nodes();
+                let nodes = process.nodes.all();
                 process
                     .histories
                     .lock()
