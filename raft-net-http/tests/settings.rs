@@ -193,3 +193,24 @@ async fn each_group_keeps_its_members_and_has_its_own_trace_and_backup() {
     );
     groups.shutdown().await;
 }
+
+#[test]
+fn an_address_is_a_host_and_a_port() {
+    let load = |address| load(SMALLEST, &[], &[("address", address)]);
+    for valid in ["db_1.example.org.:1", "0.0.0.0:0", "[::1]:1", ":::1", "[fe80::1%2]:1", "fe80::1%eth0:1"] {
+        assert_eq!(load(valid).expect(valid).address, valid);
+    }
+    for wrong in ["http://db:1", "user@db:1", "d b:1", "d%62:1", "db:1/", "db:65536", "db", ":1"] {
+        assert!(load(wrong).expect_err(wrong).to_string().contains("is not of the form host:port"));
+    }
+}
+
+#[test]
+fn the_described_settings_can_be_read_again() {
+    for data in ["cafe\u{301}", "a\"b\\c\n\u{1b}", "007", "+7", "7", "true"] {
+        let flags = [("node_id", "1"), ("members", "1=127.0.0.1:7001"), ("data", data)];
+        let flags = flags.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let file = Sources { flags, ..Sources::default() }.describe(DEFINITIONS).unwrap();
+        assert_eq!(load(&file, &[], &[]).expect(data).data, PathBuf::from(data));
+    }
+}

@@ -17,6 +17,7 @@ use raft_actor::{
     types::NodeId,
 };
 use raft_actor_admin::{Admin, ClientAddress};
+use raft_actor_client::changes::is_address;
 use raft_net_http::settings::Settings;
 use serde::Deserialize;
 use serde_json::json;
@@ -56,14 +57,6 @@ impl MemberBody {
         let address = address.trim_end_matches('/');
         if is_address(address) { Ok(address.to_owned()) } else { Err(ApiError::bad_member_urls()) }
     }
-}
-
-pub(crate) fn is_address(text: &str) -> bool {
-    let parts = text.rsplit_once(':');
-    parts.is_some_and(|(host, port)| {
-        let is_host = |c: char| c.is_ascii_alphanumeric() || "-._[]:".contains(c);
-        !host.is_empty() && host.chars().all(is_host) && port.parse::<u16>().is_ok()
-    })
 }
 
 pub(super) async fn list<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, http::StatusCode, web};
 use raft_actor::{BatchStateMachine, MembershipChange, NodeId, Status, membership::ChangeError};
+use raft_actor_client::changes::is_address;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{event_stream, json as old};
-use crate::api::{Answer, Api, body::Body, error::ApiError, members::is_address, routes::resource};
+use crate::api::{Answer, Api, body::Body, error::ApiError, routes::resource};
 
 pub(crate) fn add<S: BatchStateMachine>(config: &mut web::ServiceConfig, api: &Api<S>) {
     for route in

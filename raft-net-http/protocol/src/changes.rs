@@ -78,10 +78,14 @@ impl TryFrom<MembersChange> for MembershipChange {
     }
 }
 
-fn is_address(text: &str) -> bool {
+/// Returns whether `text` has the form `host:port`. The host is a name or an IP address.
+// Not a URI authority, which allows `user@` and shell characters, and rejects `:::7001`.
+pub fn is_address(text: &str) -> bool {
     let parts = text.rsplit_once(':');
     parts.is_some_and(|(host, port)| {
-        let is_host = |c: char| c.is_ascii_alphanumeric() || "-._[]:".contains(c);
+        // An IPv6 address can have a zone, as in `[fe80::1%2]`.
+        let signs = if host.contains(':') { "-._[]:%" } else { "-._[]" };
+        let is_host = |c: char| c.is_ascii_alphanumeric() || signs.contains(c);
         !host.is_empty() && host.chars().all(is_host) && port.parse::<u16>().is_ok()
     })
 }

@@ -8,6 +8,7 @@ use std::{
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 use config::{Environment, File, FileFormat, Source, Value};
+use toml_writer::{ToTomlValue, TomlStringBuilder};
 
 use super::{Definition, SettingsError, Values};
 
@@ -122,12 +123,13 @@ pub fn command_with_settings(command: Command, definitions: &[Definition]) -> Co
 fn toml_of(value: &Value) -> String {
     match value.clone().into_array() {
         Ok(list) => format!("[{}]", list.iter().map(toml_of).collect::<Vec<_>>().join(", ")),
-        Err(_) => match value.clone().into_string() {
-            Ok(text) if text.parse::<i64>().is_ok() || text.parse::<bool>().is_ok() => text,
-            Ok(text) => format!("{text:?}"),
-            Err(_) => "\"\"".to_owned(),
-        },
+        Err(_) => toml_scalar(&value.clone().into_string().unwrap_or_default()),
     }
+}
+
+fn toml_scalar(text: &str) -> String {
+    let is_bare = text.parse::<bool>().is_ok() || text.parse().is_ok_and(|n: i64| n.to_string() == text);
+    if is_bare { text.to_owned() } else { TomlStringBuilder::new(text).as_basic().to_toml_value() }
 }
 
 /// Returns a TOML file that explains all settings and contains their defaults.
@@ -142,9 +144,8 @@ pub fn reference(definitions: &[Definition]) -> String {
             let _ = writeln!(text, "# {line}");
         }
         let value = if definition.default.is_empty() { definition.example } else { definition.default };
-        let bare = value.parse::<i64>().is_ok() || value.parse::<bool>().is_ok() || value.starts_with('[');
         let commented = if definition.default.is_empty() && !definition.required { "# " } else { "" };
-        let value = if bare { value.to_owned() } else { format!("{value:?}") };
+        let value = if value.starts_with('[') { value.to_owned() } else { toml_scalar(value) };
         let _ = writeln!(text, "{commented}{} = {value}", definition.name);
     }
     text

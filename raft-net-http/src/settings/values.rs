@@ -8,6 +8,7 @@ use std::{
 
 use config::{ConfigError, Value};
 use raft_actor::types::NodeId;
+use raft_actor_protocol::changes::is_address;
 
 use super::Definition;
 
@@ -178,8 +179,4 @@ fn is_empty(value: &Value) -> bool {
         Ok(list) => list.is_empty(),
         Err(_) => value.clone().into_string().is_ok_and(|text| text.is_empty()),
     }
-}
-
-fn is_address(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
