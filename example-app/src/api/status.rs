@@ -1,6 +1,11 @@
 //! The routes that describe a node: its version, its health, its status and its metrics.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
+use prometheus_client::{
+    encoding::prometheus_text,
+    metrics::{counter::ConstCounter, gauge::ConstGauge},
+    registry::Registry,
+};
 use raft_actor::{BatchStateMachine, error::ReadError};
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -16,15 +21,15 @@ pub(super) async fn version() -> HttpResponse {
 /// node asks no other node. With `exclude=NOSPACE`, it ignores that alarm.
 pub(super) async fn health<S: BatchStateMachine>(
     api: web::Data<Api<S>>,
-    request: HttpRequest,
+    options: web::Query<Vec<(String, String)>>,
 ) -> HttpResponse {
-    let is_set = |option: &str| request.query_string().split('&').any(|found| found == option);
+    let is_set = |name: &str, value: &str| options.iter().any(|it| it.0 == name && it.1 == value);
     let problem = async {
-        if !is_set("serializable=true") {
+        if !is_set("serializable", "true") {
             api.barrier().await?;
         }
         let alarm = api.summary().await?.alarm.map(AlarmKind::name);
-        let alarm = alarm.filter(|alarm| !is_set(&format!("exclude={alarm}")));
+        let alarm = alarm.filter(|alarm| !is_set("exclude", alarm));
         Ok::<_, ReadError>(alarm.map(|alarm| format!("ALARM {alarm}")))
     };
     match problem.await.unwrap_or_else(|error| Some(ApiError::from(error).to_string())) {
@@ -64,14 +69,24 @@ pub(super) async fn status<S: BatchStateMachine>(api: web::Data<Api<S>>, body: B
 pub(super) async fn metrics(keys: web::Data<Keys>) -> String {
     let has_leader = keys.node().status().await.leader.is_some();
     let leader_changes = keys.node().meters().await.unwrap_or_default().leader_changes;
-    let mut metrics = vec![
-        ("etcd_server_has_leader", "gauge", u64::from(has_leader)),
-        ("etcd_server_leader_changes_seen_total", "counter", leader_changes),
-        ("etcd_server_quota_backend_bytes", "gauge", keys.space.bytes_max),
-    ];
-    if let Ok(summary) = keys.api.summary().await {
-        metrics.push(("etcd_mvcc_db_total_size_in_bytes", "gauge", summary.bytes));
-        metrics.push(("etcd_mvcc_db_total_size_in_use_in_bytes", "gauge", summary.live_bytes));
+    let summary = keys.api.summary().await;
+    let mut registry = Registry::default();
+    // The encoder appends `_total`.
+    let changes = ConstCounter::new(leader_changes);
+    registry.register("etcd_server_leader_changes_seen", "Leader changes that the node has seen", changes);
+    let mut gauge = |name, help, value: u64| registry.register(name, help, ConstGauge::new(value));
+    gauge("etcd_server_has_leader", "Whether the node knows a leader", has_leader.into());
+    gauge("etcd_server_quota_backend_bytes", "The maximum size of the store", keys.space.bytes_max);
+    if let Ok(summary) = summary {
+        gauge("etcd_mvcc_db_total_size_in_bytes", "Store size with old versions", summary.bytes);
+        gauge(
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Store size without old versions",
+            summary.live_bytes,
+        );
     }
-    metrics.iter().map(|(name, kind, value)| format!("# TYPE {name} {kind}\n{name} {value}\n")).collect()
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = prometheus_text::encode(&mut text, &registry);
+    text
 }

@@ -28,3 +28,22 @@ async fn a_stopped_node_is_not_healthy() {
     assert_eq!((status, &health["health"]), (503, &json!("false")));
     assert_eq!(post(&keys, "/v3/kv/put", r#"{"key": "YQ=="}"#).await.0, 503);
 }
+
+#[actix_web::test]
+async fn the_options_of_the_health_check_can_be_repeated_and_encoded() {
+    let keys = start().await;
+    post(
+        &keys,
+        "/v3/maintenance/alarm",
+        json!({ "action": "ACTIVATE", "memberID": "1", "alarm": "NOSPACE" }),
+    )
+    .await;
+    for (query, status) in [
+        ("exclude=CORRUPT", 503),
+        ("exclude=CORRUPT&exclude=NOSPACE", 200),
+        ("other&%ff=%&&serializable=perhaps&exclude=NOSPACE", 200),
+        ("exclude=%4EOSPACE", 200),
+    ] {
+        assert_eq!(get(&keys, &format!("/health?{query}")).await.0, status, "{query}");
+    }
+}
