@@ -81,7 +81,7 @@ fn in_a_busy_cluster_a_killed_leader_hardly_delays_a_lease() {
     assert!(longest_delay(Duration::from_millis(100)) < Duration::from_millis(200));
 }
 
-/// The cluster forgets the time since its last entry, and an idle leader writes one entry per second.
+/// Cluster time resumes from the last entry, and an idle leader writes one entry per second.
 #[test]
 fn in_an_idle_cluster_a_killed_leader_delays_a_lease_by_up_to_a_second() {
     assert!(longest_delay(Duration::from_secs(60)) < Duration::from_millis(1_100));

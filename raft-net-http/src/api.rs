@@ -60,7 +60,7 @@ type Answer = Result<HttpResponse, Failure>;
 impl<S: Queries> Api<S> {
     /// Creates the routes of a node, which belongs to the cluster of `endpoint`.
     ///
-    /// The routes answer only requests from this machine. See [`Api::with_guard`].
+    /// By default, the routes accept only loopback requests. See [`Api::with_guard`].
     pub fn new(node: &Node<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
         Api::for_nodes(Nodes::Single(node.clone()), endpoint)
     }

@@ -86,7 +86,7 @@ async fn a_link_breaks_if_the_peer_accepts_no_data() {
 
 #[tokio::test]
 async fn a_link_breaks_if_the_peer_does_not_respond_to_a_ping() {
-    // The system of the peer accepts small messages, although the peer reads nothing.
+    // The peer's kernel buffers small messages, although the peer reads nothing.
     let mut link = impatient().connect(TWO, &peer_that_stops_after(0).await).await.unwrap();
     let error = error_of(&mut link).await;
     assert!(error.contains("the other node has not responded to a ping for 500ms"), "{error}");

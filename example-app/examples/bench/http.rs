@@ -14,7 +14,7 @@ use crate::{
 /// The size of each value.
 const VALUE_BYTES: usize = 128;
 
-/// The options of the benchmark.
+/// The connection counts to measure, and the duration of each measurement.
 pub(crate) struct Course {
     connections: Vec<u64>,
     reading: Vec<u64>,

@@ -137,7 +137,7 @@ pub struct DeleteRange {
     pub prev_kv: bool,
 }
 
-/// Deletes the versions that only reads at earlier revisions could return.
+/// Compacts the history of the keys. Afterwards, reads at earlier revisions fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Compact {

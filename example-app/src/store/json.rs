@@ -1,8 +1,8 @@
 //! How etcd's JSON represents values: bytes as base64, 64-bit integers as strings, and enums as names or
 //! numbers. `null` means the default value.
 //!
-//! Requests have the same types in JSON and in the log. So the functions that read a field use the format of
-//! etcd only for JSON, and the usual binary format otherwise.
+//! The API and the log share their request types. So these deserializers read etcd's encoding from JSON, and
+//! the plain binary encoding from the log.
 
 use std::fmt;
 

@@ -64,7 +64,7 @@ enum Change<'a> {
 }
 
 impl Change<'_> {
-    /// Returns whether both may change the same key. Deleting a key twice is allowed, as in etcd.
+    /// Returns whether the two changes overlap in a key. As in etcd, two deletions never conflict.
     fn conflicts_with(self, other: Change<'_>) -> bool {
         match (self, other) {
             (Change::Put(key), Change::Put(other)) => key == other,

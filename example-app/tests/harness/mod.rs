@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
     pub(crate) flags: Vec<String>,
     /// The node that is a witness.
     pub(crate) witness: Option<usize>,
-    /// Whether nodes record the steps of their cores.
+    /// Whether each node writes a trace file.
     pub(crate) traced: bool,
     /// The number of initial members. Nodes with a higher number join later, and wait until they are added.
     pub(crate) first_members: usize,

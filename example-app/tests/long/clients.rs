@@ -1,4 +1,5 @@
-//! Clients of etcd keep their roles while nodes fail, and lose them when they fail themselves.
+//! An etcd client that wins an election, such as a Patroni primary, stays elected when a node fails. If the
+//! client itself fails, another one takes over.
 
 use std::time::Duration;
 

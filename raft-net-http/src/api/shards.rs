@@ -43,7 +43,7 @@ type Data<S> = web::Data<Shared<S>>;
 impl<S: Sharded> ShardApi<S> {
     /// Creates the routes of a node, which belongs to the cluster of `endpoint`.
     ///
-    /// The routes answer only requests from this machine. See [`ShardApi::with_guard`].
+    /// By default, the routes accept only loopback requests. See [`ShardApi::with_guard`].
     pub fn new(node: &ShardedNode<S>, endpoint: &Endpoint) -> ShardApi<S> {
         let shared = Shared { node: node.clone(), cluster_id: endpoint.cluster_id() };
         ShardApi { shared: web::Data::new(shared), guard: RequestGuard::local() }

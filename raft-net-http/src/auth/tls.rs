@@ -44,6 +44,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// are not valid, the node keeps the old certificates, and logs the reason. Afterwards, each link is opened
 /// again.
 #[derive(Clone)]
+#[doc(alias = "mTLS")]
 pub struct Tls(Arc<Shared>);
 
 struct Shared {

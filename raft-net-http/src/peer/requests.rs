@@ -39,6 +39,7 @@ impl Endpoint {
     /// # Errors
     ///
     /// The other node can't be reached, or it rejects the request. The error says why.
+    #[doc(alias = "rpc")]
     pub async fn request(
         &self,
         peer: NodeId,
@@ -56,6 +57,7 @@ impl Endpoint {
 }
 
 /// The answers to a request, in the order in which the other node has sent them.
+#[doc(alias = "Responses")]
 pub struct Answers(WebSocketStream<Box<dyn Connection>>);
 
 impl Answers {

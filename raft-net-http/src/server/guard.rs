@@ -60,6 +60,7 @@ const UNKNOWN_TOKEN_DELAY: Duration = Duration::from_secs(1);
 /// Rejects harmful requests; see the [module](self). Clones share their limits, so create one, and clone it
 /// for each worker.
 #[derive(Clone)]
+#[doc(alias("CSRF", "cross-origin"))]
 pub struct RequestGuard {
     addresses: Arc<Addresses>,
     body_timeout: Duration,

@@ -26,7 +26,7 @@ pub(crate) struct Shared {
     pub(crate) client_addresses: tokio::sync::Mutex<Reported>,
 }
 
-/// When this node has last sent a complete backup, in seconds since 1970. 0 means never.
+/// The Unix time of the last completed backup, in seconds. 0 means never.
 #[derive(Default)]
 pub(crate) struct LastBackup(AtomicU64);
 
