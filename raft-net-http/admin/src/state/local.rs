@@ -1,0 +1,36 @@
+//! Operations on this node alone, without the other nodes.
+
+use std::sync::Arc;
+
+use raft_actor::{
+    node::AnyNode,
+    types::{ClusterId, NodeId},
+};
+use raft_actor_protocol::{ApiError, NodeStatus, changes::SnapshotTaken};
+
+use super::history::History;
+use crate::answer::{snapshot_error, transfer_error};
+
+/// This node, without the rest of the cluster.
+pub(crate) struct LocalNode {
+    pub(crate) node: Arc<dyn AnyNode>,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) history: Arc<History>,
+}
+
+impl LocalNode {
+    pub(crate) async fn status(&self) -> NodeStatus {
+        NodeStatus::new(self.cluster_id, &self.node.status().await)
+    }
+
+    /// Transfers leadership from this node.
+    pub(crate) async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), ApiError> {
+        self.node.transfer_leadership(to).await.map_err(transfer_error)
+    }
+
+    pub(crate) async fn take_snapshot(&self) -> Result<SnapshotTaken, ApiError> {
+        let snapshot = self.node.snapshot().await.map_err(|error| snapshot_error(&error))?;
+        let last = snapshot.last;
+        Ok(SnapshotTaken { index: last.index, term: last.term, size_bytes: snapshot.size_bytes })
+    }
+}

@@ -1,0 +1,130 @@
+//! The nodes of this process, with their alarms and their recent events.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, Once, PoisonError},
+    time::Duration,
+};
+
+use actix_web::rt;
+use raft_actor::{
+    groups::Groups,
+    node::AnyNode,
+    status::{Evidence, Status},
+    types::{ClusterId, GroupId, NodeId},
+};
+use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind};
+use raft_net_http::{Endpoint, Nodes};
+use tokio::time::sleep;
+
+use super::{alarms::Alarms, history::History, local::LocalNode};
+
+/// How often to look for new groups, to record their events.
+const DISCOVER_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Process {
+    nodes: Nodes,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) alarms: Alarms,
+    histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
+    recording: Once,
+    pub(crate) client_address: std::sync::OnceLock<crate::ClientAddress>,
+}
+
+impl Process {
+    pub(crate) fn new(nodes: Nodes, endpoint: &Endpoint) -> Process {
+        let (cluster_id, alarms) = (endpoint.cluster_id(), Alarms::new(endpoint.resources()));
+        Process {
+            nodes,
+            cluster_id,
+            alarms,
+            histories: Mutex::default(),
+            recording: Once::new(),
+            client_address: Default::default(),
+        }
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        self.nodes.id()
+    }
+
+    /// Returns `None` if the program has a single group.
+    pub(crate) fn groups(&self) -> Option<&Groups> {
+        self.nodes.groups()
+    }
+
+    pub(crate) fn is_sharded(&self) -> bool {
+        self.groups().and_then(Groups::data_groups).is_some()
+    }
+
+    /// Returns the groups that the dashboard offers.
+    pub(crate) fn running_groups(&self) -> Vec<GroupId> {
+        let nodes = self.groups().into_iter().flat_map(Groups::nodes);
+        nodes.filter(|(_, node)| !node.has_stopped()).map(|(group, _)| group).collect()
+    }
+
+    /// Returns the node of the group that a request names.
+    pub(crate) fn local(&self, group: Option<GroupId>) -> Result<LocalNode, ApiError> {
+        let node = self.nodes.select(group).map_err(|error| match self.groups() {
+            Some(_) => error,
+            // Another node would not help the operator.
+            None => {
+                ApiError::new(ErrorKind::Invalid, "this program has a single Raft group; do not name a group")
+            }
+        })?;
+        let node = node.into_owned();
+        Ok(LocalNode { history: self.history(node.group()), node, cluster_id: self.cluster_id })
+    }
+
+    /// Returns each node with its status. Leaves out groups that the program has shut down.
+    pub(crate) async fn statuses(&self) -> Vec<(Arc<dyn AnyNode>, Status)> {
+        let (statuses, mut nodes) = (self.nodes.evidence().await.groups, self.nodes.all());
+        statuses.into_iter().filter_map(|(group, status)| Some((nodes.remove(&group)?, status))).collect()
+    }
+
+    /// Returns the input of the health model.
+    pub(crate) async fn evidence(&self) -> Evidence {
+        // The alarms can take a while, and the statuses must be fresh.
+        let alarms = self.alarms.current().await;
+        let mut evidence = self.nodes.evidence().await;
+        evidence.alarms = alarms;
+        evidence
+    }
+
+    /// Returns the status of each group, in the form that all releases read.
+    pub(crate) fn report(&self, evidence: &Evidence) -> BTreeMap<GroupId, NodeStatus> {
+        evidence
+            .groups
+            .iter()
+            .map(|(group, status)| (*group, NodeStatus::new(self.cluster_id, status)))
+            .collect()
+    }
+
+    fn history(&self, group: GroupId) -> Arc<History> {
+        // No other code runs under this lock, so the data is valid even if the lock is poisoned.
+        self.histories.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default().clone()
+    }
+
+    /// Starts to record the events of all present and future groups. Only the first call has an effect.
+    pub(crate) fn record_histories(self: &Arc<Self>) {
+        let process = self.clone();
+        let record = async move {
+            loop {
+                let nodes = process.nodes.all();
+                process
+                    .histories
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .retain(|group, _| nodes.contains_key(group));
+                for (group, node) in nodes.into_iter().filter(|(_, node)| !node.has_stopped()) {
+                    process.history(group).record(node);
+                }
+                if process.groups().is_none() {
+                    return;
+                }
+                sleep(DISCOVER_EVERY).await;
+            }
+        };
+        self.recording.call_once(|| drop(rt::spawn(record)));
+    }
+}

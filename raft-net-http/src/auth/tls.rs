@@ -1,0 +1,337 @@
+//! Connections with TLS. Both ends prove with a certificate who they are.
+
+mod expiry;
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError, RwLock, Weak},
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
+
+use actix_web::rt::net::TcpStream;
+use raft_actor::{
+    transport::TransportError,
+    types::{ClusterId, NodeId},
+};
+use raft_actor_protocol::certificates::{CERTIFICATE_FILE, Certificates, CredentialError, node_name};
+use rustls::{
+    CertificateError as Invalid, ClientConfig, ServerConfig,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier},
+};
+use tokio::{io::AsyncWriteExt, time::timeout};
+use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
+
+use crate::{
+    auth::{caller::Caller, expiry::Expiry, tokens::CHECK_EVERY},
+    common::{
+        log_limit::LogLimit,
+        stream::{Connection, CountingStream, unreachable},
+    },
+};
+
+const LOG_TARGET: &str = "raft_net_http::tls";
+
+/// How long a caller may take for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The certificates with which a node encrypts its connections, and proves who it is. Clones share them.
+///
+/// New certificates take effect while the node runs: a thread checks the files every 10 s. If the new files
+/// are not valid, the node keeps the old certificates, and logs the reason. Afterwards, each link is opened
+/// again.
+#[derive(Clone)]
+#[doc(alias = "mTLS")]
+pub struct Tls(Arc<Shared>);
+
+struct Shared {
+    cluster: ClusterId,
+    node: NodeId,
+    folder: PathBuf,
+    current: RwLock<Current>,
+    log_limit: Mutex<LogLimit>,
+    /// A link holds this lock while it is opened again.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// The certificates that are in use.
+#[derive(Clone)]
+struct Current {
+    /// Increases when the certificates are replaced.
+    version: u64,
+    expiry: Expiry,
+    certificates: Arc<Certificates>,
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+}
+
+impl Tls {
+    /// Reads the certificates of a node from a folder that `raftctl certs new` has written, or that contains
+    /// [the same files](raft_actor_protocol::certificates).
+    ///
+    /// # Errors
+    ///
+    /// A file can't be read, or the certificate is not valid now, or it belongs to another node.
+    pub fn load(folder: impl AsRef<Path>, cluster: ClusterId, node: NodeId) -> Result<Tls, CredentialError> {
+        let folder = folder.as_ref().to_owned();
+        let current = Current::new(Certificates::read(&folder)?, 0, cluster, node);
+        let current = RwLock::new(current.map_err(|error| invalid(&folder, &error, cluster, node))?);
+        let (log_limit, turn) = (Mutex::default(), tokio::sync::Mutex::default());
+        let shared = Arc::new(Shared { cluster, node, folder, current, log_limit, turn });
+        let watched = Arc::downgrade(&shared);
+        let thread = thread::Builder::new().name("certificates".to_owned()).spawn(move || watch(&watched));
+        thread.map_err(|error| CredentialError {
+            file: shared.folder.display().to_string(),
+            reason: format!("cannot start the thread that looks for new certificates: {error}"),
+        })?;
+        Ok(Tls(shared))
+    }
+
+    /// Uses the files in the folder if they have changed, and returns whether they have. This also happens
+    /// automatically, every 10 s.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Tls::load`]. The node then keeps the old certificates.
+    pub fn reload(&self) -> Result<bool, CredentialError> {
+        let Shared { cluster, node, folder, .. } = &*self.0;
+        let certificates = Certificates::read(folder)?;
+        let current = self.current();
+        if certificates == *current.certificates {
+            return Ok(false);
+        }
+        let new = Current::new(certificates, current.version + 1, *cluster, *node);
+        let new = new.map_err(|error| invalid(folder, &error, *cluster, *node))?;
+        *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        Ok(true)
+    }
+
+    /// Returns a number that increases when the certificates are replaced.
+    pub(crate) fn version(&self) -> u64 {
+        self.0.current.read().unwrap_or_else(PoisonError::into_inner).version
+    }
+
+    /// Returns a lock for the link that is opened again, or `None` if it is another link's turn.
+    pub(crate) fn take_turn(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        self.0.turn.try_lock().ok()
+    }
+
+    pub(crate) fn expiry(&self) -> Expiry {
+        self.current().expiry
+    }
+
+    fn current(&self) -> Current {
+        self.0.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Encrypts a new connection to another node, and checks that this node is at the other end.
+    pub(crate) async fn connect(
+        &self,
+        peer: NodeId,
+        address: &str,
+        stream: CountingStream,
+    ) -> Result<Box<dyn Connection>, TransportError> {
+        let cluster = self.0.cluster;
+        let unreachable = |words: String| unreachable(peer, address, words.into());
+        let name = ServerName::try_from(node_name(cluster, peer));
+        let name = name.map_err(|error| unreachable(error.to_string()))?;
+        let connected = TlsConnector::from(self.current().client).connect(name, stream).await;
+        let error = match connected {
+            Ok(stream) => return Ok(Box::new(stream)),
+            Err(error) => error,
+        };
+        Err(match tls_error(&error) {
+            Some(rustls::Error::InvalidCertificate(Invalid::NotValidForNameContext {
+                presented, ..
+            })) => {
+                let reason = format!(
+                    "the server there is not node {peer} of cluster {cluster}, because its certificate is \
+                     for {}; check the address of node {peer}",
+                    names(presented)
+                );
+                TransportError::Refused { peer, address: address.to_owned(), reason }
+            }
+            Some(rustls::Error::InvalidMessage(_)) => unreachable(
+                "the server there does not use TLS; start that node with certificates, too".into(),
+            ),
+            _ => unreachable(reason(&error)),
+        })
+    }
+
+    /// Accepts a connection. If the caller has a certificate, it is valid.
+    pub(crate) async fn accept(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, ()> {
+        let address = stream.peer_addr().ok();
+        let accepting = TlsAcceptor::from(self.current().server).accept(stream).into_fallible();
+        let error = match timeout(HANDSHAKE_TIMEOUT, accepting).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err((error, mut stream))) => {
+                // The caller has received the reason. If the connection were closed with unread data, the
+                // system of the caller would discard it.
+                let end = async {
+                    stream.shutdown().await?;
+                    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+                };
+                let _ = timeout(Duration::from_secs(1), end).await;
+                error
+            }
+            Err(_) => io::Error::other(format!("the caller was not ready within {HANDSHAKE_TIMEOUT:?}")),
+        };
+        // Load balancers open connections and close them again, to check that the node runs.
+        let is_normal = error.kind() == io::ErrorKind::UnexpectedEof;
+        let limit = &self.0.log_limit;
+        if !is_normal && limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now()) {
+            let words = match tls_error(&error) {
+                Some(rustls::Error::InvalidMessage(_)) => "the caller does not use TLS".to_owned(),
+                _ => reason(&error),
+            };
+            tracing::warn!(
+                target: LOG_TARGET,
+                node = %self.0.node, ?address, "rejected a connection: {words}"
+            );
+        }
+        Err(())
+    }
+
+    /// Returns the caller at the other end of a connection.
+    pub(crate) fn caller(&self, stream: &TlsStream<TcpStream>) -> Caller {
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+        let has_name = |certificate: CertificateDer<'static>| {
+            Box::new(move |name: &str| has_name(&certificate, name).is_ok()) as Box<dyn Fn(&str) -> bool>
+        };
+        Caller::new(self.0.cluster, certificate.map(has_name))
+    }
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Tls({})", node_name(self.0.cluster, self.0.node))
+    }
+}
+
+impl Current {
+    fn new(
+        certificates: Certificates,
+        version: u64,
+        cluster: ClusterId,
+        node: NodeId,
+    ) -> Result<Current, rustls::Error> {
+        let now = UnixTime::now();
+        check(&certificates, now)?;
+        has_name(&certificates.chain[0], &node_name(cluster, node))?;
+        Ok(Current {
+            version,
+            expiry: expiry::read(&certificates, now)?,
+            client: Arc::new(certificates.client_config()?),
+            server: Arc::new(server_config(&certificates)?),
+            certificates: Arc::new(certificates),
+        })
+    }
+}
+
+/// Looks for new certificates until the node no longer uses them.
+fn watch(shared: &Weak<Shared>) {
+    let (mut last_error, mut warned) = (None, None);
+    loop {
+        thread::sleep(CHECK_EVERY);
+        let Some(tls) = shared.upgrade().map(Tls) else { return };
+        let (node, folder) = (tls.0.node, tls.0.folder.display());
+        let error = match tls.reload() {
+            Ok(true) => {
+                tracing::info!(target: LOG_TARGET, %node, %folder, "uses new certificates");
+                warned = None;
+                None
+            }
+            Ok(false) => None,
+            Err(error) => Some(error),
+        };
+        // Log each error once. While files are being copied, they may not fit together.
+        if let Some(error) = error.as_ref().filter(|error| last_error.as_ref() != Some(*error)) {
+            tracing::warn!(target: LOG_TARGET, %node, "keeps the old certificates: {error}");
+        }
+        last_error = error;
+        let is_due = warned.is_none_or(|at: Instant| at.elapsed() >= Duration::from_secs(86_400));
+        if is_due && let Some(alarm) = tls.expiry().alarm(SystemTime::now()) {
+            tracing::warn!(target: LOG_TARGET, %node, %folder, "{}", alarm.message);
+            warned = Some(Instant::now());
+        }
+    }
+}
+
+/// Describes why the certificate of this node can't be used.
+fn invalid(folder: &Path, error: &rustls::Error, cluster: ClusterId, node: NodeId) -> CredentialError {
+    let reason = match error {
+        rustls::Error::InvalidCertificate(Invalid::NotValidForNameContext { presented, .. }) => {
+            format!("this certificate is for {}, not for {}", names(presented), node_name(cluster, node))
+        }
+        error => describe(error),
+    };
+    CredentialError { file: folder.join(CERTIFICATE_FILE).display().to_string(), reason }
+}
+
+/// Checks the certificate of this node in the same way as the other nodes do.
+fn check(certificates: &Certificates, at: UnixTime) -> Result<(), rustls::Error> {
+    let [own, between @ ..] = &certificates.chain[..] else {
+        return Err(rustls::Error::NoCertificatesPresented);
+    };
+    let provider = Certificates::provider();
+    let algorithms = provider.signature_verification_algorithms.all;
+    let (parsed, roots) = (ParsedCertificate::try_from(own)?, certificates.roots()?);
+    verify_server_cert_signed_by_trust_anchor(&parsed, &roots, between, at, algorithms)
+}
+
+/// Returns an error if a certificate does not contain this name.
+fn has_name(certificate: &CertificateDer<'_>, name: &str) -> Result<(), rustls::Error> {
+    let name = ServerName::try_from(name).map_err(|error| rustls::Error::General(error.to_string()))?;
+    verify_server_name(&ParsedCertificate::try_from(certificate)?, &name)
+}
+
+fn server_config(certificates: &Certificates) -> Result<ServerConfig, rustls::Error> {
+    let provider = Certificates::provider();
+    let roots = Arc::new(certificates.roots()?);
+    // The routes check the certificate, because a health check has none.
+    let callers =
+        WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).allow_unauthenticated();
+    let callers = callers.build().map_err(|error| rustls::Error::General(error.to_string()))?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(callers)
+        .with_single_cert(certificates.chain.clone(), certificates.key.clone_key())?;
+    // A resumed connection would not notice that a certificate has expired.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    // Links are WebSockets, which need HTTP/1.1.
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Describes why a handshake has failed.
+fn reason(error: &io::Error) -> String {
+    tls_error(error).map_or_else(|| error.to_string(), describe)
+}
+
+fn describe(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InvalidCertificate(Invalid::UnknownIssuer | Invalid::BadSignature) => {
+            "the certificate was signed by another authority".to_owned()
+        }
+        rustls::Error::InvalidCertificate(Invalid::Expired | Invalid::ExpiredContext { .. }) => {
+            "the certificate has expired".to_owned()
+        }
+        error => error.to_string(),
+    }
+}
+
+/// Returns the names of nodes and roles in a certificate, or all names if there are none.
+fn names(presented: &[String]) -> String {
+    // rustls writes `DnsName("node-1.cluster-7.raft.internal")`.
+    let all = || presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name));
+    let ours: Vec<&str> = all().filter(|name| name.ends_with(".raft.internal")).collect();
+    if ours.is_empty() { all().collect::<Vec<_>>().join(", ") } else { ours.join(", ") }
+}
