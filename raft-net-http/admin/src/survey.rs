@@ -10,7 +10,6 @@ use raft_actor::{
 };
 use raft_actor_protocol::{
     ApiError, Cluster, HealthReport, NodeStatus,
-    error::ErrorKind,
     groups::{Overview, Statuses},
     status::Members,
 };
@@ -154,7 +153,12 @@ impl Shared {
 
     /// Returns the state of a group, whichever nodes run it.
     pub(crate) async fn find(&self, group: GroupId) -> Result<Cluster, ApiError> {
-        Ok(self.survey(Some(group)).await.cluster(None).ok_or_else(|| not_running(group))?.state)
+        Ok(self
+            .survey(Some(group))
+            .await
+            .cluster(None)
+            .ok_or_else(|| ApiError::group_not_found(group))?
+            .state)
     }
 
     async fn ask_all(&self, only: Option<GroupId>) -> Survey {
@@ -224,13 +228,6 @@ impl Shared {
         }
         Ok((statuses, evidence))
     }
-}
-
-pub(crate) fn not_running(group: GroupId) -> ApiError {
-    let message = format!(
-        "none of the nodes that respond runs group {group}; check the number, and run `raftctl health`"
-    );
-    ApiError::new(ErrorKind::Conflict, message)
 }
 
 /// Removes all other groups from the evidence.

@@ -16,7 +16,7 @@ use crate::{
     answer::Failure,
     rpc::{self, Question},
     state::{local::LocalNode, shared::Shared},
-    survey::{Judged, not_running},
+    survey::Judged,
 };
 
 /// The group that a request names, if any. This node may not run it.
@@ -75,7 +75,7 @@ impl Target {
             Some(group) => (group, None),
             None => (self.local()?.node.group(), Some(self.shared.process.id())),
         };
-        self.shared.survey(Some(group)).await.cluster(asked).ok_or_else(|| not_running(group))
+        self.shared.survey(Some(group)).await.cluster(asked).ok_or_else(|| ApiError::group_not_found(group))
     }
 
     /// Asks another member about this group, and waits for its only answer.

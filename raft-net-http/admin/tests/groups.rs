@@ -20,6 +20,8 @@ fn a_request_names_its_group_even_if_the_node_runs_only_one() {
         ("status", "raft-group: first\r\n", 400, "the number of a group"),
         ("status", "raft-group: 1\r\n", 200, r#""leader":1"#),
         ("cluster", "raft-group: 2\r\n", 200, "Node 2 leads."),
+        ("backup", "", 400, r#""reason":"group_required""#),
+        ("cluster", "raft-group: 3\r\n", 409, r#""reason":"group_not_found""#),
         ("cluster", "raft-group: 3\r\n", 409, "runs group 3"),
     ] {
         let answer = nodes.send(1, &format!("GET /raft/v1/{path}"), &format!("{HOST}{header}"), "");

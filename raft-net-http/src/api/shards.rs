@@ -100,20 +100,13 @@ impl<S: Sharded> Shared<S> {
     }
 }
 
-fn missing_shard() -> ApiError {
-    invalid(format!(
-        "each session belongs to one shard; name it in the header {SHARD_HEADER} ({FIND_SHARD_PATH} returns \
-         the shard of a command)"
-    ))
-}
-
 async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, shard) = shared.check(&request)?;
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
     let write = session.command(checked::<S>(format.decode(body)?)?);
     let shard = match (shard, &write) {
         (None, SessionCommand::WithoutSession(command)) => shared.shard_of(command).await?,
-        _ => shard.ok_or_else(missing_shard)?,
+        _ => shard.ok_or_else(ApiError::shard_required)?,
     };
     let output = output_of(&request, shared.node.write_to(shard, write).await?)?;
     Ok(shared.add_leader(shard, write_answer(format, &output)?))
@@ -130,7 +123,7 @@ async fn query<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) ->
 
 async fn open_session<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, shard) = shared.check(&request)?;
-    let (shard, open) = (shard.ok_or_else(missing_shard)?, open_command(format.decode(body)?));
+    let (shard, open) = (shard.ok_or_else(ApiError::shard_required)?, open_command(format.decode(body)?));
     session_answer(format, shared.cluster_id, shared.node.write_to(shard, open).await)
 }
 

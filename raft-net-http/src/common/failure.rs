@@ -22,7 +22,7 @@ impl ResponseError for Failure {
 
     fn error_response(&self) -> HttpResponse {
         // This type contains only text and numbers, so it can always be written as JSON.
-        let body = serde_json::to_string(&self.0).unwrap_or_default() + "\n";
+        let body = serde_json::to_string(&self.0.body()).unwrap_or_default() + "\n";
         HttpResponse::build(self.status_code()).content_type(JSON).body(body)
     }
 }
