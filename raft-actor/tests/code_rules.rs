@@ -1,5 +1,9 @@
 //! Checks the rules in CONTRIBUTING.md that the compiler and clippy cannot check.
 
+mod cycles;
+mod http_layers;
+mod imports;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -292,6 +296,7 @@ fn the_table_in_contributing_lists_every_dependency_with_its_packages() {
         ("raft-actor", "raft-actor"),
         ("raft-storage-file", "raft-storage-file"),
         ("raft-net-http", "raft-net-http"),
+        ("raft-actor-protocol", "raft-net-http/protocol"),
         ("raft-actor-client", "raft-net-http/client"),
         ("raft-actor-admin", "raft-net-http/admin"),
         ("raftctl", "raft-net-http/ctl"),

@@ -2,13 +2,15 @@
 
 use std::{ffi::OsString, io::Write, path::PathBuf, time::Duration};
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::types::NodeId;
 use raft_actor_client::Operator;
 
 use crate::{
-    Failure, application, backup, certs, dev, leader, members, shards, snapshot, status, tokens, trace, watch,
+    Failure, application, backup, certs, dev,
+    flags::{group, switch},
+    leader, members, shards, snapshot, status, tokens, trace, watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -98,11 +100,6 @@ fn operator(nodes: &[&String], flags: &ArgMatches, timeout: Duration) -> Result<
     Ok(operator)
 }
 
-/// Returns the group that `--group` names.
-pub(crate) fn group(flags: &ArgMatches) -> Option<GroupId> {
-    flags.get_one("raft-group").copied().map(GroupId)
-}
-
 /// `clap_complete` needs a type with a known size.
 struct Output<'a>(&'a mut dyn Write);
 
@@ -118,7 +115,7 @@ impl Write for Output<'_> {
 
 /// Returns the definition of all commands.
 pub fn command_line() -> Command {
-    let wait = Arg::new("wait").long("wait").value_name("TIME").value_parser(duration);
+    let wait = Arg::new("wait").long("wait").value_name("TIME").value_parser(humantime::parse_duration);
     let shell = Arg::new("shell").required(true).value_parser(value_parser!(Shell));
     Command::new("raftctl")
         .about("Observe and control a cluster of raft-actor nodes")
@@ -273,28 +270,6 @@ fn force() -> Arg {
     switch("force", "Do it even if too few of the other voters seem to work")
 }
 
-pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
-}
-
-/// Returns the node that an argument names.
-pub(crate) fn node(flags: &ArgMatches) -> NodeId {
-    NodeId(flags.get_one::<u64>("id").copied().unwrap_or_default())
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        _ => return Err("write a number of seconds or minutes, such as 60s or 5m".to_owned()),
-    };
-    number
-        .parse()
-        .map(|number: u32| seconds * number * Duration::from_secs(1))
-        .map_err(|error| error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -306,8 +281,12 @@ mod tests {
 
     #[test]
     fn a_time_has_a_unit() {
-        assert_eq!(duration("90s"), Ok(Duration::from_secs(90)));
-        assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
-        assert!(duration("60").is_err() && duration("s").is_err() && duration("1h").is_err());
+        let seconds = |text| {
+            let flags = command_line().try_get_matches_from(["raftctl", "health", "--wait", text]).ok()?;
+            flags.subcommand()?.1.get_one("wait").map(Duration::as_secs)
+        };
+        let valid = ["0s", "90s", "05m", "4294967295s", "71582789m", "1h"];
+        assert_eq!(valid.map(seconds), [0, 90, 300, 4_294_967_295, 4_294_967_340, 3600].map(Some));
+        assert_eq!(["60", "s", "", "99999999999999999999m"].map(seconds), [None; 4]);
     }
 }

@@ -2,10 +2,12 @@
 //! which the tests of `example-app` and `docs` include.
 
 mod backup;
+mod clients;
 mod commands;
 mod dev;
 mod errors;
 mod groups;
+mod health;
 mod interface;
 mod outcomes;
 #[path = "../../tests/ports.rs"]

@@ -1,0 +1,10 @@
+//! The texts that `raftctl` and the dashboard show about a cluster.
+
+pub(crate) mod advice;
+pub(crate) mod health;
+pub(crate) mod phrases;
+#[doc(alias("timeline", "history"))]
+pub mod story;
+pub mod summary;
+#[doc(alias("dashboard", "labels"))]
+pub mod words;

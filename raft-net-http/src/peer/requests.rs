@@ -1,0 +1,74 @@
+//! Requests between nodes. Links carry messages in one direction only, so they have no replies. A request
+//! uses a connection of its own, with the same handshake as a link. The other node sends any number of
+//! answers, and then closes the connection.
+//!
+//! Raft itself needs no requests. With them, one node collects the status of the whole cluster.
+
+use futures_util::StreamExt;
+use raft_actor::{
+    transport::TransportError,
+    types::{ClusterId, NodeId},
+};
+use tokio::sync::mpsc;
+use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
+
+use crate::{
+    Endpoint, HttpTransport,
+    common::stream::Connection,
+    peer::handshake::{REQUEST_HEADER, REQUEST_PATH},
+};
+
+/// The maximum size of one answer, in bytes.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
+
+impl Endpoint {
+    /// Returns the cluster that this endpoint belongs to.
+    pub fn cluster_id(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// Answers requests that other nodes send with [`Endpoint::request`]. `respond` runs on a thread of the
+    /// HTTP server, and returns a channel for the answers. Only the first call has an effect.
+    pub fn respond_with(&self, respond: impl Fn(String) -> mpsc::Receiver<String> + Send + Sync + 'static) {
+        // An error means that the endpoint already has a responder.
+        let _ = self.responder.set(Box::new(respond));
+    }
+
+    /// Sends a request to the endpoint of node `peer`. The request is a line of ASCII text, such as JSON.
+    ///
+    /// # Errors
+    ///
+    /// The other node can't be reached, or it rejects the request. The error says why.
+    #[doc(alias = "rpc")]
+    pub async fn request(
+        &self,
+        peer: NodeId,
+        address: &str,
+        request: &str,
+    ) -> Result<Answers, TransportError> {
+        let mut transport = HttpTransport::new(self.cluster, self.node);
+        if let Some(tls) = self.tls.get() {
+            transport = transport.with_tls(tls.clone());
+        }
+        let opened =
+            transport.open(peer, address, REQUEST_PATH, (REQUEST_HEADER, request), ANSWER_BYTES_MAX).await;
+        opened.map(|(socket, _)| Answers(socket))
+    }
+}
+
+/// The answers to a request, in the order in which the other node has sent them.
+#[doc(alias = "Responses")]
+pub struct Answers(WebSocketStream<Box<dyn Connection>>);
+
+impl Answers {
+    /// Returns the next answer, or `None` if the connection has ended.
+    pub async fn next(&mut self) -> Option<String> {
+        loop {
+            match self.0.next().await? {
+                Ok(Message::Text(answer)) => return Some(answer.as_str().to_owned()),
+                Ok(Message::Close(_)) | Err(_) => return None,
+                Ok(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,441 @@
+//! Opens links to other nodes, and sends messages on them.
+//!
+//! A link must itself detect that the other node has stopped responding, because replies arrive on another
+//! link. A dead process closes its connections, but a dead machine or a hanging process does not. The
+//! operating system would accept heartbeats into its buffers for many minutes. So a link counts as broken in
+//! the following cases, and the current or the next `send` returns an error:
+//!
+//! * The other node has closed it.
+//! * The connection has accepted no data for as long as the send timeout.
+//! * The other node has not answered a ping within the send timeout. Pings are sent along with messages.
+
+use std::{
+    future::{Future, poll_fn},
+    io,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use futures_util::{FutureExt, SinkExt, StreamExt};
+use raft_actor::{
+    message::Envelope,
+    transport::{PeerLink, Transport, TransportError},
+    types::{ClusterId, NodeId},
+};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
+use tokio_tungstenite::{
+    WebSocketStream, client_async_with_config,
+    tungstenite::{
+        self, ClientRequestBuilder, Message,
+        error::ProtocolError,
+        handshake::client::Response,
+        http::{HeaderMap, Uri},
+        protocol::WebSocketConfig,
+    },
+};
+
+use crate::{
+    auth::tls::Tls,
+    common::stream::{Connection, CountingStream, Source, unreachable},
+    peer::handshake::{
+        CHANNEL_HEADER, CLUSTER_HEADER, Channel, FROM_HEADER, LINK_PATH, PROCESS_HEADER, Process, TO_HEADER,
+        VERSION_HEADER,
+    },
+    wire::{self, EncodeError, FrameLimits, VERSION},
+};
+
+const LOG_TARGET: &str = "raft_net_http::transport";
+
+/// Minimum time between two pings. A ping is only sent after a batch of messages.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long to wait before a link is opened again with new certificates, if that has failed.
+const REOPEN_EVERY: Duration = Duration::from_secs(10);
+
+/// The maximum size of what the other node sends on a link: pongs and, when it closes the link, the reason.
+const CONTROL_BYTES_MAX: usize = 64 << 10;
+
+/// The maximum length of a rejection in log messages. The text may come from any server, so it could be long.
+const REASON_CHARS_MAX: usize = 400;
+
+/// Opens links from one node to the others. This type works in every tokio runtime, including the arbiters of
+/// actix.
+///
+/// Addresses have the form `host:port`. Each link is one connection, with Nagle's algorithm off.
+#[derive(Clone, Debug)]
+pub struct HttpTransport {
+    cluster: ClusterId,
+    node: NodeId,
+    process: Process,
+    limits: FrameLimits,
+    connect_timeout: Duration,
+    send_timeout: Duration,
+    tls: Option<Tls>,
+}
+
+impl HttpTransport {
+    /// Creates the transport of `node` in `cluster`.
+    pub fn new(cluster: ClusterId, node: NodeId) -> HttpTransport {
+        HttpTransport {
+            cluster,
+            node,
+            process: Process::current(),
+            limits: FrameLimits::default(),
+            connect_timeout: Duration::from_secs(2),
+            send_timeout: Duration::from_secs(5),
+            tls: None,
+        }
+    }
+
+    /// Encrypts all links, and connects only to nodes that prove their identity. Use this on all nodes.
+    pub fn with_tls(mut self, tls: Tls) -> HttpTransport {
+        self.tls = Some(tls);
+        self
+    }
+
+    /// Sets the limits for frames. Use the same limits on all nodes.
+    pub fn with_limits(mut self, limits: FrameLimits) -> HttpTransport {
+        self.limits = limits;
+        self
+    }
+
+    /// Sets the timeout for opening a link, which includes the DNS lookup and the handshake. Default: 2 s.
+    pub fn with_connect_timeout(mut self, timeout: Duration) -> HttpTransport {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// Sets the send timeout. A link counts as broken if the other node accepts no data, or does not answer a
+    /// ping, for this long. Default: 5 s.
+    pub fn with_send_timeout(mut self, timeout: Duration) -> HttpTransport {
+        self.send_timeout = timeout;
+        self
+    }
+
+    /// Opens a WebSocket to another node within the connect timeout. `header` says what it is for. Also
+    /// returns a counter of the bytes that the connection has accepted.
+    pub(crate) async fn open(
+        &self,
+        peer: NodeId,
+        address: &str,
+        path: &'static str,
+        header: (&'static str, &str),
+        message_bytes_max: usize,
+    ) -> Result<Socket, TransportError> {
+        let opened = self.open_socket(peer, address, path, header, message_bytes_max);
+        timeout(self.connect_timeout, opened).await.unwrap_or_else(|_| {
+            let source = format!("no connection within {:?}", self.connect_timeout);
+            Err(unreachable(peer, address, source.into()))
+        })
+    }
+
+    /// Opens a WebSocket, and checks that the right node has responded.
+    async fn open_socket(
+        &self,
+        peer: NodeId,
+        address: &str,
+        path: &'static str,
+        header: (&'static str, &str),
+        message_bytes_max: usize,
+    ) -> Result<Socket, TransportError> {
+        let unreachable = |source: Source| unreachable(peer, address, source);
+        let uri: Uri = format!("ws://{address}{path}").parse().map_err(|error| {
+            unreachable(format!("the address must have the form host:port ({error})").into())
+        })?;
+        let stream = TcpStream::connect(address).await.map_err(|error| match error.kind() {
+            io::ErrorKind::ConnectionRefused => {
+                TransportError::NotListening { peer, address: address.to_owned() }
+            }
+            _ => unreachable(error.into()),
+        })?;
+        stream.set_nodelay(true).map_err(|error| unreachable(error.into()))?;
+        let handshake = ClientRequestBuilder::new(uri)
+            .with_header(CLUSTER_HEADER, self.cluster.to_string())
+            .with_header(FROM_HEADER, self.node.to_string())
+            .with_header(TO_HEADER, peer.to_string())
+            .with_header(PROCESS_HEADER, self.process.header())
+            .with_header(VERSION_HEADER, VERSION.to_string())
+            .with_header(header.0, header.1);
+        let config = WebSocketConfig::default()
+            .read_buffer_size(4 << 10)
+            .max_message_size(Some(message_bytes_max))
+            .max_frame_size(Some(message_bytes_max));
+        let (stream, written) = CountingStream::new(stream);
+        let stream: Box<dyn Connection> = match &self.tls {
+            Some(tls) => tls.connect(peer, address, stream).await?,
+            None => Box::new(stream),
+        };
+        let (socket, response) = match client_async_with_config(handshake, stream, Some(config)).await {
+            Ok(opened) => opened,
+            Err(tungstenite::Error::Http(response)) => {
+                let reason = reason(path, &response);
+                return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
+            }
+            Err(tungstenite::Error::Protocol(ProtocolError::HttparseError(_))) if self.tls.is_none() => {
+                let words = "the answer is not HTTP; if the server there uses TLS, start this node with \
+                             certificates, too";
+                return Err(unreachable(words.into()));
+            }
+            Err(error) => return Err(unreachable(error.into())),
+        };
+        if !is_from(response.headers(), peer) {
+            let reason =
+                format!("the server there accepts WebSockets, but is not node {peer}; check the address");
+            return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
+        }
+        Ok((socket, written))
+    }
+}
+
+#[async_trait]
+impl Transport for HttpTransport {
+    async fn connect(&self, peer: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
+        Ok(Box::new(HttpLink::open(self, peer, address, Channel::Main).await?))
+    }
+
+    async fn connect_for_elections(
+        &self,
+        peer: NodeId,
+        address: &str,
+    ) -> Result<Box<dyn PeerLink>, TransportError> {
+        Ok(Box::new(HttpLink::open(self, peer, address, Channel::Elections).await?))
+    }
+}
+
+/// A WebSocket, and the number of bytes that its connection has accepted.
+type Socket = (WebSocketStream<Box<dyn Connection>>, Arc<AtomicU64>);
+
+/// Returns whether a response comes from `peer`.
+fn is_from(headers: &HeaderMap, peer: NodeId) -> bool {
+    let id = headers.get(FROM_HEADER).and_then(|value| value.to_str().ok());
+    id.and_then(|text| text.parse().ok()) == Some(peer.0)
+}
+
+/// Returns the reason for a rejection, or the HTTP status if the response does not come from a node.
+fn reason(path: &str, response: &Response) -> String {
+    let is_text =
+        response.headers().get("content-type").is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
+    let body = response.body().as_deref().filter(|body| is_text && !body.is_empty());
+    match body {
+        Some(body) => {
+            let text = String::from_utf8_lossy(body);
+            text.chars().filter(|char| !char.is_control()).take(REASON_CHARS_MAX).collect()
+        }
+        None => format!("the server there responded to {path} with {}", response.status()),
+    }
+}
+
+/// Why a link is broken. This error is the `source` of [`TransportError::Unreachable`].
+#[derive(Debug, thiserror::Error)]
+enum LinkError {
+    #[error(transparent)]
+    Socket(#[from] tungstenite::Error),
+    #[error(transparent)]
+    Encode(#[from] EncodeError),
+    #[error("the other node has closed the connection{}{}", if .0.is_empty() { "" } else { ": " }, .0)]
+    Closed(String),
+    #[error("the other node has accepted no data for {0:?}")]
+    Stalled(Duration),
+    #[error("the other node has not responded to a ping for {0:?}")]
+    Silent(Duration),
+    #[error("an earlier send has failed or was cancelled")]
+    Broken,
+}
+
+/// A link from one node to another.
+struct HttpLink {
+    transport: HttpTransport,
+    peer: NodeId,
+    address: String,
+    channel: Channel,
+    /// The version of the certificates with which this link was opened.
+    tls_version: Option<u64>,
+    /// When to open this link again, if the certificates have been replaced.
+    reopen_after: Instant,
+    pings: Pings,
+    socket: WebSocketStream<Box<dyn Connection>>,
+    written: Arc<AtomicU64>,
+    buffer: BytesMut,
+    broken: bool,
+}
+
+/// The state of the last ping.
+struct Pings {
+    sent: Instant,
+    answered: bool,
+}
+
+impl Pings {
+    fn new() -> Pings {
+        Pings { sent: Instant::now(), answered: true }
+    }
+}
+
+#[async_trait]
+impl PeerLink for HttpLink {
+    async fn send(&mut self, batch: &mut Vec<Envelope>) -> Result<(), TransportError> {
+        // `broken` is reset only at the end. So if the caller cancels this call, the link stays broken.
+        let was_broken = std::mem::replace(&mut self.broken, true);
+        let outcome = if was_broken { Err(LinkError::Broken) } else { self.send_all(batch).await };
+        match outcome {
+            Ok(()) => {
+                self.broken = false;
+                batch.clear();
+                Ok(())
+            }
+            Err(source) => Err(self.unreachable(source)),
+        }
+    }
+
+    fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
+        let source = ready!(self.poll_answers(task));
+        self.broken = true;
+        Poll::Ready(self.unreachable(source))
+    }
+}
+
+impl HttpLink {
+    async fn open(
+        transport: &HttpTransport,
+        peer: NodeId,
+        address: &str,
+        channel: Channel,
+    ) -> Result<HttpLink, TransportError> {
+        let tls_version = transport.tls.as_ref().map(Tls::version);
+        let (socket, written) = transport
+            .open(peer, address, LINK_PATH, (CHANNEL_HEADER, channel.header()), CONTROL_BYTES_MAX)
+            .await?;
+        Ok(HttpLink {
+            transport: transport.clone(),
+            peer,
+            address: address.to_owned(),
+            channel,
+            tls_version,
+            reopen_after: Instant::now(),
+            pings: Pings::new(),
+            socket,
+            written,
+            buffer: BytesMut::new(),
+            broken: false,
+        })
+    }
+
+    /// Opens this link again if the certificates of this node have been replaced. Only one link at a time
+    /// does this, so that a delay affects only one other node.
+    async fn use_new_certificates(&mut self) -> Result<(), LinkError> {
+        let Some(tls) = self.transport.tls.clone() else { return Ok(()) };
+        let is_due = self.tls_version != Some(tls.version()) && self.reopen_after <= Instant::now();
+        if !is_due || !self.pings.answered {
+            return Ok(());
+        }
+        let Some(_turn) = tls.take_turn() else { return Ok(()) };
+        // The other node closes the old connection as soon as the new one is open. The answer to a ping shows
+        // that it has received all messages.
+        self.ping().await?;
+        let send_timeout = self.transport.send_timeout;
+        let answered = poll_fn(|task| match self.poll_answers(task) {
+            Poll::Ready(error) => Poll::Ready(Err(error)),
+            Poll::Pending if self.pings.answered => Poll::Ready(Ok(())),
+            Poll::Pending => Poll::Pending,
+        });
+        timeout(send_timeout, answered).await.unwrap_or(Err(LinkError::Silent(send_timeout)))?;
+        match HttpLink::open(&self.transport, self.peer, &self.address, self.channel).await {
+            Ok(link) => *self = HttpLink { broken: self.broken, ..link },
+            Err(error) => {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    peer = %self.peer, "cannot open a link with the new certificates: {error}"
+                );
+                self.reopen_after = Instant::now() + REOPEN_EVERY;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a ping, and waits until the system has accepted it.
+    async fn ping(&mut self) -> Result<(), LinkError> {
+        self.pings = Pings { sent: Instant::now(), answered: false };
+        let ping = self.socket.send(Message::Ping(Bytes::new()));
+        with_progress(&self.written, self.transport.send_timeout, ping).await
+    }
+
+    async fn send_all(&mut self, batch: &[Envelope]) -> Result<(), LinkError> {
+        self.check_answers()?;
+        self.use_new_certificates().await?;
+        let (limits, send_timeout) = (self.transport.limits, self.transport.send_timeout);
+        let mut sent = 0;
+        while sent < batch.len() {
+            sent += wire::encode(&batch[sent..], &limits, &mut self.buffer)?;
+            // After the frame was sent, the next frame reuses its memory.
+            let frame = self.buffer.split().freeze();
+            let feed = self.socket.feed(Message::Binary(frame));
+            with_progress(&self.written, send_timeout, feed).await?;
+        }
+        if self.pings.answered && self.pings.sent.elapsed() >= PING_INTERVAL {
+            return self.ping().await;
+        }
+        with_progress(&self.written, send_timeout, self.socket.flush()).await
+    }
+
+    /// Receives pongs until the link ends, and returns why it has ended.
+    fn poll_answers(&mut self, task: &mut Context<'_>) -> Poll<LinkError> {
+        loop {
+            match ready!(self.socket.poll_next_unpin(task)) {
+                Some(Ok(Message::Pong(_))) => self.pings.answered = true,
+                Some(Ok(Message::Close(frame))) => {
+                    let reason = frame.map(|frame| frame.reason.to_string());
+                    return Poll::Ready(LinkError::Closed(reason.unwrap_or_default()));
+                }
+                // Nothing else is expected here. Raft messages from the other node arrive on its own link.
+                Some(Ok(_)) => {}
+                Some(Err(error)) => return Poll::Ready(error.into()),
+                None => return Poll::Ready(LinkError::Closed(String::new())),
+            }
+        }
+    }
+
+    /// Receives pongs like `poll_answers`, but never waits. Also returns an error if a pong is overdue.
+    fn check_answers(&mut self) -> Result<(), LinkError> {
+        if let Some(error) = poll_fn(|task| self.poll_answers(task)).now_or_never() {
+            return Err(error);
+        }
+        if !self.pings.answered && self.pings.sent.elapsed() >= self.transport.send_timeout {
+            return Err(LinkError::Silent(self.transport.send_timeout));
+        }
+        Ok(())
+    }
+
+    fn unreachable(&self, source: LinkError) -> TransportError {
+        let address = self.address.clone();
+        TransportError::Unreachable { peer: self.peer, address, source: Box::new(source) }
+    }
+}
+
+/// Runs `work`, which sends data. Fails if the connection accepts no data for a whole `send_timeout`. So a
+/// large batch on a slow connection has enough time, but a connection that hangs does not block the caller
+/// forever.
+async fn with_progress(
+    written: &AtomicU64,
+    send_timeout: Duration,
+    work: impl Future<Output = Result<(), tungstenite::Error>>,
+) -> Result<(), LinkError> {
+    let mut work = pin!(work);
+    loop {
+        let before = written.load(Ordering::Relaxed);
+        match timeout(send_timeout, work.as_mut()).await {
+            Ok(outcome) => return outcome.map_err(LinkError::from),
+            Err(_) if written.load(Ordering::Relaxed) != before => {}
+            Err(_) => return Err(LinkError::Stalled(send_timeout)),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! [`RequestGuard`] is middleware that rejects harmful requests before they reach the application.
+//!
+//! * **Requests from web pages of other sites.** A browser on the operator's machine can reach a node on
+//!   localhost, and so can every page that is open in it. The `Origin` header shows which site a page belongs
+//!   to. With DNS rebinding, an attacker can make `Origin` match the `Host` header, but then `Host` contains
+//!   the name of the attacker's site.
+//! * **Endless request bodies.** A body must arrive within 10 s, and all unfinished bodies together may take
+//!   at most 64 MiB. If the application responds before it has read the whole body, the connection is closed.
+//!
+//! With TLS or [`Tokens`], it also checks the role of the caller. Health checks need none. Other `GET`
+//! requests to `/metrics` and to paths below `/raft/` need the role viewer, and all other requests the role
+//! client.
+//!
+//! ```no_run
+//! # use actix_web::{App, HttpServer};
+//! use raft_net_http::RequestGuard;
+//!
+//! let guard = RequestGuard::new(["db1.example.org:7001"], "client_addresses");
+//! let server = HttpServer::new(move || App::new().wrap(guard.clone()));
+//! ```
+
+mod body;
+mod origin;
+
+use std::{
+    future::{Ready, ready},
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use actix_web::{
+    Error, HttpMessage, HttpResponse, ResponseError,
+    body::{EitherBody, MessageBody},
+    dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
+    http::{
+        StatusCode,
+        header::{HeaderValue, WWW_AUTHENTICATE},
+    },
+    rt::time::sleep,
+};
+use raft_actor_protocol::{ApiError, CallerRole, error::ErrorKind};
+
+use self::{
+    body::{Body, Budget},
+    origin::Addresses,
+};
+use crate::{
+    auth::{
+        caller::{Caller, authorize, role_for},
+        tokens::{Token, Tokens},
+    },
+    common::{close_after::close_after, failure::Failure},
+    peer::handshake::{LINK_PATH, REQUEST_PATH},
+};
+
+/// The delay of the answer to a request with an unknown token, which makes it hard to guess one.
+const UNKNOWN_TOKEN_DELAY: Duration = Duration::from_secs(1);
+
+/// Rejects harmful requests; see the [module](self). Clones share their limits, so create one, and clone it
+/// for each worker.
+#[derive(Clone)]
+#[doc(alias("CSRF", "cross-origin"))]
+pub struct RequestGuard {
+    addresses: Arc<Addresses>,
+    body_timeout: Duration,
+    budget: Arc<Budget>,
+    is_for_operators: bool,
+    tokens: Option<Tokens>,
+}
+
+impl RequestGuard {
+    /// Accepts requests to IP addresses, to `localhost`, and to the host names in `addresses`, which have the
+    /// form `host:port`. A web page may send requests only if it was loaded from the same address, or from
+    /// one of the `addresses`.
+    ///
+    /// `setting` is the name of the application's setting that contains `addresses`. Error messages mention
+    /// this name.
+    pub fn new(addresses: impl IntoIterator<Item = impl AsRef<str>>, setting: &'static str) -> RequestGuard {
+        RequestGuard::with_addresses(Addresses::new(addresses, setting))
+    }
+
+    /// Accepts only requests from this machine, to `localhost` or a loopback address. Requests that contain
+    /// the header of a proxy are rejected. If a proxy on this machine adds no such header, it must not
+    /// forward requests for these routes.
+    pub fn local() -> RequestGuard {
+        RequestGuard::with_addresses(Addresses::local())
+    }
+
+    fn with_addresses(addresses: Addresses) -> RequestGuard {
+        RequestGuard {
+            addresses: Arc::new(addresses),
+            body_timeout: Duration::from_secs(10),
+            budget: Arc::new(Budget::new(64 << 20)),
+            is_for_operators: false,
+            tokens: None,
+        }
+    }
+
+    /// Returns a guard for routes that control the cluster. With TLS or tokens, it accepts only operators.
+    pub fn for_operators(mut self) -> RequestGuard {
+        self.is_for_operators = true;
+        self
+    }
+
+    /// Accepts these tokens from callers without a certificate. Without TLS, each caller then needs a token,
+    /// but no longer has to be on this machine.
+    ///
+    /// This is only necessary for the guard of the whole server. The guards of single routes know the result.
+    pub fn with_tokens(mut self, tokens: Tokens) -> RequestGuard {
+        self.tokens = Some(tokens);
+        self
+    }
+
+    /// Returns what the token of a request proves, or `None` if this node has no tokens.
+    fn token_of(&self, request: &ServiceRequest) -> Option<Token> {
+        // Another guard may have checked it already.
+        let known = request.extensions().get::<Token>().copied();
+        known.or_else(|| {
+            let token = self.tokens.as_ref()?.check(request.head());
+            request.extensions_mut().insert(token);
+            Some(token)
+        })
+    }
+
+    /// Returns an error if a request must not reach the application.
+    fn check(&self, request: &ServiceRequest, token: Option<Token>) -> Result<(), (ErrorKind, String)> {
+        let caller = request.conn_data::<Caller>();
+        let must_identify = caller.is_some() || token.is_some();
+        let checked = self.addresses.check(request.head(), must_identify);
+        checked.map_err(|refusal| (ErrorKind::Forbidden, refusal))?;
+        let needed =
+            if self.is_for_operators { Some(CallerRole::Operator) } else { role_for(request.head()) };
+        match needed {
+            Some(needed) if must_identify => authorize(needed, caller, token),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sets the timeout for receiving a request body. Default: 10 s.
+    pub fn with_body_timeout(mut self, timeout: Duration) -> RequestGuard {
+        self.body_timeout = timeout;
+        self
+    }
+
+    /// Sets how much memory all unfinished request bodies may take together, in bytes. Default: 64 MiB. The
+    /// first 16 KiB of each body don't count, so that small requests always get through.
+    pub fn with_body_budget(mut self, bytes: usize) -> RequestGuard {
+        self.budget = Arc::new(Budget::new(bytes));
+        self
+    }
+}
+
+impl<S, B> Transform<S, ServiceRequest> for RequestGuard
+where
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error> + 'static,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse<EitherBody<B>>;
+    type Error = Error;
+    type Transform = Guarded<S>;
+    type InitError = ();
+    type Future = Ready<Result<Guarded<S>, ()>>;
+
+    fn new_transform(&self, service: S) -> Self::Future {
+        ready(Ok(Guarded { guard: self.clone(), service }))
+    }
+}
+
+/// An application behind a [`RequestGuard`].
+pub struct Guarded<S> {
+    guard: RequestGuard,
+    service: S,
+}
+
+impl<S, B> Service<ServiceRequest> for Guarded<S>
+where
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error> + 'static,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse<EitherBody<B>>;
+    type Error = Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Error>>>>;
+
+    forward_ready!(service);
+
+    fn call(&self, mut request: ServiceRequest) -> Self::Future {
+        // The endpoint itself rejects requests from web pages. Other nodes may use any host name for this
+        // node.
+        if [LINK_PATH, REQUEST_PATH].contains(&request.path()) {
+            let answer = self.service.call(request);
+            return Box::pin(async { Ok(answer.await?.map_into_left_body()) });
+        }
+        let token = self.guard.token_of(&request);
+        if let Err((kind, refusal)) = self.guard.check(&request, token) {
+            let body = request.take_payload();
+            let answer = rejection(request.path(), kind, refusal);
+            let answer = answer.map_body(|_, answer| EitherBody::right(close_after(answer, body)));
+            return Box::pin(async move {
+                if token == Some(Token::Unknown) {
+                    sleep(UNKNOWN_TOKEN_DELAY).await;
+                }
+                Ok(request.into_response(answer))
+            });
+        }
+        let body = Body::guard(&mut request, self.guard.body_timeout, &self.guard.budget);
+        let answer = self.service.call(request);
+        Box::pin(async {
+            let answer = answer.await?;
+            Ok(match body {
+                Some(body) => Body::finish(body, answer),
+                None => answer.map_into_left_body(),
+            })
+        })
+    }
+}
+
+/// Returns the answer to a rejected request.
+fn rejection(path: &str, kind: ErrorKind, reason: String) -> HttpResponse {
+    let mut answer = match path.starts_with("/raft/v1/") {
+        // The clients of these routes must know that nothing was done.
+        true => Failure(ApiError::new(kind, reason.trim_end())).error_response(),
+        false => {
+            let status = StatusCode::from_u16(kind.http_status()).unwrap_or(StatusCode::FORBIDDEN);
+            HttpResponse::build(status).content_type("text/plain; charset=utf-8").body(reason)
+        }
+    };
+    if answer.status() == StatusCode::UNAUTHORIZED {
+        answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    answer
+}

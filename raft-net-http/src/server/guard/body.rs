@@ -1,0 +1,171 @@
+//! Request bodies with a timeout and a common memory limit.
+
+use std::{
+    cell::RefCell,
+    future::poll_fn,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use actix_web::{
+    HttpMessage, HttpResponse,
+    body::{EitherBody, MessageBody},
+    dev::{Payload, ServiceRequest, ServiceResponse},
+    error::PayloadError,
+    http::StatusCode,
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
+
+use crate::common::close_after::close_after;
+
+/// The first bytes of each body do not count towards the limit, so that small requests always get through.
+const FREE_BYTES: usize = 16 << 10;
+
+/// Limits the total memory used by unfinished request bodies.
+pub(super) struct Budget {
+    used: AtomicUsize,
+    max: usize,
+}
+
+impl Budget {
+    pub(super) fn new(max: usize) -> Budget {
+        Budget { used: AtomicUsize::new(0), max }
+    }
+
+    /// Reserves some bytes. Returns false if there are not enough left.
+    fn reserve(&self, bytes: usize) -> bool {
+        let fits = self.used.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.max;
+        if !fits {
+            self.release(bytes);
+        }
+        fits
+    }
+
+    fn release(&self, bytes: usize) {
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+/// A request body that the application may still be reading.
+pub(super) struct Body {
+    payload: Payload,
+    timeout: Duration,
+    deadline: Instant,
+    received: usize,
+    /// How many bytes of the budget this body uses.
+    charged: usize,
+    budget: Arc<Budget>,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Unfinished,
+    Finished,
+    TimedOut,
+    OverBudget,
+}
+
+impl Body {
+    /// Replaces the body of a request with a limited one. Returns `None` if the request has no body.
+    pub(super) fn guard(
+        request: &mut ServiceRequest,
+        timeout: Duration,
+        budget: &Arc<Budget>,
+    ) -> Option<Rc<RefCell<Body>>> {
+        let payload = request.take_payload();
+        if matches!(payload, Payload::None) {
+            return None;
+        }
+        let body = Rc::new(RefCell::new(Body {
+            payload,
+            timeout,
+            deadline: Instant::now() + timeout,
+            received: 0,
+            charged: 0,
+            budget: budget.clone(),
+            state: State::Unfinished,
+        }));
+        let pieces = stream::unfold(Reader(body.clone()), |reader| async {
+            let piece = reader.next().await?;
+            Some((piece, reader))
+        });
+        request.set_payload(Payload::Stream { payload: Box::pin(pieces) });
+        Some(body)
+    }
+
+    /// Completes the response to a request.
+    pub(super) fn finish<B: MessageBody + 'static>(
+        body: Rc<RefCell<Body>>,
+        answer: ServiceResponse<B>,
+    ) -> ServiceResponse<EitherBody<B>> {
+        let Body { state, timeout, .. } = *body.borrow();
+        let (status, reason) = match state {
+            State::Finished => return answer.map_into_left_body(),
+            State::Unfinished => {
+                return answer.map_body(|_, answer| EitherBody::right(close_after(answer, body)));
+            }
+            State::TimedOut => (
+                StatusCode::REQUEST_TIMEOUT,
+                format!("the request body was not complete after {timeout:?}\n"),
+            ),
+            State::OverBudget => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "too many large requests are being received; try again later\n".to_owned(),
+            ),
+        };
+        let refusal = HttpResponse::build(status).content_type("text/plain; charset=utf-8").body(reason);
+        answer.into_response(refusal.map_body(|_, answer| EitherBody::right(close_after(answer, body))))
+    }
+
+    fn receive(&mut self, piece: Option<Result<Bytes, PayloadError>>) -> Option<Result<Bytes, PayloadError>> {
+        let Some(Ok(bytes)) = &piece else {
+            self.state = State::Finished;
+            self.release();
+            return piece;
+        };
+        self.received += bytes.len();
+        let due = self.received.saturating_sub(FREE_BYTES) - self.charged;
+        if !self.budget.reserve(due) {
+            return self.fail(State::OverBudget);
+        }
+        self.charged += due;
+        piece
+    }
+
+    fn fail(&mut self, state: State) -> Option<Result<Bytes, PayloadError>> {
+        self.state = state;
+        self.release();
+        Some(Err(PayloadError::Incomplete(None)))
+    }
+
+    fn release(&mut self) {
+        self.budget.release(std::mem::take(&mut self.charged));
+    }
+}
+
+/// The body as the application reads it. When the application drops it, its bytes no longer count.
+struct Reader(Rc<RefCell<Body>>);
+
+impl Reader {
+    async fn next(&self) -> Option<Result<Bytes, PayloadError>> {
+        let deadline = self.0.borrow().deadline;
+        let piece = poll_fn(|task| self.0.borrow_mut().payload.poll_next_unpin(task));
+        match timeout_at(deadline, piece).await {
+            Ok(piece) => self.0.borrow_mut().receive(piece),
+            Err(_) => self.0.borrow_mut().fail(State::TimedOut),
+        }
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.0.borrow_mut().release();
+    }
+}
