@@ -1,9 +1,9 @@
 //! The code that the guides show. Each file belongs to the page of the same name and runs as a test.
 
+mod custom_storage;
 #[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]
 mod database;
 mod frameworks;
-mod own_parts;
 mod reads;
 mod retries;
 mod simulator;

@@ -58,7 +58,7 @@ fn the_queue_of_chapter_5_is_upgraded_while_jobs_are_added() {
     assert!(std::path::Path::new(env!("CARGO_BIN_EXE_tutorial-5")).exists());
     check_session(
         env!("CARGO_BIN_EXE_tutorial-4"),
-        &session_of(&read("docs/src/tutorial/priorities.md").text),
+        &session_of(&read("docs/src/tutorial/upgrade.md").text),
     );
 }
 
