@@ -108,7 +108,7 @@ fn a_link_without_a_target_is_reported() {
     for target in ["missing.md", "#missing", "tutorial/three-nodes.md#missing"] {
         assert!(problem_with(&page, target).is_some(), "{target}");
     }
-    for target in ["tutorial/three-nodes.md", "#kill-the-leader", "concepts/write.md#on-a-follower"] {
+    for target in ["tutorial/three-nodes.md", "#kill-the-leader", "concepts/inside-a-node.md#on-a-follower"] {
         assert_eq!(problem_with(&page, target), None, "{target}");
     }
 }

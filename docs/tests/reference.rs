@@ -161,14 +161,18 @@ fn usages(root: &Command) -> String {
     table(["Command", "What it does"], rows)
 }
 
-/// Returns the options of each command, except those in `shared`.
+/// Returns the options of each command, except those in `shared`. Commands with the same option share a row.
 fn options(root: &Command, shared: &[&str]) -> String {
-    let mut rows = Vec::new();
+    let mut rows: Vec<[String; 3]> = Vec::new();
     for (name, command) in commands(root) {
         let visible = command.get_opts().filter(|option| !option.is_hide_set());
         for option in visible.filter(|option| !shared.contains(&option.get_id().as_str())) {
             let long = option.get_long().unwrap_or_default();
-            rows.push([format!("`{name}`"), format!("`--{long}`"), meaning(option)]);
+            let row = [format!("`{name}`"), format!("`--{long}`"), meaning(option)];
+            match rows.iter_mut().find(|earlier| earlier[1..] == row[1..]) {
+                Some(earlier) => earlier[0] += &format!(", `{name}`"),
+                None => rows.push(row),
+            }
         }
     }
     table(["Command", "Option", "Meaning"], rows)

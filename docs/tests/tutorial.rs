@@ -56,10 +56,7 @@ fn the_queue_of_chapter_4_gives_the_job_of_a_killed_worker_to_another_one() {
 #[test]
 fn the_queue_of_chapter_5_is_upgraded_while_jobs_are_added() {
     assert!(std::path::Path::new(env!("CARGO_BIN_EXE_tutorial-5")).exists());
-    check_session(
-        env!("CARGO_BIN_EXE_tutorial-4"),
-        &session_of(&read("docs/src/tutorial/upgrade.md").text),
-    );
+    check_session(env!("CARGO_BIN_EXE_tutorial-4"), &session_of(&read("docs/src/tutorial/upgrade.md").text));
 }
 
 #[test]
@@ -113,6 +110,30 @@ fn the_simulation_of_chapter_3_finds_the_bug_of_chapter_2() {
         "docs/src/tutorial/break-it.md",
         panic.downcast_ref::<String>().expect("the panic has a message"),
     );
+}
+
+/// The pages add imports as separate lines, and the sources merge them, so only their names are compared.
+#[test]
+fn each_diff_leads_from_the_previous_chapter_to_its_own() {
+    for (page, chapter) in [("three-nodes", 2), ("workers", 4)] {
+        let [old, new] = [chapter - 1, chapter].map(|n| read(&format!("docs/tutorial/{n}/src/main.rs")).text);
+        let fences = fences_of(&read(&format!("docs/src/tutorial/{page}.md")).text);
+        let diffs = fences.into_iter().filter(|fence| fence.language == "diff");
+        let text: String = diffs.map(|fence| fence.text).collect();
+        assert!(!text.is_empty(), "{page} has a diff");
+        for (sign, code) in text.lines().filter_map(|line| line.split_at_checked(1)) {
+            let is_in = |source: &str| source.lines().any(|line| line == code);
+            let is_current = match sign {
+                "+" if code.starts_with("use ") => {
+                    code.split(|c: char| !c.is_alphanumeric()).all(|name| new.contains(name))
+                }
+                "+" => is_in(&new),
+                "-" => is_in(&old) && !is_in(&new),
+                _ => is_in(&old) && is_in(&new),
+            };
+            assert!(is_current, "{page}: {sign}{code}");
+        }
+    }
 }
 
 #[test]

@@ -35,9 +35,12 @@ fn needed(route: &str) -> Role {
     }
 }
 
-/// Returns all routes in the tables of the reference page, such as `GET /livez`, and the hidden aliases.
+/// Returns all routes in the tables of the reference pages, such as `GET /livez`, and the hidden aliases.
 fn routes() -> BTreeSet<String> {
-    let page = include_str!("../../docs/src/reference/http-api.md");
+    let page = concat!(
+        include_str!("../../docs/src/reference/http-api.md"),
+        include_str!("../../docs/src/reference/example-api.md")
+    );
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
     let codes = rows.flat_map(|row| row.split('|').next().unwrap_or_default().split("`, `"));
     let codes = codes.map(|code| code.trim_end().trim_end_matches('`'));

@@ -90,7 +90,7 @@ fn health_fails_as_soon_as_a_follower_or_the_leader_is_gone() {
     }
 }
 
-/// Follows "One node at a time" in the book. The volume of the first follower is missing after its restart.
+/// Follows "Rolling upgrade" in the book. The volume of the first follower is missing after its restart.
 pub(crate) fn upgrade_without_a_volume(old: &Path, new: &Path, groups: Option<u32>) {
     let mut cluster = healthy(old, 3, 0, groups);
     let group = if groups.is_some() { " --group 0" } else { "" };

@@ -258,8 +258,8 @@ pub enum StartError {
         reason: String,
     },
     /// The state machine could not load its stored state.
-    /// What to do: Fix the cause that the error contains. If the database is damaged, remove the node from
-    /// the cluster, and add it again with an empty directory and an empty database.
+    /// What to do: Fix the cause that the error contains. If the database is damaged, delete it, keep the
+    /// log, and start the node again. A cluster of one node may need a backup instead.
     #[error("cannot load the stored state: {0}")]
     Load(#[source] StateMachineError),
     /// A required part of the node is missing.

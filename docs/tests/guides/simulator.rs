@@ -7,7 +7,6 @@ use raft_actor_testkit::{
     Chance, Coverage, FaultKind, Faults, Operation, Simulation, Workload, simulation::coverage,
 };
 
-// ANCHOR: machine
 #[derive(Default)]
 struct Bank {
     balances: BTreeMap<String, u64>,
@@ -35,7 +34,6 @@ impl StateMachine for Bank {
         Ok(())
     }
 }
-// ANCHOR_END: machine
 
 // ANCHOR: workload
 struct Customers;

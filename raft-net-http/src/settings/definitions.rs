@@ -137,7 +137,7 @@ pub const DEFINITIONS: &[Definition] = &[
     Definition::new(
         "body_bytes_max",
         "2097152",
-        "Maximum size of a request body, in bytes. Larger requests are rejected with status 413.",
+        "Maximum size of a request body, in bytes. Larger requests are rejected.",
     ),
     Definition::optional(
         "trace",
