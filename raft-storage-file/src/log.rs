@@ -5,7 +5,6 @@ pub(crate) mod frame;
 pub(crate) mod frame_index;
 pub(crate) mod hard_state;
 pub(crate) mod live_files;
-pub(crate) mod log_scrub;
 pub(crate) mod options;
 pub(crate) mod preallocation;
 pub(crate) mod read;

@@ -16,6 +16,7 @@ const ACYCLIC: &[&str] = &[
     "raft-net-http/client/src/",
     "raft-net-http/ctl/src/",
     "raft-actor/src/actors/",
+    "raft-storage-file/src/",
 ];
 
 /// Returns the two sibling modules that contain the ends of an import.

@@ -6,6 +6,8 @@
 //! In a simulator, there is no thread. Each caller does the file work itself, and a task writes the marks in
 //! virtual time.
 
+mod log_scrub;
+
 use std::{
     fmt,
     path::Path,
@@ -26,7 +28,8 @@ use raft_actor::{
 };
 use tokio::sync::oneshot;
 
-use super::{log_scrub::LogScrubber, recovery::LockedLog, store::Store};
+use self::log_scrub::LogScrubber;
+use super::{recovery::LockedLog, store::Store};
 use crate::{
     Options,
     disk::{Disk, RealDisk},

@@ -9,10 +9,11 @@ use raft_actor::{
     types::LogIndex,
 };
 
-use super::{file_log::WeakLog, read::ReadBuffer, recovery::verify_frame, segment::Segment, store::Store};
+use super::WeakLog;
 use crate::{
     error::{scrub_warning, space_warning},
     layout::BLOCK_BYTES,
+    log::{read::ReadBuffer, recovery::verify_frame, segment::Segment, store::Store},
 };
 
 /// After a segment could not be prepared, every this many checks try again.
