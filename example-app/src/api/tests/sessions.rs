@@ -14,6 +14,10 @@ const PUT: &str = r#"{"key": "YQ==", "value": "Yg=="}"#;
 
 async fn open(keys: &web::Data<Keys>) -> String {
     let (_, opened) = post(keys, "/raft/session", "").await;
+    // Another task updates the term in the headers. Until it has seen the election, two responses can differ.
+    while keys.api.header(0).raft_term < keys.api.node.status().await.term.0 {
+        actix_web::rt::task::yield_now().await;
+    }
     opened["session"].as_str().expect("a number as a string").to_owned()
 }
 
