@@ -59,7 +59,8 @@ impl Backup {
     ///
     /// # Errors
     ///
-    /// The state can't be read, or `writer` returns an error.
+    /// `writer` returns an error, or the state machine can't write the state or read it back.
+    /// [`SnapshotError::of_view`](crate::error::SnapshotError::of_view) tells the two apart.
     pub fn write_to(self, cluster_id: ClusterId, writer: &mut dyn Write) -> io::Result<()> {
         let Backup { node_id, snapshot, view } = self;
         let id = snapshot.id;

@@ -153,6 +153,22 @@ pub enum SnapshotError {
     /// What to do: Restart the node. See the field `failure` in the node's status for the reason.
     #[error("the node has stopped")]
     Stopped,
+    /// The state machine could not take the snapshot, write it, or read it back. The node keeps its log, and
+    /// continues to serve clients.
+    /// What to do: Fix `snapshot` or `restore`, or delete the data that they reject. Then retry.
+    #[error("the application's snapshot code has failed: {reason}")]
+    Failed {
+        /// The step that has failed, and the application's error or panic.
+        reason: String,
+    },
+}
+
+impl SnapshotError {
+    /// Returns the [`SnapshotError::Failed`] in the error of a [`SnapshotView`](crate::SnapshotView) that a
+    /// node has created. Returns `None` if the writer has failed instead, for example because a disk is full.
+    pub fn of_view(error: &std::io::Error) -> Option<&SnapshotError> {
+        error.get_ref()?.downcast_ref()
+    }
 }
 
 /// Why an attempt to write in a session was not applied. The reason is part of the replicated state, so every

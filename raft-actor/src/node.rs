@@ -409,6 +409,7 @@ impl<S: BatchStateMachine> Node<S> {
     ///   snapshots.
     /// * [`SnapshotError::Busy`]: no entry has been applied yet, the node is installing a snapshot, or the
     ///   state machine has made no progress for [`Config::request_timeout`].
+    /// * [`SnapshotError::Failed`]: the state machine could not take the snapshot, write it, or read it back.
     /// * [`SnapshotError::Stopped`]: this node has stopped.
     pub async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
         let (reply, taken) = oneshot::channel();
@@ -429,6 +430,7 @@ impl<S: BatchStateMachine> Node<S> {
     /// * [`SnapshotError::Unconfirmed`]: no leader could confirm that the state is current.
     /// * [`SnapshotError::Busy`]: no entry has been applied yet, or the state machine did not respond within
     ///   [`Config::request_timeout`].
+    /// * [`SnapshotError::Failed`]: `snapshot` has failed, or the state machine lacks `restore`.
     /// * [`SnapshotError::Stopped`]: this node has stopped.
     pub async fn backup(&self, consistency: Consistency) -> Result<Backup, SnapshotError> {
         if S::IS_WITNESS {

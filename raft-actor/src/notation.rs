@@ -218,6 +218,7 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::SnapshotTaken { snapshot } => format!("has taken {}", show_snapshot(snapshot)),
         Input::IndexesSkipped { .. } => "skip ended".to_owned(),
         Input::SnapshotNotTaken => "has no snapshots".to_owned(),
+        Input::SnapshotFailed { .. } => "cannot take a snapshot".to_owned(),
         Input::SnapshotGone { .. } => "has lost a snapshot".to_owned(),
         Input::SnapshotChunkStored { next_offset, .. } => format!("stored up to {next_offset}"),
         Input::SnapshotReceived { .. } => "has received a snapshot".to_owned(),

@@ -386,6 +386,11 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         self.table = table;
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        SessionTable::read_from(reader)?;
+        S::check_snapshot(reader)
+    }
 }
 
 impl<S: Queries> Queries for Sessions<S> {

@@ -12,13 +12,18 @@ use crate::{
 
 mod batch;
 mod encoding;
+mod guard;
 mod records;
+mod restore_probe;
 
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 pub use encoding::check_command;
 pub(crate) use encoding::{check_decodable, decode, encode, encode_or_explain};
+pub(crate) use guard::{guarded, panic_message};
 pub use records::{RecordChange, Records};
 pub(crate) use records::{position_in, position_record};
+use restore_probe::MissingRestore;
+pub(crate) use restore_probe::lacks_restore;
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -245,6 +250,9 @@ pub trait StateMachine: Send + 'static {
     ///
     /// This method itself must be quick, because commands wait for it. Default: `None`, which means that the
     /// state machine has no snapshots. In that case, the log is never compacted.
+    ///
+    /// If this method or the function fails or panics, the node keeps its log, reports the reason in
+    /// [`Status::snapshot_error`](crate::status::Status::snapshot_error), and retries with backoff.
     fn snapshot(&self) -> Option<SnapshotView> {
         None
     }
@@ -259,7 +267,23 @@ pub trait StateMachine: Send + 'static {
     /// [`Status::replication_error`](crate::status::Status::replication_error).
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         let _ = reader;
-        Err("this state machine can't restore snapshots; implement `StateMachine::restore`".into())
+        Err(MissingRestore("StateMachine").into())
+    }
+
+    /// Checks that [`StateMachine::restore`] can read a new snapshot or backup. Usually, this is
+    /// `Self::default().restore(reader)`, which needs memory for a second copy of the state. The node calls
+    /// this function on another thread, while it writes the snapshot.
+    ///
+    /// Default: accepts everything. The node then only tests that `restore` exists: at startup, it calls
+    /// `restore` on the initial state with a reader that fails.
+    ///
+    /// # Errors
+    ///
+    /// After an error or a panic, the node discards the snapshot, keeps its log, and reports the reason in
+    /// [`Status::snapshot_error`](crate::status::Status::snapshot_error).
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        let _ = reader;
+        Ok(())
     }
 
     /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).

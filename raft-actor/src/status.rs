@@ -5,6 +5,7 @@ mod cause;
 mod evidence;
 mod group_health;
 mod health;
+mod snapshot_alarms;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -101,6 +102,13 @@ pub struct Status {
     /// the cause, and what to do about it.
     #[serde(default)]
     pub storage_warning: Option<String>,
+    /// Set if the state machine could not take, write or read back its last snapshot. Contains the reason. The
+    /// node keeps its log, and retries with backoff.
+    #[serde(default)]
+    pub snapshot_error: Option<String>,
+    /// Whether a snapshot is due, but the node has no snapshot storage or the state machine has no snapshots.
+    #[serde(default)]
+    pub needs_snapshots: bool,
     /// The addresses in use for this node and its peers. They differ from those in the member list after
     /// nodes have restarted at new addresses.
     #[serde(default)]

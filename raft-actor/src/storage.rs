@@ -95,9 +95,10 @@ pub trait LogStorage: Send + 'static {
 ///   fails with an [`std::io::Error`], or `open` fails with [`StorageError::Corrupt`].
 /// * `retain` removes every snapshot except the newest and those in `ids`.
 /// * Several calls may run at the same time, and do not affect each other.
-/// * After an error, the node stops, as with [`LogStorage`]. There are two exceptions, after which the node
-///   continues and calls `write` again: [`StorageError::Corrupt`] from `read_chunk`, and a failed `write` of
-///   a snapshot that only another node needs, or that replaces damaged data.
+/// * After an error, the node stops, as with [`LogStorage`]. There are three exceptions, after which the node
+///   continues and calls `write` again: [`StorageError::Corrupt`] from `read_chunk`, a `write` whose view
+///   fails because of the application, and a failed `write` of a snapshot that only another node needs, or
+///   that replaces damaged data. If the view fails, `write` returns an error and stores nothing.
 #[async_trait]
 pub trait SnapshotStorage: Send + Sync + 'static {
     /// Returns the newest complete snapshot. The node calls this method first.

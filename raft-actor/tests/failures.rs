@@ -35,6 +35,7 @@ struct Fragile {
 
 const PANIC: u64 = 13;
 const FAIL: u64 = 14;
+const ERROR: u64 = 15;
 
 impl BatchStateMachine for Fragile {
     type Command = u64;
@@ -43,6 +44,9 @@ impl BatchStateMachine for Fragile {
     fn apply_batch(&mut self, batch: &mut Batch<'_, Fragile>) -> Result<(), StateMachineError> {
         while let Some((_, value)) = batch.next()? {
             assert_ne!(value, PANIC, "the command is 13");
+            if value == ERROR {
+                return Err("no such key".into());
+            }
             self.value = value;
             batch.reply(value);
         }
@@ -106,6 +110,37 @@ fn a_state_machine_that_panics_or_fails_stops_the_node_and_its_status_says_why()
             assert_eq!(node.status().await.failure, Some(reason));
         });
     }
+}
+
+#[test]
+fn a_panic_or_an_error_in_a_command_names_its_index_and_the_remedies() {
+    for (command, cause) in [(PANIC, "the command is 13"), (ERROR, "no such key")] {
+        for apply_inline in [false, true] {
+            simulate_on_one_machine(9, async |runtime| {
+                let mut config = Config::default();
+                config.apply_inline = apply_inline;
+                let cluster = Cluster::start(runtime, 1, config, Fragile::default).await.unwrap();
+                let node = cluster.node(cluster.leader().await);
+                let (before, _) = node.write_with_id(1).await.unwrap();
+                // The command is in the middle of its batch.
+                futures_util::future::join_all([2, command, 3].map(|value| node.write(value))).await;
+                let reason = node.stopped().await.unwrap();
+                let remedy = format!("`raft-storage skip-command DIR --index {}`", before.index.0 + 2);
+                for part in [cause, "a build that fixes `apply`", &remedy] {
+                    assert!(reason.contains(part), "{reason}");
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn an_error_after_the_commands_of_a_batch_suggests_no_skip() {
+    simulate_on_one_machine(9, async |runtime| {
+        let node = alone(&runtime, &Arc::default()).await;
+        assert_eq!(node.write(FAIL).await, Err(WriteError::Unknown));
+        assert_eq!(node.stopped().await.unwrap(), "state machine: the disk failed");
+    });
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod actix;
 mod backup;
 mod bad_peers;
+mod broken_snapshots;
 mod code_rules;
 mod core;
 mod deadlines;

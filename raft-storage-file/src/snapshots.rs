@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use raft_actor::{
     entry::{SnapshotMeta, SnapshotView},
+    error::SnapshotError,
     storage::{Scrubber, SnapshotStorage, StorageError},
     types::LogIndex,
 };
@@ -130,7 +131,11 @@ impl SnapshotStorage for FileSnapshots {
     async fn write(&self, snapshot: SnapshotMeta, view: SnapshotView) -> Result<SnapshotMeta, StorageError> {
         self.work(move |folder| {
             let written = folder.write(snapshot, view);
-            folder.condition().write_failure = written.as_ref().err().map(StorageError::to_string);
+            folder.condition().write_failure = match &written {
+                // The disk works, and the node reports the application's error.
+                Err(StorageError::Io { source, .. }) if SnapshotError::of_view(source).is_some() => None,
+                written => written.as_ref().err().map(StorageError::to_string),
+            };
             written
         })
         .await

@@ -55,6 +55,15 @@ impl StateMachine for Store {
         Ok(())
     }
 
+    /// Keeps no version, because a second store could exhaust the memory.
+    fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        let mut reader = BufReader::with_capacity(64 << 10, reader);
+        let header: Header = decode_record(&read_bytes(&mut reader)?)?;
+        let versions = (0..header.versions).map(|_| decode_record(&read_bytes(&mut reader)?));
+        check_versions(&header, versions, drop)?;
+        Ok(expect_end(&mut reader)?)
+    }
+
     /// Clients may have seen later revisions than the backup has, and they rely on revisions that only grow
     /// (etcd#16028). The compaction cancels their watches, so they read the keys again.
     fn raise_counters(&mut self, floor: u64) {
@@ -122,13 +131,25 @@ pub(super) fn restore_versions(
     header: Header,
     versions: impl Iterator<Item = io::Result<KeyValue>>,
 ) -> io::Result<Store> {
-    let Header { revision, compacted, leases, alarms, .. } = header;
+    let Header { revision, compacted, .. } = header;
+    let mut store = Store { revision, compacted, alarms: header.alarms.clone(), ..Store::default() };
+    for &(id, ttl, expires) in &header.leases {
+        store.leases.add(id, ttl, expires);
+    }
+    check_versions(&header, versions, |version| store.insert(version))?;
+    store.history.retain(|change| change.mod_revision >= compacted);
+    store.history.make_contiguous().sort_by_key(|change| (change.mod_revision, change.order));
+    Ok(store)
+}
+
+/// Checks the header and the versions of a snapshot, and passes each version to `keep`.
+fn check_versions(
+    &Header { revision, compacted, .. }: &Header,
+    versions: impl Iterator<Item = io::Result<KeyValue>>,
+    mut keep: impl FnMut(KeyValue),
+) -> io::Result<()> {
     if !(1..i64::MAX).contains(&revision) || !(0..=revision).contains(&compacted) {
         return Err(invalid("has an impossible revision"));
-    }
-    let mut store = Store { revision, compacted, alarms, ..Store::default() };
-    for (id, ttl, expires) in leases {
-        store.leases.add(id, ttl, expires);
     }
     let mut previous = (Bytes::new(), 0);
     for version in versions {
@@ -143,11 +164,9 @@ pub(super) fn restore_versions(
             version.key = previous.0;
         }
         previous = (version.key.clone(), version.mod_revision);
-        store.insert(version);
+        keep(version);
     }
-    store.history.retain(|change| change.mod_revision >= compacted);
-    store.history.make_contiguous().sort_by_key(|change| (change.mod_revision, change.order));
-    Ok(store)
+    Ok(())
 }
 
 pub(super) fn expect_end(reader: &mut impl Read) -> io::Result<()> {

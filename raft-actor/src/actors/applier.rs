@@ -5,11 +5,13 @@
 //! Everything that arrives in the meantime is the next batch. With
 //! [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
 
+mod read_back;
 mod watchdog;
 
 use std::{
     collections::{BTreeMap, VecDeque, vec_deque},
     io,
+    panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     sync::Arc,
     time::Duration,
@@ -17,7 +19,10 @@ use std::{
 
 use bytes::Bytes;
 
-use self::watchdog::{ProgressFlag, ProgressReader, Watchdog};
+use self::{
+    read_back::with_read_back,
+    watchdog::{ProgressFlag, ProgressReader, Watchdog},
+};
 use super::messages::{Condition, EntryWaiter, Read, ToApplier, ToConsensus, ToSnapshotter};
 use crate::{
     config::Config,
@@ -32,7 +37,7 @@ use crate::{
     },
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Layout, Position, RecordChange, Records,
-        StateMachineError, position_record,
+        StateMachineError, guarded, panic_message, position_record,
     },
     storage::SnapshotStorage,
     types::{ClusterTime, LogId, Time},
@@ -97,6 +102,7 @@ impl<S: BatchStateMachine> Applier<S> {
             progress: watchdog.progress.clone(),
             state_machine,
             is_durable,
+            lacks_restore: false,
             applied: (last, time),
             membership: (membership_log_id, membership),
             reads: Vec::new(),
@@ -108,6 +114,12 @@ impl<S: BatchStateMachine> Applier<S> {
         };
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
         Applier { machine: Some(Box::new(machine)), watchdog, consensus, snapshots, turns, deadline: None }
+    }
+
+    /// Makes every snapshot fail if the state machine could not restore it.
+    pub(crate) fn lacking_restore(mut self, lacks_restore: bool) -> Applier<S> {
+        self.machine.iter_mut().for_each(|machine| machine.lacks_restore = lacks_restore);
+        self
     }
 
     /// Handles messages. Applies all entries and runs all reads that arrive together as one batch.
@@ -145,8 +157,8 @@ impl<S: BatchStateMachine> Applier<S> {
                     };
                     // The caller may have stopped waiting. That is not an error.
                     let _ = reply.send(match view {
-                        Some(view) if is_early(&view) => Err(SnapshotError::Busy),
-                        view => view.ok_or(SnapshotError::Unsupported),
+                        Ok(view) if is_early(&view) => Err(SnapshotError::Busy),
+                        view => view,
                     });
                 }
                 ToApplier::SkipTo(last) => {
@@ -240,11 +252,17 @@ impl<S: BatchStateMachine> Applier<S> {
         let Some((_, snapshotter)) = self.snapshots.clone() else { return Ok(()) };
         let id = context.runtime().random();
         match self.on_worker(context, move |machine| machine.snapshot(id, with_state)).await?? {
-            Some((snapshot, view)) => {
+            Ok((snapshot, view)) => {
                 snapshotter.send(ToSnapshotter::Write { snapshot, view, is_optional });
             }
-            None if with_state => return Err("a peer needs a snapshot, but `snapshot` returns `None`".into()),
-            None => self.consensus.send(Input::SnapshotNotTaken.into()),
+            Err(SnapshotError::Failed { reason }) => {
+                self.consensus.send(Input::SnapshotFailed { reason }.into())
+            }
+            Err(_) if with_state => {
+                let reason = "a peer needs a snapshot, but `snapshot` returns `None`".to_owned();
+                self.consensus.send(Input::SnapshotFailed { reason }.into());
+            }
+            Err(_) => self.consensus.send(Input::SnapshotNotTaken.into()),
         }
         Ok(())
     }
@@ -255,18 +273,19 @@ impl<S: BatchStateMachine> Applier<S> {
         let id = context.runtime().random();
         let skip = move |machine: &mut Machine<S>| {
             // Only the snapshot carries the raised counters across restarts, and to other nodes.
-            if machine.state_machine.snapshot()?.is_none() {
-                return Ok(None);
+            if machine.lacks_restore || machine.state_machine.snapshot()?.is_none() {
+                return Ok(Err(SnapshotError::Unsupported));
             }
             machine.state_machine.raise_counters(last.index.0)?;
             machine.applied.0 = last;
             machine.snapshot(id, true)
         };
         let snapshot = match self.on_worker(context, skip).await?? {
-            Some((snapshot, view)) => Some(storage.write(snapshot, view).await.inspect_err(|error| {
+            Ok((snapshot, view)) => Some(storage.write(snapshot, view).await.inspect_err(|error| {
                 tracing::error!(%error, "a restore or a recovery needs space for a snapshot");
             })?),
-            None => {
+            Err(error @ SnapshotError::Failed { .. }) => return Err(error.into()),
+            Err(_) => {
                 tracing::warn!(
                     "the state machine has no snapshots, so log indexes of the old cluster can repeat"
                 );
@@ -319,6 +338,8 @@ struct Machine<S: BatchStateMachine> {
     progress: ProgressFlag,
     /// Whether the state machine stores its state itself.
     is_durable: bool,
+    /// Whether the state machine implements `snapshot`, but not `restore`.
+    lacks_restore: bool,
     /// The last applied entry, and the member list at that entry. Both are stored in snapshots.
     applied: (LogId, ClusterTime),
     membership: (LogId, Box<Membership>),
@@ -427,7 +448,13 @@ impl<S: BatchStateMachine> Machine<S> {
             is_complete: false,
             has_records: false,
         };
-        self.state_machine.apply_batch(&mut Batch::new(&mut turn))?;
+        match catch_unwind(AssertUnwindSafe(|| self.state_machine.apply_batch(&mut Batch::new(&mut turn)))) {
+            Ok(Ok(())) => {}
+            // Between two commands, the error is not that of an entry: a commit has failed, for example.
+            Ok(Err(error)) if turn.in_progress.is_none() => return Err(error),
+            Ok(Err(error)) => return Err(turn.explain("failed", &error.to_string())),
+            Err(panic) => return Err(turn.explain("panicked", panic_message(&*panic))),
+        }
         if !turn.is_complete {
             return Err("`apply_batch` has returned before the end of its batch".into());
         }
@@ -463,26 +490,32 @@ impl<S: BatchStateMachine> Machine<S> {
             .extend(new.filter_map(|(id, mut condition)| condition(state).then_some((id, condition))));
     }
 
-    /// Returns a view of the state with its description, or `None` if the state machine has no snapshots.
+    /// Returns a view of the state with its description. The node survives the inner error.
     fn snapshot(
         &mut self,
         id: u64,
         with_state: bool,
-    ) -> Result<Option<(SnapshotMeta, SnapshotView)>, StateMachineError> {
+    ) -> Result<Result<(SnapshotMeta, SnapshotView), SnapshotError>, StateMachineError> {
         // The log will be purged up to this snapshot, so the state must survive a power failure. Flush it
         // before there is a view, because some databases can't flush everything while a reader is open.
         self.state_machine.sync()?;
-        let Some(mut view) = self.state_machine.snapshot()? else { return Ok(None) };
+        let failed = |reason: String| Ok(Err(SnapshotError::Failed { reason }));
         let has_state = with_state || !(self.is_durable || S::IS_WITNESS);
-        if !has_state {
-            view = Box::new(|_| Ok(()));
-        }
+        let view: SnapshotView = match guarded(|| self.state_machine.snapshot()) {
+            Err(reason) => return failed(format!("cannot take the snapshot: {reason}")),
+            Ok(None) => return Ok(Err(SnapshotError::Unsupported)),
+            Ok(Some(_)) if self.lacks_restore => {
+                return failed("the state machine implements `snapshot`, but not `restore`".to_owned());
+            }
+            Ok(Some(view)) if has_state => with_read_back::<S>(view),
+            Ok(Some(_)) => Box::new(|_| Ok(())),
+        };
         let (membership_log_id, membership) = self.membership.clone();
         let (last, time) = self.applied;
         let (size_bytes, without_state) = (0, !has_state);
         let snapshot =
             SnapshotMeta { id, last, time, membership, membership_log_id, size_bytes, without_state };
-        Ok(Some((snapshot, view)))
+        Ok(Ok((snapshot, view)))
     }
 
     /// Replaces the state with a snapshot. If the state machine rejects the snapshot, returns the reason, and
@@ -494,7 +527,7 @@ impl<S: BatchStateMachine> Machine<S> {
     ) -> Result<Result<(), String>, StateMachineError> {
         // A failed restore can leave a state in memory half replaced, so keep a view of the current state
         // until the restore succeeds. A database returns to its previous state by itself.
-        let previous = if self.is_durable { None } else { self.state_machine.snapshot()? };
+        let previous = if self.is_durable { Ok(None) } else { guarded(|| self.state_machine.snapshot()) };
         let records = Records::from([position_record(&snapshot)]);
         let SnapshotMeta { last, time, membership, membership_log_id, .. } = snapshot;
         if let Err(error) = self.state_machine.restore(&records, &mut *reader) {
@@ -515,8 +548,8 @@ impl<S: BatchStateMachine> Machine<S> {
     }
 
     /// Restores a view of the state machine's previous state. The whole state is in memory during this.
-    fn return_to(&mut self, previous: Option<SnapshotView>) -> Result<(), StateMachineError> {
-        let view = previous.ok_or("the state machine does not support snapshots")?;
+    fn return_to(&mut self, previous: Result<Option<SnapshotView>, String>) -> Result<(), StateMachineError> {
+        let view = previous?.ok_or("the state machine does not support snapshots")?;
         let mut bytes = Vec::new();
         view(&mut bytes)?;
         self.state_machine.restore(&Records::new(), &mut bytes.as_slice())
@@ -602,6 +635,24 @@ impl<S: BatchStateMachine> BatchSource<S> for Turn<'_, S> {
 }
 
 impl<S: BatchStateMachine> Turn<'_, S> {
+    /// Describes an error or a panic in `apply_batch`, with the entry and the remedies.
+    #[cold]
+    fn explain(&self, event: &str, cause: &str) -> StateMachineError {
+        let index = self.last.0.index;
+        let sentence: String = match self.in_progress {
+            Some(_) => format!(
+                "the applier {event} at the command with index {index} ({cause}); if the command is the \
+                 cause, every node stops there: start a build that fixes `apply`, or stop all nodes and run \
+                 `raft-storage skip-command DIR --index {index}` on each, which discards the command"
+            ),
+            None => format!(
+                "the applier {event} outside of a command, at index {index} ({cause}); if every node stops \
+                 there, start a build that fixes `fire` or `apply_batch`"
+            ),
+        };
+        sentence.into()
+    }
+
     fn keep_output(&mut self, id: LogId, output: Option<S::Output>) {
         if self.is_awaited {
             self.outputs.push((id, output));
@@ -617,7 +668,8 @@ fn decode<S: BatchStateMachine>(at: Position, command: &Bytes) -> Result<S::Comm
         let sentence = format!(
             "cannot decode the command at {id} ({error}); if a newer version of the application wrote it, \
              start that version; if no version can decode it, stop all nodes and replace it with a no-op on \
-             each of them (on files: `raft-storage skip-command`)"
+             each of them (on files: `raft-storage skip-command DIR --index {}`)",
+            id.index
         );
         sentence.into()
     })

@@ -92,6 +92,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     /// Whether the disk has stopped responding. This has already been logged and reported as an event.
     disk_is_stalled: bool,
     apply_is_stalled: bool,
+    needs_snapshots: bool,
     storage_warnings: StorageWarnings,
     metering: Metering,
     shutdown: Arc<ShutdownState>,
@@ -171,6 +172,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             events: EventPublisher::new(raft.id()),
             disk_is_stalled: false,
             apply_is_stalled: false,
+            needs_snapshots: false,
             storage_warnings: StorageWarnings::default(),
             metering: Metering::default(),
             shutdown,
@@ -311,6 +313,11 @@ impl<S: BatchStateMachine> Consensus<S> {
             }
             Input::SnapshotTaken { snapshot } => self.snapshot_ended(&Ok(snapshot.clone()), now),
             Input::SnapshotNotTaken => self.snapshot_ended(&Err(SnapshotError::Unsupported), now),
+            Input::SnapshotFailed { reason } => {
+                let error = SnapshotError::Failed { reason: reason.clone() };
+                tracing::error!(node = %self.raft.id(), "{error}; the node keeps its log, and retries later");
+                self.snapshot_ended(&Err(error), now);
+            }
             Input::FullSnapshotFailed => self.snapshot_ended(&Err(SnapshotError::Busy), now),
             _ => {}
         }
@@ -498,6 +505,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.forwarding.expire(now, leader);
         self.reads.expire(now, leader);
         self.check_state_machine(now);
+        self.check_log_growth();
         self.retry();
         self.announce_to_silent_peers(now);
     }
@@ -561,6 +569,18 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
         if stalled_for >= Some(self.config.request_timeout) {
             self.answer_snapshot_clients(&Err(SnapshotError::Busy));
+        }
+    }
+
+    /// Logs once that the log grows without snapshots.
+    fn check_log_growth(&mut self) {
+        let was_logged: bool = std::mem::replace(&mut self.needs_snapshots, self.raft.needs_snapshots());
+        if self.needs_snapshots && !was_logged {
+            tracing::warn!(
+                node = %self.raft.id(),
+                "the log has exceeded `snapshot_entries` or `snapshot_bytes`, but this node takes no \
+                 snapshots; implement `snapshot` and `restore`, and give the node a snapshot storage"
+            );
         }
     }
 

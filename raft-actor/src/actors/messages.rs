@@ -141,8 +141,8 @@ pub(crate) enum ToLogStore {
     Stop,
 }
 
-/// The applier owns the state machine. It reports `Applied`, `Input::SnapshotNotTaken` and
-/// `Input::SnapshotRestored`.
+/// The applier owns the state machine. It reports `Applied`, `Input::SnapshotNotTaken`, `SnapshotFailed` and
+/// `SnapshotRestored`.
 pub(crate) enum ToApplier<S: BatchStateMachine> {
     /// Apply these committed entries, which directly follow the previous ones.
     Apply {
@@ -178,7 +178,7 @@ pub(crate) enum ToApplier<S: BatchStateMachine> {
 }
 
 /// The snapshotter stores and sends snapshots. It reports `Input::SnapshotTaken`, `FullSnapshotFailed`,
-/// `SnapshotGone`, `SnapshotChunkStored` and `SnapshotReceived`.
+/// `SnapshotFailed`, `SnapshotGone`, `SnapshotChunkStored` and `SnapshotReceived`.
 pub(crate) enum ToSnapshotter {
     /// Write a new snapshot to disk.
     Write {

@@ -2,7 +2,7 @@
 //! waits for one. A separate task writes each snapshot, while the snapshotter continues to send and receive
 //! others.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -10,6 +10,7 @@ use super::messages::{ToConsensus, ToReplicator, ToSnapshotter};
 use crate::{
     core::Input,
     entry::{SnapshotMeta, SnapshotView},
+    error::SnapshotError,
     message::{InstallSnapshot, Message},
     runtime::{
         Affinity,
@@ -80,8 +81,22 @@ impl<S: BatchStateMachine> Snapshotter<S> {
         context: &Context<ToSnapshotter>,
     ) {
         let (storage, consensus) = (self.storage.clone(), self.consensus.clone());
+        // A storage can wrap the error of the view in any way, so take the application's reason from the view.
+        let failure: Arc<OnceLock<String>> = Arc::default();
+        let reported = failure.clone();
+        let view: SnapshotView = Box::new(move |writer| {
+            view(writer).inspect_err(|error| {
+                if let Some(SnapshotError::Failed { reason }) = SnapshotError::of_view(error) {
+                    reported.get_or_init(|| reason.clone());
+                }
+            })
+        });
         let task = async move {
-            match storage.write(snapshot, view).await {
+            let written = storage.write(snapshot, view).await;
+            if let Some(reason) = failure.get().cloned() {
+                return consensus.send(Input::SnapshotFailed { reason }.into());
+            }
+            match written {
                 Ok(snapshot) => {
                     tracing::info!(last = %snapshot.last, bytes = snapshot.size_bytes, "snapshot taken");
                     consensus.send(Input::SnapshotTaken { snapshot }.into());

@@ -153,6 +153,9 @@ pub enum Input {
         /// `None` if the state machine has no snapshots.
         snapshot: Option<SnapshotMeta>,
     },
+    /// The state machine could not take, write or read back the snapshot of an [`Effect::TakeSnapshot`] or an
+    /// [`Effect::TakeFullSnapshot`]. The core retries with backoff.
+    SnapshotFailed { reason: String },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

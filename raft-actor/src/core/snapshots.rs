@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{
     interface::Effect,
     progress::{Progress, SnapshotTransfer},
-    state::{Raft, ReceivedSnapshot, Snapshots},
+    state::{Raft, ReceivedSnapshot, SnapshotFailure, Snapshots},
 };
 use crate::{
     config::Config,
@@ -25,6 +25,10 @@ const REFUSE_MAX: Duration = Duration::from_secs(640);
 /// How long a leader waits after it failed to write a snapshot for a peer. The failed attempt may have filled
 /// the disk, so the leader must not repeat it often.
 const FULL_SNAPSHOT_PAUSE: Duration = Duration::from_secs(300);
+
+/// How long a node waits after its state machine has failed to make a snapshot. Doubles with each consecutive
+/// failure, up to [`FULL_SNAPSHOT_PAUSE`].
+const RETRY_MIN: Duration = Duration::from_secs(1);
 
 // Taking snapshots, and purging the log.
 impl Raft {
@@ -58,9 +62,46 @@ impl Raft {
 
     /// Takes a snapshot if enough entries have been applied since the last one (thesis §5.1.2).
     pub(super) fn take_snapshot_if_due(&mut self) {
-        if self.snapshots.is_due(self.applied_index, &self.config) && self.can_take_snapshot() {
+        // A database needs no copy of its state to compact the log, even if the copies for a peer fail.
+        if self.snapshots.is_due(self.applied_index, &self.config)
+            && self.snapshots.failure.as_ref().is_none_or(|failure| failure.is_full)
+            && self.can_take_snapshot()
+        {
             self.take_snapshot(Effect::TakeSnapshot);
         }
+    }
+
+    /// Ends an attempt that has failed because of the state machine. The log stays as it is.
+    pub(super) fn snapshot_failed(&mut self, reason: String) {
+        let count: u32 = self.snapshots.failure.as_ref().map_or(0, |failure| failure.count);
+        self.full_snapshot_failed();
+        let pause: Duration = RETRY_MIN * 2_u32.pow(count.min(10));
+        self.snapshots.full_refused_until = self.now.after(pause.min(FULL_SNAPSHOT_PAUSE));
+        let (count, is_full) = (count.saturating_add(1), self.snapshots.is_full);
+        self.snapshots.failure = Some(SnapshotFailure { count, reason, is_full });
+    }
+
+    /// Repeats a failed snapshot even if none is due, so that the report ends when the cause is gone.
+    pub(super) fn retry_snapshot(&mut self) {
+        if self.now >= self.snapshots.full_refused_until && self.can_take_snapshot() && !self.has_lost_state {
+            let is_full: bool = self.snapshots.failure.as_ref().is_some_and(|failure| failure.is_full);
+            self.take_snapshot(if is_full { Effect::TakeFullSnapshot } else { Effect::TakeSnapshot });
+        }
+    }
+
+    pub(super) fn snapshot_not_taken(&mut self) {
+        self.snapshot_attempted(self.applied_index);
+        self.snapshots.is_unsupported = true;
+        self.snapshots.failure.take_if(|failure| !failure.is_full);
+    }
+
+    /// Returns whether the log has outgrown the limits for a snapshot, but this node takes none.
+    pub(crate) fn needs_snapshots(&self) -> bool {
+        let Snapshots { enabled, is_unsupported, latest, dispatched_bytes, .. } = &self.snapshots;
+        let covered: u64 = latest.as_ref().map_or(0, |latest| latest.last.index.0);
+        (*is_unsupported || !enabled)
+            && (self.applied_index.0.saturating_sub(covered) >= self.config.snapshot_entries
+                || (latest.is_none() && *dispatched_bytes >= self.config.snapshot_bytes))
     }
 
     /// Takes a snapshot because the application has asked for one.
@@ -85,6 +126,7 @@ impl Raft {
         self.snapshots.taken_before_full = (self.snapshots.taken_index, self.snapshots.taken_bytes);
         self.snapshot_attempted(self.applied_index);
         self.snapshots.is_taking = true;
+        self.snapshots.is_full = effect == Effect::TakeFullSnapshot;
         self.effects.push(effect);
     }
 
@@ -120,6 +162,8 @@ impl Raft {
 
     pub(super) fn snapshot_taken(&mut self, snapshot: SnapshotMeta) {
         self.snapshots.is_taking = false;
+        self.snapshots.is_unsupported = false;
+        self.snapshots.failure.take_if(|failure| !(failure.is_full && snapshot.without_state));
         self.keep_latest(snapshot);
     }
 

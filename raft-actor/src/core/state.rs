@@ -240,6 +240,11 @@ pub(super) struct Snapshots {
     /// The newest snapshot on disk.
     pub(super) latest: Option<SnapshotMeta>,
     pub(super) is_taking: bool,
+    /// Whether the last attempt was for a peer.
+    pub(super) is_full: bool,
+    /// Whether the state machine has answered the last attempt without a snapshot.
+    pub(super) is_unsupported: bool,
+    pub(super) failure: Option<SnapshotFailure>,
     pub(super) damage: Damage,
     /// The applied index when the last snapshot was taken or attempted.
     pub(super) taken_index: LogIndex,
@@ -249,7 +254,7 @@ pub(super) struct Snapshots {
     pub(super) taken_bytes: u64,
     /// `taken_index` and `taken_bytes` before the last attempt.
     pub(super) taken_before_full: (LogIndex, u64),
-    /// Until when the node takes no snapshot for a peer, because the last attempt failed.
+    /// Until when the node neither retries a snapshot nor takes one for a peer, because the last attempt failed.
     pub(super) full_refused_until: Time,
     /// A snapshot that this node is receiving from the leader.
     pub(super) receiving: Option<ReceivedSnapshot>,
@@ -262,6 +267,15 @@ pub(super) struct Snapshots {
     /// The snapshots that the storage must keep, as last reported in
     /// [`Effect::RetainSnapshots`](super::Effect::RetainSnapshots).
     pub(super) retained: Vec<u64>,
+}
+
+/// Consecutive snapshots that have failed because of the state machine.
+#[derive(Clone, Debug)]
+pub(super) struct SnapshotFailure {
+    pub(super) count: u32,
+    /// The reason of the last one, and whether it was for a peer.
+    pub(super) reason: String,
+    pub(super) is_full: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -530,6 +544,8 @@ impl Raft {
             replication_error: None,
             apply_stalled_for: self.apply_stalled_for(now),
             storage_warning: None,
+            snapshot_error: self.snapshots.failure.as_ref().map(|failure| failure.reason.clone()),
+            needs_snapshots: self.needs_snapshots(),
             addresses: BTreeMap::new(),
             failure: None,
         }

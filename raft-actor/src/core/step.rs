@@ -88,7 +88,8 @@ impl Raft {
             Input::PeerExited { peer } => self.peer_exited(peer),
             Input::TakeSnapshot => self.take_requested_snapshot(),
             Input::SnapshotTaken { snapshot } => self.snapshot_taken(snapshot),
-            Input::SnapshotNotTaken => self.snapshot_attempted(self.applied_index),
+            Input::SnapshotNotTaken => self.snapshot_not_taken(),
+            Input::SnapshotFailed { reason } => self.snapshot_failed(reason),
             Input::SnapshotGone { id } => self.snapshot_gone(id),
             Input::SnapshotChunkStored { id, next_offset } => self.snapshot_chunk_stored(id, next_offset),
             Input::SnapshotReceived { id } => self.snapshot_received(id),
@@ -127,6 +128,9 @@ impl Raft {
         self.leave_if_removed();
         self.replace_unready_leader();
         self.confirm_reads();
+        if self.snapshots.failure.is_some() {
+            self.retry_snapshot();
+        }
         self.purge_log();
         self.report_role();
     }

@@ -288,8 +288,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         let restoration = self.restoration(&state_machine);
         let recovered =
             recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, &*runtime).await?;
-        let Recovered { state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state } =
-            recovered;
+        let Recovered {
+            state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
+        } = recovered;
         self.joins |= self.joins_if_empty && state.last() == LogId::ZERO;
         // A storage may write the term before the entry, so a crash can leave half of the first write.
         let is_torn = state.hard_state == FIRST_TERM && state.last() == LogId::ZERO && self.backup.is_none();
@@ -326,7 +327,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         check_role::<S>(raft.membership(), id)?;
         self.log_start(&raft);
         let is_alone = reservation.is_none();
-        let state = (state_machine, contained, is_durable);
+        let state = (state_machine, contained, is_durable, recovered.lacks_restore);
         let node = self.start_actors(&runtime, storage, (transport, is_alone), raft, state);
         if let Some(reservation) = reservation {
             reservation.use_for(node.clone());
@@ -427,7 +428,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         storage: Box<dyn LogStorage>,
         (transport, is_alone): (Arc<dyn Transport>, bool),
         raft: Raft,
-        (state_machine, contained, is_durable): (S, SnapshotMeta, bool),
+        (state_machine, contained, is_durable, lacks_restore): (S, SnapshotMeta, bool, bool),
     ) -> Node<S> {
         let (write_permits, read_permits) = self.permits();
         let NodeBuilder { id, group, config, .. } = self;
@@ -455,7 +456,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         let snapshotter = snapshots.as_ref().map(|(_, snapshotter)| snapshotter.clone());
         let applier =
             Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
-        let applier = starter.start("applier", Addr::new(0), applier);
+        let applier = starter.start("applier", Addr::new(0), applier.lacking_restore(lacks_restore));
 
         let expected_peers = Arc::new(ExpectedPeers::default());
         let start_replicator = starter.clone().replicators(id, transport, is_alone);

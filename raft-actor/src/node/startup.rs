@@ -7,7 +7,7 @@ use crate::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
     error::StartError,
     runtime::{Runtime, on_worker},
-    state_machine::{BatchStateMachine, Records, position_in, position_record},
+    state_machine::{BatchStateMachine, Records, lacks_restore, position_in, position_record},
     storage::{LogStorage, SnapshotStorage, StorageError},
     types::{LogId, LogIndex},
 };
@@ -24,6 +24,8 @@ pub(super) struct Recovered<S> {
     pub(super) is_durable: bool,
     /// Whether neither the state nor the newest snapshot can continue with the entries in the log.
     pub(super) has_lost_state: bool,
+    /// Whether the state machine implements `snapshot`, but not `restore`.
+    pub(super) lacks_restore: bool,
 }
 
 /// Loads the state, or restores it from the latest snapshot. Then removes log entries that contradict the
@@ -35,8 +37,9 @@ pub(super) async fn recover<S: BatchStateMachine>(
     restoration: Option<Restoration>,
     runtime: &dyn Runtime,
 ) -> Result<Recovered<S>, StartError> {
-    let (mut state_machine, records) = call(runtime, state_machine, S::load_records).await?;
-    let records = records.map_err(StartError::Load)?;
+    let has_snapshots: bool = snapshots.is_some();
+    let (mut state_machine, loaded) = call(runtime, state_machine, move |it| load(it, has_snapshots)).await?;
+    let (records, lacks_restore) = loaded?;
     let is_durable = records.is_some();
     let mut contained = position_in(&records.unwrap_or_default()).map_err(StartError::Load)?;
     let (mut state, mut newest) = read(log, snapshots).await?;
@@ -93,7 +96,18 @@ pub(super) async fn recover<S: BatchStateMachine>(
         continue_after(snapshot, log, &mut state).await?;
     }
     exclude_older_releases(log, &state, newest.as_ref()).await?;
-    Ok(Recovered { state_machine, log: state, snapshot: newest, contained, is_durable, has_lost_state })
+    let (log, snapshot) = (state, newest);
+    Ok(Recovered { state_machine, log, snapshot, contained, is_durable, has_lost_state, lacks_restore })
+}
+
+/// Returns the stored records, and whether the state machine lacks `restore`.
+fn load<S: BatchStateMachine>(
+    machine: &mut S,
+    has_snapshots: bool,
+) -> Result<(Option<Records>, bool), StartError> {
+    let records: Option<Records> = machine.load_records().map_err(StartError::Load)?;
+    let needs_restore: bool = has_snapshots && records.is_none();
+    Ok((records, needs_restore && lacks_restore(machine).map_err(StartError::Restore)?))
 }
 
 /// If the node has data in the first layout, keeps older releases from opening its log.

@@ -354,12 +354,9 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     }
 
     fn restore(&mut self, _: &Records, reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        let head = read_section(reader)?;
-        let Some((&FORMAT, stages)) = head.split_first() else {
-            return Err("the snapshot of the group has an unknown format; upgrade this node".into());
-        };
+        let stages = read_stages(reader)?;
         *self = Shards::default();
-        for (id, (generation, stage)) in postcard::from_bytes::<BTreeMap<_, (u64, Stage)>>(stages)? {
+        for (id, (generation, stage)) in stages {
             let bytes = read_section(reader)?;
             let content = match stage {
                 Stage::Receiving => Content::Receiving(vec![bytes.into()]),
@@ -374,6 +371,25 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
         }
         Ok(())
     }
+
+    /// Restores one shard at a time. `Sharded` requires `Default`, so this needs no help from the application.
+    fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        for (id, (_, stage)) in read_stages(reader)? {
+            let bytes: Vec<u8> = read_section(reader)?;
+            if stage == Stage::Serving {
+                Shard::<S>::check_snapshot(&bytes).map_err(|error| format!("shard {id}: {error}"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn read_stages(reader: &mut dyn Read) -> Result<BTreeMap<ShardId, (u64, Stage)>, StateMachineError> {
+    let head: Vec<u8> = read_section(reader)?;
+    let Some((&FORMAT, stages)) = head.split_first() else {
+        return Err("the snapshot of the group has an unknown format; upgrade this node".into());
+    };
+    Ok(postcard::from_bytes(stages)?)
 }
 
 fn write_section(writer: &mut dyn io::Write, bytes: &[u8]) -> io::Result<()> {

@@ -310,4 +310,8 @@ impl StateMachine for MapMachine {
         self.0 = serde_json::from_reader(reader)?;
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        MapMachine::default().restore(reader)
+    }
 }

@@ -77,6 +77,13 @@ impl<S: Sharded> Shard<S> {
         Ok(Shard { machine, index, time, group_time })
     }
 
+    /// Checks that the application accepts a snapshot, and can restore it.
+    pub(super) fn check_snapshot(bytes: &[u8]) -> Result<(), StateMachineError> {
+        let (_, mut rest) = postcard::take_from_bytes::<(LogIndex, ClusterTime, ClusterTime)>(bytes)?;
+        Sessions::<S>::check_snapshot(&mut rest)?;
+        Shard::<S>::restore(bytes).map(drop)
+    }
+
     /// Checks that an empty shard could move to another group.
     pub(super) fn check() -> Result<(), StateMachineError> {
         let mut shard = Shard::<S>::default();

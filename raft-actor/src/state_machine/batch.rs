@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Position, RecordChange, Records, StateMachine, StateMachineError, decode, encode, fire_if_due,
-    position_in,
+    MissingRestore, Position, RecordChange, Records, StateMachine, StateMachineError, decode, encode,
+    fire_if_due, position_in,
 };
 use crate::{entry::SnapshotView, types::ClusterTime};
 
@@ -137,7 +137,7 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     ///
     /// # Errors
     ///
-    /// An error stops the node.
+    /// After an error, the node keeps its log, and retries with backoff.
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         Ok(None)
     }
@@ -146,7 +146,14 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     /// them with `records`. See [`StateMachine::restore`] for errors.
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         let _ = (records, reader);
-        Err("this state machine can't restore snapshots; implement `BatchStateMachine::restore`".into())
+        Err(MissingRestore("BatchStateMachine").into())
+    }
+
+    /// See [`StateMachine::check_snapshot`]. A state machine that wraps another one must forward it. With a
+    /// database, decode the snapshot without storing it.
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        let _ = reader;
+        Ok(())
     }
 
     /// See [`StateMachine::raise_counters`]. After a crash, a database can receive the same call again, so
@@ -224,6 +231,10 @@ impl<M: StateMachine> BatchStateMachine for M {
             self.start_from_backup();
         }
         Ok(())
+    }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        <M as StateMachine>::check_snapshot(reader)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

@@ -165,6 +165,10 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         database.content().committed = Saved { state, records: records.clone() };
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        <M as StateMachine>::check_snapshot(reader)
+    }
 }
 
 /// Passes the entries of a batch on to the state machine whose state is stored.

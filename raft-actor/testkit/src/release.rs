@@ -99,4 +99,9 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
             Release::Current(machine) => machine.restore(reader),
         }
     }
+
+    /// The current release must also read the snapshots of the previous one.
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Current::check_snapshot(reader)
+    }
 }

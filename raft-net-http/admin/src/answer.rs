@@ -68,6 +68,7 @@ pub(crate) fn transfer_error(error: TransferError) -> ApiError {
 pub(crate) fn snapshot_error(error: &SnapshotError) -> ApiError {
     let kind = match error {
         SnapshotError::Unsupported => ErrorKind::Unsupported,
+        SnapshotError::Failed { .. } => ErrorKind::Conflict,
         _ => ErrorKind::Unavailable,
     };
     ApiError::new(kind, error.to_string())

@@ -116,7 +116,8 @@ impl Admin {
                 .service(for_operators("/raft/v1/members", |route| route.post(members::change)))
                 .service(for_operators("/raft/v1/leader", |route| route.post(leadership::transfer)))
                 .service(for_operators("/raft/v1/snapshot", |route| route.post(snapshots::take)))
-                .service(for_operators("/raft/v1/backup", |route| route.get(backup::save)));
+                .service(for_operators("/raft/v1/backup", |route| route.get(backup::save)))
+                .service(for_operators("/raft/v1/backup/error", |route| route.get(backup::last_error)));
             if faults::are_allowed() {
                 config.service(for_operators("/raft/v1/fault", |route| route.post(faults::cause)));
             }

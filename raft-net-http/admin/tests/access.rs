@@ -4,8 +4,9 @@ use raft_actor_client::{ClientError, Operator, changes::MembersChange};
 
 use crate::support::{Nodes, PATIENCE};
 
-const GUARDED: [&str; 8] = [
+const GUARDED: [&str; 9] = [
     "GET /raft/v1/backup",
+    "GET /raft/v1/backup/error",
     "GET /metrics",
     "GET /raft/v1/cluster",
     "GET /raft/v1/status",

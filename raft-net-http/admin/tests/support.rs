@@ -152,7 +152,7 @@ impl Nodes {
         }
     }
 
-    fn listen(count: usize, joining: usize, certificates: Option<TempDir>) -> Nodes {
+    pub(crate) fn listen(count: usize, joining: usize, certificates: Option<TempDir>) -> Nodes {
         let listeners = (0..count + joining).map(|_| TcpListener::bind(crate::ports::reserve()).unwrap());
         let listeners: Vec<TcpListener> = listeners.collect();
         let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());

@@ -3,7 +3,7 @@
 mod health;
 
 use std::{
-    io::{BufRead, BufReader, Read},
+    io::{self, BufRead, BufReader, Read},
     thread,
     time::{Duration, Instant},
 };
@@ -146,8 +146,9 @@ impl Operator {
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn backup(&self, is_stale: bool) -> Result<impl Read + use<>, ClientError> {
         let path = format!("/raft/v1/backup?stale={is_stale}");
-        let (_, body) = self.repeat(|| self.http.open(&path))?;
-        Ok(body.into_reader())
+        let (node, body) = self.repeat(|| self.http.open(&path))?;
+        let node: Option<HttpClient> = self.http.each_node().find(|http| http.nodes() == [node.as_str()]);
+        Ok(BackupBody { body: body.into_reader(), node })
     }
 
     /// Sends a command to the application, and returns its output. The nodes must mount `raft_net_http::Api`.
@@ -237,6 +238,21 @@ impl Operator {
                 outcome => return outcome,
             }
         }
+    }
+}
+
+/// The body of a backup. If it breaks off, asks the node for the cause.
+struct BackupBody<R> {
+    body: R,
+    node: Option<HttpClient>,
+}
+
+impl<R: Read> Read for BackupBody<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.body.read(buffer).map_err(|error| {
+            let cause = self.node.as_ref().and_then(|node| node.get("/raft/v1/backup/error").ok()?);
+            cause.map_or(error, |cause: String| io::Error::other(cause))
+        })
     }
 }
 

@@ -12,7 +12,7 @@ use raft_actor::{
     entry::SnapshotMeta,
     types::{ClusterId, LogId, NodeId},
 };
-use raft_actor_client::Operator;
+use raft_actor_client::{Operator, Reason};
 use serde::Serialize;
 
 use crate::{Failure, flags::switch, status::print_json};
@@ -102,7 +102,9 @@ fn save(operator: &Operator, stale: bool, file: &Path) -> Result<Saved, Failure>
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let failed = |error: io::Error| Failure::Refused(format!("cannot write {}: {error}", file.display()));
     let incomplete = |error: io::Error| {
-        Failure::Refused(format!("the backup is incomplete ({error}), so it was not saved; try again"))
+        let is_permanent: bool = Reason::of(&error.to_string()) == Some(Reason::SnapshotFailed);
+        let advice: &str = if is_permanent { "fix the application first" } else { "try again" };
+        Failure::Refused(format!("the backup is incomplete ({error}), so it was not saved; {advice}"))
     };
     let mut backup = operator.backup(stale)?;
     // With `File`, the umask decides who can read the backup. tempfile's default allows only the owner.

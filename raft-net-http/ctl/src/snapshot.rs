@@ -28,7 +28,7 @@ pub(crate) fn take(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
         return Ok(());
     }
     // After any other reason, such as a lost response, the node may have taken its snapshot.
-    let refusals = [Some(Reason::SnapshotUnsupported), Some(Reason::SnapshotBusy)];
+    let refusals = [Reason::SnapshotUnsupported, Reason::SnapshotBusy, Reason::SnapshotFailed].map(Some);
     let is_unknown = !snapshots.taken.is_empty()
         || !snapshots.failed.values().all(|it| refusals.contains(&Reason::of(it)));
     Err(Failure::Incomplete { message: failed.join("\n"), is_unknown })

@@ -9,6 +9,7 @@ mod errors;
 mod groups;
 mod health;
 mod interface;
+mod mistakes;
 mod outcomes;
 #[path = "../../tests/ports.rs"]
 mod ports;

@@ -29,15 +29,18 @@ pub enum Reason {
     SnapshotUnsupported,
     /// The node can't take a snapshot at the moment.
     SnapshotBusy,
+    /// The application could not take a snapshot, write it, or read it back.
+    SnapshotFailed,
 }
 
-const PHRASES: [(Reason, &str); 6] = [
+const PHRASES: [(Reason, &str); 7] = [
     (Reason::GroupRequired, "this program has several Raft groups"),
     (Reason::ShardRequired, "each session belongs to one shard"),
     (Reason::GroupNotFound, "none of the nodes that respond runs group"),
     (Reason::ReplicaNotStarted, "does not run this group"),
     (Reason::SnapshotUnsupported, "this node takes no snapshots"),
     (Reason::SnapshotBusy, "no snapshot can be taken now"),
+    (Reason::SnapshotFailed, "the application's snapshot code has failed"),
 ];
 
 impl Reason {

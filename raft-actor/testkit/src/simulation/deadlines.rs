@@ -122,4 +122,9 @@ impl<M: StateMachine> StateMachine for WithDeadline<M> {
         self.pending = (set_at > LogIndex(0)).then_some(Deadline { set_at, due });
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        reader.read_exact(&mut [0; 16])?;
+        M::check_snapshot(reader)
+    }
 }

@@ -53,6 +53,8 @@ pub const EXACTLY_ONCE: &str = "Exactly once";
 pub const LINEARIZABLE: &str = "Linearizability";
 /// Nodes that have applied the same entries have the same state.
 pub const SAME_STATE: &str = "Same state";
+/// The state machine can write each snapshot, and read it back.
+pub const SNAPSHOTS_WORK: &str = "Snapshots work";
 /// A deadline passes once, at the same entry on every node, and never too early.
 pub const DEADLINES: &str = "Deadlines";
 /// No node applies commands of a version that its build does not know. A version is in force only after each

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    DEADLINES, VERSIONS,
+    DEADLINES, SNAPSHOTS_WORK, VERSIONS,
     coverage::{self, Coverage},
     deadlines::WithDeadline,
     faults::{Selections, Target},
@@ -479,6 +479,11 @@ impl State {
         let id = step.raft.id();
         self.coverage.note(coverage::STEPS, 1);
         step.inputs.iter().for_each(|input| self.count_input(id, input));
+        for input in step.inputs {
+            if let Input::SnapshotFailed { reason } = input {
+                return Err(Violation { invariant: SNAPSHOTS_WORK, what: format!("node {id}: {reason}") });
+            }
+        }
         self.unchanged = LogIndex(u64::MAX);
         let mut committed: Vec<Entry> = Vec::new();
         for effect in step.effects {
@@ -652,6 +657,11 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
         self.sessions.restore(&records, reader)?;
         self.applied = applied;
         Ok(())
+    }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        reader.read_exact(&mut [0; 8])?;
+        Sessions::<WithDeadline<W::Machine>>::check_snapshot(reader)
     }
 }
 

@@ -3,17 +3,19 @@
 use std::{
     io::{self, Write},
     thread,
+    time::Duration,
 };
 
 use actix_web::{HttpResponse, web};
-use futures_util::stream::unfold;
-use raft_actor::node::Consistency;
+use futures_util::stream::{StreamExt, iter, unfold};
+use raft_actor::{error::SnapshotError, node::Consistency};
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 use serde::Deserialize;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
     answer::{Failure, snapshot_error},
+    state::shared::Shared,
     target::Target,
 };
 
@@ -23,6 +25,9 @@ pub(crate) const BACKUPS_MAX: usize = 2;
 /// The maximum number of pieces that wait for the client. Each of them has up to 256 KiB. When the queue is
 /// full, the thread that reads the state waits.
 const PIECES_MAX: usize = 4;
+
+/// How long the response waits for the first piece of the state. Until then, an error has a status and a body.
+const START_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
 pub(crate) struct Wanted {
@@ -52,13 +57,17 @@ pub(crate) async fn save(
         return Err(ApiError::new(ErrorKind::Unavailable, message).into());
     }
     let backup = node.backup(consistency).await.map_err(|error| snapshot_error(&error))?;
-    let (pieces, body) = mpsc::channel(PIECES_MAX);
+    let (pieces, mut body) = mpsc::channel(PIECES_MAX);
+    *shared.last_backup.error() = None;
     let write = move || {
         let _permit = permit;
         match backup.write_to(shared.process.cluster_id, &mut Pieces(&pieces)) {
             Ok(()) => shared.last_backup.set_to_now(),
             Err(error) => {
                 tracing::warn!(target: "raft_actor_admin::backup", %error, "a backup was not completed");
+                if let Some(error) = SnapshotError::of_view(&error) {
+                    *shared.last_backup.error() = Some(error.to_string());
+                }
                 // This closes the connection. The client may have closed it already.
                 let _ = pieces.blocking_send(Err(error));
             }
@@ -68,8 +77,20 @@ pub(crate) async fn save(
     let thread = thread::Builder::new().name("raft-backup".to_owned()).spawn(write);
     thread
         .map_err(|error| ApiError::new(ErrorKind::Unavailable, format!("cannot start a thread: {error}")))?;
-    let body = unfold(body, async |mut body| body.recv().await.map(|piece| (piece, body)));
+    let header: Option<io::Result<web::Bytes>> = body.recv().await;
+    let first: Option<io::Result<web::Bytes>> = timeout(START_TIMEOUT, body.recv()).await.ok().flatten();
+    if let Some(error) = first.as_ref().and_then(|piece| SnapshotError::of_view(piece.as_ref().err()?)) {
+        return Err(snapshot_error(error).into());
+    }
+    let rest = unfold(body, async |mut body| body.recv().await.map(|piece| (piece, body)));
+    let body = iter(header.into_iter().chain(first)).chain(rest);
     Ok(HttpResponse::Ok().content_type("application/octet-stream").streaming(body))
+}
+
+/// `GET /raft/v1/backup/error`: why the application has ended the last backup. A response that has begun can
+/// only break off, so the client asks for the cause afterwards.
+pub(crate) async fn last_error(shared: web::Data<Shared>) -> web::Json<Option<String>> {
+    web::Json(shared.last_backup.error().clone())
 }
 
 /// Sends what is written to the client.

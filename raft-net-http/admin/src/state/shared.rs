@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::{SystemTime, UNIX_EPOCH},
@@ -26,17 +26,25 @@ pub(crate) struct Shared {
     pub(crate) client_addresses: tokio::sync::Mutex<Reported>,
 }
 
-/// The Unix time of the last completed backup, in seconds. 0 means never.
 #[derive(Default)]
-pub(crate) struct LastBackup(AtomicU64);
+pub(crate) struct LastBackup {
+    /// The Unix time of the last completed backup, in seconds. 0 means never.
+    seconds: AtomicU64,
+    error: Mutex<Option<String>>,
+}
 
 impl LastBackup {
+    /// Returns the application's error since the last backup began.
+    pub(crate) fn error(&self) -> MutexGuard<'_, Option<String>> {
+        self.error.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn set_to_now(&self) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.0.store(now.as_secs(), Ordering::Relaxed);
+        self.seconds.store(now.as_secs(), Ordering::Relaxed);
     }
 
     pub(crate) fn seconds(&self) -> Option<u64> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0)
+        Some(self.seconds.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0)
     }
 }

@@ -1,0 +1,23 @@
+//! Turns errors and panics in the application's code into text for the status.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::StateMachineError;
+
+/// The maximum length of a reason. An error can quote a whole value, and every status repeats the reason.
+const REASON_CHARS_MAX: usize = 1000;
+
+/// Runs code of the application. Returns its error or its panic as one line of text.
+pub(crate) fn guarded<T>(call: impl FnOnce() -> Result<T, StateMachineError>) -> Result<T, String> {
+    let reason: String = match catch_unwind(AssertUnwindSafe(call)) {
+        Ok(Ok(value)) => return Ok(value),
+        Ok(Err(error)) => error.to_string(),
+        Err(panic) => format!("panicked: {}", panic_message(&*panic)),
+    };
+    Err(reason.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect())
+}
+
+pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
+    let text: Option<&str> = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
+}
