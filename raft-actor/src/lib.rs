@@ -85,7 +85,9 @@ pub use {
     node::{Consistency, Leading, Node, NodeBuilder, ShutdownOutcome},
     sessions::Sessions,
     shards::{ShardClient, Sharded, ShardedNode},
-    state_machine::{Batch, BatchStateMachine, Position, Queries, StateMachine, StateMachineError},
+    state_machine::{
+        Batch, BatchStateMachine, Encoding, Position, Queries, SerdeMachine, StateMachine, StateMachineError,
+    },
     status::Status,
     types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term},
 };

@@ -60,8 +60,8 @@ use crate::{
     entry::SnapshotView,
     error::SessionError,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Layout, Position, Queries, RecordChange, Records,
-        StateMachine, StateMachineError, encode, fire_if_due, position_in,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Encoding, Layout, Position, Queries, RecordChange,
+        Records, StateMachine, StateMachineError, encode, fire_if_due, position_in,
     },
     types::ClusterTime,
 };
@@ -298,7 +298,8 @@ impl<S: StateMachine> Sessions<S> {
     /// Applies one command. Nodes apply commands in batches instead, so you only need this in tests.
     pub fn apply(&mut self, at: Position, command: SessionCommand<S::Command>) -> SessionOutput<S::Output> {
         fire_if_due(&mut self.machine, at);
-        let output = match self.table.admit(at, command) {
+        let encoding: Encoding = <S as StateMachine>::ENCODING;
+        let output = match self.table.admit(Position { encoding, ..at }, encoding, command) {
             Admission::Apply { command, write } => {
                 let output = self.machine.apply(at, command);
                 self.table.applied(write, &output);
@@ -314,6 +315,8 @@ impl<S: StateMachine> Sessions<S> {
 impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     type Command = SessionCommand<S::Command>;
     type Output = SessionOutput<S::Output>;
+
+    const ENCODING: Encoding = S::ENCODING;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Sessions<S>>) -> Result<(), StateMachineError> {
         let mut commands = NewCommands { batch, table: &mut self.table, write: None, first_layout: None };
@@ -415,7 +418,7 @@ impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
             self.table.end_first_layout(|output| S::convert_first_layout_output(output).unwrap_or_default());
         }
         let Some(command) = command else { return Ok(Some((at, None))) };
-        match self.table.admit(at, command) {
+        match self.table.admit(at, S::ENCODING, command) {
             Admission::Apply { command, write } => {
                 self.write = write;
                 self.first_layout = at.is_first_layout().then_some(at);

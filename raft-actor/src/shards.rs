@@ -39,6 +39,7 @@ mod routing;
 mod shard;
 
 use crc_fast::CrcAlgorithm;
+use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
     client::ShardClient,
@@ -47,7 +48,7 @@ pub use self::{
 };
 use crate::{
     error::{ReadError, WriteError},
-    state_machine::Queries,
+    state_machine::{BatchStateMachine, Queries, SerdeMachine, StateMachine},
     types::{GroupId, ShardId},
 };
 
@@ -75,6 +76,20 @@ pub trait Sharded: Queries<Command: Clone, Query: Clone> + Default {
     /// Returns the routing key of a query. If it is `None`, clients must send the query to every shard, with
     /// [`ShardClient::query_all`].
     fn query_key(query: &Self::Query) -> Option<impl AsRef<[u8]>>;
+}
+
+impl<S: Sharded + StateMachine + Serialize + DeserializeOwned> Sharded for SerdeMachine<S>
+where
+    <S as StateMachine>::Command: Clone,
+    S: BatchStateMachine<Command = <S as StateMachine>::Command>,
+{
+    fn command_key(command: &Self::Command) -> Option<impl AsRef<[u8]>> {
+        S::command_key(command)
+    }
+
+    fn query_key(query: &Self::Query) -> Option<impl AsRef<[u8]>> {
+        S::query_key(query)
+    }
 }
 
 /// Returns the shard of a routing key: its CRC-32C checksum modulo the number of shards.

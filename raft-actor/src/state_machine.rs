@@ -12,13 +12,16 @@ use crate::{
 
 mod batch;
 mod encoding;
+mod message_pack;
 mod records;
+mod serde_machine;
 
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
-pub use encoding::check_command;
-pub(crate) use encoding::{check_decodable, decode, encode, encode_or_explain};
+pub use encoding::{Encoding, check_command};
+pub(crate) use encoding::{cannot_decode, check_decodable, encode, encode_or_explain};
 pub use records::{RecordChange, Records};
 pub(crate) use records::{position_in, position_record};
+pub use serde_machine::SerdeMachine;
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,6 +34,8 @@ pub struct Position {
     /// The version of the application that is in force. See [`StateMachine::version`].
     pub version: u32,
     pub(crate) layout: Layout,
+    /// The encoding of the command. Its output has the same one, also when a later build replays the entry.
+    pub(crate) encoding: Encoding,
 }
 
 /// Which release has written an entry.
@@ -47,7 +52,13 @@ impl Position {
     /// Creates a position at the time 0, with version 1. Nodes do this themselves, so you only need it in
     /// tests.
     pub fn new(id: LogId) -> Position {
-        Position { id, time: ClusterTime(0), version: 1, layout: Layout::Second }
+        Position {
+            id,
+            time: ClusterTime(0),
+            version: 1,
+            layout: Layout::Second,
+            encoding: Encoding::Postcard,
+        }
     }
 
     /// Sets the time.
@@ -164,6 +175,10 @@ pub trait StateMachine: Send + 'static {
     #[doc(hidden)]
     const IS_WITNESS: bool = false;
 
+    /// The encoding of commands, outputs, queries and answers. Default: [`Encoding::Postcard`]. A state
+    /// machine that wraps another one must forward it.
+    const ENCODING: Encoding = Encoding::Postcard;
+
     /// Applies a committed command, and returns its output.
     fn apply(&mut self, at: Position, command: Self::Command) -> Self::Output;
 
@@ -205,7 +220,7 @@ pub trait StateMachine: Send + 'static {
         1
     }
 
-    /// Encodes a command for the log and for other nodes. Default: [postcard](https://docs.rs/postcard).
+    /// Encodes a command for the log and for other nodes. Default: uses [`StateMachine::ENCODING`].
     ///
     /// Implement this method if your commands are already bytes, or have a format of their own. The node
     /// keeps the returned bytes in its log cache. If they are a slice of a larger buffer, the whole buffer
@@ -216,7 +231,7 @@ pub trait StateMachine: Send + 'static {
     /// If this method returns an error, the write fails with
     /// [`WriteError::Malformed`](crate::error::WriteError::Malformed).
     fn encode_command(command: &Self::Command) -> Result<Bytes, StateMachineError> {
-        encode(command, &[])
+        <Self as StateMachine>::ENCODING.encode_request(command)
     }
 
     /// Decodes a command that [`StateMachine::encode_command`] has written.
@@ -237,7 +252,7 @@ pub trait StateMachine: Send + 'static {
     ///   reports the error in [`Status::replication_error`](crate::status::Status::replication_error).
     /// * If the command is already in the log of this node, the node stops.
     fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
-        decode(bytes)
+        <Self as StateMachine>::ENCODING.decode_request(bytes)
     }
 
     /// Returns a function that writes the current state. The function runs on another thread, while the node

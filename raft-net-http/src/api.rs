@@ -208,14 +208,14 @@ fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Fa
 
 fn write_answer(format: Format, output: &impl Serialize) -> Answer {
     format.answer(output).map_err(|error| {
-        let message = format!("the write was applied, but its output can't be written as JSON: {error}");
+        let message = format!("the write was applied, but its output can't be written as {format}: {error}");
         ApiError::new(ErrorKind::AnswerGone, message).into()
     })
 }
 
 fn query_answer(format: Format, result: Result<impl Serialize, ReadError>) -> Answer {
     format.answer(&result?).map_err(|error| {
-        let message = format!("the answer can't be written as JSON: {error}; use postcard");
+        let message = format!("the answer can't be written as {format}: {error}; use another encoding");
         ApiError::new(ErrorKind::Unsupported, message).into()
     })
 }

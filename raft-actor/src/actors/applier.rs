@@ -575,6 +575,7 @@ impl<S: BatchStateMachine> BatchSource<S> for Turn<'_, S> {
         }
         match &entry.payload {
             Payload::Command(command) => {
+                at.encoding = S::ENCODING.of(command);
                 let command = decode::<S>(at, command)?;
                 self.in_progress = Some(entry.id);
                 return Ok(Some((at, Some(command))));

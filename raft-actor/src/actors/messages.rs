@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 pub use self::read::Consistency;
 pub(crate) use self::{
     read::{Condition, Read},
-    waiter::{EntryWaiter, ReceivedWrite, Waiter, WriteResult},
+    waiter::{EntryWaiter, ReceivedWrite, Waiter, WriteResult, lost_output},
 };
 use crate::{
     core::{Input, LogReader},

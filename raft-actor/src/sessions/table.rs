@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{ALL_ANSWER_BYTES_MAX, ANSWER_OVERHEAD, SessionCommand, SessionId, SessionLimits, SessionOutput};
 use crate::{
     error::SessionError,
-    state_machine::{Position, RecordChange, Records, StateMachineError},
+    state_machine::{Encoding, Position, RecordChange, Records, StateMachineError},
     stored::decode_stored,
     types::{ClusterTime, LogIndex},
 };
@@ -24,6 +24,8 @@ pub(super) struct WriteId {
     session: SessionId,
     sequence: u64,
     lowest_awaited: u64,
+    /// The encoding in which the session stores the output.
+    encoding: Encoding,
 }
 
 /// The decision about a command.
@@ -208,10 +210,11 @@ impl SessionTable {
         self.changed.clear();
     }
 
-    /// Decides whether the state machine applies a command.
-    pub(super) fn admit<C, O: DeserializeOwned>(
+    /// Decides whether the state machine applies a command. `encoding` is that of the state machine.
+    pub(super) fn admit<C, O: Serialize + DeserializeOwned>(
         &mut self,
         at: Position,
+        encoding: Encoding,
         command: SessionCommand<C>,
     ) -> Admission<C, O> {
         if at.is_first_layout() {
@@ -230,8 +233,8 @@ impl SessionTable {
                 }
             }
             SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
-                let write = WriteId { session, sequence, lowest_awaited };
-                match self.earlier_answer(at, write) {
+                let write = WriteId { session, sequence, lowest_awaited, encoding: at.encoding };
+                match self.earlier_answer(at, encoding, write) {
                     Ok(None) => return Admission::Apply { command, write: Some(write) },
                     Ok(Some(output)) => SessionOutput::Output(output),
                     Err(error) => SessionOutput::Refused(error),
@@ -242,16 +245,17 @@ impl SessionTable {
     }
 
     /// Returns the output of an earlier attempt of this write, or `None` if the write is new.
-    fn earlier_answer<O: DeserializeOwned>(
+    fn earlier_answer<O: Serialize + DeserializeOwned>(
         &mut self,
         at: Position,
+        encoding: Encoding,
         write: WriteId,
     ) -> Result<Option<O>, SessionError> {
         // A write without an open session is rejected, because its session may have expired (thesis §6.3).
         let session = self.use_now(at, write).ok_or(SessionError::SessionExpired)?;
         // A write that was applied before is not applied again (thesis §6.3).
         if let Some(answer) = session.answers.get(&write.sequence) {
-            return postcard::from_bytes(answer).map(Some).map_err(|_| SessionError::AnswerGone);
+            return encoding.decode(answer).map(Some).map_err(|_| SessionError::AnswerGone);
         }
         if write.sequence < session.forgotten_below {
             return Err(SessionError::Forgotten);
@@ -264,8 +268,8 @@ impl SessionTable {
         let Some(write) = write else { return };
         // Encoding fails only if `Serialize` is broken, and then on every node. The first attempt still
         // returns its output, and a repeated attempt reports that the output is gone.
-        let answer = postcard::to_allocvec(output).unwrap_or_default();
-        self.change(write.session, |session| session.keep(write, answer.into()));
+        let answer = write.encoding.encode(output).unwrap_or_default();
+        self.change(write.session, |session| session.keep(write, answer));
         if self.kept_bytes > ALL_ANSWER_BYTES_MAX {
             self.forget_answers(write.session);
         }

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     entry::SnapshotView,
     sessions::{SessionCommand, SessionOutput, Sessions},
-    state_machine::{Batch, BatchStateMachine, Position, Records, StateMachineError, encode},
+    state_machine::{Batch, BatchStateMachine, Encoding, Position, Records, StateMachineError, encode},
     types::{ClusterTime, GroupId, ShardId},
 };
 
@@ -268,6 +268,8 @@ impl<S: Sharded> Slot<S> {
 impl<S: Sharded> BatchStateMachine for Shards<S> {
     type Command = GroupCommand<SessionCommand<S::Command>>;
     type Output = Reply<S>;
+
+    const ENCODING: Encoding = S::ENCODING;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Shards<S>>) -> Result<(), StateMachineError> {
         while let Some((at, command)) = batch.next_entry()? {

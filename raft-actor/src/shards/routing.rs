@@ -24,7 +24,7 @@ use crate::{
     node::{AnyNode, Consistency, Node},
     runtime::{Affinity, Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
     sessions::{SessionCommand, SessionOutput},
-    state_machine::{StateMachineError, decode, encode},
+    state_machine::{Encoding, StateMachineError, cannot_decode},
     types::{GroupId, NodeId, ShardId},
 };
 
@@ -193,17 +193,17 @@ impl<S: Sharded> Router<S> {
         if node == self.groups.id() {
             return self.execute(target, request).await;
         }
-        let body = encode(&(target, request), &[]).map_err(malformed)?;
+        let body = S::ENCODING.encode_request(&(target, request)).map_err(malformed)?;
         let (bytes, bytes_max) = (body.len() as u64, self.config.command_bytes_max);
         if bytes > bytes_max {
             return Err(WriteError::TooLarge { bytes, bytes_max });
         }
         let reply = self.peers.request(node, body.clone()).await?;
-        let (leader, outcome) = postcard::from_bytes(&reply).map_err(|_| WriteError::Unknown)?;
+        let (leader, outcome) = S::ENCODING.decode(&reply).map_err(|_| WriteError::Unknown)?;
         self.set_leader(target.owner.group, leader);
         if let Err(WriteError::Malformed) = outcome {
             // The reply has no reason. If the command is at fault, this node finds the same one.
-            decode::<(Target, Request<S>)>(&body).map_err(malformed)?;
+            S::ENCODING.decode_request::<(Target, Request<S>)>(&body).map_err(malformed)?;
         }
         outcome
     }
@@ -271,9 +271,14 @@ impl<S: Sharded> Router<S> {
 
     /// Carries out the request of another node, and returns the encoded reply.
     async fn respond(&self, request: &[u8]) -> Option<Bytes> {
-        let reply = |leader: Option<NodeId>, outcome: Outcome<S>| encode(&(leader, outcome), &[]).ok();
-        let (target, request) = match decode::<(Target, Request<S>)>(request) {
+        let encoding: Encoding = S::ENCODING.of(request);
+        let reply = |leader: Option<NodeId>, outcome: Outcome<S>| encoding.encode(&(leader, outcome)).ok();
+        let (target, request) = match encoding.decode_request::<(Target, Request<S>)>(request) {
             Ok(decoded) => decoded,
+            Err(error) if encoding != Encoding::Postcard => {
+                let reason: String = cannot_decode(self.groups.id(), &error.to_string());
+                return reply(None, Err(WriteError::Rejected { reason }));
+            }
             Err(error) => return reply(None, Err(malformed(error))),
         };
         let outcome = self.execute(target, request).await;
@@ -294,7 +299,7 @@ impl<S: Sharded> Router<S> {
 
 /// Logs the reason, for which the error has no field.
 fn malformed(error: StateMachineError) -> WriteError {
-    tracing::warn!(reason = ?error.to_string(), "postcard cannot encode or decode a request for a shard");
+    tracing::warn!(reason = ?error.to_string(), "cannot encode or decode a request for a shard");
     WriteError::Malformed
 }
 

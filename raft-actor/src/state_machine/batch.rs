@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Position, RecordChange, Records, StateMachine, StateMachineError, decode, encode, fire_if_due,
+    Encoding, Position, RecordChange, Records, StateMachine, StateMachineError, encode, fire_if_due,
     position_in,
 };
 use crate::{entry::SnapshotView, types::ClusterTime};
@@ -80,6 +80,9 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     #[doc(hidden)]
     const IS_WITNESS: bool = false;
 
+    /// See [`StateMachine::ENCODING`].
+    const ENCODING: Encoding = Encoding::Postcard;
+
     /// Applies all commands of the batch. Their clients are answered after this method has returned.
     ///
     /// # Errors
@@ -125,12 +128,12 @@ pub trait BatchStateMachine: Sized + Send + 'static {
 
     /// See [`StateMachine::encode_command`].
     fn encode_command(command: &Self::Command) -> Result<Bytes, StateMachineError> {
-        encode(command, &[])
+        Self::ENCODING.encode_request(command)
     }
 
     /// See [`StateMachine::decode_command`].
     fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
-        decode(bytes)
+        Self::ENCODING.decode_request(bytes)
     }
 
     /// See [`StateMachine::snapshot`].
@@ -178,6 +181,7 @@ impl<M: StateMachine> BatchStateMachine for M {
     type Output = <M as StateMachine>::Output;
 
     const IS_WITNESS: bool = <M as StateMachine>::IS_WITNESS;
+    const ENCODING: Encoding = <M as StateMachine>::ENCODING;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, M>) -> Result<(), StateMachineError> {
         while let Some((at, command)) = batch.next_entry()? {

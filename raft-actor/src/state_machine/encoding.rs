@@ -1,15 +1,99 @@
-//! The default encoding of commands, and the check that a command can be read back.
+//! The encodings of commands, outputs and queries, and the check that a command can be read back.
 
 use bytes::Bytes;
 use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{BatchStateMachine, StateMachineError};
+use super::{BatchStateMachine, StateMachineError, message_pack};
+use crate::types::NodeId;
+
+/// How commands, outputs, queries and their answers are encoded in the log and on the network. See
+/// [`StateMachine::ENCODING`](super::StateMachine::ENCODING).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Encoding {
+    /// [Postcard](https://docs.rs/postcard) is the smallest and fastest. It stores no names, so fields can
+    /// never change. It does not support `skip_serializing_if`, `tag`, `untagged`, `flatten` or
+    /// `serde_json::Value`.
+    #[default]
+    Postcard,
+    /// [MessagePack](https://msgpack.org) supports these attributes and types. It stores the names of fields
+    /// and variants, so a release can add some. A command or query can be nested 256 levels deep, and any
+    /// other value 400.
+    ///
+    /// Each value is marked as MessagePack. A value without the mark is read as postcard, so an application
+    /// can switch to this encoding and keep its data.
+    MessagePack,
+}
+
+impl Encoding {
+    /// Returns the encoding of `bytes`, which an application with this encoding has stored or received.
+    pub fn of(self, bytes: &[u8]) -> Encoding {
+        match self {
+            Encoding::MessagePack if message_pack::is_marked(bytes) => Encoding::MessagePack,
+            _ => Encoding::Postcard,
+        }
+    }
+
+    /// Encodes an output or an answer.
+    ///
+    /// # Errors
+    ///
+    /// The encoding does not support the value.
+    pub fn encode(self, value: &impl Serialize) -> Result<Bytes, StateMachineError> {
+        match self {
+            Encoding::Postcard => Ok(postcard::to_allocvec(value)?.into()),
+            Encoding::MessagePack => Ok(message_pack::encode(value)?.into()),
+        }
+    }
+
+    /// Decodes an output or an answer. MessagePack ignores the fields that `T` does not have.
+    ///
+    /// # Errors
+    ///
+    /// The bytes are not a value of this type.
+    pub fn decode<T: Serialize + DeserializeOwned>(self, bytes: &[u8]) -> Result<T, StateMachineError> {
+        match self.of(bytes) {
+            Encoding::Postcard => Ok(postcard::from_bytes(bytes)?),
+            Encoding::MessagePack => Ok(message_pack::decode(bytes)?),
+        }
+    }
+
+    /// Encodes a command or a query.
+    ///
+    /// # Errors
+    ///
+    /// The encoding does not support the value.
+    pub fn encode_request<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+    ) -> Result<Bytes, StateMachineError> {
+        match self {
+            Encoding::Postcard => encode(value, &[]),
+            Encoding::MessagePack => Ok(message_pack::encode_request(value)?.into()),
+        }
+    }
+
+    /// Decodes a command or a query.
+    ///
+    /// # Errors
+    ///
+    /// The bytes are not a value of this type, or they contain data that `T` would drop.
+    pub fn decode_request<T: Serialize + DeserializeOwned>(
+        self,
+        bytes: &[u8],
+    ) -> Result<T, StateMachineError> {
+        match self.of(bytes) {
+            Encoding::Postcard => decode(bytes),
+            Encoding::MessagePack => Ok(message_pack::decode_request(bytes)?),
+        }
+    }
+}
 
 /// The errors of postcard name neither the type nor the attribute that causes them.
 const POSTCARD_LIMITS: &str = "postcard, the default encoding, does not support `skip_serializing_if`, \
-    `tag`, `untagged`, `flatten` or `serde_json::Value`; to use these, implement `encode_command` and \
-    `decode_command`";
+    `tag`, `untagged`, `flatten` or `serde_json::Value`; to use these, set `ENCODING` to \
+    `Encoding::MessagePack`, or implement `encode_command` and `decode_command`";
 
 /// Checks that a state machine can encode a command and decode the result. Nodes reject every other command.
 ///
@@ -26,6 +110,11 @@ pub(crate) fn encode_or_explain<S: BatchStateMachine>(command: &S::Command) -> R
 
 pub(crate) fn check_decodable<S: BatchStateMachine>(command: &Bytes) -> Result<(), String> {
     S::decode_command(command).map(drop).map_err(|error| explain("cannot decode the encoded command", &error))
+}
+
+/// Says why a request is rejected that its sender can decode, but `node` cannot.
+pub(crate) fn cannot_decode(node: NodeId, cause: &str) -> String {
+    format!("node {node} cannot decode the request ({cause:.300}); upgrade all members, then retry")
 }
 
 fn explain(what: &str, error: &StateMachineError) -> String {
@@ -46,7 +135,7 @@ pub(crate) fn encode(value: &impl Serialize, behind: &[u8]) -> Result<Bytes, Sta
 
 /// Decodes a value that [`encode`] has written. Also fails if there are more bytes, because then another
 /// version of the type wrote them.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StateMachineError> {
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StateMachineError> {
     match postcard::take_from_bytes(bytes)? {
         (value, []) => Ok(value),
         (_, rest) => Err(format!("the command has {} unexpected bytes", rest.len()).into()),

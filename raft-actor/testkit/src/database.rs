@@ -98,6 +98,8 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
     type Command = M::Command;
     type Output = M::Output;
 
+    const ENCODING: raft_actor::Encoding = M::ENCODING;
+
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         self.machine.apply_batch(&mut Batch::new(&mut StoredBatch(batch)))?;
         if let Some(database) = &self.database {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use raft_actor::{
     entry::SnapshotView,
-    state_machine::{Position, StateMachine, StateMachineError},
+    state_machine::{Encoding, Position, StateMachine, StateMachineError},
     types::ClusterTime,
 };
 
@@ -27,6 +27,8 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
     type Command = Current::Command;
     type Output = Current::Output;
 
+    const ENCODING: Encoding = Current::ENCODING;
+
     /// # Panics
     ///
     /// If the previous release can't decode the command, or the current one can't decode its output.
@@ -39,8 +41,8 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         let command = decoded.unwrap_or_else(|error| {
             panic!("the previous release can't decode the command at {}: {error}", at.id)
         });
-        let output = postcard::to_allocvec(&machine.apply(at, command));
-        let output = output.and_then(|bytes| postcard::from_bytes(&bytes));
+        let output = Previous::ENCODING.encode(&machine.apply(at, command));
+        let output = output.and_then(|bytes| Current::ENCODING.decode(&bytes));
         output.unwrap_or_else(|error| {
             panic!("the output of the previous release at {} is invalid: {error}", at.id)
         })

@@ -29,15 +29,16 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 use raft_actor::{
-    BatchStateMachine, Client, ClientConfig, Consistency, Producer, ShardClient, Sharded, TokioRuntime,
+    BatchStateMachine, Client, ClientConfig, Consistency, Encoding, Producer, ShardClient, Sharded,
+    TokioRuntime,
     client::{Connection, WriteAnswer},
     error::{ClientError, ReadError, SessionError, WriteError},
     runtime::{SharedRuntime, sleep, timeout},
     sessions::{SessionCommand, SessionOutput},
-    state_machine::Queries,
+    state_machine::{Queries, StateMachineError},
     types::{ClusterId, GroupId, NodeId, ShardId},
 };
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 
 #[cfg(feature = "tls")]
 use crate::certificates::{ClientCertificates, CredentialError, at};
@@ -47,8 +48,8 @@ use crate::{
     headers::{Headers, bearer},
     http::{host_of, url},
     requests::{
-        FROM_HEADER, LEADER_HEADER, OpenSession, OpenedSession, POSTCARD, QUERY_PATH, SESSION_PATH,
-        SHARD_COUNT_PATH, WRITE_PATH,
+        FROM_HEADER, LEADER_HEADER, MESSAGE_PACK, OpenSession, OpenedSession, POSTCARD, QUERY_PATH,
+        SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH,
     },
 };
 
@@ -123,7 +124,7 @@ pub async fn connect_sharded<S: Sharded>(
         let count = timeout(
             &runtime,
             config.attempt_timeout,
-            node.read(SHARD_COUNT_PATH, node.headers(), Ok(Vec::new())),
+            node.read(SHARD_COUNT_PATH, node.headers(), Body::new(Encoding::Postcard, &())),
         );
         last = match count.await.unwrap_or(Err(ReadError::TimedOut)) {
             Ok(shards) => return Ok(ShardClient::new(runtime, shards, connect, config)),
@@ -285,6 +286,22 @@ struct RemoteNode {
     shared: Arc<Shared>,
 }
 
+/// The body of a request. The response has the same encoding.
+struct Body {
+    encoding: Encoding,
+    bytes: Result<Bytes, StateMachineError>,
+}
+
+impl Body {
+    fn new<T: Serialize + DeserializeOwned>(encoding: Encoding, value: &T) -> Body {
+        Body { encoding, bytes: encoding.encode_request(value) }
+    }
+}
+
+fn content_type(encoding: Encoding) -> &'static str {
+    if encoding == Encoding::MessagePack { MESSAGE_PACK } else { POSTCARD }
+}
+
 /// Why a request has failed.
 enum Failure {
     /// The node has not received the request.
@@ -315,34 +332,34 @@ impl RemoteNode {
     }
 
     /// Sends a request once.
-    async fn send<T: DeserializeOwned>(
+    async fn send<T: Serialize + DeserializeOwned>(
         &self,
         path: &str,
         headers: Headers,
-        body: Result<Vec<u8>, postcard::Error>,
+        Body { encoding, bytes }: Body,
     ) -> Result<T, Failure> {
         let not_sent = |reason: String| Failure::NotSent(format!("{}: {reason}", self.address));
-        let body = body.map_err(|error| {
+        let body = bytes.map_err(|error| {
             // Another attempt would fail, too.
             let message = format!("cannot encode the request: {error}");
             Failure::Answer(ApiError::new(ErrorKind::Invalid, message))
         })?;
         let http = &self.shared.http;
         let url = url(&self.address, http.is_encrypted(), path).map_err(not_sent)?;
-        let request = Request::post(url).header(CONTENT_TYPE, POSTCARD).body(Full::from(body));
+        let request = Request::post(url).header(CONTENT_TYPE, content_type(encoding)).body(Full::from(body));
         let mut request = request.map_err(|error| not_sent(error.to_string()))?;
         headers.add_to(request.headers_mut());
         let answer = http.send(request).await.map_err(|error| self.failure(&error))?;
         self.remember_node(answer.headers());
-        read_answer(path, answer).await
+        read_answer(path, encoding, answer).await
     }
 
     /// Sends a request that changes nothing.
-    async fn read<T: DeserializeOwned>(
+    async fn read<T: Serialize + DeserializeOwned>(
         &self,
         path: &str,
         headers: Headers,
-        body: Result<Vec<u8>, postcard::Error>,
+        body: Body,
     ) -> Result<T, ReadError> {
         self.send(path, headers, body).await.map_err(|failure| match failure {
             Failure::NotSent(reason) => ReadError::Unreachable { reason },
@@ -390,8 +407,8 @@ impl RemoteNode {
 
     /// Opens a session.
     async fn open<O>(&self, request: OpenSession) -> Result<SessionOutput<O>, WriteError> {
-        match self.send::<OpenedSession>(SESSION_PATH, self.headers(), postcard::to_allocvec(&request)).await
-        {
+        let body: Body = Body::new(Encoding::Postcard, &request);
+        match self.send::<OpenedSession>(SESSION_PATH, self.headers(), body).await {
             Ok(OpenedSession { session, is_resumed, cluster_id }) => {
                 // All later requests must reach the cluster of the first session.
                 let _ = self.shared.cluster.set(cluster_id);
@@ -457,7 +474,7 @@ impl<S: BatchStateMachine> Connection<S> for RemoteNode {
                 (headers, command)
             }
         };
-        let command = postcard::to_allocvec(&command);
+        let command = Body::new(S::ENCODING, &command);
         self.send(WRITE_PATH, headers, command).await.map(SessionOutput::Output).or_else(write_failure)
     }
 
@@ -466,7 +483,7 @@ impl<S: BatchStateMachine> Connection<S> for RemoteNode {
         S: Queries,
     {
         let headers = Headers { consistency: Some(consistency), ..self.headers() };
-        let query = postcard::to_allocvec(&query);
+        let query = Body::new(S::ENCODING, &query);
         self.read(QUERY_PATH, headers, query).await
     }
 }
@@ -490,16 +507,21 @@ fn write_failure<O>(failure: Failure) -> Result<SessionOutput<O>, WriteError> {
     Ok(SessionOutput::Refused(refused))
 }
 
-async fn read_answer<T: DeserializeOwned>(path: &str, answer: Response<Incoming>) -> Result<T, Failure> {
+async fn read_answer<T: Serialize + DeserializeOwned>(
+    path: &str,
+    encoding: Encoding,
+    answer: Response<Incoming>,
+) -> Result<T, Failure> {
     let status = answer.status();
-    let is_postcard = answer.headers().get(CONTENT_TYPE) == Some(&HeaderValue::from_static(POSTCARD));
+    let is_encoded = answer.headers().get(CONTENT_TYPE).is_some_and(|name| name == content_type(encoding));
     let body = answer.into_body().collect().await.map_err(|_| Failure::Broken)?.to_bytes();
-    if status == StatusCode::OK && is_postcard {
-        return match postcard::take_from_bytes(&body) {
-            Ok((value, [])) => Ok(value),
-            // The node has another version of the types.
-            _ => Err(Failure::NoNode(status)),
+    if status == StatusCode::OK && is_encoded {
+        let value: Result<T, StateMachineError> = match encoding {
+            // Postcard has no names. Extra bytes are the only sign of another version of the types.
+            Encoding::Postcard => encoding.decode_request(&body),
+            _ => encoding.decode(&body),
         };
+        return value.map_err(|_| Failure::NoNode(status));
     }
     let Outcome { error, is_explicit, .. } = Outcome::of(path, status.as_u16(), &body);
     Err(if is_explicit { Failure::Answer(error) } else { Failure::NoNode(status) })

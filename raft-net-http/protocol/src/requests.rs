@@ -1,7 +1,7 @@
 //! Requests of an application's clients: `POST /raft/v1/write`, `query` and `session`.
 //!
-//! The body of a write is a command, and the body of a query is a query. Both can be JSON or
-//! [postcard](https://docs.rs/postcard). The answer has the same format, except that errors are always JSON.
+//! The body of a write is a command, and the body of a query is a query. Both can be JSON or in an
+//! [`Encoding`](raft_actor::Encoding). The answer has the same format, except that errors are always JSON.
 //! Everything else is in headers.
 
 use raft_actor::{
@@ -27,6 +27,8 @@ pub const FIND_SHARD_PATH: &str = "/raft/v1/shards/find";
 pub const JSON: &str = "application/json";
 /// The content type of postcard.
 pub const POSTCARD: &str = "application/postcard";
+/// The content type of [`Encoding::MessagePack`](raft_actor::Encoding::MessagePack).
+pub const MESSAGE_PACK: &str = "application/vnd.raft-actor.msgpack";
 
 /// The cluster that the client wants to reach. Optional.
 pub const CLUSTER_HEADER: &str = "raft-cluster-id";

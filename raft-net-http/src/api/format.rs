@@ -1,10 +1,13 @@
-//! The formats of requests and answers: JSON for people, and postcard for programs.
+//! The formats of requests and answers: JSON for people, and the two encodings for programs.
+
+use std::fmt;
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode};
+use raft_actor::Encoding;
 use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
-    requests::{JSON, POSTCARD},
+    requests::{JSON, MESSAGE_PACK, POSTCARD},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -14,6 +17,7 @@ use super::{Body, Failure, invalid};
 pub(super) enum Format {
     Json,
     Postcard,
+    MessagePack,
 }
 
 impl Format {
@@ -22,6 +26,7 @@ impl Format {
         match request.content_type() {
             JSON => Ok(Format::Json),
             POSTCARD => Ok(Format::Postcard),
+            MESSAGE_PACK => Ok(Format::MessagePack),
             other => {
                 let message = format!(
                     "the content type is {other:?}, but must be {JSON} or {POSTCARD}; with curl, use --json"
@@ -31,7 +36,7 @@ impl Format {
         }
     }
 
-    pub(super) fn decode<T: DeserializeOwned>(self, body: Body) -> Result<T, Failure> {
+    pub(super) fn decode<T: Serialize + DeserializeOwned>(self, body: Body) -> Result<T, Failure> {
         let body = body.map_err(|error| match error.as_response_error().status_code() {
             StatusCode::PAYLOAD_TOO_LARGE => {
                 let message = "the request is too large; split it, or raise `body_bytes_max` on every node";
@@ -46,6 +51,9 @@ impl Format {
                 Ok((_, rest)) => Err(format!("{} bytes too many", rest.len())),
                 Err(error) => Err(error.to_string()),
             },
+            Format::MessagePack => {
+                Encoding::MessagePack.decode_request(&body).map_err(|error| error.to_string())
+            }
         };
         decoded.map_err(|error| invalid(format!("cannot read the request: {error}")).into())
     }
@@ -59,7 +67,20 @@ impl Format {
                 (JSON, body)
             }
             Format::Postcard => (POSTCARD, postcard::to_allocvec(value).map_err(|error| error.to_string())?),
+            Format::MessagePack => {
+                (MESSAGE_PACK, Encoding::MessagePack.encode(value).map_err(|error| error.to_string())?.into())
+            }
         };
         Ok(HttpResponse::Ok().content_type(content_type).body(body))
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Format::Json => "JSON",
+            Format::Postcard => "postcard",
+            Format::MessagePack => "MessagePack",
+        })
     }
 }

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::writes::NewWrite;
 use crate::{
-    actors::messages::{ChangeResult, ReceivedWrite, ToReplicator, Waiter},
+    actors::messages::{ChangeResult, ReceivedWrite, ToReplicator, Waiter, lost_output},
     error::WriteError,
     membership::ChangeError,
     message::{ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, Message},
@@ -140,7 +140,8 @@ impl<S: BatchStateMachine> Forwarding<S> {
                     continue;
                 }
                 Some(Ok((id, output))) => {
-                    postcard::from_bytes(&output).map(|output| (id, output)).map_err(|_| WriteError::Unknown)
+                    let output = S::ENCODING.decode(&output);
+                    output.map(|output| (id, output)).map_err(|error| lost_output("decode", &error))
                 }
                 Some(Err(error)) => Err(error),
                 None => Err(WriteError::Unknown),
@@ -250,7 +251,8 @@ pub(crate) fn accept_writes<S: BatchStateMachine>(
 ) -> Vec<NewWrite<S>> {
     let writes = ReceivedWrite::batch(message.id, message.commands.len(), reply_to.clone());
     let mut accepted = Vec::with_capacity(message.commands.len());
-    for (command, write) in message.commands.into_iter().zip(writes) {
+    for (command, mut write) in message.commands.into_iter().zip(writes) {
+        write.encoding = S::ENCODING.of(&command);
         // In the log, a command that cannot be decoded would stop every node.
         let Ok(since) = S::decode_command(&command).map(|command| S::since(&command)) else {
             write.reject(undecodable.clone());

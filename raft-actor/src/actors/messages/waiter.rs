@@ -11,7 +11,7 @@ use crate::{
     error::WriteError,
     message::{ForwardWritesReply, Message},
     runtime::{Permit, mailbox::Addr},
-    state_machine::BatchStateMachine,
+    state_machine::{BatchStateMachine, Encoding, StateMachineError},
     types::{LogId, Time},
 };
 
@@ -95,6 +95,8 @@ pub(crate) struct EntryWaiter<S: BatchStateMachine> {
 pub(crate) struct ReceivedWrite {
     batch: Arc<ReceivedBatch>,
     position: usize,
+    /// The encoding of the command. The other node can read an output in the same one.
+    pub(crate) encoding: Encoding,
 }
 
 impl ReceivedWrite {
@@ -106,13 +108,18 @@ impl ReceivedWrite {
     ) -> impl Iterator<Item = ReceivedWrite> {
         let results = Mutex::new(vec![Err(WriteError::Unknown); count]);
         let batch = Arc::new(ReceivedBatch { id, results, reply_to });
-        (0..count).map(move |position| ReceivedWrite { batch: batch.clone(), position })
+        (0..count).map(move |position| ReceivedWrite {
+            batch: batch.clone(),
+            position,
+            encoding: Encoding::Postcard,
+        })
     }
 
     pub(crate) fn answer<O: Serialize>(self, result: Result<(LogId, O), WriteError>) {
-        self.set(result.and_then(|(id, output)| match postcard::to_allocvec(&output) {
-            Ok(output) => Ok((id, output.into())),
-            Err(_) => Err(WriteError::Unknown),
+        let encoding: Encoding = self.encoding;
+        self.set(result.and_then(|(id, output)| match encoding.encode(&output) {
+            Ok(output) => Ok((id, output)),
+            Err(error) => Err(lost_output("encode", &error)),
         }));
     }
 
@@ -123,6 +130,16 @@ impl ReceivedWrite {
     fn set(self, result: Result<(LogId, Bytes), WriteError>) {
         self.batch.results.lock().unwrap_or_else(PoisonError::into_inner)[self.position] = result;
     }
+}
+
+/// Logs why the output of an applied write can't reach its client. The error has no field for the reason.
+pub(crate) fn lost_output(verb: &str, error: &StateMachineError) -> WriteError {
+    tracing::warn!(
+        reason = ?error.to_string(),
+        "a forwarded write was applied, but this node cannot {verb} its output; if postcard does not support \
+         the type, set `ENCODING` to `Encoding::MessagePack`"
+    );
+    WriteError::Unknown
 }
 
 /// A message with forwarded writes. The reply is sent when the last write has a result, or is dropped.

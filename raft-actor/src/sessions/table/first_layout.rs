@@ -106,7 +106,7 @@ impl SessionTable {
                 self.end_oldest_while(|_, last_use| last_use.0 < unused_since);
             }
             SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
-                let write = WriteId { session, sequence, lowest_awaited };
+                let write = WriteId { session, sequence, lowest_awaited, encoding: at.encoding };
                 if self.use_now(at, write).is_some_and(|session| accepts(session, sequence)) {
                     return Admission::Apply { command, write: Some(write) };
                 }

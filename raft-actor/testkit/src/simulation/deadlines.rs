@@ -51,6 +51,8 @@ impl<M: StateMachine> StateMachine for WithDeadline<M> {
     type Command = M::Command;
     type Output = M::Output;
 
+    const ENCODING: raft_actor::Encoding = M::ENCODING;
+
     fn apply(&mut self, at: Position, command: M::Command) -> M::Output {
         let NodeContext { monitor, node, .. } = &self.context;
         let (build, since) = (self.machine.version(), M::since(&command));

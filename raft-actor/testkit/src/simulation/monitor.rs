@@ -595,6 +595,8 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
     type Command = SessionCommand<Command<W>>;
     type Output = SessionOutput<Output<W>>;
 
+    const ENCODING: raft_actor::Encoding = <W::Machine as BatchStateMachine>::ENCODING;
+
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         let MonitoredStateMachine { sessions, context, applied } = self;
         let mut commands = MonitoredCommands { batch, context, applied, id: LogId::ZERO };
@@ -677,7 +679,7 @@ impl<W: Workload> BatchSource<Sessions<DurableMachine<WithDeadline<W::Machine>>>
 
     fn reply(&mut self, output: SessionOutput<Output<W>>) {
         let NodeContext { monitor, node, .. } = self.context;
-        let encoded = postcard::to_allocvec(&output).unwrap_or_default();
+        let encoded = MonitoredStateMachine::<W>::ENCODING.encode(&output).unwrap_or_default();
         monitor.applied(*node, self.id, digest(&encoded), |payload| {
             let Some(Payload::Command(bytes)) = payload else { return format!("with {output:?}") };
             match (MonitoredStateMachine::<W>::decode_command(bytes), &output) {

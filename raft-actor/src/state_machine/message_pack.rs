@@ -1,0 +1,175 @@
+//! MessagePack that preserves every serde value, and never drops a field unnoticed.
+//!
+//! The serde layer is our own, because the libraries for self-describing formats read `Some(None)` back as
+//! `None`. `docs/src/reference/file-format.md` describes the format.
+
+mod decoder;
+mod encoder;
+mod fields;
+mod tokens;
+
+use std::fmt::Display;
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use self::{decoder::Decoder, encoder::Encoder, fields::Ignorable};
+
+/// Tells these bytes from those of other encodings. The last byte is the version of the format.
+///
+/// It ends a value, so that it also ends a log entry whose wrappers have put their headers first.
+const MARK: [u8; 8] = *b"\xC1msgpk\xC1\x01";
+
+/// Begins a snapshot. It is as long as [`MARK`].
+pub(super) const STATE_MARK: [u8; 8] = *b"\xC1state\xC1\x01";
+
+/// Deeper values could overflow the stack of a thread.
+const DEPTH_MAX: usize = 400;
+
+/// A state can nest the values of commands, and must still fit into a snapshot.
+const REQUEST_DEPTH_MAX: usize = 256;
+
+/// Limits the work that [`encode_request`] spends on finding default values.
+const TRIALS_MAX: usize = 32;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Error(Box<str>);
+
+impl Error {
+    fn new(message: impl Display) -> Error {
+        Error(message.to_string().into())
+    }
+
+    fn too_deep(limit: usize) -> Error {
+        Error::new(format_args!("the value is nested more than {limit} levels deep"))
+    }
+}
+
+impl serde::ser::Error for Error {
+    fn custom<T: Display>(message: T) -> Error {
+        Error::new(message)
+    }
+}
+
+impl serde::de::Error for Error {
+    fn custom<T: Display>(message: T) -> Error {
+        Error::new(message)
+    }
+}
+
+/// Returns whether any version of this format has written `bytes`.
+pub(super) fn is_marked(bytes: &[u8]) -> bool {
+    bytes.split_last().is_some_and(|(_, rest)| rest.ends_with(&MARK[..7]))
+}
+
+pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
+    let mut bytes: Vec<u8> = Encoder::new(DEPTH_MAX).encode(value)?.bytes;
+    bytes.extend_from_slice(&MARK);
+    Ok(bytes)
+}
+
+/// Ignores the fields that `T` does not have.
+pub(super) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    Ok(read(without_mark(bytes)?, DEPTH_MAX)?.value)
+}
+
+/// Encodes a value, followed by the names of its empty fields that decode the same if they are missing. A
+/// build without these fields loses nothing. So requests that don't use a new field work during an upgrade.
+pub(super) fn encode_request<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, Error> {
+    let Encoder { mut bytes, empty_fields, .. } =
+        Encoder::new(REQUEST_DEPTH_MAX).noting_empty_fields().encode(value)?;
+    let mut defaults: Vec<String> = Vec::new();
+    for (name, places) in empty_fields.unwrap_or_default().into_iter().take(TRIALS_MAX) {
+        // Under a name that no type has, the field counts as missing.
+        let mut hidden: Vec<u8> = bytes.clone();
+        places.into_iter().for_each(|place| hidden[place].fill(0));
+        let again =
+            read::<T>(&hidden, DEPTH_MAX).and_then(|read| Encoder::new(DEPTH_MAX).encode(&read.value));
+        if again.is_ok_and(|again| fields::are_equal(&bytes, &again.bytes)) {
+            defaults.push(name);
+        }
+    }
+    if !defaults.is_empty() {
+        bytes.extend(Encoder::new(1).encode(&defaults)?.bytes);
+    }
+    // The log cache keeps the result for a while, so it has no spare capacity.
+    Ok([&bytes[..], &MARK].concat())
+}
+
+/// Fails if `T` does not have a field that the writer has used.
+pub(super) fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    let read: Read<'_, T> = read(without_mark(bytes)?, REQUEST_DEPTH_MAX)?;
+    let defaults: Vec<&str> = match read.may_ignore && !read.rest.is_empty() {
+        true => Vec::deserialize(&mut Decoder::new(read.rest, 1))?,
+        false => Vec::new(),
+    };
+    read.complete(Ignorable::Named(&defaults))
+}
+
+/// Encodes a snapshot, which follows [`STATE_MARK`].
+pub(super) fn encode_state<T: Serialize>(state: &T) -> Result<Vec<u8>, Error> {
+    Ok(Encoder::new(DEPTH_MAX).encode(state)?.bytes)
+}
+
+/// Fails if `T` does not have a field that contains data.
+pub(super) fn decode_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    let read: Read<'_, T> = read(bytes, DEPTH_MAX)?;
+    if !read.rest.is_empty() {
+        return Err(Error::new(format_args!("{} unexpected bytes follow the state", read.rest.len())));
+    }
+    read.complete(Ignorable::WithoutData)
+}
+
+fn without_mark(bytes: &[u8]) -> Result<&[u8], Error> {
+    let unknown = || Error::new("the value has an unknown version of the encoding; upgrade raft-actor");
+    bytes.strip_suffix(&MARK).ok_or_else(unknown)
+}
+
+/// A decoded value, with its bytes.
+struct Read<'a, T> {
+    value: T,
+    bytes: &'a [u8],
+    rest: &'a [u8],
+    /// Whether the type may have ignored a part of the bytes.
+    may_ignore: bool,
+}
+
+/// Decodes the first value in `bytes`.
+///
+/// A field with `deserialize_with` often reads `Some(None)` from a plain null, as JSON has it. So if such
+/// values don't come back, this function tries that reading, too.
+fn read<T: Serialize + DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<Read<'_, T>, Error> {
+    let attempt = |is_flat: bool| {
+        let mut decoder: Decoder<'_> = Decoder::new(bytes, depth_max).flattening_options(is_flat);
+        let read = T::deserialize(&mut decoder).and_then(|value| {
+            let somes: u64 = decoder.somes;
+            if somes > 0 && Encoder::new(DEPTH_MAX).encode(&value)?.somes < somes {
+                return Err(Error::new(
+                    "a value such as `Some(None)` would come back as another one; if a field has \
+                     `deserialize_with`, give it a matching `serialize_with`",
+                ));
+            }
+            let (bytes, rest) = bytes.split_at(bytes.len() - decoder.rest().len());
+            Ok(Read { value, bytes, rest, may_ignore: decoder.may_ignore })
+        });
+        (read, decoder.somes > 0)
+    };
+    match attempt(false) {
+        (Err(error), true) => attempt(true).0.map_err(|_| error),
+        (read, _) => read,
+    }
+}
+
+impl<T: Serialize> Read<'_, T> {
+    /// Returns the value, unless a field is lost. serde buffers the fields of tagged enums and of `flatten`,
+    /// and drops unknown ones silently. So only encoding the value again shows what is missing.
+    fn complete(self, ignorable: Ignorable<'_>) -> Result<T, Error> {
+        if self.may_ignore {
+            let again: Vec<u8> = Encoder::new(DEPTH_MAX).encode(&self.value)?.bytes;
+            if let Some(name) = fields::first_lost(self.bytes, &again, ignorable)? {
+                return Err(Error::new(format_args!("this build does not have the field {name:.80?}")));
+            }
+        }
+        Ok(self.value)
+    }
+}

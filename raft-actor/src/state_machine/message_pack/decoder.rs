@@ -1,0 +1,245 @@
+//! Reads serde values from MessagePack.
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{
+        DeserializeSeed, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
+        value::BorrowedStrDeserializer,
+    },
+};
+
+use super::{
+    Error,
+    tokens::{Token, Tokens},
+};
+
+pub(super) struct Decoder<'de> {
+    tokens: Tokens<'de>,
+    /// Whether the type has skipped a value, or has accepted one of any kind.
+    pub(super) may_ignore: bool,
+    /// The number of `Some`s around the nulls that the type has not skipped.
+    pub(super) somes: u64,
+    /// How many `Some`s of the next token the type has received.
+    opened: u8,
+    is_flat: bool,
+    depth: usize,
+    depth_max: usize,
+}
+
+impl<'de> Decoder<'de> {
+    pub(super) fn new(bytes: &'de [u8], depth_max: usize) -> Decoder<'de> {
+        let tokens: Tokens<'de> = Tokens(bytes);
+        Decoder { tokens, may_ignore: false, somes: 0, opened: 0, is_flat: false, depth: 0, depth_max }
+    }
+
+    /// Presents `Some(None)` as a plain null.
+    pub(super) fn flattening_options(self, is_flat: bool) -> Decoder<'de> {
+        Decoder { is_flat, ..self }
+    }
+
+    pub(super) fn rest(&self) -> &'de [u8] {
+        self.tokens.0
+    }
+
+    fn nested<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        self.deeper(|decoder| seed.deserialize(decoder))
+    }
+
+    fn deeper<T>(&mut self, read: impl FnOnce(&mut Decoder<'de>) -> Result<T, Error>) -> Result<T, Error> {
+        if self.depth == self.depth_max {
+            return Err(Error::too_deep(self.depth_max));
+        }
+        self.depth += 1;
+        let value: Result<T, Error> = read(self);
+        self.depth -= 1;
+        value
+    }
+
+    /// Passes the next value to the visitor. Nested values recurse here, so this frame is small.
+    fn visit<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        let before: Tokens<'de> = self.tokens;
+        let (token, left): (Token<'de>, usize) = match self.tokens.next()? {
+            token @ (Token::Array(left) | Token::Map(left)) => (token, left),
+            Token::SomeNull(count) if self.open(count) => {
+                self.tokens = before;
+                return visitor.visit_some(self);
+            }
+            token => return visit_leaf(token, visitor),
+        };
+        let mut items: Items<'_, 'de> = Items { decoder: self, left };
+        let value: V::Value = match token {
+            Token::Map(_) => visitor.visit_map(&mut items),
+            _ => visitor.visit_seq(&mut items),
+        }?;
+        items.finish().map(|()| value)
+    }
+
+    /// Returns whether the null that comes next has another `Some` around it.
+    fn open(&mut self, count: u8) -> bool {
+        if self.opened == 0 {
+            self.somes += u64::from(count);
+        }
+        let opens: bool = !self.is_flat && self.opened < count;
+        self.opened = if opens { self.opened + 1 } else { 0 };
+        opens
+    }
+}
+
+fn visit_leaf<'de, V: Visitor<'de>>(token: Token<'de>, visitor: V) -> Result<V::Value, Error> {
+    match token {
+        Token::Bool(value) => visitor.visit_bool(value),
+        Token::U64(value) => visitor.visit_u64(value),
+        Token::I64(value) => visitor.visit_i64(value),
+        Token::U128(value) => visitor.visit_u128(value),
+        Token::I128(value) => visitor.visit_i128(value),
+        Token::F32(bits) => visitor.visit_f32(f32::from_bits(bits)),
+        Token::F64(bits) => visitor.visit_f64(f64::from_bits(bits)),
+        Token::Str(value) => visitor.visit_borrowed_str(value),
+        Token::Bytes(value) => visitor.visit_borrowed_bytes(value),
+        _ => visitor.visit_unit(),
+    }
+}
+
+macro_rules! typed {
+    ($($method:ident($($argument:ty),*))*) => {$(
+        fn $method<V: Visitor<'de>>(self, $(_: $argument,)* visitor: V) -> Result<V::Value, Error> {
+            self.visit(visitor)
+        }
+    )*};
+}
+
+impl<'de> Deserializer<'de> for &mut Decoder<'de> {
+    type Error = Error;
+
+    typed! {
+        deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
+        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
+        deserialize_str() deserialize_string() deserialize_bytes() deserialize_byte_buf()
+        deserialize_unit() deserialize_unit_struct(&'static str) deserialize_identifier()
+        deserialize_seq() deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize)
+        deserialize_map() deserialize_struct(&'static str, &'static [&'static str])
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.may_ignore = true;
+        self.visit(visitor)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let somes: u64 = self.somes;
+        let value: V::Value = (&mut *self).deserialize_any(visitor)?;
+        self.somes = somes;
+        Ok(value)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let before: Tokens<'de> = self.tokens;
+        match self.tokens.next()? {
+            Token::Null => return visitor.visit_none(),
+            Token::SomeNull(count) if !self.open(count) => return visitor.visit_none(),
+            _ => self.tokens = before,
+        }
+        visitor.visit_some(self)
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        match self.tokens.next()? {
+            Token::Str(variant) => visitor.visit_enum(BorrowedStrDeserializer::new(variant)),
+            Token::Map(1) => self.deeper(|decoder| visitor.visit_enum(decoder)),
+            _ => Err(Error::new(format_args!("expected a variant of the enum {name}"))),
+        }
+    }
+}
+
+impl<'de> EnumAccess<'de> for &mut Decoder<'de> {
+    type Error = Error;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
+        Ok((seed.deserialize(&mut *self)?, self))
+    }
+}
+
+impl<'de> VariantAccess<'de> for &mut Decoder<'de> {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        <()>::deserialize(self)
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
+        self.visit(visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.visit(visitor)
+    }
+}
+
+/// The rest of an array or a map.
+struct Items<'a, 'de> {
+    decoder: &'a mut Decoder<'de>,
+    left: usize,
+}
+
+impl Items<'_, '_> {
+    fn finish(&self) -> Result<(), Error> {
+        match self.left {
+            0 => Ok(()),
+            left => Err(Error::new(format_args!("a tuple has {left} more fields than in this build"))),
+        }
+    }
+}
+
+impl<'de> SeqAccess<'de> for Items<'_, 'de> {
+    type Error = Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        self.left = left;
+        self.decoder.nested(seed).map(Some)
+    }
+
+    /// The header may be wrong, so the hint does not exceed the bytes that are left.
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.left.min(self.decoder.rest().len()))
+    }
+}
+
+impl<'de> MapAccess<'de> for Items<'_, 'de> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        self.next_element_seed(seed)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        self.decoder.nested(seed)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        SeqAccess::size_hint(self)
+    }
+}

@@ -1,0 +1,346 @@
+//! Writes serde values as MessagePack. Structs and enums have the same shape as in JSON.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use rmp::{Marker, encode as write};
+use serde::{Serialize, Serializer, ser};
+
+use super::{
+    Error,
+    tokens::{I128, SOME_NULL, Token, Tokens, U128},
+};
+
+pub(super) struct Encoder {
+    pub(super) bytes: Vec<u8>,
+    /// The number of `Some`s around nulls.
+    pub(super) somes: u64,
+    /// The fields with an empty value, and where their names are in `bytes`. `None` if nobody needs them.
+    pub(super) empty_fields: Option<BTreeMap<String, Vec<Range<usize>>>>,
+    depth: usize,
+    depth_max: usize,
+}
+
+impl Encoder {
+    pub(super) fn new(depth_max: usize) -> Encoder {
+        Encoder { bytes: Vec::with_capacity(256), somes: 0, empty_fields: None, depth: 0, depth_max }
+    }
+
+    pub(super) fn noting_empty_fields(self) -> Encoder {
+        Encoder { empty_fields: Some(BTreeMap::new()), ..self }
+    }
+
+    pub(super) fn encode<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Encoder, Error> {
+        value.serialize(&mut self)?;
+        Ok(self)
+    }
+
+    fn nested<T: Serialize + ?Sized>(&mut self, levels: usize, value: &T) -> Result<(), Error> {
+        self.depth += levels;
+        if self.depth > self.depth_max {
+            return Err(Error::too_deep(self.depth_max));
+        }
+        value.serialize(&mut *self)?;
+        self.depth -= levels;
+        Ok(())
+    }
+
+    fn extension(&mut self, kind: i8, data: &[u8]) -> Result<(), Error> {
+        written(write::write_ext_meta(&mut self.bytes, length(data.len())?, kind))?;
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+
+    /// Begins a map whose only key is the name of a variant.
+    fn variant(&mut self, name: &str) -> Result<(), Error> {
+        written(write::write_map_len(&mut self.bytes, 1))?;
+        self.serialize_str(name)
+    }
+
+    fn begin(&mut self, is_map: bool, announced: Option<usize>, levels: usize) -> Result<Items<'_>, Error> {
+        let (start, bytes): (usize, &mut Vec<u8>) = (self.bytes.len(), &mut self.bytes);
+        match (announced, is_map) {
+            (Some(count), true) => written(write::write_map_len(bytes, length(count)?))?,
+            (Some(count), false) => written(write::write_array_len(bytes, length(count)?))?,
+            (None, true) => bytes.extend([Marker::Map32.to_u8(), 0, 0, 0, 0]),
+            (None, false) => bytes.extend([Marker::Array32.to_u8(), 0, 0, 0, 0]),
+        }
+        Ok(Items { encoder: self, start, announced, count: 0, levels, key: 0 })
+    }
+
+    /// Notes the field whose name begins at `key`, if its value is empty.
+    fn note_field(&mut self, key: usize) {
+        let Some(fields) = &mut self.empty_fields else { return };
+        let mut tokens: Tokens<'_> = Tokens(&self.bytes[key..]);
+        if let Ok(Token::Str(name)) = tokens.next()
+            && tokens.peek().is_ok_and(Token::is_empty)
+        {
+            let end: usize = self.bytes.len() - tokens.0.len();
+            fields.entry(name.to_owned()).or_default().push(end - name.len()..end);
+        }
+    }
+}
+
+fn length(length: usize) -> Result<u32, Error> {
+    u32::try_from(length).map_err(|_| Error::new("a string or collection is longer than 4,294,967,295"))
+}
+
+fn written<T, E: std::error::Error>(result: Result<T, E>) -> Result<(), Error> {
+    result.map(drop).map_err(Error::new)
+}
+
+macro_rules! widen {
+    ($($method:ident($from:ty) => $wider:ident),*) => {$(
+        fn $method(self, value: $from) -> Result<(), Error> {
+            self.$wider(value.into())
+        }
+    )*};
+}
+
+impl<'a> Serializer for &'a mut Encoder {
+    type Ok = ();
+    type Error = Error;
+    type SerializeSeq = Items<'a>;
+    type SerializeTuple = Items<'a>;
+    type SerializeTupleStruct = Items<'a>;
+    type SerializeTupleVariant = Items<'a>;
+    type SerializeMap = Items<'a>;
+    type SerializeStruct = Items<'a>;
+    type SerializeStructVariant = Items<'a>;
+
+    widen!(serialize_u8(u8) => serialize_u64, serialize_u16(u16) => serialize_u64);
+    widen!(serialize_i8(i8) => serialize_i64, serialize_i16(i16) => serialize_i64);
+    widen!(serialize_u32(u32) => serialize_u64, serialize_i32(i32) => serialize_i64);
+
+    fn serialize_bool(self, value: bool) -> Result<(), Error> {
+        written(write::write_bool(&mut self.bytes, value))
+    }
+
+    fn serialize_u64(self, value: u64) -> Result<(), Error> {
+        written(write::write_uint(&mut self.bytes, value))
+    }
+
+    fn serialize_i64(self, value: i64) -> Result<(), Error> {
+        written(write::write_sint(&mut self.bytes, value))
+    }
+
+    fn serialize_u128(self, value: u128) -> Result<(), Error> {
+        match u64::try_from(value) {
+            Ok(value) => self.serialize_u64(value),
+            Err(_) => self.extension(U128, &value.to_be_bytes()),
+        }
+    }
+
+    fn serialize_i128(self, value: i128) -> Result<(), Error> {
+        match (i64::try_from(value), u128::try_from(value)) {
+            (Ok(value), _) => self.serialize_i64(value),
+            (_, Ok(value)) => self.serialize_u128(value),
+            _ => self.extension(I128, &value.to_be_bytes()),
+        }
+    }
+
+    fn serialize_f32(self, value: f32) -> Result<(), Error> {
+        written(write::write_f32(&mut self.bytes, value))
+    }
+
+    fn serialize_f64(self, value: f64) -> Result<(), Error> {
+        written(write::write_f64(&mut self.bytes, value))
+    }
+
+    fn serialize_char(self, value: char) -> Result<(), Error> {
+        self.serialize_str(value.encode_utf8(&mut [0; 4]))
+    }
+
+    fn serialize_str(self, value: &str) -> Result<(), Error> {
+        length(value.len())?;
+        written(write::write_str(&mut self.bytes, value))
+    }
+
+    fn serialize_bytes(self, value: &[u8]) -> Result<(), Error> {
+        length(value.len())?;
+        written(write::write_bin(&mut self.bytes, value))
+    }
+
+    fn serialize_none(self) -> Result<(), Error> {
+        self.serialize_unit()
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
+        let start: usize = self.bytes.len();
+        value.serialize(&mut *self)?;
+        let inner: u8 = match self.bytes[start..] {
+            [marker] if marker == Marker::Null.to_u8() => 0,
+            [marker, _, count] if marker == Marker::FixExt1.to_u8() => count,
+            _ => return Ok(()),
+        };
+        let count: u8 = inner.checked_add(1).ok_or_else(|| Error::too_deep(u8::MAX.into()))?;
+        self.somes += 1;
+        self.bytes.truncate(start);
+        self.extension(SOME_NULL, &[count])
+    }
+
+    fn serialize_unit(self) -> Result<(), Error> {
+        written(write::write_nil(&mut self.bytes))
+    }
+
+    fn serialize_unit_struct(self, _: &'static str) -> Result<(), Error> {
+        self.serialize_unit()
+    }
+
+    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<(), Error> {
+        self.serialize_str(variant)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        value: &T,
+    ) -> Result<(), Error> {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        value: &T,
+    ) -> Result<(), Error> {
+        self.variant(variant)?;
+        self.nested(1, value)
+    }
+
+    fn serialize_seq(self, count: Option<usize>) -> Result<Items<'a>, Error> {
+        self.begin(false, count, 1)
+    }
+
+    fn serialize_tuple(self, count: usize) -> Result<Items<'a>, Error> {
+        self.begin(false, Some(count), 1)
+    }
+
+    fn serialize_tuple_struct(self, _: &'static str, count: usize) -> Result<Items<'a>, Error> {
+        self.begin(false, Some(count), 1)
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        count: usize,
+    ) -> Result<Items<'a>, Error> {
+        self.variant(variant)?;
+        self.begin(false, Some(count), 2)
+    }
+
+    fn serialize_map(self, count: Option<usize>) -> Result<Items<'a>, Error> {
+        self.begin(true, count, 1)
+    }
+
+    fn serialize_struct(self, _: &'static str, count: usize) -> Result<Items<'a>, Error> {
+        self.begin(true, Some(count), 1)
+    }
+
+    fn serialize_struct_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        count: usize,
+    ) -> Result<Items<'a>, Error> {
+        self.variant(variant)?;
+        self.begin(true, Some(count), 2)
+    }
+}
+
+/// An array or a map that is being written.
+pub(super) struct Items<'a> {
+    encoder: &'a mut Encoder,
+    /// Where the header begins.
+    start: usize,
+    announced: Option<usize>,
+    count: usize,
+    /// The items of a variant are two levels deeper than the variant.
+    levels: usize,
+    /// Where the last key begins.
+    key: usize,
+}
+
+impl Items<'_> {
+    fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.count += 1;
+        self.encoder.nested(self.levels, value)
+    }
+
+    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
+        let key: usize = self.encoder.bytes.len();
+        self.encoder.serialize_str(name)?;
+        self.item(value)?;
+        self.encoder.note_field(key);
+        Ok(())
+    }
+
+    fn finish(self) -> Result<(), Error> {
+        let (start, count): (usize, usize) = (self.start, self.count);
+        match self.announced {
+            None => self.encoder.bytes[start + 1..start + 5].copy_from_slice(&length(count)?.to_be_bytes()),
+            Some(announced) if announced == count => {}
+            Some(announced) => {
+                return Err(Error::new(format_args!("`serialize` announces {announced} items, not {count}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+macro_rules! items {
+    ($($name:ident::$method:ident($($key:ident)?) => $write:ident),*) => {$(
+        impl ser::$name for Items<'_> {
+            type Ok = ();
+            type Error = Error;
+
+            fn $method<T: Serialize + ?Sized>(
+                &mut self,
+                $($key: &'static str,)?
+                value: &T,
+            ) -> Result<(), Error> {
+                self.$write($($key,)? value)
+            }
+
+            fn end(self) -> Result<(), Error> {
+                self.finish()
+            }
+        }
+    )*};
+}
+
+items!(
+    SerializeSeq::serialize_element() => item,
+    SerializeTuple::serialize_element() => item,
+    SerializeTupleStruct::serialize_field() => item,
+    SerializeTupleVariant::serialize_field() => item,
+    SerializeStruct::serialize_field(name) => field,
+    SerializeStructVariant::serialize_field(name) => field
+);
+
+impl ser::SerializeMap for Items<'_> {
+    type Ok = ();
+    type Error = Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        self.key = self.encoder.bytes.len();
+        self.encoder.nested(1, key)
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.item(value)?;
+        // serde presents a struct with `flatten` as a map of unknown length.
+        if self.announced.is_none() {
+            self.encoder.note_field(self.key);
+        }
+        Ok(())
+    }
+
+    fn end(self) -> Result<(), Error> {
+        self.finish()
+    }
+}

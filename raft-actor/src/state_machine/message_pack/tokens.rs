@@ -1,0 +1,118 @@
+//! Splits MessagePack into its values and the headers of its arrays and maps.
+
+use rmp::Marker;
+
+use super::Error;
+
+/// The extension type for a null inside `Some`. Its one byte counts the `Some`s.
+pub(super) const SOME_NULL: i8 = 1;
+/// The extension types for integers that need more than 64 bits.
+pub(super) const U128: i8 = 2;
+pub(super) const I128: i8 = 3;
+
+/// Floats are their bits, so that tokens can be compared and hashed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Token<'a> {
+    Null,
+    SomeNull(u8),
+    Bool(bool),
+    U64(u64),
+    I64(i64),
+    U128(u128),
+    I128(i128),
+    F32(u32),
+    F64(u64),
+    Str(&'a str),
+    Bytes(&'a [u8]),
+    Array(usize),
+    Map(usize),
+}
+
+impl Token<'_> {
+    /// Returns whether this is a null, or an empty string or collection.
+    pub(super) fn has_no_data(self) -> bool {
+        matches!(self, Token::Null | Token::Str("") | Token::Bytes([]) | Token::Array(0) | Token::Map(0))
+    }
+
+    /// Returns whether this is the `Default` of a standard type.
+    pub(super) fn is_empty(self) -> bool {
+        self.has_no_data()
+            || matches!(self, Token::Bool(false) | Token::U64(0) | Token::F32(0) | Token::F64(0))
+    }
+}
+
+/// The bytes that are left.
+#[derive(Clone, Copy)]
+pub(super) struct Tokens<'a>(pub(super) &'a [u8]);
+
+impl<'a> Tokens<'a> {
+    pub(super) fn peek(mut self) -> Result<Token<'a>, Error> {
+        self.next()
+    }
+
+    pub(super) fn next(&mut self) -> Result<Token<'a>, Error> {
+        Ok(match Marker::from_u8(self.array::<1>()?[0]) {
+            Marker::Null => Token::Null,
+            Marker::True => Token::Bool(true),
+            Marker::False => Token::Bool(false),
+            Marker::FixPos(number) => Token::U64(number.into()),
+            Marker::U8 => Token::U64(u8::from_be_bytes(self.array()?).into()),
+            Marker::U16 => Token::U64(u16::from_be_bytes(self.array()?).into()),
+            Marker::U32 => Token::U64(u32::from_be_bytes(self.array()?).into()),
+            Marker::U64 => Token::U64(u64::from_be_bytes(self.array()?)),
+            Marker::FixNeg(number) => Token::I64(number.into()),
+            Marker::I8 => Token::I64(i8::from_be_bytes(self.array()?).into()),
+            Marker::I16 => Token::I64(i16::from_be_bytes(self.array()?).into()),
+            Marker::I32 => Token::I64(i32::from_be_bytes(self.array()?).into()),
+            Marker::I64 => Token::I64(i64::from_be_bytes(self.array()?)),
+            Marker::F32 => Token::F32(u32::from_be_bytes(self.array()?)),
+            Marker::F64 => Token::F64(u64::from_be_bytes(self.array()?)),
+            Marker::FixStr(length) => text(self.take(length.into())?)?,
+            Marker::Str8 => text(self.sized::<1>()?)?,
+            Marker::Str16 => text(self.sized::<2>()?)?,
+            Marker::Str32 => text(self.sized::<4>()?)?,
+            Marker::Bin8 => Token::Bytes(self.sized::<1>()?),
+            Marker::Bin16 => Token::Bytes(self.sized::<2>()?),
+            Marker::Bin32 => Token::Bytes(self.sized::<4>()?),
+            Marker::FixArray(length) => Token::Array(length.into()),
+            Marker::Array16 => Token::Array(self.length::<2>()?),
+            Marker::Array32 => Token::Array(self.length::<4>()?),
+            Marker::FixMap(length) => Token::Map(length.into()),
+            Marker::Map16 => Token::Map(self.length::<2>()?),
+            Marker::Map32 => Token::Map(self.length::<4>()?),
+            marker => self.extension(marker)?,
+        })
+    }
+
+    fn extension(&mut self, marker: Marker) -> Result<Token<'a>, Error> {
+        Ok(match (marker, i8::from_be_bytes(self.array()?)) {
+            (Marker::FixExt1, SOME_NULL) => Token::SomeNull(self.array::<1>()?[0]),
+            (Marker::FixExt16, U128) => Token::U128(u128::from_be_bytes(self.array()?)),
+            (Marker::FixExt16, I128) => Token::I128(i128::from_be_bytes(self.array()?)),
+            _ => return Err(Error::new("the value contains an unknown extension of MessagePack")),
+        })
+    }
+
+    fn take(&mut self, length: usize) -> Result<&'a [u8], Error> {
+        self.0.split_off(..length).ok_or_else(|| Error::new("the value ends too early"))
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+        let mut array: [u8; N] = [0; N];
+        array.copy_from_slice(self.take(N)?);
+        Ok(array)
+    }
+
+    fn length<const N: usize>(&mut self) -> Result<usize, Error> {
+        Ok(self.take(N)?.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)))
+    }
+
+    fn sized<const N: usize>(&mut self) -> Result<&'a [u8], Error> {
+        let length: usize = self.length::<N>()?;
+        self.take(length)
+    }
+}
+
+fn text(bytes: &[u8]) -> Result<Token<'_>, Error> {
+    str::from_utf8(bytes).map(Token::Str).map_err(Error::new)
+}

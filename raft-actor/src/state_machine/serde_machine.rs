@@ -1,0 +1,183 @@
+//! Gives a state machine snapshots and an encoding for every serde type.
+
+use std::{
+    io::{self, Read},
+    ops::Deref,
+};
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    Encoding, Position, Queries, StateMachine, StateMachineError,
+    message_pack::{self, STATE_MARK},
+};
+use crate::{entry::SnapshotView, types::ClusterTime};
+
+/// Wraps a state machine whose state implements `Serialize` and `Deserialize`, so that it needs only `apply`.
+///
+/// Commands, outputs, queries and snapshots use [`Encoding::MessagePack`].
+///
+/// A snapshot encodes the whole state between two commands, and keeps the bytes in memory until they are on
+/// disk. A restore replaces the whole struct, so a field with `#[serde(skip)]` gets its default. If the pause
+/// is too long, implement [`StateMachine::snapshot`] and [`StateMachine::restore`]: the wrapper then uses them.
+///
+/// You can wrap the state machine of a cluster that has data. The wrapper reads the earlier commands with
+/// your [`StateMachine::decode_command`], and the earlier snapshots with your `restore`.
+///
+/// # Example
+///
+/// ```
+/// use std::collections::BTreeMap;
+///
+/// use raft_actor::{Position, SerdeMachine, StateMachine};
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Distances(BTreeMap<(u8, u8), f64>);
+///
+/// impl StateMachine for Distances {
+///     type Command = (u8, u8, f64);
+///     type Output = Option<f64>;
+///
+///     fn apply(&mut self, _: Position, (from, to, distance): Self::Command) -> Option<f64> {
+///         self.0.insert((from, to), distance)
+///     }
+/// }
+///
+/// let mut machine = SerdeMachine::new(Distances::default());
+/// machine.apply(Position::default(), (1, 2, f64::INFINITY));
+/// let mut snapshot = Vec::new();
+/// machine.snapshot().unwrap()(&mut snapshot).unwrap();
+///
+/// let mut restored = SerdeMachine::new(Distances::default());
+/// restored.restore(&mut snapshot.as_slice()).unwrap();
+/// assert_eq!(restored.0[&(1, 2)], f64::INFINITY);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct SerdeMachine<S> {
+    state: S,
+}
+
+impl<S> SerdeMachine<S> {
+    /// Wraps `state`, which must be the initial state.
+    pub fn new(state: S) -> SerdeMachine<S> {
+        SerdeMachine { state }
+    }
+}
+
+impl<S> Deref for SerdeMachine<S> {
+    type Target = S;
+
+    fn deref(&self) -> &S {
+        &self.state
+    }
+}
+
+/// Decodes a snapshot that the wrapper has written. Passes any other one to `own`, and returns `None`.
+fn read_snapshot<S: Serialize + DeserializeOwned>(
+    reader: &mut dyn Read,
+    own: impl FnOnce(&mut dyn Read) -> Result<(), StateMachineError>,
+) -> Result<Option<S>, StateMachineError> {
+    let mut bytes: Vec<u8> = Vec::new();
+    reader.take(STATE_MARK.len() as u64).read_to_end(&mut bytes)?;
+    if !bytes.starts_with(&STATE_MARK[..STATE_MARK.len() - 1]) {
+        return own(&mut bytes.as_slice().chain(reader)).map(|()| None);
+    }
+    if bytes != STATE_MARK {
+        return Err("the snapshot has an unknown version of the encoding; upgrade raft-actor".into());
+    }
+    bytes.clear();
+    reader.read_to_end(&mut bytes)?;
+    Ok(Some(message_pack::decode_state(&bytes)?))
+}
+
+impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachine<S> {
+    type Command = S::Command;
+    type Output = S::Output;
+
+    const ENCODING: Encoding = Encoding::MessagePack;
+    const REPLACES_START_FROM_BACKUP: bool = S::REPLACES_START_FROM_BACKUP;
+
+    fn apply(&mut self, at: Position, command: S::Command) -> S::Output {
+        self.state.apply(at, command)
+    }
+
+    fn next_deadline(&self) -> Option<ClusterTime> {
+        self.state.next_deadline()
+    }
+
+    fn fire(&mut self, at: Position) {
+        self.state.fire(at);
+    }
+
+    fn version(&self) -> u32 {
+        self.state.version()
+    }
+
+    fn since(command: &S::Command) -> u32 {
+        S::since(command)
+    }
+
+    fn decode_command(bytes: &Bytes) -> Result<S::Command, StateMachineError> {
+        match Self::ENCODING.of(bytes) {
+            Encoding::MessagePack => Self::ENCODING.decode_request(bytes),
+            Encoding::Postcard => S::decode_command(bytes),
+        }
+    }
+
+    fn snapshot(&self) -> Option<SnapshotView> {
+        self.state.snapshot().or_else(|| {
+            let bytes: Result<Vec<u8>, _> = message_pack::encode_state(&self.state);
+            Some(Box::new(move |writer| {
+                let bytes: Vec<u8> =
+                    bytes.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+                writer.write_all(&STATE_MARK)?;
+                writer.write_all(&bytes)
+            }))
+        })
+    }
+
+    fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        if let Some(state) = read_snapshot(reader, |reader| self.state.restore(reader))? {
+            self.state = state;
+        }
+        Ok(())
+    }
+
+    fn start_from_backup(&mut self) {
+        self.state.start_from_backup();
+    }
+
+    fn raise_counters(&mut self, floor: u64) {
+        self.state.raise_counters(floor);
+    }
+
+    fn decode_first_layout(bytes: &Bytes) -> Result<S::Command, StateMachineError> {
+        S::decode_first_layout(bytes)
+    }
+
+    fn restore_first_layout(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        if let Some(state) = read_snapshot(reader, |reader| self.state.restore_first_layout(reader))? {
+            self.state = state;
+        }
+        Ok(())
+    }
+
+    fn encode_first_layout_output(at: Position, output: &S::Output) -> Option<Bytes> {
+        S::encode_first_layout_output(at, output)
+    }
+
+    fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
+        S::convert_first_layout_output(output)
+    }
+}
+
+impl<S: StateMachine + Queries + Serialize + DeserializeOwned> Queries for SerdeMachine<S> {
+    type Query = S::Query;
+    type Answer = S::Answer;
+
+    fn answer(&self, query: S::Query) -> S::Answer {
+        self.state.answer(query)
+    }
+}
