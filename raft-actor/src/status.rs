@@ -102,8 +102,8 @@ pub struct Status {
     /// the cause, and what to do about it.
     #[serde(default)]
     pub storage_warning: Option<String>,
-    /// Set if the state machine could not take, write or read back its last snapshot. Contains the reason. The
-    /// node keeps its log, and retries with backoff.
+    /// Set if the state machine could not take, write or read back its last snapshot. Contains the reason.
+    /// The node keeps its log, and retries with backoff.
     #[serde(default)]
     pub snapshot_error: Option<String>,
     /// Whether a snapshot is due, but the node has no snapshot storage or the state machine has no snapshots.

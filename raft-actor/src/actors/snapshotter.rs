@@ -81,7 +81,8 @@ impl<S: BatchStateMachine> Snapshotter<S> {
         context: &Context<ToSnapshotter>,
     ) {
         let (storage, consensus) = (self.storage.clone(), self.consensus.clone());
-        // A storage can wrap the error of the view in any way, so take the application's reason from the view.
+        // A storage can wrap the error of the view in any way, so take the application's reason from the
+        // view.
         let failure: Arc<OnceLock<String>> = Arc::default();
         let reported = failure.clone();
         let view: SnapshotView = Box::new(move |writer| {

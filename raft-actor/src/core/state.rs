@@ -254,7 +254,8 @@ pub(super) struct Snapshots {
     pub(super) taken_bytes: u64,
     /// `taken_index` and `taken_bytes` before the last attempt.
     pub(super) taken_before_full: (LogIndex, u64),
-    /// Until when the node neither retries a snapshot nor takes one for a peer, because the last attempt failed.
+    /// Until when the node neither retries a snapshot nor takes one for a peer, because the last attempt
+    /// failed.
     pub(super) full_refused_until: Time,
     /// A snapshot that this node is receiving from the leader.
     pub(super) receiving: Option<ReceivedSnapshot>,

@@ -374,7 +374,8 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
         Ok(())
     }
 
-    /// Restores one shard at a time. `Sharded` requires `Default`, so this needs no help from the application.
+    /// Restores one shard at a time. `Sharded` requires `Default`, so this needs no help from the
+    /// application.
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
         for (id, (_, stage)) in read_stages(reader)? {
             let bytes: Vec<u8> = read_section(reader)?;

@@ -26,7 +26,8 @@ pub(crate) const BACKUPS_MAX: usize = 2;
 /// full, the thread that reads the state waits.
 const PIECES_MAX: usize = 4;
 
-/// How long the response waits for the first piece of the state. Until then, an error has a status and a body.
+/// How long the response waits for the first piece of the state. Until then, an error has a status and a
+/// body.
 const START_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
