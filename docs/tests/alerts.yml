@@ -152,6 +152,17 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="RaftBackupOld"}', value: 1 }
+  - name: a replica has diverged
+    interval: 1m
+    input_series:
+      - { series: 'raft_has_leader{job="a",instance="1"}', values: 1x20 }
+      - { series: 'raft_problem{job="a",instance="1",problem="diverged"}', values: 0x20 }
+      - { series: 'raft_problem{job="a",instance="2",problem="diverged"}', values: 1x20 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RaftDiverged",instance="2"}', value: 1 }
   - name: too much load
     interval: 1m
     input_series:

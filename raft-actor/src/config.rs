@@ -89,6 +89,9 @@ pub struct Config {
     /// Maximum number of bytes per second that the background scrub reads to find damaged files. The groups
     /// of a process share this rate. 0 turns the scrub off. Default: 4 MiB.
     pub scrub_bytes_per_second: u64,
+    /// Time between two comparisons of the replicas' states, if the state machine has a digest. Use the same
+    /// value on every node. 0 leaves only the comparisons on request. Default: 5 min.
+    pub digest_interval: Duration,
 }
 
 impl Default for Config {
@@ -120,6 +123,7 @@ impl Default for Config {
             snapshot_chunk_bytes: 1 << 20,
             snapshot_bytes_per_second: 0,
             scrub_bytes_per_second: 4 << 20,
+            digest_interval: Duration::from_secs(300),
         }
     }
 }

@@ -171,6 +171,27 @@ impl SnapshotError {
     }
 }
 
+/// Why a node has no digest of its state.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DigestError {
+    /// The state machine has no digest, or the node is a witness.
+    /// What to do: Implement `StateMachine::digest`.
+    #[error("the state machine does not implement `digest`")]
+    Unsupported,
+    /// The application's digest code has returned an error, or has panicked. The node continues.
+    /// What to do: Fix the cause that `reason` contains.
+    #[error("the application's digest code has failed: {reason}")]
+    Failed {
+        /// The application's error or panic.
+        reason: String,
+    },
+    /// The node was shut down, or has stopped after an error.
+    /// What to do: Restart the node. See the field `failure` in the node's status for the reason.
+    #[error("the node has stopped")]
+    Stopped,
+}
+
 /// Why an attempt to write in a session was not applied. The reason is part of the replicated state, so every
 /// node returns the same reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -86,7 +86,8 @@ pub use {
     sessions::Sessions,
     shards::{ShardClient, Sharded, ShardedNode},
     state_machine::{
-        Batch, BatchStateMachine, Encoding, Position, Queries, SerdeMachine, StateMachine, StateMachineError,
+        Batch, BatchStateMachine, Digest, Encoding, Position, Queries, SerdeMachine, StateMachine,
+        StateMachineError,
     },
     status::Status,
     types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term},

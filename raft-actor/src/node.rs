@@ -24,7 +24,7 @@ use crate::{
     config::Config,
     core::Input,
     entry::SnapshotMeta,
-    error::{ReadError, SnapshotError, WriteError},
+    error::{DigestError, ReadError, SnapshotError, WriteError},
     events::Events,
     membership::{ChangeError, Membership, MembershipChange, TransferError},
     message::Envelope,
@@ -36,9 +36,9 @@ use crate::{
     },
     shutdown::ShutdownState,
     state_machine::{BatchStateMachine, Witness},
-    status::Status,
+    status::{StateDigest, Status},
     transport::Inbox,
-    types::{GroupId, LogId, NodeId},
+    types::{ClusterTime, GroupId, LogId, NodeId},
 };
 
 mod admission;
@@ -448,6 +448,22 @@ impl<S: BatchStateMachine> Node<S> {
         let view = timeout(&self.0.runtime, self.0.config.request_timeout, view).await;
         let (snapshot, view) = view.ok_or(SnapshotError::Busy)?.unwrap_or(Err(SnapshotError::Stopped))?;
         Ok(Backup { node_id: self.0.id, snapshot, view })
+    }
+
+    /// Returns a digest of the state after the last entry before `time`. Waits until a later entry is
+    /// committed, or the log has been idle for a second.
+    ///
+    /// To compare replicas, pass the same time to all of them, shortly after [`Status::last_log_time`]. A
+    /// node that has already passed that time digests its current state. The result also appears in
+    /// [`Status::digests`].
+    ///
+    /// # Errors
+    ///
+    /// Every [`DigestError`].
+    pub async fn digest(&self, time: ClusterTime) -> Result<StateDigest, DigestError> {
+        let (reply, digest) = oneshot::channel();
+        self.0.consensus.send(ToConsensus::Digest { time, reply });
+        digest.await.unwrap_or(Err(DigestError::Stopped))
     }
 
     /// Starts an election now, without waiting for the election timeout.

@@ -60,8 +60,8 @@ use crate::{
     entry::SnapshotView,
     error::SessionError,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Encoding, Layout, Position, Queries, RecordChange,
-        Records, StateMachine, StateMachineError, encode, fire_if_due, position_in,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, Layout, Position, Queries,
+        RecordChange, Records, StateMachine, StateMachineError, encode, fire_if_due, position_in,
     },
     types::ClusterTime,
 };
@@ -393,6 +393,11 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         SessionTable::read_from(reader)?;
         S::check_snapshot(reader)
+    }
+
+    /// Leaves out the sessions: equal outputs can have different encodings, for example with a hash map.
+    fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
+        self.machine.digest()
     }
 }
 

@@ -11,6 +11,7 @@ use crate::{
 };
 
 mod batch;
+mod digest;
 mod encoding;
 mod guard;
 mod message_pack;
@@ -19,6 +20,8 @@ mod restore_probe;
 mod serde_machine;
 
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
+pub use digest::Digest;
+pub(crate) use digest::executable_id;
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{cannot_decode, check_decodable, encode, encode_or_explain};
 pub(crate) use guard::{guarded, panic_message};
@@ -299,6 +302,17 @@ pub trait StateMachine: Send + 'static {
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         let _ = reader;
         Ok(())
+    }
+
+    /// Returns a digest of the state, usually `Some(Digest::of(self))`. Default: `None`, which means that the
+    /// replicas are not compared.
+    ///
+    /// All replicas call this method after the same entry, once per
+    /// [`Config::digest_interval`](crate::Config::digest_interval). If their digests differ, the cluster is
+    /// not [healthy](crate::status::Health). The method runs on a worker thread, but commands wait for it. So
+    /// use [`Digest::later`] for a large state.
+    fn digest(&self) -> Option<Digest> {
+        None
     }
 
     /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).

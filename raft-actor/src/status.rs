@@ -2,6 +2,7 @@
 //! combines the statuses of all nodes.
 
 mod cause;
+mod comparison;
 mod evidence;
 mod group_health;
 mod health;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     cause::Cause,
+    comparison::{Comparison, DigestValue, Divergence, StateDigest},
     evidence::{Alarm, Evidence, Impact, ShardLayout},
     group_health::GroupHealth,
     health::Health,
@@ -23,7 +25,7 @@ pub use self::{
 use crate::{
     entry::SnapshotMeta,
     membership::Membership,
-    types::{LogId, LogIndex, NodeId, Role, Term},
+    types::{ClusterTime, LogId, LogIndex, NodeId, Role, Term},
 };
 
 /// The status of a node at one moment, from [`Node::status`](crate::node::Node::status).
@@ -55,6 +57,9 @@ pub struct Status {
     pub first_index: LogIndex,
     /// The last entry of the log.
     pub last_log_id: LogId,
+    /// The time of that entry.
+    #[serde(default)]
+    pub last_log_time: ClusterTime,
     /// The last entry that is on this node's disk.
     pub flushed_index: LogIndex,
     /// The last entry that this node knows to be committed.
@@ -109,6 +114,9 @@ pub struct Status {
     /// Whether a snapshot is due, but the node has no snapshot storage or the state machine has no snapshots.
     #[serde(default)]
     pub needs_snapshots: bool,
+    /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
+    #[serde(default)]
+    pub digests: Vec<StateDigest>,
     /// The addresses in use for this node and its peers. They differ from those in the member list after
     /// nodes have restarted at new addresses.
     #[serde(default)]

@@ -7,6 +7,7 @@ mod broken_snapshots;
 mod code_rules;
 mod core;
 mod deadlines;
+mod divergence;
 mod durable;
 mod election_timer;
 mod encodings;

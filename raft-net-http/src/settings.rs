@@ -358,6 +358,7 @@ fn raft(values: &mut Values) -> Config {
     raft.snapshot_chunk_bytes = values.number("snapshot_chunk_bytes", 0);
     raft.snapshot_bytes_per_second = values.number("snapshot_bytes_per_second", 0);
     raft.scrub_bytes_per_second = values.number("scrub_bytes_per_second", 0);
+    raft.digest_interval = values.milliseconds("digest_interval_ms");
     // If a number could not be read, `validate` would only report the same problem again.
     if values.problems.len() == before
         && let Err(error) = raft.validate()

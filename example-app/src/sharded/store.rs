@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, ops::Bound, sync::Arc};
 
-use raft_actor::{Position, Queries, Sharded, SnapshotView, StateMachine, StateMachineError};
+use raft_actor::{Digest, Position, Queries, Sharded, SnapshotView, StateMachine, StateMachineError};
 use serde::{Deserialize, Serialize};
 
 /// The maximum size of a shard. It limits the memory, and the pause when the shard moves.
@@ -167,6 +167,11 @@ impl StateMachine for Store {
         reader.read_to_end(&mut bytes)?;
         *self = postcard::from_bytes(&bytes)?;
         Ok(())
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        let store: Store = self.clone();
+        Some(Digest::later(move || Digest::of(&store)))
     }
 }
 

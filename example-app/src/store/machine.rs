@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use raft_actor::{ClusterTime, Position, SnapshotView, StateMachine, StateMachineError};
+use raft_actor::{ClusterTime, Digest, Position, SnapshotView, StateMachine, StateMachineError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{AlarmKind, Command, KeyValue, Response, Store, Versions, first_layout};
@@ -62,6 +62,11 @@ impl StateMachine for Store {
         let versions = (0..header.versions).map(|_| decode_record(&read_bytes(&mut reader)?));
         check_versions(&header, versions, drop)?;
         Ok(expect_end(&mut reader)?)
+    }
+
+    /// Equal stores have equal snapshots. Raise the schema if their format changes.
+    fn digest(&self) -> Option<Digest> {
+        Some(Digest::of_bytes(self.snapshot()?).with_schema(1))
     }
 
     /// Clients may have seen later revisions than the backup has, and they rely on revisions that only grow

@@ -5,6 +5,7 @@
 //! Everything that arrives in the meantime is the next batch. With
 //! [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
 
+mod digests;
 mod read_back;
 mod watchdog;
 
@@ -160,6 +161,12 @@ impl<S: BatchStateMachine> Applier<S> {
                         Ok(view) if is_early(&view) => Err(SnapshotError::Busy),
                         view => view,
                     });
+                }
+                ToApplier::Digest(replies) => {
+                    self.run(context).await?;
+                    let digest =
+                        self.on_worker(context, |it| digests::begin(&mut it.state_machine, it.applied.0));
+                    digests::finish(digest.await?, replies, self.consensus.clone(), context.runtime());
                 }
                 ToApplier::SkipTo(last) => {
                     self.run(context).await?;

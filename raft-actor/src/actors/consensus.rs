@@ -10,6 +10,7 @@
 //! ([`metering`]).
 
 mod addresses;
+mod digests;
 mod effects;
 mod forwarding;
 mod identity;
@@ -28,6 +29,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use self::{
+    digests::Digests,
     forwarding::{ChangeClient, Forwarding, accept_writes},
     metering::Metering,
     peers::Peers,
@@ -81,6 +83,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     /// Each task that runs while this node leads watches its term here.
     leader_tasks: Vec<Watch<Option<Term>>>,
     unusable: UnusableData,
+    digests: Digests,
     /// When [`Consensus::check_clients`] is due.
     next_check: Time,
     next_announcement: Time,
@@ -153,6 +156,7 @@ impl<S: BatchStateMachine> Consensus<S> {
     ) -> Consensus<S> {
         Consensus {
             rejections: Rejections::new(&config),
+            digests: Digests::new(config.digest_interval),
             config,
             actors,
             peers,
@@ -261,6 +265,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.snapshot_clients.push(reply);
                 self.inputs.push(Input::TakeSnapshot);
             }
+            ToConsensus::Digest { time, reply } => self.digests.request(time, reply, now),
             // The caller may have stopped waiting. That is not an error.
             ToConsensus::Status(reply) => drop(reply.send(self.status(now))),
             ToConsensus::Meters(reply) => {
@@ -272,12 +277,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.events.subscribe(subscriber, status, unreachable, now, &self.raft);
             }
             ToConsensus::WatchLeadership(watcher) => self.leader_tasks.push(watcher),
-            ToConsensus::Shutdown => {
-                if self.phase == Phase::Running {
-                    self.phase =
-                        Phase::FinishingWrites { until: now.after(self.config.election_timeout_max) };
-                }
-            }
+            ToConsensus::Shutdown => self.begin_shutdown(now),
             ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),
             ToConsensus::Flushed { sequence } => {
@@ -297,6 +297,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.unusable.snapshot_rejected(&snapshot, &reason, &self.raft);
                 self.inputs.push(Input::SnapshotRejected { id: snapshot.id });
             }
+            ToConsensus::Digested(result) => self.digests.ended(result, self.raft.id()),
             ToConsensus::Scrubbed(storage, findings) => self.scrubbed(storage, *findings),
             ToConsensus::Failed { reason } => self.fail(reason),
         }
@@ -404,6 +405,12 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.inputs.extend(self.storage_warnings.update(self.raft.id(), storage, findings));
     }
 
+    fn begin_shutdown(&mut self, now: Time) {
+        if self.phase == Phase::Running {
+            self.phase = Phase::FinishingWrites { until: now.after(self.config.election_timeout_max) };
+        }
+    }
+
     /// Stops the node because of an error.
     fn fail(&mut self, reason: String) {
         self.shutdown.fail(reason);
@@ -506,6 +513,9 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.reads.expire(now, leader);
         self.check_state_machine(now);
         self.check_log_growth();
+        if let Some(replies) = self.digests.due_when_idle(&self.raft, now) {
+            self.actors.applier.send(ToApplier::Digest(replies));
+        }
         self.retry();
         self.announce_to_silent_peers(now);
     }
@@ -603,6 +613,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             addresses: self.peers.addresses(&self.raft),
             replication_error: self.unusable.error(&self.raft),
             storage_warning: self.storage_warnings.text(),
+            digests: self.digests.recent.clone(),
             ..status
         }
     }

@@ -16,16 +16,16 @@ pub(crate) use self::{
 use crate::{
     core::{Input, LogReader},
     entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
-    error::SnapshotError,
+    error::{DigestError, SnapshotError},
     events::Subscriber,
     membership::{ChangeError, MembershipChange, TransferError},
     message::{Envelope, Message},
     meters::Meters,
     runtime::{Watch, mailbox::Addr},
     state_machine::BatchStateMachine,
-    status::Status,
+    status::{StateDigest, Status},
     storage::Findings,
-    types::{LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
+    types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
 };
 
 /// The consensus actor runs the core, and keeps track of the clients that wait for something.
@@ -61,6 +61,11 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
     },
     TakeSnapshot {
         reply: oneshot::Sender<Result<SnapshotMeta, SnapshotError>>,
+    },
+    /// Compute a digest of the entries before this time.
+    Digest {
+        time: ClusterTime,
+        reply: DigestReply,
     },
     Status(oneshot::Sender<Status>),
     Meters(oneshot::Sender<Meters>),
@@ -103,6 +108,8 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
         snapshot: Box<SnapshotMeta>,
         reason: String,
     },
+    /// The result of a `ToApplier::Digest`.
+    Digested(Result<StateDigest, DigestError>),
     /// A storage has a problem, or no longer has one.
     Scrubbed(Scrubbed, Box<Findings>),
     /// An actor has failed, so the node must stop at once.
@@ -172,6 +179,8 @@ pub(crate) enum ToApplier<S: BatchStateMachine> {
     },
     /// Return a view of the current state. Nothing is stored.
     View(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>),
+    /// Compute a digest of the current state, also for these clients. Report `Digested`.
+    Digest(Vec<DigestReply>),
     /// Replace the state with this snapshot.
     Restore(SnapshotMeta),
     Stop,
@@ -220,6 +229,8 @@ pub(crate) enum ToReplicator {
     /// Send the remaining messages and stop.
     Stop,
 }
+
+pub(crate) type DigestReply = oneshot::Sender<Result<StateDigest, DigestError>>;
 
 /// The result of a membership change: the log ID of the new member list, or an error.
 pub(crate) type ChangeResult = Result<LogId, ChangeError>;

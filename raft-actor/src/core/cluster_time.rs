@@ -42,6 +42,10 @@ impl Raft {
         self.leadership().map_or_else(|| self.log.last_time(), |leadership| leadership.clock.now())
     }
 
+    pub(crate) fn last_log_time(&self) -> ClusterTime {
+        self.log.last_time()
+    }
+
     /// Advances the clock of a leader. A long pause counts only as one election timeout: if the machine was
     /// suspended, the other nodes have probably elected another leader.
     pub(super) fn advance_cluster_time(&mut self, elapsed: Duration) {

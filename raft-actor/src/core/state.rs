@@ -529,6 +529,7 @@ impl Raft {
             leader: self.leader,
             first_index: self.first_index(),
             last_log_id: last,
+            last_log_time: self.last_log_time(),
             flushed_index: self.flushed_index(),
             commit_index: self.commit_index,
             applied_index: self.applied_index,
@@ -547,6 +548,7 @@ impl Raft {
             storage_warning: None,
             snapshot_error: self.snapshots.failure.as_ref().map(|failure| failure.reason.clone()),
             needs_snapshots: self.needs_snapshots(),
+            digests: Vec::new(),
             addresses: BTreeMap::new(),
             failure: None,
         }

@@ -7,13 +7,13 @@ use crate::{
     actors::messages::ToConsensus,
     backup::Backup,
     entry::SnapshotMeta,
-    error::{ReadError, SnapshotError},
+    error::{DigestError, ReadError, SnapshotError},
     events::Events,
     membership::{ChangeError, Membership, MembershipChange, TransferError},
     meters::Meters,
     state_machine::BatchStateMachine,
-    status::Status,
-    types::{GroupId, LogId, NodeId},
+    status::{StateDigest, Status},
+    types::{ClusterTime, GroupId, LogId, NodeId},
 };
 
 /// The methods of a [`Node`] that do not depend on its state machine. Use this trait to handle
@@ -33,6 +33,10 @@ pub trait AnyNode: Send + Sync {
     async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), TransferError>;
     async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError>;
     async fn backup(&self, consistency: Consistency) -> Result<Backup, SnapshotError>;
+    async fn digest(&self, time: ClusterTime) -> Result<StateDigest, DigestError> {
+        let _ = time;
+        Err(DigestError::Unsupported)
+    }
     async fn shutdown(&self) -> ShutdownOutcome;
     async fn stopped(&self) -> Option<String>;
     /// Waits until this node has applied every write that succeeded before the call. Returns the same errors
@@ -92,6 +96,10 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
 
     async fn backup(&self, consistency: Consistency) -> Result<Backup, SnapshotError> {
         Node::backup(self, consistency).await
+    }
+
+    async fn digest(&self, time: ClusterTime) -> Result<StateDigest, DigestError> {
+        Node::digest(self, time).await
     }
 
     async fn shutdown(&self) -> ShutdownOutcome {

@@ -7,7 +7,7 @@ use crate::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
     error::StartError,
     runtime::{Runtime, on_worker},
-    state_machine::{BatchStateMachine, Records, lacks_restore, position_in, position_record},
+    state_machine::{BatchStateMachine, Records, executable_id, lacks_restore, position_in, position_record},
     storage::{LogStorage, SnapshotStorage, StorageError},
     types::{LogId, LogIndex},
 };
@@ -105,6 +105,7 @@ fn load<S: BatchStateMachine>(
     machine: &mut S,
     has_snapshots: bool,
 ) -> Result<(Option<Records>, bool), StartError> {
+    executable_id();
     let records: Option<Records> = machine.load_records().map_err(StartError::Load)?;
     let needs_restore: bool = has_snapshots && records.is_none();
     Ok((records, needs_restore && lacks_restore(machine).map_err(StartError::Restore)?))

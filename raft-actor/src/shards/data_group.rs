@@ -16,7 +16,9 @@ use super::{
 use crate::{
     entry::SnapshotView,
     sessions::{SessionCommand, SessionOutput, Sessions},
-    state_machine::{Batch, BatchStateMachine, Encoding, Position, Records, StateMachineError, encode},
+    state_machine::{
+        Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode,
+    },
     types::{ClusterTime, GroupId, ShardId},
 };
 
@@ -384,6 +386,18 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
             }
         }
         Ok(())
+    }
+
+    /// Leaves out the data of moving shards, because equal states can have different snapshots.
+    fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
+        let mut parts: Vec<Digest> = Vec::new();
+        for slot in self.slots.values_mut() {
+            if let Content::Serving(shard) = &mut slot.content {
+                let Some(part) = shard.machine.digest()? else { return Ok(None) };
+                parts.push(part);
+            }
+        }
+        Ok(Some(Digest::of(&self.stages()).and(parts)))
     }
 }
 

@@ -11,7 +11,7 @@ use super::MAP_GROUP;
 use crate::{
     entry::SnapshotView,
     error::WriteError,
-    state_machine::{Position, StateMachine, StateMachineError},
+    state_machine::{Digest, Position, StateMachine, StateMachineError},
     status::ShardLayout,
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
@@ -313,5 +313,9 @@ impl StateMachine for MapMachine {
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         MapMachine::default().restore(reader)
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        Some(Digest::of(&self.0))
     }
 }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Encoding, MissingRestore, Position, RecordChange, Records, StateMachine, StateMachineError, encode,
-    fire_if_due, position_in,
+    Digest, Encoding, MissingRestore, Position, RecordChange, Records, StateMachine, StateMachineError,
+    encode, fire_if_due, position_in,
 };
 use crate::{entry::SnapshotView, types::ClusterTime};
 
@@ -159,6 +159,16 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Ok(())
     }
 
+    /// See [`StateMachine::digest`]. With a database, begin a read transaction, and return
+    /// [`Digest::of_bytes`]. A state machine that wraps another one must forward it.
+    ///
+    /// # Errors
+    ///
+    /// The node logs an error, and misses this comparison.
+    fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
+        Ok(None)
+    }
+
     /// See [`StateMachine::raise_counters`]. After a crash, a database can receive the same call again, so
     /// the method must be idempotent. A state machine that wraps another one must forward it.
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
@@ -239,6 +249,10 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         <M as StateMachine>::check_snapshot(reader)
+    }
+
+    fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
+        Ok(<M as StateMachine>::digest(self))
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

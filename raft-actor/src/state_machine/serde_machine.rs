@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Encoding, Position, Queries, StateMachine, StateMachineError,
+    Digest, Encoding, Position, Queries, StateMachine, StateMachineError,
     message_pack::{self, STATE_MARK},
 };
 use crate::{entry::SnapshotView, types::ClusterTime};
@@ -22,6 +22,8 @@ use crate::{entry::SnapshotView, types::ClusterTime};
 /// disk. A restore replaces the whole struct, so a field with `#[serde(skip)]` gets its default. If the pause
 /// is too long, implement [`StateMachine::snapshot`] and [`StateMachine::restore`]: the wrapper then uses
 /// them.
+///
+/// Replicas compare their states with [`Digest::of`], unless you implement [`StateMachine::digest`].
 ///
 /// You can wrap the state machine of a cluster that has data. The wrapper reads the earlier commands with
 /// your [`StateMachine::decode_command`], and the earlier snapshots with your `restore`.
@@ -148,6 +150,10 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
 
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
         read_snapshot::<S>(reader, S::check_snapshot).map(drop)
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        self.state.digest().or_else(|| Some(Digest::of(&self.state)))
     }
 
     fn start_from_backup(&mut self) {

@@ -52,6 +52,8 @@ pub enum Cause {
     Partitioned,
     /// The only voter of a group works, but a node of another cluster rejects it.
     Disputed,
+    /// The state differs from that of other replicas. The node still votes and serves clients.
+    Diverged,
 }
 
 impl Cause {
@@ -74,6 +76,7 @@ impl Cause {
         (Cause::Storage, "storage"),
         (Cause::Partitioned, "partitioned"),
         (Cause::Disputed, "disputed"),
+        (Cause::Diverged, "diverged"),
     ];
 
     /// Returns the name of the cause in metrics and JSON.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Status,
+    Comparison, Status,
     cause::{self, Cause},
 };
 use crate::{
@@ -23,6 +23,8 @@ pub struct GroupHealth {
     pub problems: BTreeMap<NodeId, Cause>,
     /// Whether the leader can serve clients, and a quorum acknowledges its entries.
     pub is_writable: bool,
+    /// What the digests of the members show.
+    pub comparison: Comparison,
 }
 
 impl GroupHealth {
@@ -63,11 +65,18 @@ impl GroupHealth {
             }
         };
         let problems = nodes.into_iter().filter_map(|node| Some((node, cause_of(node)?))).collect();
-        let mut group = GroupHealth { leader: leader.map(|it| it.id), members, problems, is_writable: false };
+        let mut group =
+            GroupHealth { leader: leader.map(|it| it.id), members, problems, ..GroupHealth::default() };
 
         let works = |node: &NodeId| group.members.is_voter(*node) && !group.problems.contains_key(node);
         let cut_off: Vec<_> = all().filter(|it| works(&it.id) && it.unreachable.iter().any(works)).collect();
         group.problems.extend(cut_off.into_iter().map(|it| (it.id, Cause::Partitioned)));
+        let replicas =
+            all().filter(|it| group.members.contains(it.id) && cause::identity(it, newest).is_none());
+        group.comparison = Comparison::of(&replicas.map(|it| (it.id, it.digests.as_slice())).collect());
+        for node in group.comparison.divergence.iter().flat_map(|it| &it.odd) {
+            group.problems.entry(*node).or_insert(Cause::Diverged);
+        }
         group.is_writable = leader.is_some_and(|leader| group.can_commit(leader));
         group
     }
@@ -83,11 +92,12 @@ impl GroupHealth {
             && self.members.has_quorum(acknowledges)
     }
 
-    /// Returns whether the group is writable, no voter has a problem, and no second cluster has responded.
+    /// Returns whether the group is writable, no voter has a problem, no replica differs, and no second
+    /// cluster has responded.
     pub fn is_healthy(&self) -> bool {
         let learners = self.members.learners();
         let is_harmless = |node: &NodeId| learners.contains(node) && !self.members.is_voter(*node);
-        self.is_writable && self.problems.keys().all(is_harmless)
+        self.is_writable && self.comparison.divergence.is_none() && self.problems.keys().all(is_harmless)
     }
 
     /// Returns how many nodes can stop now, whichever they are, so that the group stays writable. Returns
@@ -110,10 +120,9 @@ impl GroupHealth {
             Some(votes.min(counted().filter(can_lead).count().checked_sub(1)?))
         };
         spare(&|node| self.problems.get(&node).is_none_or(|cause| cause.can_vote() && cause.can_serve()))?;
+        let works = |node: NodeId| self.problems.get(&node).is_none_or(|cause| *cause == Cause::Diverged);
         // A voter with priority 0 may have the longest log when the leader stops. It then denies its vote to
         // all others (Raft §5.4.1), and never starts an election itself.
-        Some(
-            spare(&|node| !self.problems.contains_key(&node) && self.members.priority(node) > 0).unwrap_or(0),
-        )
+        Some(spare(&|node| works(node) && self.members.priority(node) > 0).unwrap_or(0))
     }
 }

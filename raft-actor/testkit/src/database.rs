@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raft_actor::{
     entry::SnapshotView,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, RecordChange, Records, StateMachine,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, RecordChange, Records, StateMachine,
         StateMachineError,
     },
     types::ClusterTime,
@@ -170,6 +170,10 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         <M as StateMachine>::check_snapshot(reader)
+    }
+
+    fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
+        Ok(<M as StateMachine>::digest(&self.machine))
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use raft_actor::{
     entry::SnapshotView,
-    state_machine::{Encoding, Position, StateMachine, StateMachineError},
+    state_machine::{Digest, Encoding, Position, StateMachine, StateMachineError},
     types::ClusterTime,
 };
 
@@ -105,5 +105,12 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
     /// The current release must also read the snapshots of the previous one.
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         Current::check_snapshot(reader)
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        match self {
+            Release::Previous(machine) => machine.digest(),
+            Release::Current(machine) => machine.digest(),
+        }
     }
 }

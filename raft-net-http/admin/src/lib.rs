@@ -20,7 +20,7 @@ use self::{
     responder::responder,
     routes::{
         backup::{self, BACKUPS_MAX},
-        cluster,
+        cluster, compare,
         events::{self, LISTENERS_MAX},
         faults, groups, health, leadership, members, page, snapshots,
     },
@@ -116,6 +116,7 @@ impl Admin {
                 .service(for_operators("/raft/v1/members", |route| route.post(members::change)))
                 .service(for_operators("/raft/v1/leader", |route| route.post(leadership::transfer)))
                 .service(for_operators("/raft/v1/snapshot", |route| route.post(snapshots::take)))
+                .service(for_operators("/raft/v1/compare", |route| route.post(compare::compare)))
                 .service(for_operators("/raft/v1/backup", |route| route.get(backup::save)))
                 .service(for_operators("/raft/v1/backup/error", |route| route.get(backup::last_error)));
             if faults::are_allowed() {

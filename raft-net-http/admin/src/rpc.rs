@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_actor::{
     transport::TransportError,
-    types::{GroupId, NodeId},
+    types::{ClusterTime, GroupId, NodeId},
 };
 use raft_actor_protocol::{
     ApiError,
@@ -27,6 +27,8 @@ pub(crate) enum Question {
     TransferLeadership { to: Option<NodeId> },
     /// The answer is a [`SnapshotTaken`](raft_actor_protocol::changes::SnapshotTaken).
     TakeSnapshot,
+    /// The answer is the [`StateDigest`](raft_actor::status::StateDigest) of the entries before this time.
+    Digest(ClusterTime),
     /// The answer is an optional [`ClientAddress`](crate::ClientAddress).
     ClientAddress,
     /// Stops the node, if it belongs to a cluster for development.

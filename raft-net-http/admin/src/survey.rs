@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
     status::{Cause, Evidence, Health, Status},
-    types::{GroupId, LogId, NodeId},
+    types::{ClusterTime, GroupId, LogId, NodeId},
 };
 use raft_actor_protocol::{
     ApiError, Cluster, HealthReport, NodeStatus,
@@ -61,6 +61,12 @@ impl Survey {
             state.nodes.entry(own.id).or_default().status = Some(own.clone());
         }
         Some(Judged { health: state.judge(&self.evidence), state })
+    }
+
+    /// Returns the time of the newest entry in any log.
+    pub(crate) fn last_log_time(&self) -> ClusterTime {
+        let statuses = self.evidence.values().flat_map(|node| node.groups.values());
+        statuses.map(|status| status.last_log_time).max().unwrap_or_default()
     }
 
     /// A node can only guess its own address, so replaces it with one at which a peer reaches the node.

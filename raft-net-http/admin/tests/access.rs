@@ -4,7 +4,7 @@ use raft_actor_client::{ClientError, Operator, changes::MembersChange};
 
 use crate::support::{Nodes, PATIENCE};
 
-const GUARDED: [&str; 9] = [
+const GUARDED: [&str; 10] = [
     "GET /raft/v1/backup",
     "GET /raft/v1/backup/error",
     "GET /metrics",
@@ -12,6 +12,7 @@ const GUARDED: [&str; 9] = [
     "GET /raft/v1/status",
     "GET /raft/v1/events",
     "POST /raft/v1/members",
+    "POST /raft/v1/compare",
     "POST /raft/v1/leader",
     "POST /raft/v1/snapshot",
 ];

@@ -23,8 +23,8 @@ pub use operator::Operator;
 // Whole modules, so that an item appears here whichever crate has enabled its feature.
 #[doc(inline)]
 pub use raft_actor_protocol::{
-    ApiError, CallerRole, Cluster, Finding, HealthReport, NodeStatus, Outcome, Reason, certificates, changes,
-    cluster, error, events, groups, requests, status, story, summary, tokens, words,
+    ApiError, CallerRole, Cluster, Compared, Finding, HealthReport, NodeStatus, Outcome, Reason,
+    certificates, changes, cluster, error, events, groups, requests, status, story, summary, tokens, words,
 };
 #[cfg(feature = "http")]
 pub use remote::{ConnectOptions, connect, connect_named, connect_sharded};

@@ -16,7 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
-    Reason,
+    Compared, Reason,
     changes::{LeaderChange, LeaderChanged, MembersChange, SnapshotsTaken},
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
@@ -136,6 +136,15 @@ impl Operator {
     /// Every [`ClientError`].
     pub fn take_snapshots(&self) -> Result<SnapshotsTaken, ClientError> {
         self.post("/raft/v1/snapshot", &())
+    }
+
+    /// Lets every replica compute a digest of its state at the same entry.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`] except [`ClientError::Unknown`].
+    pub fn compare(&self) -> Result<Compared, ClientError> {
+        self.repeat(|| self.http.read("/raft/v1/compare", &()))
     }
 
     /// Returns a copy of the whole state, in the format of [`raft_actor::backup`]. If `is_stale` is true, the

@@ -8,7 +8,7 @@ use raft_actor::types::NodeId;
 use raft_actor_client::Operator;
 
 use crate::{
-    Failure, application, backup, certs, dev,
+    Failure, application, backup, certs, compare, dev,
     flags::{group, switch},
     leader, members, shards, snapshot, status, tokens, trace, watch,
 };
@@ -70,10 +70,11 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
         }
         // A snapshot of a large state takes minutes.
         "snapshot" => snapshot::take(&self::operator(&nodes, flags, 60 * TIMEOUT)?, json, out),
+        "compare" => compare::run(&self::operator(&nodes, flags, 60 * TIMEOUT)?, group(flags), json, out),
         "write" | "query" => application::run(&operator, command, flags, out),
         "dev" => {
             let program = flags.get_many::<OsString>("program").into_iter().flatten().cloned();
-            dev::run(&dev::Plan::new(flags, program.collect()))
+            dev::run(&dev::Plan::new(flags, program.collect()).with_checks())
         }
         "trace" => trace::print(flags.get_many::<PathBuf>("file").into_iter().flatten(), json, out),
         _ => {
@@ -140,6 +141,7 @@ pub fn command_line() -> Command {
         .subcommand(leader_command())
         .subcommand(shards::command())
         .subcommand(Command::new("snapshot").about("Take a snapshot on every node and shorten its log"))
+        .subcommand(Command::new("compare").about("Check that all replicas have the same state"))
         .subcommand(backup::command())
         .subcommands(application::commands())
         .subcommand(certs::command())

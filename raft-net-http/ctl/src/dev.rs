@@ -5,6 +5,7 @@
 //! `RAFT_NODE_ID`, `RAFT_ADDRESS`, `RAFT_MEMBERS` and `RAFT_DATA`. On Ctrl-C or SIGTERM, this process asks
 //! all nodes to stop. If it is killed, their standard input closes, and `raft_net_http::run` stops them.
 
+mod checks;
 mod child;
 mod view;
 
@@ -15,6 +16,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
+        mpsc::Receiver,
     },
     thread,
     time::{Duration, Instant},
@@ -53,6 +55,8 @@ pub struct Plan {
     logs: bool,
     /// Whether each node writes a trace to its directory.
     trace: bool,
+    /// Whether to test snapshots and compare the replicas after a few commands.
+    checks: bool,
 }
 
 /// Adds the options of [`Plan`] to a command.
@@ -88,12 +92,17 @@ impl Plan {
             restart: !flags.get_flag("no-restart"),
             logs: flags.get_flag("logs"),
             trace: flags.get_flag("trace"),
+            checks: false,
         }
     }
 
     /// Sets the port of node 1, and the distance to the port of each further node.
     pub fn with_ports(self, first: u16, step: u16) -> Plan {
         Plan { port: first, port_step: step, ..self }
+    }
+
+    pub(crate) fn with_checks(self) -> Plan {
+        Plan { checks: true, ..self }
     }
 
     fn address(&self, node: u16) -> String {
@@ -162,7 +171,9 @@ fn count_signals() -> io::Result<Arc<AtomicU32>> {
 
 fn watch(plan: &Plan, mut children: Vec<Child>, signals: &AtomicU32) -> Result<(), Failure> {
     let mut view = View::new(&children);
+    let mistakes = plan.checks.then(|| checks::start(children.iter().map(|it| it.address.clone()).collect()));
     while signals.load(Ordering::Relaxed) == 0 {
+        mistakes.iter().flat_map(Receiver::try_iter).for_each(|mistake| view.say(&mistake));
         for child in &mut children {
             if let Some(how) = child.exited() {
                 view.say(&format!("node {} (process {}) has exited: {how}", child.node, child.id()));

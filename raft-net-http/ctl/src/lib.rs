@@ -7,6 +7,7 @@ mod application;
 mod backup;
 mod certs;
 pub mod commands;
+mod compare;
 pub mod dev;
 mod flags;
 mod groups;

@@ -1,8 +1,13 @@
 //! What the commands say about mistakes in the application.
 
-use std::{io::Read, thread, time::Duration};
+use std::{
+    io::{BufRead, BufReader, Read},
+    process::{Command, Stdio},
+    thread,
+    time::Duration,
+};
 
-use raft_actor::{Node, NodeId, Position, SnapshotView, StateMachine, StateMachineError};
+use raft_actor::{Digest, Node, NodeId, Position, SnapshotView, StateMachine, StateMachineError};
 use raftctl::commands;
 
 use crate::{run, support::Nodes};
@@ -63,5 +68,102 @@ fn snapshot_backup_and_health_name_the_error_of_the_snapshot_code() {
         run(&nodes.address(1), &["health", "--ignore-warnings"]).unwrap();
         let metrics = nodes.send(1, "GET /metrics", "host: localhost\r\n", "");
         assert!(metrics.contains("raft_alarm{alarm=\"snapshot_failed\"} 1"), "{metrics}");
+    }
+}
+
+/// Has the state `value`, in the build `schema`.
+struct Fixed {
+    value: u64,
+    schema: u32,
+}
+
+impl StateMachine for Fixed {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
+
+    fn digest(&self) -> Option<Digest> {
+        Some(Digest::of(&self.value).with_schema(self.schema))
+    }
+}
+
+#[test]
+fn compare_succeeds_only_if_every_replica_has_the_same_digest() {
+    let mut nodes = start(3, |_| Fixed { value: 1, schema: 1 });
+    let text = run(&nodes.address(2), &["compare"]).unwrap();
+    assert!(text.lines().count() == 6 && text.ends_with("All replicas have the same state.\n"), "{text}");
+    nodes.stop(3);
+    let (code, text) = failure(&nodes, &["compare"]);
+    assert!(code == 1 && text.contains("Node 3 has no digest") && !text.contains("same state"), "{text}");
+
+    let (code, text) = failure(&Nodes::start(1, 0), &["compare"]);
+    assert!(code == 1 && text.contains("does not implement `digest`"), "{text}");
+}
+
+#[test]
+fn compare_health_and_the_metrics_name_the_replica_that_differs() {
+    let nodes = start(3, |id| Fixed { value: u64::from(id == 3), schema: 1 });
+    for command in [&["compare"][..], &["health", "--ignore-warnings"]] {
+        let (code, text) = failure(&nodes, command);
+        assert_eq!(code, 10);
+        for part in ["node 3 differs from that of nodes 1 and 2 at index ", "`HashMap`", "member replace 3 "]
+        {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+    for (node, value) in [(1, 0), (3, 1)] {
+        let metrics = nodes.send(node, "GET /metrics", "host: localhost\r\n", "");
+        assert!(metrics.contains(&format!("raft_problem{{problem=\"diverged\"}} {value}")), "{metrics}");
+    }
+}
+
+#[test]
+fn different_builds_are_not_compared_and_the_commands_say_so() {
+    let nodes = start(3, |id| Fixed { value: u64::from(id == 3), schema: u32::from(id == 3) });
+    let (code, compared) = failure(&nodes, &["compare"]);
+    assert_eq!(code, 1);
+    for text in [compared, run(&nodes.address(1), &["health"]).unwrap()] {
+        assert!(
+            text.contains("builds are not compared") && text.contains("nodes 1 and 2; node 3."),
+            "{text}"
+        );
+    }
+}
+
+/// The supervisor runs a placeholder, and finds the nodes of this test at the placeholder's address.
+fn assert_dev_prints(nodes: &Nodes, expected: &str) {
+    let (address, directory) = (nodes.address(1), tempfile::tempdir().unwrap());
+    let mut dev = Command::new(env!("CARGO_BIN_EXE_raftctl"))
+        .args([
+            "dev",
+            "--no-restart",
+            "--nodes",
+            "1",
+            "--port",
+            address.rsplit(':').next().unwrap(),
+            "--data",
+        ])
+        .arg(directory.path())
+        .args(["--", "timeout", "60", "cat"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(dev.stdout.take().unwrap()).lines();
+    let is_printed = lines.any(|line| line.unwrap().contains(expected));
+    dev.kill().unwrap();
+    dev.wait().unwrap();
+    assert!(is_printed, "{expected}");
+}
+
+#[test]
+fn dev_reports_unreadable_snapshots_and_divergence_after_a_few_entries() {
+    let unreadable = start(2, |_| Unreadable(10));
+    let diverged = start(2, |id| Fixed { value: id as u64, schema: 1 });
+    for (nodes, expected) in
+        [(unreadable, "recursion limit"), (diverged, "The states of nodes 1 and 2 differ")]
+    {
+        run(&nodes.address(1), &["leader", "move"]).unwrap();
+        assert_dev_prints(&nodes, expected);
     }
 }

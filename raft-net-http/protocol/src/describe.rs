@@ -1,6 +1,7 @@
 //! The texts that `raftctl` and the dashboard show about a cluster.
 
 pub(crate) mod advice;
+pub(crate) mod comparison;
 pub(crate) mod health;
 pub(crate) mod phrases;
 #[doc(alias("timeline", "history"))]

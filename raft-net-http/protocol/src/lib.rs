@@ -25,6 +25,7 @@ pub mod status;
 pub use auth::{certificates, certificates::CallerRole, tokens};
 pub use cluster::Cluster;
 pub use describe::{
+    comparison::Compared,
     health::{Finding, HealthReport},
     story, summary,
     summary::summary,

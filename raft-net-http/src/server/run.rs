@@ -58,7 +58,9 @@ pub async fn run(
         biased;
         reason = node.stopped() => {
             let reason = reason.unwrap_or_else(|| "the program has shut it down".to_owned());
-            report_error(&format!("stopped after an error: {reason}. Solve the problem, then start the node again"));
+            report_error(&format!(
+                "stopped after an error: {reason}. Solve the problem, then start the node again"
+            ));
             return ExitCode::from(EXIT_FAILED);
         }
         signal = signals.next() => report(&format!("{signal}: shutting down")),

@@ -275,4 +275,10 @@ pub const DEFINITIONS: &[Definition] = &[
         "Maximum speed at which this node reads its files to find damage, in bytes per second. 0 turns the\n\
          scrub off.",
     ),
+    Definition::new(
+        "digest_interval_ms",
+        "300000",
+        "Time between two comparisons of the replicas' states. Use the same value on every node. 0 leaves\n\
+         only `raftctl compare`.",
+    ),
 ];

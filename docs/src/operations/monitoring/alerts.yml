@@ -28,6 +28,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }} has unavailable shards: {{ $value }}. Run `raftctl health`."
+      - alert: RaftDiverged
+        expr: raft_problem{problem="diverged"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The state of {{ $labels.instance }} differs from that of other replicas. Run `raftctl health`."
       - alert: RaftNoLeader
         expr: max by (job) (raft_has_leader) == 0
         for: 30s
@@ -86,8 +91,8 @@ groups:
         annotations:
           summary: "If another voter of {{ $labels.job }} fails, writes stop. `raftctl status` shows which node has failed."
       - alert: RaftNodeProblem
-        # RaftNodeBehind gives a node more time to catch up.
-        expr: raft_problem{problem!="catching_up"} == 1
+        # RaftNodeBehind gives a node more time to catch up, and RaftDiverged is more urgent.
+        expr: raft_problem{problem!~"catching_up|diverged"} == 1
         for: 1m
         labels: { severity: warning }
         annotations:

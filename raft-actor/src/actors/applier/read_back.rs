@@ -1,12 +1,13 @@
 //! Reads a snapshot back while it is written.
 //!
 //! A storage makes a snapshot durable as soon as the view returns, and the next start restores it. So the
-//! check is part of the view. It runs on a second thread, which keeps the snapshot out of memory.
+//! check is part of the view. For a large snapshot, it runs on a second thread, which keeps the snapshot out
+//! of memory.
 
 use std::{
     io::{self, BufWriter, Cursor, Read, Write},
     sync::mpsc::{Receiver, SyncSender, sync_channel},
-    thread,
+    thread::{self, JoinHandle},
 };
 
 use crate::{
@@ -17,30 +18,35 @@ use crate::{
 
 const PIECE_BYTES: usize = 64 << 10;
 
-/// How many pieces wait for the check. When the queue is full, the view waits.
+/// How many pieces wait for the check. When the queue is full, the check starts, and the view waits.
 const PIECES_MAX: usize = 4;
+
+type Check = Box<dyn FnOnce() -> Result<(), String> + Send>;
 
 /// Returns a view that fails unless `check_snapshot` accepts what `view` has written. If the application is
 /// the cause, the error contains a [`SnapshotError::Failed`]. An error of the writer stays unchanged.
 pub(super) fn with_read_back<S: BatchStateMachine>(view: SnapshotView) -> SnapshotView {
     Box::new(move |writer| {
         let (pieces, received) = sync_channel(PIECES_MAX);
-        let check =
-            move || guarded(|| S::check_snapshot(&mut Pieces { received, current: Cursor::default() }));
-        let check = thread::Builder::new().name("raft-read-back".to_owned()).spawn(check);
-        let check =
-            check.map_err(|error| failed(format!("cannot start a thread to read it back: {error}")))?;
-
-        let mut tee = BufWriter::with_capacity(PIECE_BYTES, Tee { writer, pieces, error: None });
+        let check: Check = Box::new(move || {
+            guarded(|| S::check_snapshot(&mut Pieces { received, current: Cursor::default() }))
+        });
+        let tee = Tee { writer, pieces, sent: 0, check: Some(check), thread: None, error: None };
+        let mut tee = BufWriter::with_capacity(PIECE_BYTES, tee);
         let written: Result<(), String> = guarded(|| Ok(view(&mut tee).and_then(|()| tee.flush())?));
-        let (Tee { pieces, error, .. }, _) = tee.into_parts();
+        let (Tee { pieces, check, thread, error, .. }, _) = tee.into_parts();
         drop(pieces);
-        let checked: Result<(), String> = check.join().unwrap_or_else(|_| Err("panicked".to_owned()));
 
         // The application may have wrapped, unwrapped or ignored the error of the writer.
         error.map_or(Ok(()), Err)?;
         written.map_err(|reason| failed(format!("cannot write the state: {reason}")))?;
-        checked.map_err(|reason| failed(format!("cannot read the snapshot back: {reason}")))
+        let checked: Option<Result<(), String>> = match thread {
+            Some(thread) => thread.join().ok(),
+            None => check.map(|check| check()),
+        };
+        checked
+            .unwrap_or_else(|| Err("its thread has ended".to_owned()))
+            .map_err(|reason| failed(format!("cannot read the snapshot back: {reason}")))
     })
 }
 
@@ -52,7 +58,11 @@ fn failed(reason: String) -> io::Error {
 struct Tee<'a> {
     writer: &'a mut dyn Write,
     pieces: SyncSender<Vec<u8>>,
-    /// The first error of `writer`.
+    sent: usize,
+    /// The check until it moves to `thread`.
+    check: Option<Check>,
+    thread: Option<JoinHandle<Result<(), String>>>,
+    /// The first error that is not the application's.
     error: Option<io::Error>,
 }
 
@@ -69,6 +79,13 @@ impl Write for Tee<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece: &[u8] = &bytes[..bytes.len().min(PIECE_BYTES)];
         self.writer.write_all(piece).map_err(|error| self.keep(error))?;
+        self.sent += 1;
+        if let Some(check) = self.check.take_if(|_| self.sent > PIECES_MAX) {
+            let thread = thread::Builder::new().name("raft-read-back".to_owned()).spawn(check);
+            let no_thread =
+                |error| failed(format!("cannot start a thread to read the snapshot back: {error}"));
+            self.thread = Some(thread.map_err(|error| self.keep(no_thread(error)))?);
+        }
         // The check need not read to the end.
         let _ = self.pieces.send(piece.to_vec());
         Ok(piece.len())

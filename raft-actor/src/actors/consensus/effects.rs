@@ -30,7 +30,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 }
                 self.peers.send(to, message);
             }
-            Effect::Apply(entries) => self.apply(entries),
+            Effect::Apply(entries) => self.apply_with_digests(entries, now),
             Effect::Proposed { first, .. } => {
                 self.metering.write_appended(first.index, now);
                 self.writes.accepted(first);
@@ -92,6 +92,16 @@ impl<S: BatchStateMachine> Consensus<S> {
         if let Some(snapshotter) = &self.actors.snapshotter {
             snapshotter.send(message);
         }
+    }
+
+    /// Divides the entries wherever a digest is due.
+    fn apply_with_digests(&mut self, mut entries: Entries, now: Time) {
+        while let Some((position, replies)) = self.digests.due_within(&entries, &self.raft, now) {
+            self.apply(entries.slice(0, position));
+            self.actors.applier.send(ToApplier::Digest(replies));
+            entries = entries.slice(position, entries.len());
+        }
+        self.apply(entries);
     }
 
     fn apply(&mut self, entries: Entries) {

@@ -20,6 +20,7 @@ use raft_actor::{
     node::Consistency,
     runtime::timeout,
     sessions::{SessionCommand, SessionId, SessionOutput},
+    state_machine::check_command,
     types::{LogId, LogIndex, NodeId},
 };
 
@@ -140,6 +141,11 @@ impl<W: Workload> SimulatedClient<W> {
     }
 
     async fn carry_out(&mut self, operation: Operation<Command<W>, W::Query>) {
+        if let Operation::Write(command) = &operation
+            && let Err(error) = check_command::<W::Machine>(command)
+        {
+            return self.run.monitor.fail(super::ENCODABLE, format!("{command:?}: {error}"));
+        }
         let (began, before) = (self.run.runtime.now(), self.run.monitor.committed());
         let result = match &operation {
             Operation::Read(query) => self.read(query.clone()).await,

@@ -29,6 +29,11 @@ pub(super) fn fire_if_due(machine: &mut impl StateMachine, at: Position) {
     }
 }
 
+/// A digest reads the whole state, so only 16 entries are compared each time the log doubles.
+fn is_compared(index: LogIndex) -> bool {
+    index.0.is_multiple_of((index.0 / 32 + 1).next_power_of_two())
+}
+
 #[derive(Clone, Copy)]
 struct Deadline {
     /// The entry whose command has set the deadline.
@@ -73,7 +78,11 @@ impl<M: StateMachine> StateMachine for WithDeadline<M> {
         }
         let delay = Duration::from_millis(at.id.index.0 * 37 % DELAY_MAX_MS);
         self.pending.get_or_insert(Deadline { set_at: at.id.index, due: at.time.after(delay) });
-        self.machine.apply(at, command)
+        let output = self.machine.apply(at, command);
+        if is_compared(at.id.index) {
+            monitor.compare_state(*node, at.id.index, &self.machine);
+        }
+        output
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {

@@ -11,6 +11,7 @@
 //! * every step of every node, against all [invariants](super::invariants::INVARIANTS);
 //! * every storage, against the writes that it has acknowledged;
 //! * the outputs of each node, against those of the other nodes;
+//! * the [digest](raft_actor::StateMachine::digest) of each node's state, if the state machine has one;
 //! * a deadline that it adds to the state machine. It must pass at the same entry on every node.
 //!
 //! At the end, all faults are healed, and the cluster has to converge and serve requests. Then the simulation
@@ -53,6 +54,8 @@ pub const EXACTLY_ONCE: &str = "Exactly once";
 pub const LINEARIZABLE: &str = "Linearizability";
 /// Nodes that have applied the same entries have the same state.
 pub const SAME_STATE: &str = "Same state";
+/// Every command of the workload can be encoded and decoded.
+pub const ENCODABLE: &str = "Commands can be encoded";
 /// The state machine can write each snapshot, and read it back.
 pub const SNAPSHOTS_WORK: &str = "Snapshots work";
 /// A deadline passes once, at the same entry on every node, and never too early.

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    DEADLINES, SNAPSHOTS_WORK, VERSIONS,
+    DEADLINES, SAME_STATE, SNAPSHOTS_WORK, VERSIONS,
     coverage::{self, Coverage},
     deadlines::WithDeadline,
     faults::{Selections, Target},
@@ -51,6 +51,8 @@ struct State {
     nodes: BTreeMap<NodeId, NodeState>,
     /// A digest of each entry's output on the first node that applied it.
     outputs: BTreeMap<LogIndex, u64>,
+    /// The first digest of the state after an entry, with its node, for each version and schema.
+    digests: BTreeMap<(LogIndex, u32, u64), (u64, NodeId)>,
     /// When the leader wrote each entry.
     written_at: BTreeMap<LogId, Time>,
     /// The entry at which each deadline has passed on the first node, by the index of the entry that set it.
@@ -239,6 +241,33 @@ impl Monitor {
             })
         };
         self.report(outcome);
+    }
+
+    /// Checks that the state after an entry has the same digest on all nodes of a build.
+    pub(super) fn compare_state(
+        &self,
+        node: NodeId,
+        index: LogIndex,
+        machine: &impl raft_actor::StateMachine,
+    ) {
+        let value = match machine.digest().map(raft_actor::Digest::compute) {
+            None => return,
+            Some(Ok(value)) => value,
+            Some(Err(error)) => return self.fail(SAME_STATE, format!("node {node} has no digest: {error}")),
+        };
+        let key = (index, machine.version(), value.schema);
+        let (hash, first) = *self.lock().digests.entry(key).or_insert((value.hash, node));
+        self.report(ensure(hash == value.hash, SAME_STATE, || {
+            let other = if first == node {
+                "its own before a restart".to_owned()
+            } else {
+                format!("that of node {first}")
+            };
+            format!(
+                "at index {index}, the state of node {node} differs from {other}; either `apply` is not \
+                 deterministic (a clock, random numbers, the order of a hash map), or a snapshot omits data"
+            )
+        }));
     }
 
     /// Records that a fault changes the clock of a node.

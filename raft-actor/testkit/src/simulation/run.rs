@@ -153,9 +153,10 @@ async fn compare_nodes<W: Workload>(
     let mut first_sessions = None;
     for member in leader.membership.nodes() {
         let Some(node) = nodes.get(&member) else { continue };
-        let queries = queries.clone();
+        let (queries, monitor) = (queries.clone(), run.monitor.clone());
         let read = move |state_machine: &MonitoredStateMachine<W>| {
             let (applied, machine) = state_machine.state();
+            monitor.compare_state(member, applied, machine);
             let answers: Vec<W::Answer> = queries.iter().map(|query| W::read(machine, query)).collect();
             (applied, answers, state_machine.sessions().clone())
         };

@@ -408,6 +408,8 @@ impl Report {
         if causes.iter().any(|cause| matches!(cause, Cause::LostData | Cause::OtherCluster)) {
             causes.push(Cause::Rejected);
         }
+        let mut divergences = self.health.groups.values().filter_map(|it| it.comparison.divergence.as_ref());
+        causes.extend(divergences.any(|it| it.odd.contains(&self.status.id)).then_some(Cause::Diverged));
         let possible = Cause::NAMES.iter().filter(|(cause, _)| *cause != Cause::Silent);
         each(possible.map(|(cause, name)| (name, is(causes.contains(cause)))))
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod cluster;
+pub(crate) mod compare;
 pub(crate) mod events;
 pub(crate) mod faults;
 pub(crate) mod groups;

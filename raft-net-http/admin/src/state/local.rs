@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use raft_actor::{
     node::AnyNode,
-    types::{ClusterId, NodeId},
+    status::StateDigest,
+    types::{ClusterId, ClusterTime, NodeId},
 };
-use raft_actor_protocol::{ApiError, NodeStatus, changes::SnapshotTaken};
+use raft_actor_protocol::{ApiError, NodeStatus, changes::SnapshotTaken, error::ErrorKind};
 
 use super::history::History;
 use crate::answer::{snapshot_error, transfer_error};
@@ -26,6 +27,10 @@ impl LocalNode {
     /// Transfers leadership from this node.
     pub(crate) async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), ApiError> {
         self.node.transfer_leadership(to).await.map_err(transfer_error)
+    }
+
+    pub(crate) async fn digest(&self, time: ClusterTime) -> Result<StateDigest, ApiError> {
+        self.node.digest(time).await.map_err(|error| ApiError::new(ErrorKind::Conflict, error.to_string()))
     }
 
     pub(crate) async fn take_snapshot(&self) -> Result<SnapshotTaken, ApiError> {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cluster::{Cluster, NodeReport},
     describe::{
-        advice,
+        advice, comparison,
         phrases::{describe_group, list, phrases},
         summary::{Summary, summarize},
     },
@@ -40,7 +40,7 @@ pub struct HealthReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The name of a [`Cause`] or of an alarm, or `no_quorum`.
+    /// The name of a [`Cause`] or of an alarm, `no_quorum`, or `not_compared`.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
@@ -77,7 +77,10 @@ impl HealthReport {
             let message = format!("There is no quorum in {subject} {}. {advice}", list(&groups));
             problems.push(Finding::new("no_quorum", Vec::new(), &message));
         }
-        for ((cause, node), groups) in causes(health) {
+        problems.extend(comparisons(health));
+        for ((cause, node), groups) in
+            causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged)
+        {
             let status = evidence.get(&node).and_then(|evidence| evidence.groups.get(&groups[0]));
             let can_replace =
                 health.groups.values().all(|it| it.is_writable || !it.problems.contains_key(&node));
@@ -142,6 +145,27 @@ impl Cluster {
         (self.is_healthy, self.summary) = (health.is_healthy(), summary.to_string());
         summary
     }
+}
+
+/// Returns one finding for each group whose replicas differ, and says which builds are not compared.
+fn comparisons(health: &Health) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = Vec::new();
+    for (id, group) in &health.groups {
+        if let Some(divergence) = &group.comparison.divergence {
+            let message =
+                comparison::divergence(divergence, (health.groups.len() > 1 || id.0 > 0).then_some(*id));
+            findings.push(Finding::new(
+                Cause::Diverged.name(),
+                divergence.odd.iter().copied().collect(),
+                &message,
+            ));
+        }
+    }
+    // All groups of a process have the same build.
+    let builds: Option<String> =
+        health.groups.values().find_map(|group| comparison::builds(&group.comparison));
+    findings.extend(builds.map(|message| Finding::new("not_compared", Vec::new(), &message)));
+    findings
 }
 
 /// Returns the groups in which each node has each cause.

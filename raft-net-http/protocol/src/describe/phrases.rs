@@ -58,6 +58,7 @@ pub(crate) fn phrases(problem: Cause) -> (&'static str, &'static str) {
         Cause::Storage => ("has a storage problem", "have storage problems"),
         Cause::Partitioned => ("cannot reach another voter", "cannot reach all other voters"),
         Cause::Disputed => ("has met a second cluster", "have met a second cluster"),
+        Cause::Diverged => ("has diverged", "have diverged"),
         _ => ("has a problem", "have problems"),
     }
 }

@@ -1,0 +1,44 @@
+//! Computes a digest of the state. Commands wait only for the part that needs the state machine.
+
+use crate::{
+    actors::messages::{DigestReply, ToConsensus},
+    error::DigestError,
+    runtime::{Affinity, SharedRuntime, mailbox::Addr, on_worker},
+    state_machine::{BatchStateMachine, Digest, guarded},
+    status::StateDigest,
+    types::LogId,
+};
+
+/// The last applied entry, and the remaining work for its digest.
+type Begun = Result<(LogId, Digest), DigestError>;
+
+pub(super) fn begin<S: BatchStateMachine>(machine: &mut S, last: LogId) -> Begun {
+    let digest: Option<Digest> =
+        guarded(|| machine.digest()).map_err(|reason| DigestError::Failed { reason })?;
+    Ok((last, digest.ok_or(DigestError::Unsupported)?))
+}
+
+/// Does the remaining work on another worker thread, and reports the result.
+pub(super) fn finish<S: BatchStateMachine>(
+    begun: Begun,
+    replies: Vec<DigestReply>,
+    consensus: Addr<ToConsensus<S>>,
+    runtime: &SharedRuntime,
+) {
+    let compute = move || {
+        let (last, digest) = begun?;
+        let value = guarded(|| digest.compute()).map_err(|reason| DigestError::Failed { reason })?;
+        Ok(StateDigest { last, value })
+    };
+    let shared: SharedRuntime = runtime.clone();
+    let task = async move {
+        let result = on_worker(&*shared, "digest", compute).await.unwrap_or(Err(DigestError::Stopped));
+        // This comes first, so that a client finds its digest in the status.
+        consensus.send(ToConsensus::Digested(result.clone()));
+        for reply in replies {
+            // The caller may have stopped waiting. That is not an error.
+            let _ = reply.send(result.clone());
+        }
+    };
+    runtime.spawn("digest", Affinity::Any, Box::pin(task));
+}

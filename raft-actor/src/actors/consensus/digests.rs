@@ -1,0 +1,133 @@
+//! Decides when the state machine computes a digest, so that all replicas choose the same entry.
+//!
+//! Each digest belongs to a time of the cluster, and covers the entries before that time. A node computes it
+//! before it applies the first later entry, or when the log has been idle for a while. The result names its
+//! last entry, so a node that chooses another entry misses a comparison, but never raises a false alarm.
+
+use std::time::Duration;
+
+use crate::{
+    actors::messages::DigestReply,
+    core::Raft,
+    entry::Entry,
+    error::DigestError,
+    status::StateDigest,
+    types::{ClusterTime, LogIndex, NodeId, Time},
+};
+
+/// How many digests the status contains. A node that lags has no newer ones in common with the others.
+const RECENT_MAX: usize = 8;
+
+/// How long the log must be idle before a request stops waiting for its time.
+const REQUEST_IDLE: Duration = Duration::from_secs(1);
+
+/// A node digests an idle state after this fraction of `digest_interval`.
+const IDLE_DIVISOR: u32 = 10;
+
+pub(super) struct Digests {
+    /// Zero turns the periodic digests off.
+    interval: Duration,
+    /// The latest results, oldest first.
+    pub(super) recent: Vec<StateDigest>,
+    requests: Vec<Request>,
+    /// The time of the last entry that the applier has received since the start.
+    last_time: Option<ClusterTime>,
+    /// The applied index, and since when it is unchanged.
+    applied: (LogIndex, Time),
+    /// The last entry before the latest digest.
+    digested: LogIndex,
+    /// A node that catches up passes many multiples of the interval, and must not pause at each.
+    not_before: Time,
+    in_progress: usize,
+}
+
+struct Request {
+    time: ClusterTime,
+    since: Time,
+    reply: DigestReply,
+}
+
+impl Digests {
+    pub(super) fn new(interval: Duration) -> Digests {
+        Digests {
+            interval,
+            recent: Vec::new(),
+            requests: Vec::new(),
+            last_time: None,
+            applied: (LogIndex(0), Time(0)),
+            digested: LogIndex(0),
+            not_before: Time(0),
+            in_progress: 0,
+        }
+    }
+
+    pub(super) fn request(&mut self, time: ClusterTime, reply: DigestReply, now: Time) {
+        self.requests.push(Request { time, since: now, reply });
+    }
+
+    /// Called with committed entries before the applier receives them. If a digest is due before one of them,
+    /// returns the position of that entry and the clients that wait. Pass the entries from there on again.
+    pub(super) fn due_within(
+        &mut self,
+        entries: &[Entry],
+        raft: &Raft,
+        now: Time,
+    ) -> Option<(usize, Vec<DigestReply>)> {
+        let last: &Entry = entries.last()?;
+        let before: ClusterTime = self.last_time.unwrap_or(entries[0].time);
+        // Only the newest multiple counts, because a restart replays the earlier ones.
+        let newest: u64 = raft.last_log_time().0;
+        let multiple =
+            newest.checked_rem(self.interval.as_millis() as u64).map(|rest| ClusterTime(newest - rest));
+        let is_known =
+            |time: &ClusterTime| *time <= entries[0].time && entries[0].id.index == self.digested.next();
+        let is_allowed: bool = now >= self.not_before && self.in_progress == 0;
+        let periodic = multiple.filter(|time| before < *time && is_allowed && !is_known(time));
+        let first = self.requests.iter().map(|request| request.time).chain(periodic).min();
+        let Some(time) = first.filter(|time| *time <= last.time) else {
+            self.last_time = Some(last.time);
+            return None;
+        };
+        let position: usize = entries.partition_point(|entry| entry.time < time).min(entries.len() - 1);
+        let next: &Entry = &entries[position];
+        if periodic.is_some_and(|time| time <= next.time) {
+            self.not_before = now.after(self.interval / 2);
+        }
+        self.last_time = Some(next.time);
+        Some((position, self.begin(next.id.index.previous(), |request| request.time <= time.max(next.time))))
+    }
+
+    /// If a digest of the idle state is due, returns the clients that wait for it.
+    pub(super) fn due_when_idle(&mut self, raft: &Raft, now: Time) -> Option<Vec<DigestReply>> {
+        if self.applied.0 != raft.applied_index() {
+            self.applied = (raft.applied_index(), now);
+        }
+        let (index, idle_since) = self.applied;
+        self.requests.retain(|request| !request.reply.is_closed());
+        let has_waited = |request: &Request| now.since(request.since.max(idle_since)) >= REQUEST_IDLE;
+        let is_periodic: bool = !self.interval.is_zero()
+            && now.since(idle_since) >= self.interval / IDLE_DIVISOR
+            && index > self.digested
+            && self.in_progress == 0;
+        (is_periodic || self.requests.iter().any(has_waited)).then(|| self.begin(index, has_waited))
+    }
+
+    fn begin(&mut self, last: LogIndex, is_due: impl Fn(&Request) -> bool) -> Vec<DigestReply> {
+        self.digested = last;
+        self.in_progress += 1;
+        self.requests.extract_if(.., |request| is_due(request)).map(|request| request.reply).collect()
+    }
+
+    pub(super) fn ended(&mut self, result: Result<StateDigest, DigestError>, node: NodeId) {
+        self.in_progress -= 1;
+        match result {
+            Ok(digest) => {
+                self.recent.retain(|other| other.last != digest.last);
+                self.recent.push(digest);
+                self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX));
+            }
+            Err(DigestError::Unsupported | DigestError::Stopped) => {}
+            Err(error) => tracing::error!(%node, "{error}; this replica is not compared with the others"),
+        }
+    }
+}

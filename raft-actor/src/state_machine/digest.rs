@@ -1,0 +1,113 @@
+//! The digest with which replicas compare their states.
+
+mod executable;
+mod hasher;
+
+use std::{any::type_name, fmt, io};
+
+use crc_fast::CrcAlgorithm;
+use serde::Serialize;
+
+pub(crate) use self::executable::executable_id;
+use self::hasher::{hash_of, hash_of_bytes, mix};
+use super::StateMachineError;
+use crate::status::DigestValue;
+
+/// A hash of the state, or the work that computes it. See
+/// [`StateMachine::digest`](super::StateMachine::digest).
+///
+/// A build with another field has another digest, although nothing is wrong. So a difference counts only
+/// between nodes that run the same executable, unless you call [`Digest::with_schema`].
+///
+/// # Example
+///
+/// ```
+/// use std::collections::HashMap;
+///
+/// use raft_actor::Digest;
+///
+/// let digest = |pairs: [(&str, u64); 2]| Digest::of(&HashMap::from(pairs)).compute().unwrap();
+/// assert_eq!(digest([("a", 1), ("b", 2)]), digest([("b", 2), ("a", 1)]));
+/// assert_ne!(digest([("a", 1), ("b", 2)]), digest([("a", 2), ("b", 1)]));
+/// ```
+pub struct Digest(Box<dyn FnOnce() -> Result<DigestValue, StateMachineError> + Send>);
+
+impl Digest {
+    /// Hashes a value immediately.
+    ///
+    /// The order of maps and sequences does not count, because serde presents a `HashSet` like a `Vec`. So
+    /// this digest can't see that two lists have the same elements in another order. It does not see fields
+    /// with `#[serde(skip)]` either.
+    pub fn of<T: Serialize + ?Sized>(state: &T) -> Digest {
+        let (schema, hash) = (schema_of::<T>(), hash_of(state));
+        Digest(Box::new(move || Ok(DigestValue { schema, hash: hash? })))
+    }
+
+    /// Calls `digest` on another thread, while the node applies further commands. Use this for a large state
+    /// that is cheap to clone: `Digest::later(move || Digest::of(&copy))`.
+    pub fn later(digest: impl FnOnce() -> Digest + Send + 'static) -> Digest {
+        Digest(Box::new(move || digest().compute()))
+    }
+
+    /// Hashes the bytes that `write` produces on another thread, for example the rows of a read transaction.
+    /// Their order counts, so it must be the same on every node.
+    pub fn of_bytes<F>(write: F) -> Digest
+    where
+        F: FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
+    {
+        Digest(Box::new(move || {
+            let mut checksum = Checksum(crc_fast::Digest::new(CrcAlgorithm::Crc64Nvme));
+            write(&mut checksum)?;
+            Ok(DigestValue { schema: schema_of::<F>(), hash: checksum.0.finalize() })
+        }))
+    }
+
+    /// Lets all executables with this number compare their digests, for example on different CPU
+    /// architectures, or during a rolling upgrade. Change the number whenever the same state gets another
+    /// digest, as it does with a new field.
+    pub fn with_schema(self, schema: u32) -> Digest {
+        Digest(Box::new(move || Ok(DigestValue { schema: schema.into(), ..self.compute()? })))
+    }
+
+    /// Adds the digests of further parts of the state. The result has the schema of the last one.
+    pub(crate) fn and(self, parts: Vec<Digest>) -> Digest {
+        Digest(Box::new(move || {
+            parts.into_iter().try_fold(self.compute()?, |whole, part| {
+                part.compute().map(|part| DigestValue { hash: mix(whole.hash, part.hash), ..part })
+            })
+        }))
+    }
+
+    /// Does the remaining work. Nodes call this themselves, so you only need it in tests.
+    ///
+    /// # Errors
+    ///
+    /// The state can't be serialized, or the function of [`Digest::of_bytes`] has failed.
+    pub fn compute(self) -> Result<DigestValue, StateMachineError> {
+        self.0()
+    }
+}
+
+impl fmt::Debug for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Digest")
+    }
+}
+
+/// The type tells two releases apart that a test runs in one executable.
+fn schema_of<T: ?Sized>() -> u64 {
+    hash_of_bytes(executable_id(), type_name::<T>().as_bytes())
+}
+
+struct Checksum(crc_fast::Digest);
+
+impl io::Write for Checksum {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

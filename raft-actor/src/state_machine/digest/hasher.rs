@@ -1,0 +1,274 @@
+//! Hashes a serde value. The result is the same on every platform, and ignores the order of maps and
+//! sequences. Nodes compare it across releases, so it must never change. It does not resist attackers.
+
+use std::fmt;
+
+use serde::{Serialize, Serializer, ser};
+
+/// The error of a `Serialize` implementation.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Error(String);
+
+impl ser::Error for Error {
+    fn custom<T: fmt::Display>(message: T) -> Error {
+        Error(message.to_string())
+    }
+}
+
+pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
+    value.serialize(Hasher)
+}
+
+/// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.
+#[inline]
+pub(super) fn mix(hash: u64, word: u64) -> u64 {
+    let mixed: u64 = hash.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ word;
+    let mixed: u64 = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed: u64 = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
+#[inline]
+pub(super) fn hash_of_bytes(seed: u64, bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks::<8>();
+    let start: u64 = mix(seed, bytes.len() as u64);
+    let hash: u64 = words.iter().fold(start, |hash, word| mix(hash, u64::from_le_bytes(*word)));
+    mix(hash, rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
+}
+
+// The seeds keep values of different kinds apart.
+const BOOL: u64 = 1;
+const INTEGER: u64 = 2;
+const NEGATIVE: u64 = 3;
+const FLOAT: u64 = 4;
+const TEXT: u64 = 5;
+const BYTES: u64 = 6;
+const NONE: u64 = 7;
+const SOME: u64 = 8;
+const UNIT: u64 = 9;
+const VARIANT: u64 = 10;
+const SEQUENCE: u64 = 11;
+const TUPLE: u64 = 12;
+const MAP: u64 = 13;
+
+fn hash_of_integer(seed: u64, magnitude: u128) -> u64 {
+    mix(mix(seed, (magnitude >> 64) as u64), magnitude as u64)
+}
+
+fn hash_of_variant(name: &str) -> u64 {
+    hash_of_bytes(VARIANT, name.as_bytes())
+}
+
+struct Hasher;
+
+/// Defines methods that widen their argument for another method.
+macro_rules! widen {
+    ($wide:ident: $($method:ident($type:ty)),*) => {
+        $(fn $method(self, value: $type) -> Result<u64, Error> {
+            self.$wide(value.into())
+        })*
+    };
+}
+
+impl Serializer for Hasher {
+    type Ok = u64;
+    type Error = Error;
+    type SerializeSeq = Parts;
+    type SerializeTuple = Parts;
+    type SerializeTupleStruct = Parts;
+    type SerializeTupleVariant = Parts;
+    type SerializeMap = Parts;
+    type SerializeStruct = Parts;
+    type SerializeStructVariant = Parts;
+
+    widen!(serialize_i128: serialize_i8(i8), serialize_i16(i16), serialize_i32(i32), serialize_i64(i64));
+    widen!(serialize_u128: serialize_u8(u8), serialize_u16(u16), serialize_u32(u32), serialize_u64(u64));
+    widen!(serialize_f64: serialize_f32(f32));
+
+    fn serialize_bool(self, value: bool) -> Result<u64, Error> {
+        Ok(mix(BOOL, value.into()))
+    }
+
+    fn serialize_i128(self, value: i128) -> Result<u64, Error> {
+        Ok(hash_of_integer(if value < 0 { NEGATIVE } else { INTEGER }, value.unsigned_abs()))
+    }
+
+    fn serialize_u128(self, value: u128) -> Result<u64, Error> {
+        Ok(hash_of_integer(INTEGER, value))
+    }
+
+    /// The bits of a NaN depend on the CPU.
+    fn serialize_f64(self, value: f64) -> Result<u64, Error> {
+        Ok(mix(FLOAT, if value.is_nan() { u64::MAX } else { value.to_bits() }))
+    }
+
+    fn serialize_char(self, value: char) -> Result<u64, Error> {
+        self.serialize_str(value.encode_utf8(&mut [0; 4]))
+    }
+
+    fn serialize_str(self, value: &str) -> Result<u64, Error> {
+        Ok(hash_of_bytes(TEXT, value.as_bytes()))
+    }
+
+    fn serialize_bytes(self, value: &[u8]) -> Result<u64, Error> {
+        Ok(hash_of_bytes(BYTES, value))
+    }
+
+    fn serialize_none(self) -> Result<u64, Error> {
+        Ok(mix(NONE, 0))
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
+        Ok(mix(SOME, hash_of(value)?))
+    }
+
+    fn serialize_unit(self) -> Result<u64, Error> {
+        Ok(mix(UNIT, 0))
+    }
+
+    fn serialize_unit_struct(self, _: &'static str) -> Result<u64, Error> {
+        self.serialize_unit()
+    }
+
+    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<u64, Error> {
+        Ok(hash_of_variant(variant))
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        value: &T,
+    ) -> Result<u64, Error> {
+        hash_of(value)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        value: &T,
+    ) -> Result<u64, Error> {
+        Ok(mix(hash_of_variant(variant), hash_of(value)?))
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Result<Parts, Error> {
+        Ok(Parts::new(SEQUENCE))
+    }
+
+    fn serialize_tuple(self, _: usize) -> Result<Parts, Error> {
+        Ok(Parts::new(TUPLE))
+    }
+
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Parts, Error> {
+        Ok(Parts::new(TUPLE))
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Parts, Error> {
+        Ok(Parts::new(hash_of_variant(variant)))
+    }
+
+    fn serialize_map(self, _: Option<usize>) -> Result<Parts, Error> {
+        Ok(Parts::new(MAP))
+    }
+
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Parts, Error> {
+        Ok(Parts::new(MAP))
+    }
+
+    fn serialize_struct_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Parts, Error> {
+        Ok(Parts::new(hash_of_variant(variant)))
+    }
+
+    /// Types such as addresses and timestamps then skip their formatting.
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+}
+
+/// Sums the hashes of the parts of a value, so that their order does not count. Each part is hashed with its
+/// key: the key of a map, the name of a field, the position in a tuple, or 0 in a sequence.
+struct Parts {
+    seed: u64,
+    sum: u64,
+    key: u64,
+}
+
+impl Parts {
+    fn new(seed: u64) -> Parts {
+        Parts { seed, sum: 0, key: 0 }
+    }
+
+    fn add<T: Serialize + ?Sized>(&mut self, key: u64, value: &T) -> Result<(), Error> {
+        self.key = key;
+        self.sum = self.sum.wrapping_add(mix(key, hash_of(value)?));
+        Ok(())
+    }
+}
+
+/// Implements a trait of serde for [`Parts`], with these methods.
+macro_rules! parts {
+    ($($trait:ident),* => $methods:tt) => {
+        $(parts!($trait $methods);)*
+    };
+    ($trait:ident { $($methods:item)* }) => {
+        impl ser::$trait for Parts {
+            type Ok = u64;
+            type Error = Error;
+
+            $($methods)*
+
+            fn end(self) -> Result<u64, Error> {
+                Ok(mix(self.seed, self.sum))
+            }
+        }
+    };
+}
+
+parts!(SerializeSeq {
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add(0, value)
+    }
+});
+
+parts!(SerializeTuple {
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add(self.key + 1, value)
+    }
+});
+
+parts!(SerializeTupleStruct, SerializeTupleVariant => {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add(self.key + 1, value)
+    }
+});
+
+parts!(SerializeStruct, SerializeStructVariant => {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
+        self.add(hash_of(name)?, value)
+    }
+});
+
+parts!(SerializeMap {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        self.key = hash_of(key)?;
+        Ok(())
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add(self.key, value)
+    }
+});

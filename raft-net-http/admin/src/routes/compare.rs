@@ -1,0 +1,52 @@
+//! `POST /raft/v1/compare`: lets every replica compute a digest of its state at the same entry.
+
+use std::time::Duration;
+
+use actix_web::web;
+use futures_util::future::join_all;
+use raft_actor::types::{ClusterTime, GroupId};
+use raft_actor_protocol::{ApiError, Compared, NodeStatus};
+
+use crate::{answer::Answer, rpc::Question, target::Target};
+
+/// How long a node may take. A large database takes minutes.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The request must reach all nodes before they apply an entry with the chosen time.
+const LEAD_TIME: Duration = Duration::from_millis(500);
+
+/// A write can overtake the request on one node. Its digest is then from a later entry.
+const ATTEMPTS_MAX: usize = 3;
+
+pub(crate) async fn compare(target: Target) -> Answer<Compared> {
+    let mut compared: Compared = ask_all(&target).await?;
+    for _ in 1..ATTEMPTS_MAX {
+        if !compared.is_aligned() {
+            compared = ask_all(&target).await?;
+        }
+    }
+    Ok(web::Json(compared))
+}
+
+async fn ask_all(target: &Target) -> Result<Compared, ApiError> {
+    let NodeStatus { members, .. } = target.member().await?;
+    let group: GroupId = match target.group {
+        Some(group) => group,
+        None => target.local()?.node.group(),
+    };
+    let time: ClusterTime = target.shared.survey(Some(group)).await.last_log_time().after(LEAD_TIME);
+    let digest = async |node| match node == target.shared.process.id() {
+        true => target.local()?.digest(time).await,
+        false => target.ask(node, &members, Question::Digest(time), DIGEST_TIMEOUT).await,
+    };
+    // A witness has no state.
+    let nodes = members.addresses.keys().copied().filter(|node| !members.witnesses.contains(node));
+    let mut compared = Compared::default();
+    for (node, outcome) in join_all(nodes.map(async |node| (node, digest(node).await))).await {
+        match outcome {
+            Ok(digest) => drop(compared.digests.insert(node, digest)),
+            Err(error) => drop(compared.failed.insert(node, error.message)),
+        }
+    }
+    Ok(compared)
+}
