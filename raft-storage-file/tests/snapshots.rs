@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use raft_actor::{
     entry::SnapshotMeta,
+    error::SnapshotError,
     storage::{SnapshotStorage, StorageError},
     types::NodeId,
 };
@@ -204,4 +205,17 @@ fn a_snapshot_is_read_back_before_it_counts() {
         assert_eq!(read(&storage, newest).unwrap(), content(newest), "write {damaged}");
     }
     assert!(writes >= 4, "a snapshot takes a write for each of its parts, not only {writes}");
+}
+
+#[test]
+fn a_failed_view_stores_nothing_and_only_an_error_of_the_disk_is_a_storage_warning() {
+    let storage = open(&SimulatedDisk::new());
+    let first = write(&storage, 1, 10).unwrap();
+    let of_application = std::io::Error::other(SnapshotError::Failed { reason: "a bug".to_owned() });
+    for (error, is_warning) in [(of_application, false), (ErrorKind::StorageFull.into(), true)] {
+        let view = Box::new(|writer: &mut dyn std::io::Write| writer.write_all(&content(2)).and(Err(error)));
+        block_on(storage.write(describe(2, 20, 0), view)).unwrap_err();
+        assert_eq!(storage.scrubber().unwrap().check(0).unwrap().warning.is_some(), is_warning);
+        assert_eq!(block_on(storage.recover()).unwrap().as_ref(), Some(&first));
+    }
 }

@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use raft_actor::{ClusterTime, Position, Queries, Sharded, SnapshotView, StateMachine, StateMachineError};
+use raft_actor::{
+    ClusterTime, Digest, Position, Queries, Sharded, SnapshotView, StateMachine, StateMachineError,
+};
 use serde::{Deserialize, Serialize};
 
 // The simulator runs all nodes on the thread of the test.
@@ -94,6 +96,10 @@ impl StateMachine for Counters {
     fn snapshot(&self) -> Option<SnapshotView> {
         let copy = self.clone();
         Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &copy)?)))
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        Some(Digest::of(self))
     }
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {

@@ -158,3 +158,30 @@ fn a_bug_in_restore_blocks_only_the_moving_shard() {
         assert_eq!(increment(0).await, Ok(2));
     });
 }
+
+#[test]
+fn a_data_group_digests_its_shards_and_reads_their_snapshots_back() {
+    simulate(1, async |simulator| {
+        let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
+        let mut hashes = Vec::new();
+        cluster.change(move_to(2)).await;
+        for _ in 0..2 {
+            cluster.node(1).write(Increment(key)).await.unwrap();
+            cluster.sleep(32_000).await;
+            let (leader, _) = cluster.leader(GroupId(2)).await.unwrap();
+            let digest = *leader.digests.last().unwrap();
+            for member in leader.membership.nodes() {
+                let status = cluster.process(member.0).groups.nodes()[&GroupId(2)].status().await;
+                assert_eq!(status.digests.last(), Some(&digest));
+            }
+            hashes.push(digest.value.hash);
+        }
+        assert_ne!(hashes[0], hashes[1]);
+
+        let (_, leader) = cluster.leader(GroupId(2)).await.unwrap();
+        leader.snapshot().await.unwrap();
+        RESTORE_FAILS.set(true);
+        let error = leader.snapshot().await.unwrap_err().to_string();
+        assert!(error.contains("shard 0: a bug in restore"), "{error}");
+    });
+}

@@ -41,12 +41,22 @@ fn a_snapshot_contains_the_state_at_the_time_of_the_call() {
 }
 
 #[test]
+fn a_restored_store_has_the_same_digest_and_another_value_changes_it() {
+    let digest = |store: &Store| store.digest().unwrap().compute().unwrap();
+    let store = store_of(&[("a", "1"), ("b", "2"), ("a", "3")]);
+    Store::check_snapshot(&mut snapshot_of(&store).as_slice()).unwrap();
+    assert_eq!(digest(&restored(&snapshot_of(&store))), digest(&store));
+    assert_ne!(digest(&store_of(&[("a", "0"), ("b", "2"), ("a", "3")])), digest(&store));
+}
+
+#[test]
 fn an_invalid_snapshot_is_rejected_and_changes_nothing() {
     let valid = snapshot_of(&store_of(&[("a", "1"), ("a", "2"), ("b", "2")]));
     let mut store = store_of(&[("z", "9")]);
     let before = snapshot_of(&store);
     let mut reject = |what: &str, snapshot: &[u8]| {
         assert!(store.restore(&mut &*snapshot).is_err(), "{what}");
+        assert!(Store::check_snapshot(&mut &*snapshot).is_err(), "{what}");
         assert_eq!(snapshot_of(&store), before, "{what}");
     };
     for length in 0..valid.len() {
