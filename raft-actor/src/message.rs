@@ -62,6 +62,8 @@ pub enum Message {
     /// A node forwards a request for a [shard](crate::shards) whose group it does not run.
     ShardRequest(ShardMessage),
     ShardReply(ShardMessage),
+    /// A leader finds out whether a member can decode commands. Between consensus actors.
+    CommandCheck(CommandCheck),
 }
 
 /// The RequestVote RPC of Raft Figure 2.
@@ -281,6 +283,22 @@ pub struct ShardMessage {
     pub body: Bytes,
 }
 
+/// Checks commands before they enter the log. Only a leader whose state machine uses MessagePack sends this.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum CommandCheck {
+    /// Without commands, this asks only for the build.
+    Request { id: u64, commands: Vec<Bytes> },
+    Response {
+        /// The id from the request.
+        id: u64,
+        /// Identifies the sender's executable, if the sender can read it.
+        build: Option<u64>,
+        /// The position of each command that the sender cannot decode, with the cause.
+        objections: Vec<(u32, String)>,
+    },
+}
+
 /// Why a node rejects all messages of another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -344,7 +362,10 @@ impl Message {
         64 + match self {
             Message::AppendEntries(append) => append.entries.size_bytes(),
             Message::InstallSnapshot(install) => install.data.len() as u64,
-            Message::ForwardWrites(forward) => forward.commands.iter().map(|c| 16 + c.len() as u64).sum(),
+            Message::ForwardWrites(ForwardWrites { commands, .. })
+            | Message::CommandCheck(CommandCheck::Request { commands, .. }) => {
+                commands.iter().map(|c| 16 + c.len() as u64).sum()
+            }
             Message::ForwardWritesReply(reply) => reply
                 .results
                 .iter()

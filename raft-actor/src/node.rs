@@ -43,6 +43,7 @@ use crate::{
 
 mod admission;
 mod any;
+mod build;
 mod builder;
 mod leading;
 mod promotion;

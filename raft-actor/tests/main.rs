@@ -34,6 +34,7 @@ mod replay;
 mod restored_ids;
 mod runtime;
 mod scripts;
+mod serde_types;
 mod sessions;
 mod shards;
 mod simulation;

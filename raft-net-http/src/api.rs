@@ -5,6 +5,7 @@
 //! for them, and `curl` can send them, too. [`ShardApi`] has the same routes for a sharded application.
 
 mod format;
+mod json_fields;
 mod session;
 mod shards;
 
@@ -152,12 +153,12 @@ fn invalid(message: impl Into<String>) -> ApiError {
 
 async fn write<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
     let (format, node) = shared.check(&request)?;
-    write_answer(format, &submit(&node, &request, format.decode(body)?).await?)
+    write_answer(format, &submit(&node, &request, format.decode_for::<S, _>(body)?).await?)
 }
 
 async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
     let (format, node) = shared.check(&request)?;
-    let (consistency, query) = (consistency(&request)?, format.decode(body)?);
+    let (consistency, query) = (consistency(&request)?, format.decode_for::<S, _>(body)?);
     query_answer(format, node.read_with(consistency, |sessions| sessions.answer(query)).await)
 }
 

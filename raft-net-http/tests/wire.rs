@@ -17,10 +17,10 @@ use raft_actor::{
     error::WriteError,
     membership::{ChangeError, Membership, MembershipChange, MembershipError},
     message::{
-        AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, Envelope, ForwardMembershipChange,
-        ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, IdentityMismatch, InstallSnapshot,
-        InstallSnapshotReply, Message, ReadId, ReadIndex, ReadIndexReply, Readiness, RequestVote,
-        RequestVoteReply, TimeoutNow,
+        AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, CommandCheck, Envelope,
+        ForwardMembershipChange, ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply,
+        IdentityMismatch, InstallSnapshot, InstallSnapshotReply, Message, ReadId, ReadIndex, ReadIndexReply,
+        Readiness, RequestVote, RequestVoteReply, TimeoutNow,
     },
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
@@ -179,9 +179,21 @@ fn entries_with_a_gap_or_an_overflow_are_rejected() {
 }
 
 #[test]
+fn a_check_of_commands_has_a_kind_that_the_last_release_skips() {
+    let request = CommandCheck::Request { id: 1, commands: vec![Bytes::from_static(b"a")] };
+    let response = CommandCheck::Response { id: 1, build: Some(2), objections: vec![(3, "b".to_owned())] };
+    for (check, body) in [(request, &b"\0\x01\x01\x01a"[..]), (response, b"\x01\x01\x01\x02\x01\x03\x01b")] {
+        let batch = vec![envelope(Message::CommandCheck(check))];
+        let frame = frame_of(&batch);
+        assert_eq!((frame[20], &frame[61..]), (23, body));
+        assert_eq!(read(&frame), Ok(batch));
+    }
+}
+
+#[test]
 fn a_reserved_kind_of_message_is_skipped() {
     let batch = [1, 2].map(|term| envelope(Message::TimeoutNow(TimeoutNow { term: Term(term) })));
-    for kind in 20..=23 {
+    for kind in 20..=22 {
         let mut frame = frame_of(&batch).to_vec();
         frame[20] = kind;
         assert_eq!(read(&with_valid_header(frame)), Ok(batch[1..].to_vec()));
@@ -322,6 +334,7 @@ fn write_error() -> impl Strategy<Value = WriteError> {
         (any::<u64>(), any::<u64>()).prop_map(|(bytes, bytes_max)| WriteError::TooLarge { bytes, bytes_max }),
         Just(WriteError::Unknown),
         Just(WriteError::Stopped),
+        ".{0,40}".prop_map(|reason| WriteError::Rejected { reason }),
         (any::<u32>(), any::<u32>()).prop_map(|(version, in_force)| WriteError::NotYet { version, in_force })
     ]
 }

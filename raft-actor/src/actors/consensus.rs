@@ -17,6 +17,7 @@ mod metering;
 pub(crate) mod peers;
 mod reads;
 mod rejections;
+mod screening;
 mod stalled_peers;
 mod storage_warnings;
 mod timeouts;
@@ -33,6 +34,7 @@ use self::{
     peers::Peers,
     reads::Reads,
     rejections::Rejections,
+    screening::Screening,
     stalled_peers::StalledPeers,
     storage_warnings::StorageWarnings,
     unusable::UnusableData,
@@ -57,7 +59,7 @@ use crate::{
         mailbox::Addr,
     },
     shutdown::ShutdownState,
-    state_machine::BatchStateMachine,
+    state_machine::{BatchStateMachine, Encoding, cannot_decode},
     status::Status,
     storage::Findings,
     types::{NodeId, Role, Term, Time},
@@ -71,6 +73,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     stalled_peers: StalledPeers,
     rejections: Rejections,
 
+    screening: Screening<S>,
     writes: Writes<S>,
     /// Limits the writes in progress, including those that other nodes have forwarded here.
     write_permits: Permits,
@@ -152,6 +155,7 @@ impl<S: BatchStateMachine> Consensus<S> {
     ) -> Consensus<S> {
         Consensus {
             rejections: Rejections::new(&config),
+            screening: Screening::new(config.election_timeout_min, run),
             config,
             actors,
             peers,
@@ -181,6 +185,11 @@ impl<S: BatchStateMachine> Consensus<S> {
             new_reads: Vec::new(),
             raft,
         }
+    }
+
+    pub(crate) fn with_build(mut self, build: Option<u64>) -> Consensus<S> {
+        self.screening.build = build;
+        self
     }
 
     pub(crate) fn with_observers(mut self, observers: Vec<Arc<dyn Observer>>) -> Consensus<S> {
@@ -243,8 +252,8 @@ impl<S: BatchStateMachine> Consensus<S> {
             }
             ToConsensus::Undecodable { reason, waiter } => waiter.answer(Err(match self.raft.role() {
                 Role::Leader => WriteError::Rejected { reason },
-                // Released programs expect this variant from a follower.
-                _ => WriteError::Malformed,
+                // Released programs expect `Malformed` from a follower.
+                _ => S::ENCODING.rejection(reason),
             })),
             ToConsensus::Read(read) if self.rejections.bars_reads(&self.raft) => {
                 read.answer(Err(ReadError::NotLeader { leader: None }));
@@ -286,6 +295,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => self.connection_refused(peer, now),
             ToConsensus::PeerConnected { peer, address } => {
+                self.screening.forget(peer);
                 self.peers.connection_opened(peer, address, &self.raft);
                 self.events.publish(now, EventKind::PeerConnected { peer });
                 self.new_writes.extend(self.forwarding.take_waiting());
@@ -308,6 +318,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                     self.events.publish(now, EventKind::PeerDisconnected { peer: *peer });
                 }
                 self.forwarding.disconnected(*peer);
+                self.screening.forget(*peer);
             }
             Input::SnapshotTaken { snapshot } => self.snapshot_ended(&Ok(snapshot.clone()), now),
             Input::SnapshotNotTaken => self.snapshot_ended(&Err(SnapshotError::Unsupported), now),
@@ -337,6 +348,11 @@ impl<S: BatchStateMachine> Consensus<S> {
             Message::ForwardMembershipChangeReply(reply) => {
                 self.forwarding.change_ended(reply.id, reply.result);
             }
+            Message::CommandCheck(check) => {
+                if let Some(response) = self.screening.receive(from, check, &self.raft) {
+                    self.peers.send(from, response);
+                }
+            }
             Message::AnnounceAddress(_) => {}
             Message::IdentityMismatch(reason) => self.rejected_by(from, identity, reason, now),
             Message::AppendEntries(append) => {
@@ -353,12 +369,12 @@ impl<S: BatchStateMachine> Consensus<S> {
         let Some(reply_to) = self.peers.replicator(from) else { return };
         if self.forwarding.is_new(from, forward.id) {
             let deadline = now.after(self.config.request_timeout);
-            let undecodable = match self.raft.is_new_enough() {
-                true => WriteError::Malformed,
+            let undecodable = |command: &[u8], cause: &str| match self.raft.is_new_enough() {
+                true => S::ENCODING.of(command).rejection(cannot_decode(self.raft.id(), cause)),
                 // The next leader can decode the command.
                 false => WriteError::NotLeader { leader: None },
             };
-            let writes = accept_writes(forward, reply_to, &self.write_permits, deadline, &undecodable);
+            let writes = accept_writes(forward, reply_to, &self.write_permits, deadline, undecodable);
             self.new_writes.extend(writes);
         }
     }
@@ -413,7 +429,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             self.inputs.push(Input::Tick);
         }
         loop {
-            self.route_new_writes();
+            self.route_new_writes(now);
             if !self.new_reads.is_empty() {
                 let reads = std::mem::take(&mut self.new_reads);
                 let deadline = now.after(self.config.request_timeout);
@@ -439,12 +455,20 @@ impl<S: BatchStateMachine> Consensus<S> {
 
     /// Passes new writes to the core if this node leads. Otherwise, forwards them to the leader, or keeps
     /// them until there is one.
-    fn route_new_writes(&mut self) {
+    fn route_new_writes(&mut self, now: Time) {
+        let accepts_writes = self.phase == Phase::Running && self.raft.role() == Role::Leader;
+        if !self.new_writes.is_empty() {
+            self.reject_newer_commands();
+        }
+        match (S::ENCODING, accepts_writes) {
+            (Encoding::Postcard, _) => {}
+            (_, true) => self.screening.screen(&mut self.new_writes, &self.raft, &mut self.peers, now),
+            (_, false) => self.screening.release(&mut self.new_writes),
+        }
         if self.new_writes.is_empty() {
             return;
         }
-        self.reject_newer_commands();
-        if self.phase == Phase::Running && self.raft.role() == Role::Leader {
+        if accepts_writes {
             let commands = self.writes.propose(&mut self.new_writes);
             return self.inputs.push(Input::Propose { commands });
         }

@@ -57,7 +57,7 @@ impl<S: BatchStateMachine> Node<S> {
         let Shared { config, write_permits, .. } = &*self.0;
         let command = encode_or_explain::<S>(command).map_err(|reason| {
             self.log_rejection(&reason);
-            WriteError::Malformed
+            S::ENCODING.rejection(reason)
         })?;
         let (bytes, bytes_max) = (command.len() as u64, config.command_bytes_max);
         if bytes > bytes_max {

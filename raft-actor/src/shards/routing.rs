@@ -193,7 +193,8 @@ impl<S: Sharded> Router<S> {
         if node == self.groups.id() {
             return self.execute(target, request).await;
         }
-        let body = S::ENCODING.encode_request(&(target, request)).map_err(malformed)?;
+        let unusable = |error: StateMachineError| malformed(S::ENCODING, error.to_string());
+        let body = S::ENCODING.encode_request(&(target, request)).map_err(unusable)?;
         let (bytes, bytes_max) = (body.len() as u64, self.config.command_bytes_max);
         if bytes > bytes_max {
             return Err(WriteError::TooLarge { bytes, bytes_max });
@@ -203,7 +204,7 @@ impl<S: Sharded> Router<S> {
         self.set_leader(target.owner.group, leader);
         if let Err(WriteError::Malformed) = outcome {
             // The reply has no reason. If the command is at fault, this node finds the same one.
-            S::ENCODING.decode_request::<(Target, Request<S>)>(&body).map_err(malformed)?;
+            S::ENCODING.decode_request::<(Target, Request<S>)>(&body).map_err(unusable)?;
         }
         outcome
     }
@@ -275,11 +276,10 @@ impl<S: Sharded> Router<S> {
         let reply = |leader: Option<NodeId>, outcome: Outcome<S>| encoding.encode(&(leader, outcome)).ok();
         let (target, request) = match encoding.decode_request::<(Target, Request<S>)>(request) {
             Ok(decoded) => decoded,
-            Err(error) if encoding != Encoding::Postcard => {
+            Err(error) => {
                 let reason: String = cannot_decode(self.groups.id(), &error.to_string());
-                return reply(None, Err(WriteError::Rejected { reason }));
+                return reply(None, Err(malformed(encoding, reason)));
             }
-            Err(error) => return reply(None, Err(malformed(error))),
         };
         let outcome = self.execute(target, request).await;
         let leader = self.routes().leaders.get(&target.owner.group).copied();
@@ -297,10 +297,10 @@ impl<S: Sharded> Router<S> {
     }
 }
 
-/// Logs the reason, for which the error has no field.
-fn malformed(error: StateMachineError) -> WriteError {
-    tracing::warn!(reason = ?error.to_string(), "cannot encode or decode a request for a shard");
-    WriteError::Malformed
+/// Logs the reason, because the error may have no field for it.
+fn malformed(encoding: Encoding, reason: String) -> WriteError {
+    tracing::warn!(?reason, "cannot encode or decode a request for a shard");
+    encoding.rejection(reason)
 }
 
 /// Converts the error of a read, so that all requests can share one error type.

@@ -5,7 +5,7 @@ use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{BatchStateMachine, StateMachineError, message_pack};
-use crate::types::NodeId;
+use crate::{error::WriteError, types::NodeId};
 
 /// How commands, outputs, queries and their answers are encoded in the log and on the network. See
 /// [`StateMachine::ENCODING`](super::StateMachine::ENCODING).
@@ -32,6 +32,15 @@ impl Encoding {
         match self {
             Encoding::MessagePack if message_pack::is_marked(bytes) => Encoding::MessagePack,
             _ => Encoding::Postcard,
+        }
+    }
+
+    /// Returns the error for a command that can't be encoded or decoded. Programs and nodes that use postcard
+    /// may be written for a release whose error has no reason.
+    pub(crate) fn rejection(self, reason: String) -> WriteError {
+        match self {
+            Encoding::Postcard => WriteError::Malformed,
+            Encoding::MessagePack => WriteError::Rejected { reason },
         }
     }
 

@@ -143,7 +143,7 @@ fn read<T: Serialize + DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Resu
         let mut decoder: Decoder<'_> = Decoder::new(bytes, depth_max).flattening_options(is_flat);
         let read = T::deserialize(&mut decoder).and_then(|value| {
             let somes: u64 = decoder.somes;
-            if somes > 0 && Encoder::new(DEPTH_MAX).encode(&value)?.somes < somes {
+            if somes > 0 && Encoder::new(DEPTH_MAX).encode(&value)?.somes != somes {
                 return Err(Error::new(
                     "a value such as `Some(None)` would come back as another one; if a field has \
                      `deserialize_with`, give it a matching `serialize_with`",

@@ -28,19 +28,19 @@ use tokio::sync::oneshot;
 
 use super::counters::{APPLIED, Command, Counters, TAGGED};
 
-pub(super) const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
+pub(crate) const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
 pub(super) const SHARDS: u32 = 8;
 
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     pub(super) runtime: SharedRuntime,
-    pub(super) network: Network,
-    pub(super) machines: BTreeMap<NodeId, Machine>,
+    pub(crate) network: Network,
+    pub(crate) machines: BTreeMap<NodeId, Machine>,
 }
 
 #[derive(Clone)]
-pub(super) struct Machine {
+pub(crate) struct Machine {
     id: NodeId,
-    pub(super) tasks: SimNode,
+    pub(crate) tasks: SimNode,
     pub(super) disks: Arc<Mutex<BTreeMap<GroupId, MemoryDisk>>>,
     joins: Arc<AtomicBool>,
     process: Arc<Mutex<Option<Process>>>,
@@ -90,7 +90,7 @@ impl Cluster {
     }
 
     /// Creates the machines without starting their nodes.
-    pub(super) fn new(simulator: &SimRuntime) -> Cluster {
+    pub(crate) fn new(simulator: &SimRuntime) -> Cluster {
         APPLIED.take();
         TAGGED.take();
         let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
@@ -229,7 +229,7 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn sleep(&self, milliseconds: u64) {
+    pub(crate) async fn sleep(&self, milliseconds: u64) {
         sleep(&self.runtime, Duration::from_millis(milliseconds)).await;
     }
 }

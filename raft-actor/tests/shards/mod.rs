@@ -1,6 +1,6 @@
 //! Tests sharded applications, in virtual time.
 
-mod cluster;
+pub(crate) mod cluster;
 mod counters;
 mod moves;
 mod operations;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode};
-use raft_actor::Encoding;
+use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode, web::Bytes};
+use raft_actor::{BatchStateMachine, Encoding};
 use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
@@ -11,7 +11,7 @@ use raft_actor_protocol::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Body, Failure, invalid};
+use super::{Body, Failure, invalid, json_fields};
 
 #[derive(Clone, Copy)]
 pub(super) enum Format {
@@ -33,6 +33,24 @@ impl Format {
                 );
                 Err(ApiError::new(ErrorKind::ContentType, message).into())
             }
+        }
+    }
+
+    /// Decodes a command or a query. An application with MessagePack can add fields, so a node that is not
+    /// upgraded yet must not ignore one.
+    pub(super) fn decode_for<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
+        self,
+        body: Body,
+    ) -> Result<T, Failure> {
+        let is_strict: bool = matches!(self, Format::Json) && S::ENCODING != Encoding::Postcard;
+        let json: Option<Bytes> = body.as_ref().ok().filter(|_| is_strict).cloned();
+        let value: T = self.decode(body)?;
+        match json.and_then(|json| json_fields::first_ignored(&json, &value)) {
+            Some(field) => Err(invalid(format!(
+                "this node does not know the field {field:.200?}; check its spelling, or upgrade all members"
+            ))
+            .into()),
+            None => Ok(value),
         }
     }
 

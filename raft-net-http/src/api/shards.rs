@@ -103,7 +103,7 @@ impl<S: Sharded> Shared<S> {
 async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, shard) = shared.check(&request)?;
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    let write = session.command(checked::<S>(format.decode(body)?)?);
+    let write = session.command(checked::<S>(format.decode_for::<S, _>(body)?)?);
     let shard = match (shard, &write) {
         (None, SessionCommand::WithoutSession(command)) => shared.shard_of(command).await?,
         _ => shard.ok_or_else(ApiError::shard_required)?,
@@ -114,7 +114,7 @@ async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) ->
 
 async fn query<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, shard) = shared.check(&request)?;
-    let (consistency, query) = (consistency(&request)?, format.decode(body)?);
+    let (consistency, query) = (consistency(&request)?, format.decode_for::<S, _>(body)?);
     let shards = shared.node.shard_count().await?;
     let shard = shard.map_or_else(|| shard_of_query::<S>(&query, shards), Ok)?;
     let answer = shared.node.query_in(shard, consistency, query).await;

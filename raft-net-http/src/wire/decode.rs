@@ -6,10 +6,10 @@ use raft_actor::{
     error::WriteError,
     membership::Membership,
     message::{
-        AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, Envelope, ForwardMembershipChange,
-        ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, IdentityMismatch, InstallSnapshot,
-        InstallSnapshotReply, Message, ReadId, ReadIndex, ReadIndexReply, Readiness, ReplicatedIndex,
-        RequestVote, RequestVoteReply, ShardMessage, TimeoutNow,
+        AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, CommandCheck, Envelope,
+        ForwardMembershipChange, ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply,
+        IdentityMismatch, InstallSnapshot, InstallSnapshotReply, Message, ReadId, ReadIndex, ReadIndexReply,
+        Readiness, ReplicatedIndex, RequestVote, RequestVoteReply, ShardMessage, TimeoutNow,
     },
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
@@ -233,6 +233,7 @@ impl Reader<'_> {
                 Message::ForwardMembershipChangeReply(self.forward_change_reply()?)
             }
             kind::IDENTITY_MISMATCH => Message::IdentityMismatch(self.identity_mismatch()?),
+            kind::COMMAND_CHECK => Message::CommandCheck(self.command_check()?),
             kind::SHARD_REQUEST => Message::ShardRequest(self.shard_message()?),
             kind::SHARD_REPLY => Message::ShardReply(self.shard_message()?),
             value => return Err(WireError::Unknown { what: KIND, value, offset }),
@@ -258,13 +259,17 @@ impl Reader<'_> {
     }
 
     fn announce_address(&mut self) -> Result<AnnounceAddress, WireError> {
-        let what = "an address";
+        Ok(AnnounceAddress { address: self.text("an address")? })
+    }
+
+    fn text(&mut self, what: &'static str) -> Result<String, WireError> {
         let bytes = self.bytes(what)?;
         let offset = self.offset - bytes.len();
-        match String::from_utf8(bytes.to_vec()) {
-            Ok(address) => Ok(AnnounceAddress { address }),
-            Err(error) => Err(WireError::Members { what, offset, reason: error.to_string() }),
-        }
+        String::from_utf8(bytes.to_vec()).map_err(|error| WireError::Members {
+            what,
+            offset,
+            reason: error.to_string(),
+        })
     }
 
     fn forward_change(&mut self) -> Result<ForwardMembershipChange, WireError> {
@@ -277,6 +282,10 @@ impl Reader<'_> {
         let id = self.u64("the change")?;
         let result = self.postcard("the result of a change", |bytes| postcard::take_from_bytes(bytes))?;
         Ok(ForwardMembershipChangeReply { id, result })
+    }
+
+    fn command_check(&mut self) -> Result<CommandCheck, WireError> {
+        self.postcard("a check of commands", |bytes| postcard::take_from_bytes(bytes))
     }
 
     fn identity_mismatch(&mut self) -> Result<IdentityMismatch, WireError> {
@@ -382,6 +391,7 @@ impl Reader<'_> {
             }),
             result::UNKNOWN => Err(WriteError::Unknown),
             result::STOPPED => Err(WriteError::Stopped),
+            result::REJECTED => Err(WriteError::Rejected { reason: self.text("a reason")? }),
             result::NOT_YET => Err(WriteError::NotYet {
                 version: self.u32("the command's version")?,
                 in_force: self.u32("the version in force")?,

@@ -33,8 +33,9 @@
 //! 17    ForwardMembershipChange       id u64 | length u32 | change (postcard)
 //! 18    ForwardMembershipChangeReply  id u64 | length u32 | result (postcard)
 //! 19    IdentityMismatch    length u32 | reason (postcard)
-//! 24    ShardRequest        id u64 | length u32 | request (postcard)
-//! 25    ShardReply          id u64 | length u32 | reply (postcard)
+//! 23    CommandCheck        length u32 | request or response (postcard)
+//! 24    ShardRequest        id u64 | length u32 | request (postcard or MessagePack)
+//! 25    ShardReply          id u64 | length u32 | reply (the same encoding)
 //!
 //! log id     term u64 | index u64
 //! entry      term u64 | time u64 | kind u8 | length u32 | payload
@@ -44,13 +45,13 @@
 //! outcome    0 | match_index u64     1 | rejected log id | hint log id     2 (stale term)
 //! result     0 | log id | length u32 | output     1 (not leader)     2 | leader u64     3 (overloaded)
 //!            4 | bytes u64 | bytes_max u64 (too large)     5 (unknown)     6 (stopped)
-//!            7 | version u32 | version in force u32 (not yet)
+//!            7 | version u32 | version in force u32 (not yet)     8 | length u32 | reason (rejected)
 //! ```
 //!
 //! Entries don't contain their index. The first one has the index `prev_log_id.index + 1`, and the others
 //! follow without gaps. Flags are 0 or 1.
 //!
-//! The kinds 20 to 23 are reserved for messages that let idle groups stop their heartbeats. This version
+//! The kinds 20 to 22 are reserved for messages that let idle groups stop their heartbeats. This version
 //! skips them, so a later version can send them during an upgrade.
 //!
 //! Before any memory is allocated, every count and length is compared with [`FrameLimits`] and with the
@@ -208,7 +209,9 @@ mod kind {
     pub(super) const FORWARD_MEMBERSHIP_CHANGE_REPLY: u8 = 18;
     pub(super) const IDENTITY_MISMATCH: u8 = 19;
     /// Reserved for future messages that let idle groups stop their heartbeats. This version skips them.
-    pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=23;
+    pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=22;
+    /// Release 9cbe1214 skips this kind.
+    pub(super) const COMMAND_CHECK: u8 = 23;
     pub(super) const SHARD_REQUEST: u8 = 24;
     pub(super) const SHARD_REPLY: u8 = 25;
 }
@@ -239,6 +242,8 @@ mod result {
     pub(super) const UNKNOWN: u8 = 5;
     pub(super) const STOPPED: u8 = 6;
     pub(super) const NOT_YET: u8 = 7;
+    /// Only for commands in MessagePack, which release 9cbe1214 never sends.
+    pub(super) const REJECTED: u8 = 8;
 }
 
 /// Returns the CRC-32C of a whole frame without the four bytes of its checksum.

@@ -241,22 +241,25 @@ impl ChangeClient {
 }
 
 /// Accepts the writes in a message from another node. Their results are sent through `reply_to`. A write that
-/// cannot be decoded fails with the error `undecodable`.
+/// cannot be decoded fails with the error that `undecodable` returns for the command and the cause.
 pub(crate) fn accept_writes<S: BatchStateMachine>(
     message: ForwardWrites,
     reply_to: &Addr<ToReplicator>,
     permits: &Permits,
     deadline: Time,
-    undecodable: &WriteError,
+    undecodable: impl Fn(&[u8], &str) -> WriteError,
 ) -> Vec<NewWrite<S>> {
     let writes = ReceivedWrite::batch(message.id, message.commands.len(), reply_to.clone());
     let mut accepted = Vec::with_capacity(message.commands.len());
     for (command, mut write) in message.commands.into_iter().zip(writes) {
         write.encoding = S::ENCODING.of(&command);
         // In the log, a command that cannot be decoded would stop every node.
-        let Ok(since) = S::decode_command(&command).map(|command| S::since(&command)) else {
-            write.reject(undecodable.clone());
-            continue;
+        let since = match S::decode_command(&command) {
+            Ok(decoded) => S::since(&decoded),
+            Err(error) => {
+                write.reject(undecodable(&command, &error.to_string()));
+                continue;
+            }
         };
         // Forwarded writes count towards the limit of this node. Otherwise, if a leader cannot commit, its
         // log and memory would grow with every node that forwards writes to it.

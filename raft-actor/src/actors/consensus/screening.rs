@@ -1,0 +1,218 @@
+//! Keeps commands out of the log that members with another build cannot decode. Such a member would accept no
+//! later entry, so one command with a new field could block all writes during a rolling upgrade.
+//!
+//! The leader asks each member for its build, once per connection. If all builds are equal, writes don't wait.
+//! Otherwise, it first sends each batch of commands to the members with another build, and rejects those that
+//! one of them cannot decode. A minority that stops responding delays only one batch. If it can't decode a
+//! command later, it waits and reports that as [unusable](super::unusable) data.
+//!
+//! This applies only to MessagePack. Postcard can't tell that a field is new.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{peers::Peers, writes::NewWrite};
+use crate::{
+    core::Raft,
+    message::{CommandCheck, Message},
+    state_machine::{BatchStateMachine, Encoding, cannot_decode},
+    types::{NodeId, Time},
+};
+
+/// The maximum total size of the commands in one check. A larger command is sent alone.
+const CHECK_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) struct Screening<S: BatchStateMachine> {
+    /// `None` if the build is unknown. It then differs from all others.
+    pub(super) build: Option<u64>,
+    timeout: Duration,
+    /// The upper 32 bits identify this run of the node.
+    last_id: u64,
+    /// Whether each peer that has responded runs the build of this node.
+    is_same: BTreeMap<NodeId, bool>,
+    next_request_for_builds: Time,
+    /// The writes that wait, in their order.
+    held: VecDeque<NewWrite<S>>,
+    check: Option<Check>,
+}
+
+/// The check of the first writes that wait.
+struct Check {
+    id: u64,
+    /// For each write, why a member can't apply it.
+    objections: Vec<Option<String>>,
+    awaited: BTreeSet<NodeId>,
+    responded: BTreeSet<NodeId>,
+    deadline: Time,
+}
+
+impl<S: BatchStateMachine> Screening<S> {
+    pub(crate) fn new(timeout: Duration, run: u32) -> Screening<S> {
+        Screening {
+            build: None,
+            timeout,
+            last_id: u64::from(run) << 32,
+            is_same: BTreeMap::new(),
+            next_request_for_builds: Time(0),
+            held: VecDeque::new(),
+            check: None,
+        }
+    }
+
+    /// Called when a connection opens or breaks, because the peer may have restarted with another build.
+    pub(crate) fn forget(&mut self, peer: NodeId) {
+        self.is_same.remove(&peer);
+        self.next_request_for_builds = Time(0);
+        if let Some(check) = &mut self.check {
+            check.awaited.remove(&peer);
+        }
+    }
+
+    /// Called while this node accepts no writes. Puts those that wait before the new ones.
+    pub(crate) fn release(&mut self, writes: &mut Vec<NewWrite<S>>) {
+        self.check = None;
+        self.is_same.clear();
+        self.next_request_for_builds = Time(0);
+        writes.splice(..0, self.held.drain(..));
+    }
+
+    /// Called while this node leads. Takes the new writes, and leaves those that it can propose now.
+    pub(crate) fn screen(
+        &mut self,
+        writes: &mut Vec<NewWrite<S>>,
+        raft: &Raft,
+        peers: &mut Peers,
+        now: Time,
+    ) {
+        self.request_builds(raft, peers, now);
+        self.held.extend(writes.drain(..));
+        while !self.held.is_empty() {
+            if self.check.is_none() && !self.begin_check(raft, peers, now) {
+                return self.pass_unchecked(writes, raft, now);
+            }
+            let is_over = |check: &mut Check| check.awaited.is_empty() || now >= check.deadline;
+            let Some(check) = self.check.take_if(is_over) else { return };
+            self.end_check(check, writes, raft);
+        }
+    }
+
+    /// Returns the members whose state machine applies the log.
+    fn members(raft: &Raft) -> impl Iterator<Item = NodeId> {
+        let membership = raft.membership();
+        membership.nodes().filter(|node| *node != raft.id() && !membership.is_witness(*node))
+    }
+
+    fn request_builds(&mut self, raft: &Raft, peers: &mut Peers, now: Time) {
+        if now < self.next_request_for_builds {
+            return;
+        }
+        self.next_request_for_builds = now.after(self.timeout / 2);
+        for node in Self::members(raft).filter(|node| !self.is_same.contains_key(node)) {
+            if peers.reachable(node).is_some() {
+                peers
+                    .send(node, Message::CommandCheck(CommandCheck::Request { id: 0, commands: Vec::new() }));
+            }
+        }
+    }
+
+    /// Sends the first writes to the members with another build. Returns `false` if there is none.
+    fn begin_check(&mut self, raft: &Raft, peers: &mut Peers, now: Time) -> bool {
+        let awaited: BTreeSet<NodeId> =
+            Self::members(raft).filter(|node| self.is_same.get(node) == Some(&false)).collect();
+        if awaited.is_empty() {
+            return false;
+        }
+        let mut bytes: usize = 0;
+        let fits = |write: &&NewWrite<S>| {
+            let is_first: bool = bytes == 0;
+            bytes += 16 + write.command.len();
+            is_first || bytes <= CHECK_BYTES_MAX
+        };
+        let commands: Vec<Bytes> =
+            self.held.iter().take_while(fits).map(|write| write.command.clone()).collect();
+        self.last_id += 1;
+        let (id, objections) = (self.last_id, vec![None; commands.len()]);
+        for node in &awaited {
+            peers
+                .send(*node, Message::CommandCheck(CommandCheck::Request { id, commands: commands.clone() }));
+        }
+        let deadline: Time = now.after(self.timeout);
+        self.check = Some(Check { id, objections, awaited, responded: BTreeSet::new(), deadline });
+        true
+    }
+
+    fn end_check(&mut self, check: Check, writes: &mut Vec<NewWrite<S>>, raft: &Raft) {
+        check.awaited.into_iter().for_each(|silent| self.forget(silent));
+        if !self.has_quorum(raft, &check.responded) {
+            // Otherwise, the next check would follow at once, and have the same result.
+            check.responded.iter().for_each(|node| _ = self.is_same.remove(node));
+            return;
+        }
+        for (objection, write) in check.objections.iter().zip(self.held.drain(..check.objections.len())) {
+            match objection {
+                Some(reason) => {
+                    write.waiter.answer(Err(S::ENCODING.of(&write.command).rejection(reason.clone())))
+                }
+                None => writes.push(write),
+            }
+        }
+    }
+
+    /// Passes all writes if a quorum runs this build. Otherwise, they wait until more members respond.
+    fn pass_unchecked(&mut self, writes: &mut Vec<NewWrite<S>>, raft: &Raft, now: Time) {
+        if self.has_quorum(raft, &BTreeSet::new()) {
+            return writes.extend(self.held.drain(..));
+        }
+        // A node that has not switched to MessagePack yet may have forwarded these.
+        let is_postcard = |write: &mut NewWrite<S>| S::ENCODING.of(&write.command) == Encoding::Postcard;
+        let mut held: Vec<NewWrite<S>> = std::mem::take(&mut self.held).into();
+        writes.extend(held.extract_if(.., is_postcard));
+        self.held = held.into();
+        self.expire(now);
+    }
+
+    fn expire(&mut self, now: Time) {
+        while let Some(write) = self.held.pop_front_if(|write| write.deadline <= now) {
+            let reason: String = "too few members confirm that they can decode the command; upgrade all \
+                                  members, then retry"
+                .to_owned();
+            write.waiter.answer(Err(S::ENCODING.of(&write.command).rejection(reason)));
+        }
+    }
+
+    fn has_quorum(&self, raft: &Raft, responded: &BTreeSet<NodeId>) -> bool {
+        raft.membership().has_quorum(|node| {
+            let decodes: bool = self.is_same.get(&node) == Some(&true) || responded.contains(&node);
+            decodes || node == raft.id() || raft.membership().is_witness(node)
+        })
+    }
+
+    /// Handles a message from a peer, and returns the response if it needs one.
+    pub(crate) fn receive(&mut self, from: NodeId, message: CommandCheck, raft: &Raft) -> Option<Message> {
+        match message {
+            CommandCheck::Request { id, commands } => {
+                let object = |(position, command): (u32, &Bytes)| {
+                    Some((position, format!("{:.300}", S::decode_command(command).err()?.to_string())))
+                };
+                // A node whose `version` is too old stores commands without reading them.
+                let commands: &[Bytes] = if raft.is_new_enough() { &commands } else { &[] };
+                let objections: Vec<(u32, String)> = (0..).zip(commands).filter_map(object).collect();
+                Some(Message::CommandCheck(CommandCheck::Response { id, build: self.build, objections }))
+            }
+            CommandCheck::Response { id, build, objections } => {
+                self.is_same.insert(from, build.is_some() && build == self.build);
+                let check: &mut Check = self.check.as_mut().filter(|check| check.id == id)?;
+                check.awaited.remove(&from);
+                check.responded.insert(from);
+                for (position, cause) in objections {
+                    *check.objections.get_mut(position as usize)? = Some(cannot_decode(from, &cause));
+                }
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! One build reads what a build with other fields has written.
+
+use std::collections::{BTreeMap, HashMap};
+
+use raft_actor::Encoding::MessagePack;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+use super::format::{restored, snapshot_of};
+
+fn yes() -> bool {
+    true
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Old {
+    key: String,
+    counts: HashMap<String, u8>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct New {
+    key: String,
+    counts: HashMap<String, u8>,
+    owner: Option<String>,
+    #[serde(default)]
+    priority: u32,
+    #[serde(default = "yes")]
+    enabled: bool,
+}
+
+/// `New` without `enabled`, whose default is not empty.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Newer {
+    key: String,
+    counts: HashMap<String, u8>,
+    owner: Option<String>,
+    #[serde(default)]
+    priority: u32,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum External<T> {
+    Set(T),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Internal<T> {
+    Set(T),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Untagged<T> {
+    Set(T),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Flat<T> {
+    #[serde(flatten)]
+    inner: T,
+}
+
+trait Plain: Clone + Serialize + DeserializeOwned + Send + 'static {}
+
+impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> Plain for T {}
+
+fn as_request<Reader: Plain>(value: &impl Plain) -> Result<(), String> {
+    let bytes = MessagePack.encode_request(value).unwrap();
+    MessagePack.decode_request::<Reader>(&bytes).map(drop).map_err(|error| error.to_string())
+}
+
+fn as_snapshot<Reader: Plain>(value: &impl Plain) -> Result<(), String> {
+    restored::<Reader>(&snapshot_of(value.clone()).unwrap()).map(drop)
+}
+
+/// Reads a value inside each kind of container, and returns the result, which must always be the same.
+macro_rules! everywhere {
+    ($read:ident::<$reader:ty>($value:expr)) => {{
+        let value = $value;
+        let plain = $read::<$reader>(&value);
+        assert_eq!($read::<External<$reader>>(&External::Set(value.clone())), plain);
+        assert_eq!($read::<Internal<$reader>>(&Internal::Set(value.clone())), plain);
+        assert_eq!($read::<Untagged<$reader>>(&Untagged::Set(value.clone())), plain);
+        assert_eq!($read::<Flat<$reader>>(&Flat { inner: value.clone() }), plain);
+        let map = BTreeMap::from([((1, 2), vec![Internal::Set(Flat { inner: value })])]);
+        assert_eq!($read::<BTreeMap<(u8, u8), Vec<Internal<Flat<$reader>>>>>(&map), plain);
+        plain
+    }};
+}
+
+fn unused() -> Newer {
+    let counts = (0..20).map(|count| (count.to_string(), count)).collect();
+    Newer { key: "k".to_owned(), counts, owner: None, priority: 0 }
+}
+
+fn lacks(field: &str) -> Result<(), String> {
+    Err(format!("this build does not have the field {field:?}"))
+}
+
+#[test]
+fn an_old_build_accepts_a_request_only_if_it_does_not_use_a_new_field() {
+    assert_eq!(everywhere!(as_request::<Old>(unused())), Ok(()));
+    // The value equals that of another field.
+    let owned = Newer { owner: Some("k".to_owned()), ..unused() };
+    assert_eq!(everywhere!(as_request::<Old>(owned)), lacks("owner"));
+    assert_eq!(
+        everywhere!(as_request::<Old>(Newer { owner: Some(String::new()), ..unused() })),
+        lacks("owner")
+    );
+    assert_eq!(everywhere!(as_request::<Old>(Newer { priority: 1, ..unused() })), lacks("priority"));
+    let Newer { key, counts, owner, priority } = unused();
+    let disabled = New { key, counts, owner, priority, enabled: false };
+    assert_eq!(everywhere!(as_request::<Old>(disabled)), lacks("enabled"));
+}
+
+#[test]
+fn an_old_build_restores_no_snapshot_with_data_in_a_new_field() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct WithPriority {
+        key: String,
+        counts: HashMap<String, u8>,
+        priority: u32,
+    }
+    assert_eq!(everywhere!(as_snapshot::<WithPriority>(unused())), Ok(()));
+    let owned = Newer { owner: Some("ada".to_owned()), ..unused() };
+    assert_eq!(everywhere!(as_snapshot::<WithPriority>(owned)), lacks("owner"));
+    assert_eq!(everywhere!(as_snapshot::<Old>(unused())), lacks("priority"));
+}
+
+#[test]
+fn a_new_build_reads_old_values_and_renamed_fields() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Renamed {
+        #[serde(alias = "key")]
+        name: Option<String>,
+        #[serde(alias = "counts")]
+        totals: BTreeMap<String, u64>,
+    }
+    let old = Old { key: "k".to_owned(), counts: unused().counts };
+    assert_eq!(everywhere!(as_request::<New>(old.clone())), Ok(()));
+    assert_eq!(everywhere!(as_snapshot::<New>(old.clone())), Ok(()));
+    assert_eq!(everywhere!(as_request::<Renamed>(old.clone())), Ok(()));
+    assert_eq!(everywhere!(as_snapshot::<Renamed>(old)), Ok(()));
+}
+
+#[test]
+fn a_field_that_one_struct_has_is_still_missing_in_another() {
+    let owned = Newer { owner: Some("ada".to_owned()), ..unused() };
+    let both = Internal::Set(BTreeMap::from([("pair".to_owned(), (owned.clone(), owned))]));
+    assert_eq!(as_request::<Internal<BTreeMap<String, (Newer, Old)>>>(&both), lacks("owner"));
+}
+
+#[test]
+fn a_longer_tuple_and_an_unknown_variant_are_refused() {
+    assert_eq!(
+        as_request::<(u8, u8)>(&(1, 2, 3)),
+        Err("a tuple has 1 more fields than in this build".to_owned())
+    );
+    let unknown: Value = json!({"type": "Delete"});
+    assert!(as_request::<Internal<Old>>(&unknown).unwrap_err().contains("unknown variant `Delete`"));
+}
+
+#[test]
+fn an_old_client_reads_an_output_with_a_new_field() {
+    let output = MessagePack.encode(&Newer { priority: 1, ..unused() }).unwrap();
+    assert_eq!(MessagePack.decode::<Old>(&output).unwrap().key, "k");
+}

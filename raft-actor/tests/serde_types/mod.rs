@@ -1,0 +1,7 @@
+//! Ordinary serde types as commands, outputs, queries and state, and releases that add fields to them.
+
+mod fields;
+mod format;
+mod paths;
+mod shapes;
+mod upgrades;
