@@ -87,6 +87,22 @@ fn the_leader_of_another_cluster_does_not_count_as_added() {
 }
 
 #[test]
+fn the_survivor_of_another_cluster_does_not_decide_the_verdict() {
+    let (cluster, mut other) = (Cluster::started(PROGRAM, 1), Cluster::started(PROGRAM, 2));
+    (0..20).for_each(|_| write(&other, 2));
+    other.kill(1);
+    wait_until(TIMEOUT, "the loss of the leader", || other.status(2).is_some_and(|it| it.leader.is_none()));
+    run(&cluster, &["member", "add", "2", &other.address(2), "--no-wait"]);
+    let mut status = String::new();
+    wait_until(TIMEOUT, "the response of node 2", || {
+        status = raftctl(&cluster, 1, "status").1;
+        status.contains("another cluster") || status.contains("rejected")
+    });
+    assert!(status.starts_with("Node 1 leads. Node 2 belongs to another cluster"), "{status}");
+    run(&cluster, &["member", "remove", "2"]);
+}
+
+#[test]
 fn the_only_node_that_reaches_all_others_is_not_removed() {
     let mut cluster = grown();
     for node in [2, 3] {

@@ -105,12 +105,16 @@ impl Survey {
     /// so a working node that is asked ignores the log of the other.
     fn judge(&mut self, asked: NodeId) {
         let own = self.evidence.get(&asked).into_iter().flat_map(|own| &own.groups);
-        let own: BTreeMap<GroupId, u64> =
-            own.filter(|(_, it)| works(it)).map(|(group, it)| (*group, it.membership.genesis())).collect();
+        let own: BTreeMap<GroupId, (u64, LogId)> = own
+            .filter(|(_, it)| works(it))
+            .map(|(group, it)| (*group, (it.membership.genesis(), it.last_log_id)))
+            .collect();
         for (node, evidence) in &mut self.evidence {
             for (group, status) in &mut evidence.groups {
-                let is_foreign = |genesis: &u64| ![0, *genesis].contains(&status.membership.genesis());
-                if status.leader.is_some() && own.get(group).is_some_and(is_foreign) {
+                let Some(&(genesis, last_log_id)) = own.get(group) else { continue };
+                let is_foreign = ![0, genesis].contains(&status.membership.genesis());
+                // Any other foreign node keeps its status, which says why it is rejected.
+                if is_foreign && (status.leader.is_some() || status.last_log_id >= last_log_id) {
                     status.last_log_id = LogId::ZERO;
                     // Clients would mistake its leader and its members for those of this cluster.
                     match self.statuses.get_mut(node) {
