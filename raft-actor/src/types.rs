@@ -156,7 +156,8 @@ pub struct HardState {
 pub(crate) const NOBODY: NodeId = NodeId(u64::MAX);
 
 impl HardState {
-    pub(crate) fn is_retired(self) -> bool {
+    /// Returns whether the node has retired from a second cluster, so that it never follows a leader again.
+    pub fn is_retired(self) -> bool {
         self.fence.is_some() && self.voted_for == Some(NOBODY)
     }
 

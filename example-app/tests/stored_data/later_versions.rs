@@ -2,7 +2,10 @@
 
 use std::{fs, time::Duration};
 
-use raft_actor::{NodeId, Term, backup::BackupReader, types::HardState};
+use raft_actor::{
+    ClusterId, NodeId, Term, backup::BackupReader, entry::LogWrite, storage::LogStorage, types::HardState,
+};
+use raft_storage_file::{FileLog, Identity};
 
 use super::{below, fixture};
 use crate::{
@@ -56,6 +59,20 @@ fn only_the_node_that_retires_raises_the_major_version() {
     let cluster = with_retired_node();
     wait_until(Duration::from_secs(60), "version 2.0", || version_of_log(&cluster, 1) == (2, 0));
     assert_eq!(version_of_log(&cluster, 2).0, 1);
+}
+
+/// A wrapper around the log may not forward `exclude_older_releases`.
+#[actix_web::test]
+async fn the_mark_of_a_retired_node_alone_raises_the_major_version() {
+    let directory = tempfile::tempdir().unwrap();
+    let identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(1) };
+    let mut log = FileLog::open(directory.path(), identity).unwrap();
+    log.recover().await.unwrap();
+    for (term, vote, major) in [(2, 2, 1), (3, u64::MAX, 2)] {
+        let state = HardState { term: Term(term), voted_for: Some(NodeId(vote)), fence: Some(Term(1)) };
+        log.write(&[LogWrite { hard_state: Some(state), ..LogWrite::default() }]).await.unwrap();
+        assert_eq!(fs::read(directory.path().join("META")).unwrap()[8], major);
+    }
 }
 
 #[test]

@@ -119,6 +119,10 @@ impl Store {
     pub(crate) fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
         let group = WriteGroup::new(&self.index, self.hard_state.newest.hard_state, writes)?;
         if let Some(hard_state) = group.hard_state {
+            // A wrapper around this log may not have forwarded the node's own call.
+            if hard_state.is_retired() {
+                self.exclude_older_releases()?;
+            }
             self.write_hard_state(hard_state)?;
         }
         if group.truncate_from.is_none() && group.entries.is_empty() {
