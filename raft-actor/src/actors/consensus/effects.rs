@@ -12,6 +12,9 @@ use crate::{
     types::{LogIndex, NodeId, Role, Term, Time},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::actors::consensus";
+
 impl<S: BatchStateMachine> Consensus<S> {
     pub(super) fn carry_out(&mut self, effect: Effect, now: Time) {
         match effect {
@@ -55,13 +58,12 @@ impl<S: BatchStateMachine> Consensus<S> {
             Effect::EntriesLost { leader, acknowledged, fenced } => {
                 self.log_lost_entries(leader, acknowledged, fenced);
             }
-            Effect::PeerFenced { peer } => tracing::error!(
-                node = %self.raft.id(),
-                "node {peer} has lost log entries that it had acknowledged; it catches up by itself, and \
-                 does not vote until then; see the log messages of node {peer} for what to do"
-            ),
+            Effect::PeerFenced { peer } => self.log_fenced_peer(peer),
             Effect::FenceLifted { fence } => {
-                tracing::info!(node = %self.raft.id(), %fence, "the log is complete; this node votes again");
+                tracing::info!(
+                    target: LOG_TARGET,
+                    node = %self.raft.id(), %fence, "the log is complete; this node votes again"
+                );
             }
             Effect::SkipIndexes { last } => self.actors.applier.send(ToApplier::SkipTo(last)),
             Effect::TakeSnapshot => self.take_snapshot(false, now),
@@ -103,7 +105,10 @@ impl<S: BatchStateMachine> Consensus<S> {
     }
 
     fn role_changed(&mut self, role: Role, term: Term, leader: Option<NodeId>) {
-        tracing::info!(node = %self.raft.id(), %term, %role, leader = leader.map(|node| node.0), "new role");
+        tracing::info!(
+            target: LOG_TARGET,
+            node = %self.raft.id(), %term, %role, leader = leader.map(|node| node.0), "new role"
+        );
         self.metering.role_changed(role, term, leader);
         // All writes in the log are from an earlier role of this node.
         self.writes.leadership_lost();
@@ -131,7 +136,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             (self.raft.id(), self.raft.membership(), self.raft.membership_log_id());
         let (voters, outgoing, learners) =
             (membership.voters(), membership.outgoing(), membership.learners());
-        tracing::info!(%node, %log_id, ?voters, ?outgoing, ?learners, "new members");
+        tracing::info!(target: LOG_TARGET, %node, %log_id, ?voters, ?outgoing, ?learners, "new members");
         self.peers.follow_members(&self.raft);
         self.rejections.clear();
         if let Some(error) = membership.role_mismatch(node, S::IS_WITNESS) {
@@ -158,11 +163,21 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
     }
 
+    fn log_fenced_peer(&self, peer: NodeId) {
+        tracing::error!(
+            target: LOG_TARGET,
+            node = %self.raft.id(),
+            "node {peer} has lost log entries that it had acknowledged; it catches up by itself, and does \
+             not vote until then; see the log messages of node {peer} for what to do"
+        );
+    }
+
     /// Logs an error: this node has acknowledged entries to the leader that are missing in its own log.
     fn log_lost_entries(&self, leader: NodeId, acknowledged: LogIndex, fenced: bool) {
         let (node, last) = (self.raft.id(), self.raft.last_log_id().index);
         if fenced {
             tracing::error!(
+                target: LOG_TARGET,
                 %node,
                 "this node has lost log entries that it had acknowledged: its log ends at {last}, but node \
                  {leader} has its acknowledgement of entry {acknowledged}; if the data directory is an old \
@@ -171,6 +186,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             );
         } else {
             tracing::error!(
+                target: LOG_TARGET,
                 %node,
                 "node {leader} reports that this node has acknowledged entry {acknowledged}, but the log \
                  ends at {last}, and no entry was lost since the node started; a new election resolves this"

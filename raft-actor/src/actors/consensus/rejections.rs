@@ -9,6 +9,9 @@ use crate::{
     types::{NodeId, Time},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::actors::peers";
+
 /// The maximum number of rejected peers that are remembered.
 const REJECTED_MAX: usize = 256;
 
@@ -55,7 +58,7 @@ impl Rejections {
     /// Logs why this node rejects a peer, if the reason is new.
     pub(super) fn sent(&mut self, peer: NodeId, reason: &IdentityMismatch, raft: &Raft) {
         if self.sent.get(&peer) != Some(reason) && self.sent.len() < REJECTED_MAX {
-            tracing::warn!(node = %raft.id(), %peer, "rejected another node: {reason}");
+            tracing::warn!(target: LOG_TARGET, node = %raft.id(), %peer, "rejected another node: {reason}");
             self.sent.insert(peer, reason.clone());
         }
     }
@@ -67,7 +70,10 @@ impl Rejections {
             return;
         }
         if self.received.is_none() {
-            tracing::error!(node = %raft.id(), peer = %from, "another node rejects this one: {reason}");
+            tracing::error!(
+                target: LOG_TARGET,
+                node = %raft.id(), peer = %from, "another node rejects this one: {reason}"
+            );
         }
         let until: Option<Time> = raft.leader().map(|_| now.after(self.valid_for));
         self.received = Some(Received { from, reason, until });
@@ -77,7 +83,10 @@ impl Rejections {
     pub(super) fn follow(&mut self, raft: &Raft, now: Time) {
         if raft.has_yielded() {
             if !std::mem::replace(&mut self.has_yielded, true) {
-                tracing::error!(node = %raft.id(), "{}", self.refusal(raft).unwrap_or_default());
+                tracing::error!(
+                    target: LOG_TARGET,
+                    node = %raft.id(), "{}", self.refusal(raft).unwrap_or_default()
+                );
             }
             return;
         }
