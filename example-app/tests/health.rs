@@ -3,8 +3,8 @@
 use std::{fs, net::TcpStream, path::Path, time::Duration};
 
 use raft_actor::{ClusterId, NodeId};
-use raft_actor_client::certificates::create_for;
-use serde_json::json;
+use raft_actor_client::{ClientError, HttpClient, certificates::create_for};
+use serde_json::{Value, json};
 
 use crate::{
     PROGRAM,
@@ -203,6 +203,9 @@ fn a_full_store_is_unhealthy_but_ready_and_a_corrupt_one_is_neither() {
     wait_until(TIMEOUT, "the alarm", || {
         get(&cluster, 1, "/readyz").1.starts_with("not ready: store_corrupt")
     });
+    let client = HttpClient::new([cluster.address(1)], TIMEOUT);
+    let error = client.write::<Value>("/v3/kv/put", &json!({ "key": "YQ==" })).unwrap_err();
+    assert!(matches!(error, ClientError::Refused { .. }), "{error}");
 }
 
 #[test]

@@ -263,11 +263,15 @@ impl ResponseError for ApiError {
             error: &'a str,
             code: u8,
             message: &'a str,
-            /// Only our own client reads this field: after `maybe`, it does not repeat a write.
+            /// Only our own client reads this field: after `maybe`, it does not repeat a write. It also
+            /// assumes `maybe` for status 500, unless the field says `no`.
             #[serde(skip_serializing_if = "Option::is_none")]
             done: Option<&'a str>,
         }
-        let done = self.is_unknown.then_some("maybe");
+        let done = match self.is_unknown {
+            true => Some("maybe"),
+            false => (self.status == StatusCode::INTERNAL_SERVER_ERROR).then_some("no"),
+        };
         let body = ErrorJson { error: &self.text, code: self.code, message: &self.text, done };
         HttpResponse::build(self.status).content_type("application/json").body(response::json(&body))
     }
