@@ -209,7 +209,7 @@ pub enum ClientError {
     AnswerGone,
     /// The cluster rejected the write, because it no longer knows whether an earlier attempt was applied.
     /// What to do: Before you repeat the write, read the state to find out whether it was applied. If the
-    /// session has a name, write in the order of the numbers.
+    /// session has a name, write in the order of the sequence numbers.
     #[error("the cluster no longer knows whether this write was applied; check before you repeat it")]
     Forgotten,
     /// The write was not applied: no node accepted it before the deadline.

@@ -12,6 +12,7 @@ use crate::types::NodeId;
 /// With several groups, the numbers of requests in flight and of rejected requests cover the whole process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "metrics")]
 pub struct Meters {
     /// How often this node has learned of a new leader.
     pub leader_changes: u64,

@@ -98,6 +98,20 @@ pub(crate) fn parts(answer: &str) -> (&str, &str) {
 pub(crate) const JSON: &str = "content-type: application/json\r\n";
 
 #[tokio::test]
+async fn a_write_whose_body_times_out_is_certainly_not_applied() {
+    let (node, server) =
+        start(CLUSTER, RequestGuard::local().with_body_timeout(Duration::from_millis(100))).await;
+    let mut stream = TcpStream::connect(server.address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    write!(stream, "POST /raft/v1/write HTTP/1.1\r\nhost: localhost\r\n{JSON}content-length: 9\r\n\r\n{{")
+        .unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    assert!(parts(&answer).0 == "408" && answer.contains(r#""done":"no""#), "{answer}");
+    node.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_follower_tells_a_client_why_its_command_cannot_be_decoded() {
     let builder = Node::builder(TWO, Sessions::new(Words::default())).join().storage(MemoryLog::new());
     let node = builder.transport(HttpTransport::new(CLUSTER, TWO)).start().await.unwrap();

@@ -20,7 +20,8 @@ use crate::{entry::SnapshotView, types::ClusterTime};
 ///
 /// A snapshot encodes the whole state between two commands, and keeps the bytes in memory until they are on
 /// disk. A restore replaces the whole struct, so a field with `#[serde(skip)]` gets its default. If the pause
-/// is too long, implement [`StateMachine::snapshot`] and [`StateMachine::restore`]: the wrapper then uses them.
+/// is too long, implement [`StateMachine::snapshot`] and [`StateMachine::restore`]: the wrapper then uses
+/// them.
 ///
 /// You can wrap the state machine of a cluster that has data. The wrapper reads the earlier commands with
 /// your [`StateMachine::decode_command`], and the earlier snapshots with your `restore`.

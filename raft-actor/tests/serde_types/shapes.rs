@@ -54,7 +54,7 @@ fn yes() -> bool {
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Internal {
     Empty,
-    Host { address: IpAddr, ports: BTreeMap<u16, Float>, clear: Option<Option<String>>, extra: Option<Value> },
+    Host { ip: IpAddr, ports: BTreeMap<u16, Float>, clear: Option<Option<String>>, extra: Option<Value> },
     Wrapped(Page),
 }
 
@@ -122,8 +122,8 @@ fn with_attributes() -> impl Strategy<Value = Shape> {
     let rest = collection::hash_map("x[a-z]{1,2}", json(), 0..4);
     prop_oneof![
         Just(Shape::Internal(Internal::Empty)),
-        host.prop_map(|(address, ports, clear, extra)| {
-            Shape::Internal(Internal::Host { address, ports, clear, extra })
+        host.prop_map(|(ip, ports, clear, extra)| {
+            Shape::Internal(Internal::Host { ip, ports, clear, extra })
         }),
         page().prop_map(|page| Shape::Internal(Internal::Wrapped(page))),
         Just(Shape::Adjacent(Adjacent::Empty)),

@@ -524,7 +524,12 @@ async fn read_answer<T: Serialize + DeserializeOwned>(
         return value.map_err(|_| Failure::NoNode(status));
     }
     let Outcome { error, is_explicit, .. } = Outcome::of(path, status.as_u16(), &body);
-    Err(if is_explicit { Failure::Answer(error) } else { Failure::NoNode(status) })
+    // A proxy that limits the rate of requests does not know the field `done`.
+    Err(if is_explicit || error.error == ErrorKind::Overloaded {
+        Failure::Answer(error)
+    } else {
+        Failure::NoNode(status)
+    })
 }
 
 /// Returns the innermost cause of an error, for example "Connection refused".

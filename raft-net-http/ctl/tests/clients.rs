@@ -6,7 +6,7 @@ use std::{
     thread,
 };
 
-use raft_actor::{ClientConfig, error::ClientError as AsyncError};
+use raft_actor::{ClientConfig, Queries, error::ClientError as AsyncError};
 use raft_actor_client::{
     ApiError, ClientError, HttpClient, connect,
     error::{Done, ErrorKind},
@@ -87,10 +87,25 @@ async fn the_field_done_decides_for_every_kind_of_error() {
 }
 
 #[actix_web::test]
+async fn a_query_that_a_proxy_throttles_is_retried() {
+    let config = ClientConfig::default().with_deadline(PATIENCE);
+    let client = connect::<Queue>([serve((429, json!({ "message": "slow down" })))], config).await.unwrap();
+    // This is the second response of the server.
+    assert_eq!(client.query(1).await.unwrap_err().to_string(), "expired");
+}
+
+#[actix_web::test]
 async fn the_response_of_a_proxy_proves_nothing_about_a_write() {
     for status in [404, 408, 429, 500, 502, 503, 504] {
         for body in [json!({ "message": "the upstream has failed" }), json!("text")] {
             assert_eq!(both(status, &body).await, [Done::Maybe; 2], "{status} {body}");
         }
     }
+}
+
+impl Queries for Queue {
+    type Query = u8;
+    type Answer = ();
+
+    fn answer(&self, _: u8) {}
 }

@@ -1,4 +1,4 @@
-//! The machine-readable reasons of errors. This is the only file that looks at the text of a message.
+//! The machine-readable reasons of errors. Clients use them instead of the text of a message.
 //!
 //! A response names its reason in the field `reason`. Nodes of release 9cbe1214 do not send it, and types
 //! such as [`ApiError`] can't get another field. So each reason also has a fixed phrase, with which its

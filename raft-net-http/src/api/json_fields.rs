@@ -8,9 +8,9 @@ const CANDIDATES_MAX: usize = 32;
 
 /// Returns the JSON pointer of a field that has a value in `body`, but no effect on `decoded`.
 ///
-/// serde drops unknown fields of tagged enums and of `flatten` silently. So the candidates are the fields that
-/// are missing when the value is encoded again. That includes aliases and skipped fields, but the type notices
-/// if one of those gets a nonsensical value.
+/// serde drops unknown fields of tagged enums and of `flatten` silently. So the candidates are the fields
+/// that are missing when the value is encoded again. That includes aliases and skipped fields, but the type
+/// notices if one of those gets a nonsensical value.
 pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decoded: &T) -> Option<String> {
     let (input, again): (Value, Value) =
         (serde_json::from_slice(body).ok()?, serde_json::to_value(decoded).ok()?);

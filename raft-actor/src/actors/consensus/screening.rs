@@ -1,10 +1,10 @@
 //! Keeps commands out of the log that members with another build cannot decode. Such a member would accept no
 //! later entry, so one command with a new field could block all writes during a rolling upgrade.
 //!
-//! The leader asks each member for its build, once per connection. If all builds are equal, writes don't wait.
-//! Otherwise, it first sends each batch of commands to the members with another build, and rejects those that
-//! one of them cannot decode. A minority that stops responding delays only one batch. If it can't decode a
-//! command later, it waits and reports that as [unusable](super::unusable) data.
+//! The leader asks each member for its build, once per connection. If all builds are equal, writes don't
+//! wait. Otherwise, it first sends each batch of commands to the members with another build, and rejects
+//! those that one of them cannot decode. A minority that stops responding delays only one batch. If it can't
+//! decode a command later, it waits and reports that as [unusable](super::unusable) data.
 //!
 //! This applies only to MessagePack. Postcard can't tell that a field is new.
 

@@ -106,6 +106,7 @@ impl<W: Workload + ?Sized> fmt::Debug for Call<W> {
 /// A stream of random numbers. All streams of a run come from its seed, and drawing from one does not affect
 /// the others.
 #[derive(Clone, Debug)]
+#[doc(alias = "rng")]
 pub struct Chance(fastrand::Rng);
 
 impl Chance {

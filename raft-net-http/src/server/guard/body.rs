@@ -20,6 +20,7 @@ use actix_web::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use raft_actor_protocol::{ApiError, error::ErrorKind};
 use tokio::time::{Instant, timeout_at};
 
 use crate::common::close_after::close_after;
@@ -120,7 +121,12 @@ impl Body {
                 "too many large requests are being received; try again later\n".to_owned(),
             ),
         };
-        let refusal = HttpResponse::build(status).content_type("text/plain; charset=utf-8").body(reason);
+        let kind = if matches!(state, State::TimedOut) { ErrorKind::Invalid } else { ErrorKind::Unavailable };
+        let refusal = match answer.request().path().starts_with("/raft/v1/") {
+            // Without `done`, the clients of these routes assume that a write may have been applied.
+            true => HttpResponse::build(status).json(ApiError::new(kind, reason.trim_end()).body()),
+            false => HttpResponse::build(status).content_type("text/plain; charset=utf-8").body(reason),
+        };
         answer.into_response(refusal.map_body(|_, answer| EitherBody::right(close_after(answer, body))))
     }
 
