@@ -90,7 +90,7 @@ pub struct Config {
     /// of a process share this rate. 0 turns the scrub off. Default: 4 MiB.
     pub scrub_bytes_per_second: u64,
     /// Time between two comparisons of the replicas' states, if the state machine has a digest. Use the same
-    /// value on every node. 0 leaves only the comparisons on request. Default: 5 min.
+    /// value on every node. 0 leaves only the comparisons on request. Default: 300 s.
     pub digest_interval: Duration,
 }
 

@@ -315,6 +315,20 @@ fn different_values_have_different_digests() {
 }
 
 #[test]
+fn a_very_deep_state_is_an_error_instead_of_a_stack_overflow() {
+    struct Nested(u32);
+
+    impl Serialize for Nested {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_seq(self.0.checked_sub(1).map(Nested))
+        }
+    }
+
+    Digest::of(&Nested(400)).compute().unwrap();
+    assert!(Digest::of(&Nested(1_000_000)).compute().unwrap_err().to_string().contains("nested"));
+}
+
+#[test]
 fn a_schema_makes_digests_comparable_across_builds_and_releases() {
     let of = Digest::of(&json!({"a": [1, -2, 0.5], "text": "more than eight bytes", "b": null}));
     let value = of.with_schema(3).compute().unwrap();

@@ -17,7 +17,7 @@ impl ser::Error for Error {
 }
 
 pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
-    value.serialize(Hasher)
+    Hasher { depth: 0 }.nested(value)
 }
 
 /// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.
@@ -60,7 +60,26 @@ fn hash_of_variant(name: &str) -> u64 {
     hash_of_bytes(VARIANT, name.as_bytes())
 }
 
-struct Hasher;
+/// A deeper state is an error, because a stack overflow would end the process on every node.
+const DEPTH_MAX: u32 = 1000;
+
+#[derive(Clone, Copy)]
+struct Hasher {
+    depth: u32,
+}
+
+impl Hasher {
+    fn nested<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
+        if self.depth >= DEPTH_MAX {
+            return Err(Error(format!("the state is nested more than {DEPTH_MAX} levels deep")));
+        }
+        value.serialize(Hasher { depth: self.depth + 1 })
+    }
+
+    fn parts(self, seed: u64) -> Parts {
+        Parts { hasher: self, seed, sum: 0, key: 0 }
+    }
+}
 
 /// Defines methods that widen their argument for another method.
 macro_rules! widen {
@@ -120,7 +139,7 @@ impl Serializer for Hasher {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
-        Ok(mix(SOME, hash_of(value)?))
+        Ok(mix(SOME, self.nested(value)?))
     }
 
     fn serialize_unit(self) -> Result<u64, Error> {
@@ -140,7 +159,7 @@ impl Serializer for Hasher {
         _: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        hash_of(value)
+        self.nested(value)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -150,19 +169,19 @@ impl Serializer for Hasher {
         variant: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(mix(hash_of_variant(variant), hash_of(value)?))
+        Ok(mix(hash_of_variant(variant), self.nested(value)?))
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Parts, Error> {
-        Ok(Parts::new(SEQUENCE))
+        Ok(self.parts(SEQUENCE))
     }
 
     fn serialize_tuple(self, _: usize) -> Result<Parts, Error> {
-        Ok(Parts::new(TUPLE))
+        Ok(self.parts(TUPLE))
     }
 
     fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Parts, Error> {
-        Ok(Parts::new(TUPLE))
+        Ok(self.parts(TUPLE))
     }
 
     fn serialize_tuple_variant(
@@ -172,15 +191,15 @@ impl Serializer for Hasher {
         variant: &'static str,
         _: usize,
     ) -> Result<Parts, Error> {
-        Ok(Parts::new(hash_of_variant(variant)))
+        Ok(self.parts(hash_of_variant(variant)))
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Parts, Error> {
-        Ok(Parts::new(MAP))
+        Ok(self.parts(MAP))
     }
 
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<Parts, Error> {
-        Ok(Parts::new(MAP))
+        Ok(self.parts(MAP))
     }
 
     fn serialize_struct_variant(
@@ -190,7 +209,7 @@ impl Serializer for Hasher {
         variant: &'static str,
         _: usize,
     ) -> Result<Parts, Error> {
-        Ok(Parts::new(hash_of_variant(variant)))
+        Ok(self.parts(hash_of_variant(variant)))
     }
 
     /// Types such as addresses and timestamps then skip their formatting.
@@ -202,19 +221,16 @@ impl Serializer for Hasher {
 /// Sums the hashes of the parts of a value, so that their order does not count. Each part is hashed with its
 /// key: the key of a map, the name of a field, the position in a tuple, or 0 in a sequence.
 struct Parts {
+    hasher: Hasher,
     seed: u64,
     sum: u64,
     key: u64,
 }
 
 impl Parts {
-    fn new(seed: u64) -> Parts {
-        Parts { seed, sum: 0, key: 0 }
-    }
-
     fn add<T: Serialize + ?Sized>(&mut self, key: u64, value: &T) -> Result<(), Error> {
         self.key = key;
-        self.sum = self.sum.wrapping_add(mix(key, hash_of(value)?));
+        self.sum = self.sum.wrapping_add(mix(key, self.hasher.nested(value)?));
         Ok(())
     }
 }
@@ -264,7 +280,7 @@ parts!(SerializeStruct, SerializeStructVariant => {
 
 parts!(SerializeMap {
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.key = hash_of(key)?;
+        self.key = self.hasher.nested(key)?;
         Ok(())
     }
 
