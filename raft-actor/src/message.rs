@@ -283,7 +283,7 @@ pub struct ShardMessage {
     pub body: Bytes,
 }
 
-/// Checks commands before they enter the log. Only a leader whose state machine uses MessagePack sends this.
+/// Checks commands before they enter the log. Only a node whose state machine uses MessagePack asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum CommandCheck {

@@ -222,6 +222,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Encodes a command for the log and for other nodes. Default: uses [`StateMachine::ENCODING`].
     ///
+    /// With your own encoding of commands, outputs use postcard.
+    ///
     /// Implement this method if your commands are already bytes, or have a format of their own. The node
     /// keeps the returned bytes in its log cache. If they are a slice of a larger buffer, the whole buffer
     /// stays in memory.

@@ -47,6 +47,8 @@ enum Command {
         force: bool,
         #[serde(default)]
         rules: Vec<Rule>,
+        #[serde(default)]
+        tags: std::collections::HashSet<u8>,
     },
 }
 
@@ -84,7 +86,7 @@ async fn a_json_request_with_an_unknown_field_is_refused() {
     let requests = move || {
         for path in ["write", "query"] {
             for (body, field) in [
-                (r#"{"type":"Set","key":"k","owner":"ada"}"#, "/owner"),
+                (r#"{"type":"Set","key":"k","tags":[1,2,3,4,5,6,7,8],"owner":"ada"}"#, "/owner"),
                 (r#"{"type":"Set","key":"k","rules":[{"value":1,"a/b":false}]}"#, "/rules/0/a~1b"),
             ] {
                 let response = post(&server, path, JSON, body);

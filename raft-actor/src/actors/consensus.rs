@@ -524,6 +524,9 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.check_state_machine(now);
         self.retry();
         self.announce_to_silent_peers(now);
+        if S::ENCODING != Encoding::Postcard {
+            self.screening.request_builds(&self.raft, &mut self.peers, now);
+        }
     }
 
     /// If there is a leader, retries the writes and reads that were waiting for one.

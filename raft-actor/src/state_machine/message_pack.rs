@@ -78,14 +78,13 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T,
 pub(super) fn encode_request<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, Error> {
     let Encoder { mut bytes, empty_fields, .. } =
         Encoder::new(REQUEST_DEPTH_MAX).noting_empty_fields().encode(value)?;
+    check_round_trip::<T>(&bytes, &bytes)?;
     let mut defaults: Vec<String> = Vec::new();
     for (name, places) in empty_fields.unwrap_or_default().into_iter().take(TRIALS_MAX) {
         // Under a name that no type has, the field counts as missing.
         let mut hidden: Vec<u8> = bytes.clone();
         places.into_iter().for_each(|place| hidden[place].fill(0));
-        let again =
-            read::<T>(&hidden, DEPTH_MAX).and_then(|read| Encoder::new(DEPTH_MAX).encode(&read.value));
-        if again.is_ok_and(|again| fields::are_equal(&bytes, &again.bytes)) {
+        if check_round_trip::<T>(&hidden, &bytes).is_ok() {
             defaults.push(name);
         }
     }
@@ -103,6 +102,9 @@ pub(super) fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> R
         true => Vec::deserialize(&mut Decoder::new(read.rest, 1))?,
         false => Vec::new(),
     };
+    if defaults.len() > TRIALS_MAX {
+        return Err(Error::new("the request lists too many fields with default values"));
+    }
     read.complete(Ignorable::Named(&defaults))
 }
 
@@ -118,6 +120,23 @@ pub(super) fn decode_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Res
         return Err(Error::new(format_args!("{} unexpected bytes follow the state", read.rest.len())));
     }
     read.complete(Ignorable::WithoutData)
+}
+
+/// Fails unless a snapshot of this build restores the state that it was taken from.
+pub(super) fn check_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), Error> {
+    check_round_trip::<T>(bytes, bytes)
+}
+
+/// Fails unless `bytes` decode to the value whose encoding is `expected`.
+fn check_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8], expected: &[u8]) -> Result<(), Error> {
+    let again: Encoder = Encoder::new(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX)?.value)?;
+    if fields::are_equal(expected, &again.bytes) {
+        return Ok(());
+    }
+    Err(Error::new(
+        "the value would come back as another one; check `deserialize_with`, `skip_deserializing`, and the \
+         order of `untagged` variants",
+    ))
 }
 
 fn without_mark(bytes: &[u8]) -> Result<&[u8], Error> {
@@ -165,7 +184,7 @@ impl<T: Serialize> Read<'_, T> {
     /// and drops unknown ones silently. So only encoding the value again shows what is missing.
     fn complete(self, ignorable: Ignorable<'_>) -> Result<T, Error> {
         if self.may_ignore {
-            let again: Vec<u8> = Encoder::new(DEPTH_MAX).encode(&self.value)?.bytes;
+            let again: Encoder = Encoder::new(DEPTH_MAX).encode(&self.value)?;
             if let Some(name) = fields::first_lost(self.bytes, &again, ignorable)? {
                 return Err(Error::new(format_args!("this build does not have the field {name:.80?}")));
             }

@@ -167,3 +167,56 @@ fn an_old_client_reads_an_output_with_a_new_field() {
     let output = MessagePack.encode(&Newer { priority: 1, ..unused() }).unwrap();
     assert_eq!(MessagePack.decode::<Old>(&output).unwrap().key, "k");
 }
+
+#[test]
+fn a_renamed_field_of_any_size_is_no_lost_field() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Renamed {
+        key: String,
+        #[serde(alias = "counts")]
+        totals: BTreeMap<String, String>,
+    }
+    let counts = Value::from_iter((0..60_000).map(|key| (key.to_string(), format!("value {key}"))));
+    assert_eq!(as_snapshot::<Flat<Renamed>>(&json!({ "key": "k", "counts": counts })), Ok(()));
+}
+
+#[test]
+fn a_new_field_that_contains_only_empty_values_is_not_ignored() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Condition {
+        owner: Option<String>,
+    }
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Guarded {
+        key: String,
+        counts: HashMap<String, u8>,
+        only_if: Option<Condition>,
+        allowed: Option<Vec<u8>>,
+        #[serde(default)]
+        groups: BTreeMap<String, Vec<u8>>,
+    }
+    for (field, value) in [
+        ("only_if", Guarded { only_if: Some(Condition { owner: None }), ..Guarded::default() }),
+        ("allowed", Guarded { allowed: Some(Vec::new()), ..Guarded::default() }),
+        ("groups", Guarded { groups: [("admins".to_owned(), Vec::new())].into(), ..Guarded::default() }),
+    ] {
+        assert_eq!(everywhere!(as_request::<Old>(value.clone())), lacks(field));
+        assert_eq!(everywhere!(as_snapshot::<Old>(value)), lacks(field));
+    }
+}
+
+#[test]
+fn a_build_can_give_a_variant_its_first_field_and_can_begin_to_skip_a_field() {
+    #[derive(Clone, Serialize, Deserialize)]
+    enum Command {
+        Clear { prefix: Option<String> },
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    struct State {
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        locked: bool,
+        value: Value,
+    }
+    assert_eq!(as_request::<Command>(&"Clear".to_owned()), Ok(()));
+    assert_eq!(as_snapshot::<State>(&json!({ "locked": false, "value": 1 })), Ok(()));
+}

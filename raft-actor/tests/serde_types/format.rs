@@ -88,9 +88,25 @@ fn a_field_that_reads_null_as_clear_keeps_its_meaning() {
 
 #[test]
 fn a_value_that_would_change_is_refused() {
-    type Mixed = (Patch<String>, Option<Option<u8>>);
-    let mixed: Mixed = (Patch { owner: Some(None) }, Some(None));
-    assert!(MessagePack.decode_request::<Mixed>(&MessagePack.encode_request(&mixed).unwrap()).is_err());
+    #[derive(Serialize, Deserialize)]
+    struct WithoutSkip {
+        #[serde(default, deserialize_with = "present")]
+        owner: Option<Option<u8>>,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Ambiguous {
+        Text(String),
+        Blob(bytes::Bytes),
+    }
+    fn assert_refused<T: Serialize + DeserializeOwned + Send + 'static>(value: T) {
+        assert!(MessagePack.encode_request(&value).is_err());
+        let snapshot = snapshot_of(value).unwrap();
+        assert!(SerdeMachine::<Holder<T>>::check_snapshot(&mut &snapshot[..]).is_err());
+    }
+    assert_refused((Patch::<String> { owner: Some(None) }, Some(None::<u8>)));
+    assert_refused(WithoutSkip { owner: None });
+    assert_refused(Ambiguous::Blob("abc".into()));
 }
 
 #[test]

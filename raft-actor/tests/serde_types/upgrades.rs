@@ -276,3 +276,21 @@ fn an_application_switches_from_postcard_and_keeps_its_log_snapshots_and_session
         }
     });
 }
+
+#[test]
+fn a_write_waits_for_the_response_of_a_member_that_has_just_connected() {
+    simulate_on_one_machine(5, async |runtime| {
+        let site = Site::new(runtime);
+        let (one, _two, three) =
+            (site.start::<New>(1).await, site.start::<New>(2).await, site.start::<New>(3).await);
+        site.elect(&one).await;
+        site.stop(three).await;
+        site.settle().await;
+        site.network.slow(NodeId(3), NodeId(1), Duration::from_millis(80));
+        let _three = site.start::<Old>(3).await;
+        while one.status().await.unreachable.contains(&NodeId(3)) {
+            sleep(&*site.runtime, Duration::from_millis(1)).await;
+        }
+        assert_rejected(&one.write(owned(0)).await, "node 3 cannot decode");
+    });
+}

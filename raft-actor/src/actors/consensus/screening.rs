@@ -1,10 +1,11 @@
 //! Keeps commands out of the log that members with another build cannot decode. Such a member would accept no
 //! later entry, so one command with a new field could block all writes during a rolling upgrade.
 //!
-//! The leader asks each member for its build, once per connection. If all builds are equal, writes don't
-//! wait. Otherwise, it first sends each batch of commands to the members with another build, and rejects
-//! those that one of them cannot decode. A minority that stops responding delays only one batch. If it can't
-//! decode a command later, it waits and reports that as [unusable](super::unusable) data.
+//! Each node asks the other members for their build, once per connection. If all builds are equal, writes
+//! don't wait. Otherwise, the leader first sends each batch of commands to the members with another or an
+//! unknown build, and rejects those that one of them cannot decode. A minority that stops responding delays
+//! only one batch. If it can't decode a command later, it waits and reports that as
+//! [unusable](super::unusable) data.
 //!
 //! This applies only to MessagePack. Postcard can't tell that a field is new.
 
@@ -32,12 +33,20 @@ pub(crate) struct Screening<S: BatchStateMachine> {
     timeout: Duration,
     /// The upper 32 bits identify this run of the node.
     last_id: u64,
-    /// Whether each peer that has responded runs the build of this node.
-    is_same: BTreeMap<NodeId, bool>,
+    peers: BTreeMap<NodeId, Build>,
     next_request_for_builds: Time,
     /// The writes that wait, in their order.
     held: VecDeque<NewWrite<S>>,
     check: Option<Check>,
+}
+
+/// The build of a peer, compared with that of this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Build {
+    Same,
+    Other,
+    /// The peer is left out of checks until it responds to a request for its build.
+    Silent,
 }
 
 /// The check of the first writes that wait.
@@ -56,7 +65,7 @@ impl<S: BatchStateMachine> Screening<S> {
             build: None,
             timeout,
             last_id: u64::from(run) << 32,
-            is_same: BTreeMap::new(),
+            peers: BTreeMap::new(),
             next_request_for_builds: Time(0),
             held: VecDeque::new(),
             check: None,
@@ -65,7 +74,7 @@ impl<S: BatchStateMachine> Screening<S> {
 
     /// Called when a connection opens or breaks, because the peer may have restarted with another build.
     pub(crate) fn forget(&mut self, peer: NodeId) {
-        self.is_same.remove(&peer);
+        self.peers.remove(&peer);
         self.next_request_for_builds = Time(0);
         if let Some(check) = &mut self.check {
             check.awaited.remove(&peer);
@@ -75,8 +84,6 @@ impl<S: BatchStateMachine> Screening<S> {
     /// Called while this node accepts no writes. Puts those that wait before the new ones.
     pub(crate) fn release(&mut self, writes: &mut Vec<NewWrite<S>>) {
         self.check = None;
-        self.is_same.clear();
-        self.next_request_for_builds = Time(0);
         writes.splice(..0, self.held.drain(..));
     }
 
@@ -88,15 +95,14 @@ impl<S: BatchStateMachine> Screening<S> {
         peers: &mut Peers,
         now: Time,
     ) {
-        self.request_builds(raft, peers, now);
         self.held.extend(writes.drain(..));
         while !self.held.is_empty() {
             if self.check.is_none() && !self.begin_check(raft, peers, now) {
-                return self.pass_unchecked(writes, raft, now);
+                return self.pass_unchecked(writes, raft, peers, now);
             }
             let is_over = |check: &mut Check| check.awaited.is_empty() || now >= check.deadline;
             let Some(check) = self.check.take_if(is_over) else { return };
-            self.end_check(check, writes, raft);
+            self.end_check(check, writes, raft, peers);
         }
     }
 
@@ -106,12 +112,15 @@ impl<S: BatchStateMachine> Screening<S> {
         membership.nodes().filter(|node| *node != raft.id() && !membership.is_witness(*node))
     }
 
-    fn request_builds(&mut self, raft: &Raft, peers: &mut Peers, now: Time) {
+    /// Followers do this, too, so that a new leader need not wait for the previous one.
+    pub(crate) fn request_builds(&mut self, raft: &Raft, peers: &mut Peers, now: Time) {
         if now < self.next_request_for_builds {
             return;
         }
         self.next_request_for_builds = now.after(self.timeout / 2);
-        for node in Self::members(raft).filter(|node| !self.is_same.contains_key(node)) {
+        for node in
+            Self::members(raft).filter(|node| self.peers.get(node).is_none_or(|it| *it == Build::Silent))
+        {
             if peers.reachable(node).is_some() {
                 peers
                     .send(node, Message::CommandCheck(CommandCheck::Request { id: 0, commands: Vec::new() }));
@@ -119,10 +128,13 @@ impl<S: BatchStateMachine> Screening<S> {
         }
     }
 
-    /// Sends the first writes to the members with another build. Returns `false` if there is none.
+    /// Sends the first writes to the members whose build may differ. Returns `false` if there is none.
     fn begin_check(&mut self, raft: &Raft, peers: &mut Peers, now: Time) -> bool {
-        let awaited: BTreeSet<NodeId> =
-            Self::members(raft).filter(|node| self.is_same.get(node) == Some(&false)).collect();
+        let may_differ = |node: &NodeId| match self.peers.get(node) {
+            Some(build) => *build == Build::Other,
+            None => peers.reachable(*node).is_some(),
+        };
+        let awaited: BTreeSet<NodeId> = Self::members(raft).filter(may_differ).collect();
         if awaited.is_empty() {
             return false;
         }
@@ -145,12 +157,11 @@ impl<S: BatchStateMachine> Screening<S> {
         true
     }
 
-    fn end_check(&mut self, check: Check, writes: &mut Vec<NewWrite<S>>, raft: &Raft) {
-        check.awaited.into_iter().for_each(|silent| self.forget(silent));
-        if !self.has_quorum(raft, &check.responded) {
+    fn end_check(&mut self, check: Check, writes: &mut Vec<NewWrite<S>>, raft: &Raft, peers: &Peers) {
+        self.peers.extend(check.awaited.iter().map(|node| (*node, Build::Silent)));
+        if !self.has_quorum(raft, peers, &check.responded) {
             // Otherwise, the next check would follow at once, and have the same result.
-            check.responded.iter().for_each(|node| _ = self.is_same.remove(node));
-            return;
+            return self.peers.extend(check.responded.iter().map(|node| (*node, Build::Silent)));
         }
         for (objection, write) in check.objections.iter().zip(self.held.drain(..check.objections.len())) {
             match objection {
@@ -163,8 +174,8 @@ impl<S: BatchStateMachine> Screening<S> {
     }
 
     /// Passes all writes if a quorum runs this build. Otherwise, they wait until more members respond.
-    fn pass_unchecked(&mut self, writes: &mut Vec<NewWrite<S>>, raft: &Raft, now: Time) {
-        if self.has_quorum(raft, &BTreeSet::new()) {
+    fn pass_unchecked(&mut self, writes: &mut Vec<NewWrite<S>>, raft: &Raft, peers: &Peers, now: Time) {
+        if self.has_quorum(raft, peers, &BTreeSet::new()) {
             return writes.extend(self.held.drain(..));
         }
         // A node that has not switched to MessagePack yet may have forwarded these.
@@ -184,10 +195,12 @@ impl<S: BatchStateMachine> Screening<S> {
         }
     }
 
-    fn has_quorum(&self, raft: &Raft, responded: &BTreeSet<NodeId>) -> bool {
+    fn has_quorum(&self, raft: &Raft, peers: &Peers, responded: &BTreeSet<NodeId>) -> bool {
         raft.membership().has_quorum(|node| {
-            let decodes: bool = self.is_same.get(&node) == Some(&true) || responded.contains(&node);
-            decodes || node == raft.id() || raft.membership().is_witness(node)
+            let decodes: bool = self.peers.get(&node) == Some(&Build::Same) || responded.contains(&node);
+            decodes
+                || node == raft.id()
+                || (raft.membership().is_witness(node) && !peers.unreachable().contains(&node))
         })
     }
 
@@ -204,7 +217,8 @@ impl<S: BatchStateMachine> Screening<S> {
                 Some(Message::CommandCheck(CommandCheck::Response { id, build: self.build, objections }))
             }
             CommandCheck::Response { id, build, objections } => {
-                self.is_same.insert(from, build.is_some() && build == self.build);
+                let is_same: bool = build.is_some() && build == self.build;
+                self.peers.insert(from, if is_same { Build::Same } else { Build::Other });
                 let check: &mut Check = self.check.as_mut().filter(|check| check.id == id)?;
                 check.awaited.remove(&from);
                 check.responded.insert(from);

@@ -1,10 +1,12 @@
 //! Reads serde values from MessagePack.
 
+use std::iter;
+
 use serde::{
     Deserialize, Deserializer,
     de::{
         DeserializeSeed, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
-        value::BorrowedStrDeserializer,
+        value::{BorrowedStrDeserializer, MapDeserializer},
     },
 };
 
@@ -158,7 +160,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         match self.tokens.next()? {
-            Token::Str(variant) => visitor.visit_enum(BorrowedStrDeserializer::new(variant)),
+            Token::Str(variant) => visitor.visit_enum(UnitVariant(variant)),
             Token::Map(1) => self.deeper(|decoder| visitor.visit_enum(decoder)),
             _ => Err(Error::new(format_args!("expected a variant of the enum {name}"))),
         }
@@ -195,6 +197,42 @@ impl<'de> VariantAccess<'de> for &mut Decoder<'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         self.visit(visitor)
+    }
+}
+
+/// A variant without fields. A newer build may have given it some.
+struct UnitVariant<'de>(&'de str);
+
+impl<'de> EnumAccess<'de> for UnitVariant<'de> {
+    type Error = Error;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
+        Ok((seed.deserialize(BorrowedStrDeserializer::new(self.0))?, self))
+    }
+}
+
+impl<'de> VariantAccess<'de> for UnitVariant<'de> {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, _: S) -> Result<S::Value, Error> {
+        Err(Error::new(format_args!("the variant {} lacks its value", self.0)))
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, Error> {
+        Err(Error::new(format_args!("the variant {} lacks its values", self.0)))
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        visitor.visit_map(MapDeserializer::new(iter::empty::<((), ())>()))
     }
 }
 

@@ -16,13 +16,22 @@ pub(super) struct Encoder {
     pub(super) somes: u64,
     /// The fields with an empty value, and where their names are in `bytes`. `None` if nobody needs them.
     pub(super) empty_fields: Option<BTreeMap<String, Vec<Range<usize>>>>,
+    /// How often `skip_serializing_if` has left out each field.
+    pub(super) skipped: BTreeMap<&'static str, u64>,
     depth: usize,
     depth_max: usize,
 }
 
 impl Encoder {
     pub(super) fn new(depth_max: usize) -> Encoder {
-        Encoder { bytes: Vec::with_capacity(256), somes: 0, empty_fields: None, depth: 0, depth_max }
+        Encoder {
+            bytes: Vec::with_capacity(256),
+            somes: 0,
+            empty_fields: None,
+            skipped: BTreeMap::new(),
+            depth: 0,
+            depth_max,
+        }
     }
 
     pub(super) fn noting_empty_fields(self) -> Encoder {
@@ -50,6 +59,14 @@ impl Encoder {
         Ok(())
     }
 
+    /// Replaces the null at `start`, which has `inner` `Some`s around it, by one with another `Some`.
+    fn some_null(&mut self, start: usize, inner: u8) -> Result<(), Error> {
+        let count: u8 = inner.checked_add(1).ok_or_else(|| Error::too_deep(u8::MAX.into()))?;
+        self.somes += 1;
+        self.bytes.truncate(start);
+        self.extension(SOME_NULL, &[count])
+    }
+
     /// Begins a map whose only key is the name of a variant.
     fn variant(&mut self, name: &str) -> Result<(), Error> {
         written(write::write_map_len(&mut self.bytes, 1))?;
@@ -72,7 +89,7 @@ impl Encoder {
         let Some(fields) = &mut self.empty_fields else { return };
         let mut tokens: Tokens<'_> = Tokens(&self.bytes[key..]);
         if let Ok(Token::Str(name)) = tokens.next()
-            && tokens.peek().is_ok_and(Token::is_empty)
+            && tokens.next_is_empty()
         {
             let end: usize = self.bytes.len() - tokens.0.len();
             fields.entry(name.to_owned()).or_default().push(end - name.len()..end);
@@ -167,15 +184,23 @@ impl<'a> Serializer for &'a mut Encoder {
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
         let start: usize = self.bytes.len();
         value.serialize(&mut *self)?;
-        let inner: u8 = match self.bytes[start..] {
-            [marker] if marker == Marker::Null.to_u8() => 0,
-            [marker, _, count] if marker == Marker::FixExt1.to_u8() => count,
-            _ => return Ok(()),
-        };
-        let count: u8 = inner.checked_add(1).ok_or_else(|| Error::too_deep(u8::MAX.into()))?;
-        self.somes += 1;
-        self.bytes.truncate(start);
-        self.extension(SOME_NULL, &[count])
+        match self.bytes[start..] {
+            [marker] => {
+                let longer: &[u8] = match Marker::from_u8(marker) {
+                    Marker::Null => return self.some_null(start, 0),
+                    // With the short header, an old build could ignore `Some` of an empty value.
+                    Marker::FixStr(0) => &[Marker::Str8.to_u8(), 0],
+                    Marker::FixArray(0) => &[Marker::Array16.to_u8(), 0, 0],
+                    Marker::FixMap(0) => &[Marker::Map16.to_u8(), 0, 0],
+                    _ => return Ok(()),
+                };
+                self.bytes.truncate(start);
+                self.bytes.extend_from_slice(longer);
+                Ok(())
+            }
+            [marker, _, count] if marker == Marker::FixExt1.to_u8() => self.some_null(start, count),
+            _ => Ok(()),
+        }
     }
 
     fn serialize_unit(self) -> Result<(), Error> {
@@ -305,6 +330,11 @@ macro_rules! items {
             ) -> Result<(), Error> {
                 self.$write($($key,)? value)
             }
+
+            $(fn skip_field(&mut self, $key: &'static str) -> Result<(), Error> {
+                *self.encoder.skipped.entry($key).or_default() += 1;
+                Ok(())
+            })?
 
             fn end(self) -> Result<(), Error> {
                 self.finish()

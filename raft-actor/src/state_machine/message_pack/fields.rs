@@ -1,10 +1,14 @@
 //! Compares two encodings of a value. The order of their items does not matter, because that of a hash map
 //! changes whenever it is decoded.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    hash::{DefaultHasher, Hash, Hasher},
+};
 
 use super::{
     DEPTH_MAX, Error,
+    encoder::Encoder,
     tokens::{Token, Tokens},
 };
 
@@ -18,18 +22,22 @@ pub(super) enum Ignorable<'a> {
 }
 
 impl Ignorable<'_> {
-    fn contains(self, name: &str, value: Token<'_>) -> bool {
+    fn contains(self, name: &str, value: Tokens<'_>) -> bool {
         match self {
-            Ignorable::Named(names) => value.is_empty() && names.contains(&name),
-            Ignorable::WithoutData => value.has_no_data(),
+            Ignorable::Named(names) => value.next_is_empty() && names.contains(&name),
+            Ignorable::WithoutData => value.next_has_no_data(),
         }
     }
 }
 
 /// Returns whether both contain the same names and values, each equally often.
 pub(super) fn are_equal(first: &[u8], second: &[u8]) -> bool {
-    let is_balanced = |balance: Balance| balance.0.iter().all(|count| *count == 0);
-    first == second || Balance::of(first, second, Ignorable::Named(&[])).is_ok_and(is_balanced)
+    let sum = |bytes: &[u8]| {
+        let mut sum: u64 = 0;
+        let add = |item: Item<'_>| sum = sum.wrapping_add(item.id());
+        visit_all(bytes, Ignorable::Named(&[]), add).ok().map(|()| sum)
+    };
+    first == second || sum(first).is_some_and(|first| Some(first) == sum(second))
 }
 
 /// Returns the name of a field in `input` that is missing in `again`, together with one of its values.
@@ -37,18 +45,31 @@ pub(super) fn are_equal(first: &[u8], second: &[u8]) -> bool {
 /// A field with an `alias` loses only its name, and a field that is normalized only its value.
 pub(super) fn first_lost<'a>(
     input: &'a [u8],
-    again: &[u8],
+    again: &Encoder,
     ignorable: Ignorable<'_>,
 ) -> Result<Option<&'a str>, Error> {
-    if input == again {
+    if are_equal(input, &again.bytes) {
         return Ok(None);
     }
-    let mut balance: Balance = Balance::of(input, again, ignorable)?;
+    // How much more often each item occurs in `input`.
+    let mut missing: HashMap<u64, u64> = HashMap::new();
+    visit_all(input, ignorable, |item| *missing.entry(item.id()).or_default() += 1)?;
+    let mut found = |item: Item<'_>, count: u64| match missing.entry(item.id()) {
+        Entry::Occupied(mut entry) if *entry.get() > count => *entry.get_mut() -= count,
+        Entry::Occupied(entry) => _ = entry.remove(),
+        Entry::Vacant(_) => {}
+    };
+    visit_all(&again.bytes, ignorable, |item| found(item, 1))?;
+    again.skipped.iter().for_each(|(name, count)| found(Item::Name(name), *count));
+
     let mut lost: Option<&'a str> = None;
-    walk(&mut Tokens(input), &mut Vec::new(), ignorable, &mut |names, item| {
-        if lost.is_none() && matches!(item, Item::Value(_)) && *balance.count(item) > 0 {
-            lost = names.iter().flatten().copied().find(|name| *balance.count(Item::Name(name)) > 0);
+    walk(&mut Tokens(input), None, 0, ignorable, &mut |field, item| {
+        match item {
+            _ if !missing.contains_key(&item.id()) => {}
+            Item::Name(name) => return field.or(Some(name)),
+            Item::Value(_) => lost = lost.or(field),
         }
+        field
     })?;
     Ok(lost)
 }
@@ -59,64 +80,60 @@ enum Item<'a> {
     Value(Token<'a>),
 }
 
-/// How much more often each item occurs in the first encoding than in the second. Items share counters by
-/// their hash, so the memory does not grow with the state. Items that occur in both cancel out exactly.
-struct Balance(Vec<i64>);
-
-impl Balance {
-    fn of(first: &[u8], second: &[u8], ignorable: Ignorable<'_>) -> Result<Balance, Error> {
-        let mut balance: Balance = Balance(vec![0; first.len().clamp(1 << 12, 1 << 18)]);
-        for (bytes, sign) in [(first, 1), (second, -1)] {
-            walk(&mut Tokens(bytes), &mut Vec::new(), ignorable, &mut |_, item| {
-                *balance.count(item) += sign
-            })?;
-        }
-        Ok(balance)
-    }
-
-    fn count(&mut self, item: Item<'_>) -> &mut i64 {
+impl Item<'_> {
+    fn id(self) -> u64 {
         let mut hasher: DefaultHasher = DefaultHasher::new();
-        item.hash(&mut hasher);
-        let counters: u64 = self.0.len() as u64;
-        &mut self.0[(hasher.finish() % counters) as usize]
+        self.hash(&mut hasher);
+        hasher.finish()
     }
 }
 
-/// Visits the items of the next value. `names` has one element for each collection around it.
-fn walk<'a>(
-    tokens: &mut Tokens<'a>,
-    names: &mut Vec<Option<&'a str>>,
+fn visit_all<'a>(
+    bytes: &'a [u8],
     ignorable: Ignorable<'_>,
-    visit: &mut impl FnMut(&[Option<&'a str>], Item<'a>),
+    mut visit: impl FnMut(Item<'a>),
 ) -> Result<(), Error> {
-    if names.len() > DEPTH_MAX {
+    walk(&mut Tokens(bytes), (), 0, ignorable, &mut |(), item| visit(item))
+}
+
+/// Visits the items of the next value. What `visit` returns for a name is the context of that field's items.
+fn walk<'a, C: Copy>(
+    tokens: &mut Tokens<'a>,
+    context: C,
+    depth: usize,
+    ignorable: Ignorable<'_>,
+    visit: &mut impl FnMut(C, Item<'a>) -> C,
+) -> Result<(), Error> {
+    if depth > DEPTH_MAX {
         return Err(Error::too_deep(DEPTH_MAX));
     }
     let (count, is_map): (usize, bool) = match tokens.next()? {
         Token::Array(count @ 1..) => (count, false),
         Token::Map(count @ 1..) => (count, true),
         token => {
-            visit(names, Item::Value(token));
+            visit(context, Item::Value(token));
             return Ok(());
         }
     };
+    let mut ignored: usize = 0;
     for _ in 0..count {
-        let mut name: Option<&'a str> = None;
-        if is_map && let Token::Str(key) = tokens.peek()? {
+        let mut inner: C = context;
+        if is_map && let Token::Str(name) = tokens.peek()? {
             tokens.next()?;
-            if ignorable.contains(key, tokens.peek()?) {
+            if ignorable.contains(name, *tokens) {
+                ignored += 1;
                 tokens.next()?;
                 continue;
             }
-            visit(names, Item::Name(key));
-            name = Some(key);
+            inner = visit(context, Item::Name(name));
+        } else if is_map {
+            walk(tokens, context, depth + 1, ignorable, visit)?;
         }
-        names.push(name);
-        if is_map && name.is_none() {
-            walk(tokens, names, ignorable, visit)?;
-        }
-        walk(tokens, names, ignorable, visit)?;
-        names.pop();
+        walk(tokens, inner, depth + 1, ignorable, visit)?;
+    }
+    if ignored == count {
+        // The map itself is data, even if a build may ignore each of its entries.
+        visit(context, Item::Value(Token::Map(0)));
     }
     Ok(())
 }

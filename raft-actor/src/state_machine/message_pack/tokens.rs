@@ -28,24 +28,25 @@ pub(super) enum Token<'a> {
     Map(usize),
 }
 
-impl Token<'_> {
-    /// Returns whether this is a null, or an empty string or collection.
-    pub(super) fn has_no_data(self) -> bool {
-        matches!(self, Token::Null | Token::Str("") | Token::Bytes([]) | Token::Array(0) | Token::Map(0))
-    }
-
-    /// Returns whether this is the `Default` of a standard type.
-    pub(super) fn is_empty(self) -> bool {
-        self.has_no_data()
-            || matches!(self, Token::Bool(false) | Token::U64(0) | Token::F32(0) | Token::F64(0))
-    }
-}
-
 /// The bytes that are left.
 #[derive(Clone, Copy)]
 pub(super) struct Tokens<'a>(pub(super) &'a [u8]);
 
 impl<'a> Tokens<'a> {
+    /// Returns whether a null, or an empty string or collection comes next. Inside `Some`, an empty value has
+    /// a longer header, and counts as data.
+    pub(super) fn next_has_no_data(self) -> bool {
+        let marker: Option<Marker> = self.0.first().copied().map(Marker::from_u8);
+        matches!(marker, Some(Marker::Null | Marker::FixStr(0) | Marker::FixArray(0) | Marker::FixMap(0)))
+    }
+
+    /// Returns whether the `Default` of a standard type comes next.
+    pub(super) fn next_is_empty(self) -> bool {
+        let is_zero =
+            |token| matches!(token, Token::Bool(false) | Token::U64(0) | Token::F32(0) | Token::F64(0));
+        self.next_has_no_data() || self.peek().is_ok_and(is_zero)
+    }
+
     pub(super) fn peek(mut self) -> Result<Token<'a>, Error> {
         self.next()
     }
