@@ -153,6 +153,43 @@ pub enum SnapshotError {
     /// What to do: Restart the node. See the field `failure` in the node's status for the reason.
     #[error("the node has stopped")]
     Stopped,
+    /// The state machine could not take the snapshot, write it, or read it back. The node keeps its log, and
+    /// continues to serve clients.
+    /// What to do: Fix `snapshot` or `restore`, or delete the data that they reject. Then retry.
+    #[error("the application's snapshot code has failed: {reason}")]
+    Failed {
+        /// The step that has failed, and the application's error or panic.
+        reason: String,
+    },
+}
+
+impl SnapshotError {
+    /// Returns the [`SnapshotError::Failed`] in the error of a [`SnapshotView`](crate::SnapshotView) that a
+    /// node has created. Returns `None` if the writer has failed instead, for example because a disk is full.
+    pub fn of_view(error: &std::io::Error) -> Option<&SnapshotError> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+/// Why a node has no digest of its state.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DigestError {
+    /// The state machine has no digest, or the node is a witness.
+    /// What to do: Implement `StateMachine::digest`.
+    #[error("the state machine does not implement `digest`")]
+    Unsupported,
+    /// The application's digest code has returned an error, or has panicked. The node continues.
+    /// What to do: Fix the cause that `reason` contains.
+    #[error("the application's digest code has failed: {reason}")]
+    Failed {
+        /// The application's error or panic.
+        reason: String,
+    },
+    /// The node was shut down, or has stopped after an error.
+    /// What to do: Restart the node. See the field `failure` in the node's status for the reason.
+    #[error("the node has stopped")]
+    Stopped,
 }
 
 /// Why an attempt to write in a session was not applied. The reason is part of the replicated state, so every

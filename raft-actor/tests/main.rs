@@ -3,9 +3,11 @@
 mod actix;
 mod backup;
 mod bad_peers;
+mod broken_snapshots;
 mod code_rules;
 mod core;
 mod deadlines;
+mod divergence;
 mod durable;
 mod election_timer;
 mod encodings;

@@ -10,6 +10,7 @@
 //! ([`metering`]).
 
 mod addresses;
+mod digests;
 mod effects;
 mod forwarding;
 mod identity;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use self::{
+    digests::Digests,
     forwarding::{ChangeClient, Forwarding, accept_writes},
     metering::Metering,
     peers::Peers,
@@ -84,6 +86,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     /// Each task that runs while this node leads watches its term here.
     leader_tasks: Vec<Watch<Option<Term>>>,
     unusable: UnusableData,
+    digests: Digests,
     /// When [`Consensus::check_clients`] is due.
     next_check: Time,
     next_announcement: Time,
@@ -95,6 +98,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     /// Whether the disk has stopped responding. This has already been logged and reported as an event.
     disk_is_stalled: bool,
     apply_is_stalled: bool,
+    needs_snapshots: bool,
     storage_warnings: StorageWarnings,
     metering: Metering,
     shutdown: Arc<ShutdownState>,
@@ -155,6 +159,7 @@ impl<S: BatchStateMachine> Consensus<S> {
     ) -> Consensus<S> {
         Consensus {
             rejections: Rejections::new(&config),
+            digests: Digests::new(config.digest_interval),
             screening: Screening::new(config.election_timeout_min, run),
             config,
             actors,
@@ -175,6 +180,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             events: EventPublisher::new(raft.id()),
             disk_is_stalled: false,
             apply_is_stalled: false,
+            needs_snapshots: false,
             storage_warnings: StorageWarnings::default(),
             metering: Metering::default(),
             shutdown,
@@ -268,6 +274,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.snapshot_clients.push(reply);
                 self.inputs.push(Input::TakeSnapshot);
             }
+            ToConsensus::Digest { time, reply } => self.digests.request(time, reply, now),
             // The caller may have stopped waiting. That is not an error.
             ToConsensus::Status(reply) => drop(reply.send(self.status(now))),
             ToConsensus::Meters(reply) => {
@@ -279,12 +286,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.events.subscribe(subscriber, status, unreachable, now, &self.raft);
             }
             ToConsensus::WatchLeadership(watcher) => self.leader_tasks.push(watcher),
-            ToConsensus::Shutdown => {
-                if self.phase == Phase::Running {
-                    self.phase =
-                        Phase::FinishingWrites { until: now.after(self.config.election_timeout_max) };
-                }
-            }
+            ToConsensus::Shutdown => self.begin_shutdown(now),
             ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),
             ToConsensus::Flushed { sequence } => {
@@ -305,6 +307,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.unusable.snapshot_rejected(&snapshot, &reason, &self.raft);
                 self.inputs.push(Input::SnapshotRejected { id: snapshot.id });
             }
+            ToConsensus::Digested(result) => self.digests.ended(result, self.raft.id()),
             ToConsensus::Scrubbed(storage, findings) => self.scrubbed(storage, *findings),
             ToConsensus::Failed { reason } => self.fail(reason),
         }
@@ -322,6 +325,11 @@ impl<S: BatchStateMachine> Consensus<S> {
             }
             Input::SnapshotTaken { snapshot } => self.snapshot_ended(&Ok(snapshot.clone()), now),
             Input::SnapshotNotTaken => self.snapshot_ended(&Err(SnapshotError::Unsupported), now),
+            Input::SnapshotFailed { reason } => {
+                let error = SnapshotError::Failed { reason: reason.clone() };
+                tracing::error!(node = %self.raft.id(), "{error}; the node keeps its log, and retries later");
+                self.snapshot_ended(&Err(error), now);
+            }
             Input::FullSnapshotFailed => self.snapshot_ended(&Err(SnapshotError::Busy), now),
             _ => {}
         }
@@ -411,6 +419,12 @@ impl<S: BatchStateMachine> Consensus<S> {
 
     fn scrubbed(&mut self, storage: Scrubbed, findings: Findings) {
         self.inputs.extend(self.storage_warnings.update(self.raft.id(), storage, findings));
+    }
+
+    fn begin_shutdown(&mut self, now: Time) {
+        if self.phase == Phase::Running {
+            self.phase = Phase::FinishingWrites { until: now.after(self.config.election_timeout_max) };
+        }
     }
 
     /// Stops the node because of an error.
@@ -522,6 +536,10 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.forwarding.expire(now, leader);
         self.reads.expire(now, leader);
         self.check_state_machine(now);
+        self.check_log_growth();
+        if let Some(replies) = self.digests.due_when_idle(&self.raft, now) {
+            self.actors.applier.send(ToApplier::Digest(replies));
+        }
         self.retry();
         self.announce_to_silent_peers(now);
         if S::ENCODING != Encoding::Postcard {
@@ -591,6 +609,18 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
     }
 
+    /// Logs once that the log grows without snapshots.
+    fn check_log_growth(&mut self) {
+        let was_logged: bool = std::mem::replace(&mut self.needs_snapshots, self.raft.needs_snapshots());
+        if self.needs_snapshots && !was_logged {
+            tracing::warn!(
+                node = %self.raft.id(),
+                "the log has exceeded `snapshot_entries` or `snapshot_bytes`, but this node takes no \
+                 snapshots; implement `snapshot` and `restore`, and give the node a snapshot storage"
+            );
+        }
+    }
+
     /// Starts and ends the tasks of [`Node::while_leading`](crate::Node::while_leading).
     fn inform_leader_tasks(&self) {
         let term = self.raft.leading_term();
@@ -610,6 +640,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             addresses: self.peers.addresses(&self.raft),
             replication_error: self.unusable.error(&self.raft),
             storage_warning: self.storage_warnings.text(),
+            digests: self.digests.recent.clone(),
             ..status
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use raft_actor::{
     entry::SnapshotView,
-    state_machine::{Encoding, Position, StateMachine, StateMachineError},
+    state_machine::{Digest, Encoding, Position, StateMachine, StateMachineError},
     types::ClusterTime,
 };
 
@@ -99,6 +99,18 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         match self {
             Release::Previous(machine) => machine.restore(reader),
             Release::Current(machine) => machine.restore(reader),
+        }
+    }
+
+    /// The current release must also read the snapshots of the previous one.
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Current::check_snapshot(reader)
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        match self {
+            Release::Previous(machine) => machine.digest(),
+            Release::Current(machine) => machine.digest(),
         }
     }
 }

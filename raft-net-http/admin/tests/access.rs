@@ -4,13 +4,15 @@ use raft_actor_client::{ClientError, Operator, changes::MembersChange};
 
 use crate::support::{Nodes, PATIENCE};
 
-const GUARDED: [&str; 8] = [
+const GUARDED: [&str; 10] = [
     "GET /raft/v1/backup",
+    "GET /raft/v1/backup/error",
     "GET /metrics",
     "GET /raft/v1/cluster",
     "GET /raft/v1/status",
     "GET /raft/v1/events",
     "POST /raft/v1/members",
+    "POST /raft/v1/compare",
     "POST /raft/v1/leader",
     "POST /raft/v1/snapshot",
 ];

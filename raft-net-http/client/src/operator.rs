@@ -3,7 +3,7 @@
 mod health;
 
 use std::{
-    io::{BufRead, BufReader, Read},
+    io::{self, BufRead, BufReader, Read},
     thread,
     time::{Duration, Instant},
 };
@@ -16,7 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
-    Reason,
+    Compared, Reason,
     changes::{LeaderChange, LeaderChanged, MembersChange, SnapshotsTaken},
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
@@ -138,6 +138,15 @@ impl Operator {
         self.post("/raft/v1/snapshot", &())
     }
 
+    /// Lets every replica compute a digest of its state at the same entry.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`] except [`ClientError::Unknown`].
+    pub fn compare(&self) -> Result<Compared, ClientError> {
+        self.repeat(|| self.http.read("/raft/v1/compare", &()))
+    }
+
     /// Returns a copy of the whole state, in the format of [`raft_actor::backup`]. If `is_stale` is true, the
     /// latest writes can be missing, but the copy needs no leader.
     ///
@@ -146,8 +155,9 @@ impl Operator {
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn backup(&self, is_stale: bool) -> Result<impl Read + use<>, ClientError> {
         let path = format!("/raft/v1/backup?stale={is_stale}");
-        let (_, body) = self.repeat(|| self.http.open(&path))?;
-        Ok(body.into_reader())
+        let (node, body) = self.repeat(|| self.http.open(&path))?;
+        let node: Option<HttpClient> = self.http.each_node().find(|http| http.nodes() == [node.as_str()]);
+        Ok(BackupBody { body: body.into_reader(), node })
     }
 
     /// Sends a command to the application, and returns its output. The nodes must mount `raft_net_http::Api`.
@@ -237,6 +247,21 @@ impl Operator {
                 outcome => return outcome,
             }
         }
+    }
+}
+
+/// The body of a backup. If it breaks off, asks the node for the cause.
+struct BackupBody<R> {
+    body: R,
+    node: Option<HttpClient>,
+}
+
+impl<R: Read> Read for BackupBody<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.body.read(buffer).map_err(|error| {
+            let cause = self.node.as_ref().and_then(|node| node.get("/raft/v1/backup/error").ok()?);
+            cause.map_or(error, |cause: String| io::Error::other(cause))
+        })
     }
 }
 
