@@ -22,9 +22,11 @@ impl Database {
         let path = path.into();
         let connection = Connection::open(&path)?;
         // With `NORMAL`, commits are atomic, but not flushed. The statements are on disk already, in the log.
+        // On macOS, only `fullfsync` flushes the cache of the disk.
         connection.execute_batch(
             "PRAGMA journal_mode = WAL;
              PRAGMA synchronous = NORMAL;
+             PRAGMA fullfsync = ON;
              CREATE TABLE IF NOT EXISTS raft (key BLOB PRIMARY KEY, value BLOB)",
         )?;
         forbid_functions(&connection)?;

@@ -20,8 +20,8 @@ async fn write(node: web::Data<Node<Database>>, body: String) -> Result<String, 
 async fn read(node: web::Data<Node<Database>>, body: String) -> Result<String, Box<dyn Error>> {
     let query: Statement = serde_json::from_str(&body)?;
     // The reader sees all earlier writes. It runs on a thread of its own, so a long query delays no writes.
-    let reader = node.read(Database::reader).await??;
-    let rows = web::block(move || query.query(&reader)).await??;
+    let mut reader = node.read(Database::reader).await??;
+    let rows = web::block(move || query.query(&mut reader)).await?.map_err(|error| error.to_string())?;
     Ok(rows.iter().map(|row| format!("{}\n", serde_json::json!(row))).collect())
 }
 

@@ -77,7 +77,7 @@ impl Nodes {
         let read = |sessions: &Sessions<Database>| (sessions.machine().reader(), sessions.table().clone());
         let (reader, table) = self.cluster.node(NodeId(id)).read(read).await.expect("the read succeeds");
         let numbers = statement(ALL_NUMBERS, &[]);
-        (numbers.query(&reader.expect("the database opens")).expect("the query is correct"), table)
+        (numbers.query(&mut reader.expect("the database opens")).expect("the query is correct"), table)
     }
 
     fn log(&self, id: u64) -> (LogIndex, LogIndex) {
@@ -163,7 +163,7 @@ fn a_power_failure_loses_only_commits_that_are_still_in_the_log() {
             (1..=3).for_each(|id| nodes.crash(id));
             for id in 1..=3 {
                 let left = Database::open(&nodes.databases[&id]).expect("the database opens");
-                let rows = statement(ALL_NUMBERS, &[]).query(&left.reader().expect("the database opens"));
+                let rows = statement(ALL_NUMBERS, &[]).query(&mut left.reader().expect("the database opens"));
                 assert_eq!(rows.ok().as_ref(), Some(&flushed), "exactly the commits before `sync` survive");
                 nodes.boot(id).await;
             }
