@@ -11,6 +11,9 @@
 //! A client reaches each node through a [`Connection`]. [`Node`] implements this trait for nodes in the same
 //! process. The package `raft-actor-client` implements it for nodes in other processes, over HTTP.
 //!
+//! If the cluster evicts the session to make room for others, the client opens a new one. It repeats a write
+//! there only if no attempt can have been applied.
+//!
 //! If a client must continue after a restart, use [`Client::open_named`].
 //!
 //! If a client gives up on a write, or its future is dropped, the cluster can still receive the write later.
@@ -40,8 +43,11 @@ use crate::{
 
 mod producer;
 mod queries;
+mod session;
 
 pub use producer::Producer;
+use session::CurrentSession;
+pub(crate) use session::adapt_open;
 
 /// The reply of a [`Connection`] to a write.
 pub type WriteAnswer<S> = Result<SessionOutput<<S as BatchStateMachine>::Output>, WriteError>;
@@ -82,7 +88,8 @@ impl<S: BatchStateMachine> Connection<S> for Node<Sessions<S>> {
         self.id()
     }
 
-    async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S> {
+    async fn write(&self, mut command: SessionCommand<S::Command>) -> WriteAnswer<S> {
+        adapt_open(self, &mut command, |sessions| Some(sessions.table())).await;
         Node::write(self, command).await
     }
 
@@ -188,7 +195,7 @@ pub struct Client<S: BatchStateMachine>(Arc<Shared<S>>);
 
 /// The part of a client that all its clones share.
 struct Shared<S: BatchStateMachine> {
-    session: SessionId,
+    session: CurrentSession,
     config: ClientConfig,
     runtime: SharedRuntime,
     cluster: Cluster<S>,
@@ -242,25 +249,16 @@ impl<S: BatchStateMachine> Client<S> {
         S::Command: Clone,
     {
         let cluster = Cluster::new(connections);
-        let mut attempts = Attempts::new(&*runtime, &config);
-        let (session, has_writes) = loop {
-            // If the outcome of an attempt is unknown, it may have opened a session. The client never uses
-            // that session, and the cluster ends unused sessions first.
-            match attempts.make(&cluster, open.clone()).await? {
-                Some(SessionOutput::Opened(session)) => break (session, false),
-                Some(SessionOutput::Resumed(session)) => break (session, true),
-                // The cluster has too many sessions in use.
-                Some(_) => attempts.rejected_for_now().await,
-                None => {}
-            }
-        };
+        let is_named: bool = matches!(open, SessionCommand::OpenNamed { .. });
+        let (id, has_writes) = session::open(&cluster, Attempts::new(&*runtime, &config), open).await?;
+        let session = CurrentSession::new(id, is_named, runtime.now());
         let window = SequenceWindow::new(config.limits.answers_max);
         Ok((Client(Arc::new(Shared { session, config, runtime, cluster, window })), has_writes))
     }
 
-    /// Returns the id of the session.
+    /// Returns the id of the session. It changes when the client replaces an evicted session.
     pub fn session(&self) -> SessionId {
-        self.0.session
+        self.0.session.id()
     }
 
     /// Submits a command, applies it exactly once, and returns its output.
@@ -296,19 +294,31 @@ impl<S: BatchStateMachine> Client<S> {
     where
         S::Command: Clone,
     {
-        let Shared { session, cluster, window, .. } = &*self.0;
-        let session = *session;
+        let Shared { session: current, config, runtime, cluster, window } = &*self.0;
+        // Only this session recognizes an earlier attempt, even if another write replaces it meanwhile.
+        let mut session: SessionId = current.id();
         loop {
             let (sequence, lowest_awaited) = (number.sequence, window.lowest_in_flight());
             let command = command.clone();
             let command = SessionCommand::InSession { session, sequence, lowest_awaited, command };
-            match attempts.make(cluster, command).await? {
+            let reply = attempts.make(cluster, command).await?;
+            if !matches!(reply, None | Some(SessionOutput::Refused(SessionError::SessionExpired))) {
+                current.confirm(runtime.now());
+            }
+            match reply {
                 Some(SessionOutput::Output(output)) => return Ok(output),
                 Some(SessionOutput::Refused(SessionError::TooFarAhead)) => attempts.rejected_for_now().await,
                 Some(SessionOutput::Refused(SessionError::AnswerGone)) => {
                     return Err(ClientError::AnswerGone);
                 }
                 Some(SessionOutput::Refused(SessionError::Forgotten)) => return Err(ClientError::Forgotten),
+                Some(SessionOutput::Refused(SessionError::SessionExpired))
+                    if !attempts.unknown && current.was_evicted(runtime.now(), config.limits.idle_max) =>
+                {
+                    // Without the backoff, new clients could evict each other forever.
+                    attempts.rejected_for_now().await;
+                    session = self.0.replace(session, attempts.deadline).await?;
+                }
                 Some(SessionOutput::Refused(_)) => return Err(attempts.session_expired()),
                 // This output belongs to another kind of command, so the `Connection` has broken its
                 // contract.
@@ -327,7 +337,7 @@ impl<S: BatchStateMachine> Clone for Client<S> {
 
 impl<S: BatchStateMachine> fmt::Debug for Client<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Client(session {})", self.0.session)
+        write!(f, "Client(session {})", self.session())
     }
 }
 

@@ -22,7 +22,9 @@
 //! * A session, if a new session would exceed [`SessionLimits::sessions_max`]. The cluster first ends
 //!   sessions that were never used. If there are none, it ends the session that would expire first. If even
 //!   this session was used within the last `2 * sessions_max` log entries or so, the new session is rejected
-//!   instead. The cluster never ends a named session in this way.
+//!   instead. The cluster never ends a named session in this way. So that new sessions don't evict each
+//!   other, a node lets the sessions of [`Client`](crate::client::Client)s and of the HTTP API exceed the
+//!   limit by up to an eighth, and evicts idle ones in batches.
 //!
 //! Once a session has ended, its writes are rejected and never applied: the cluster no longer knows which of
 //! these writes it had already applied.
@@ -101,7 +103,8 @@ pub struct SessionLimits {
     /// leader. Default: 7 days.
     pub idle_max: Duration,
     /// Maximum number of sessions in the whole cluster. If this limit is reached, opening a session ends
-    /// another one, or fails if all sessions are in use. Default: 10,000. 0 counts as 1.
+    /// another one, or fails if all sessions are in use. Nodes [allow an eighth more](self) for a while.
+    /// Default: 10,000. 0 counts as 1.
     pub sessions_max: u64,
     /// Maximum number of outputs that the session keeps. If the client still waits for all of them, the
     /// session accepts only the oldest write in flight. Default: 1,024. 0 counts as 1.

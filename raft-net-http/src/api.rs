@@ -17,9 +17,10 @@ use actix_web::{
 };
 use raft_actor::{
     Consistency, Groups, ReadError, WriteError,
+    client::Connection,
     error::SessionError,
     node::Node,
-    sessions::{SessionCommand, SessionOutput, Sessions},
+    sessions::{SessionLimits, SessionOutput, Sessions},
     state_machine::{BatchStateMachine, Queries, check_command},
     types::{ClusterId, GroupId, NodeId},
 };
@@ -27,13 +28,16 @@ use raft_actor_protocol::{
     ApiError,
     error::{Done, ErrorKind},
     requests::{
-        CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, OpenSession, OpenedSession,
-        QUERY_PATH, SESSION_PATH, WRITE_PATH,
+        CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, OpenedSession, QUERY_PATH,
+        SESSION_PATH, WRITE_PATH,
     },
 };
 use serde::Serialize;
 
-use self::{format::Format, session::header};
+use self::{
+    format::Format,
+    session::{LimitsMax, header},
+};
 pub use self::{session::SessionHeaders, shards::ShardApi};
 pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard, nodes::Nodes};
@@ -42,6 +46,7 @@ use crate::{Endpoint, RequestGuard, nodes::Nodes};
 pub struct Api<S: Queries> {
     shared: web::Data<Shared<S>>,
     guard: RequestGuard,
+    limits_max: LimitsMax,
 }
 
 struct Shared<S: Queries> {
@@ -80,7 +85,7 @@ impl<S: Queries> Api<S> {
 
     fn for_nodes(nodes: Nodes<Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
         let shared = Shared { nodes, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
-        Api { shared: web::Data::new(shared), guard: RequestGuard::local() }
+        Api { shared: web::Data::new(shared), guard: RequestGuard::local(), limits_max: LimitsMax::default() }
     }
 
     /// Replaces the guard. The default is [`RequestGuard::local`].
@@ -92,13 +97,24 @@ impl<S: Queries> Api<S> {
         self
     }
 
+    /// Sets the highest limits that a client can choose for its session. The routes lower higher ones.
+    ///
+    /// Default: 100,000 sessions, each with 65,536 outputs and 64 MiB, and any `idle_max`. A client can't
+    /// choose a `sessions_max` below its default, because that would evict the sessions of others.
+    pub fn with_session_limits_max(mut self, limits: SessionLimits) -> Api<S> {
+        self.limits_max = LimitsMax(limits);
+        self
+    }
+
     /// Returns the routes for an actix-web application: `App::new().configure(api.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
-        let Api { shared, guard } = self.clone();
+        let Api { shared, guard, limits_max } = self.clone();
         move |config| {
             let id = shared.node_id.to_string();
             let mut add = |path: &str, resource: fn(Resource) -> Resource| {
-                let resource = resource(web::resource(path).app_data(shared.clone()));
+                let resource = resource(
+                    web::resource(path).app_data(shared.clone()).app_data(web::ThinData(limits_max)),
+                );
                 let headers = DefaultHeaders::new().add((FROM_HEADER, id.as_str()));
                 config.service(resource.wrap(headers).wrap(guard.clone()));
             };
@@ -111,7 +127,7 @@ impl<S: Queries> Api<S> {
 
 impl<S: Queries> Clone for Api<S> {
     fn clone(&self) -> Api<S> {
-        Api { shared: self.shared.clone(), guard: self.guard.clone() }
+        Api { shared: self.shared.clone(), guard: self.guard.clone(), limits_max: self.limits_max }
     }
 }
 
@@ -137,7 +153,7 @@ pub async fn submit<S: BatchStateMachine>(
     command: S::Command,
 ) -> Result<S::Output, Failure> {
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    output_of(request, node.write(session.command(checked::<S>(command)?)).await?)
+    output_of(request, session.write(node, checked::<S>(command)?).await?)
 }
 
 /// Rejects a command that cannot be encoded and decoded. A follower would reject it without the reason.
@@ -161,9 +177,16 @@ async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, b
     query_answer(format, node.read_with(consistency, |sessions| sessions.answer(query)).await)
 }
 
-async fn open_session<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
+async fn open_session<S: Queries>(
+    shared: web::Data<Shared<S>>,
+    limits_max: web::ThinData<LimitsMax>,
+    request: HttpRequest,
+    body: Body,
+) -> Answer {
     let (format, node) = shared.check(&request)?;
-    session_answer(format, shared.cluster_id, node.write(open_command(format.decode(body)?)).await)
+    let open = limits_max.open_command(format.decode(body)?).map_err(invalid)?;
+    // Unlike `Node::write`, the connection keeps new sessions from evicting each other.
+    session_answer(format, shared.cluster_id, Connection::<S>::write(&*node, open).await)
 }
 
 /// Returns the format of a request. Fails if the request is meant for another cluster.
@@ -182,14 +205,6 @@ fn check(request: &HttpRequest, ours: ClusterId, node: NodeId) -> Result<Format,
 
 fn consistency(request: &HttpRequest) -> Result<Consistency, Failure> {
     Ok(header(request.headers(), CONSISTENCY_HEADER).map_err(invalid)?.unwrap_or(Consistency::Linearizable))
-}
-
-fn open_command<C>(OpenSession { name, client, limits }: OpenSession) -> SessionCommand<C> {
-    let limits = limits.unwrap_or_default();
-    match name {
-        Some(name) => SessionCommand::OpenNamed { name, client, limits },
-        None => SessionCommand::Open(limits),
-    }
 }
 
 fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Failure> {

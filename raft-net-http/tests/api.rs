@@ -78,7 +78,7 @@ async fn words(node: &Node<Sessions<Words>>) -> Vec<String> {
 }
 
 /// Sends a request with these headers, and returns the whole answer.
-fn post(server: &Server, path: &str, headers: &str, body: &str) -> String {
+pub(crate) fn post(server: &Server, path: &str, headers: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(server.address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let length = body.len();
@@ -90,12 +90,12 @@ fn post(server: &Server, path: &str, headers: &str, body: &str) -> String {
 }
 
 /// Returns the status and the body of an answer.
-fn parts(answer: &str) -> (&str, &str) {
+pub(crate) fn parts(answer: &str) -> (&str, &str) {
     let (head, body) = answer.split_once("\r\n\r\n").expect("the answer has a body");
     (&head["HTTP/1.1 ".len()..][..3], body)
 }
 
-const JSON: &str = "content-type: application/json\r\n";
+pub(crate) const JSON: &str = "content-type: application/json\r\n";
 
 #[tokio::test]
 async fn a_follower_tells_a_client_why_its_command_cannot_be_decoded() {

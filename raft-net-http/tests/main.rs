@@ -7,6 +7,7 @@ mod groups;
 mod guard;
 mod ports;
 mod requests;
+mod sessions;
 mod settings;
 mod shutdown;
 mod suite;

@@ -102,7 +102,7 @@ impl Keys {
         let session = SessionHeaders::read(http.headers()).map_err(ApiError::invalid)?;
         command.check()?;
         self.check_space(&command).await?;
-        match self.api.unless_rejected(self.node().write(session.command(command))).await? {
+        match self.api.unless_rejected(session.write(self.node(), command)).await? {
             SessionOutput::Output(Response { revision, result }) => self
                 .outgoing
                 .send_applied(self.api.header(revision), result?)

@@ -2,10 +2,14 @@
 //! `Raft-Session` and `Raft-Sequence`, it is applied only once, even if the client sends it several times.
 //!
 //! The header `Raft-Lowest-Awaited` contains the lowest sequence number whose response the client still
-//! needs. Without this header, the service keeps the responses of the newest 1,024 sequence numbers.
+//! needs. Without this header, the service keeps the responses of the newest 1,024 sequence numbers, or fewer
+//! if they are large.
 
 use actix_web::{HttpResponse, web};
-use raft_actor::sessions::{SessionCommand, SessionLimits, SessionOutput};
+use raft_actor::{
+    client::Connection,
+    sessions::{SessionCommand, SessionLimits, SessionOutput},
+};
 use serde_json::json;
 
 use super::{Answer, Keys, error::ApiError};
@@ -13,7 +17,8 @@ use crate::store::limits::COMMAND_ANSWER_BYTES_MAX;
 
 pub(super) async fn open(keys: web::Data<Keys>) -> Answer {
     let limits = SessionLimits::default().with_answer_bytes_max(COMMAND_ANSWER_BYTES_MAX);
-    match keys.node().write(SessionCommand::Open(limits)).await? {
+    // Unlike `Node::write`, the connection keeps new sessions from evicting each other.
+    match Connection::write(keys.node(), SessionCommand::Open(limits)).await? {
         SessionOutput::Opened(session) => {
             Ok(HttpResponse::Ok().json(json!({ "session": session.0.to_string() })))
         }

@@ -346,21 +346,41 @@ impl SessionTable {
     fn end_surplus(&mut self, at: LogIndex, limits: SessionLimits) -> Result<(), SessionError> {
         let others_max = limits.sessions_max.max(1) - 1;
         while self.sessions.len() as u64 > others_max {
-            let is_named = |id| self.sessions.get(id).is_some_and(|session| session.owner.is_some());
-            // The id of a session is the log index at which it was opened. If its last use has the same
-            // index, it was never used.
-            let is_unused = |((_, last_use), id): &(&(_, LogIndex), &SessionId)| last_use.0 == id.0;
-            let unused = self.by_expiry.iter().find(|session| is_unused(session) && !is_named(session.1));
+            let unused = self.first_unused();
             // With a factor below 2, clients that open a session for a single write could fill the table.
             let idle_entries = 2 * others_max.saturating_sub(self.by_name.len() as u64);
             let is_idle = |last_use: LogIndex| at.0.saturating_sub(last_use.0) >= idle_entries;
-            let first = self.by_expiry.iter().find(|(_, id)| !is_named(id));
+            let first = self.by_expiry.iter().find(|(_, id)| !self.is_named(id));
             let ended = unused.or(first.filter(|((_, last_use), _)| is_idle(*last_use)));
             let (&expiry, &id) = ended.ok_or(SessionError::TooManySessions)?;
             self.by_expiry.remove(&expiry);
             self.remove(id);
         }
         Ok(())
+    }
+
+    fn is_named(&self, id: &SessionId) -> bool {
+        self.sessions.get(id).is_some_and(|session| session.owner.is_some())
+    }
+
+    /// Returns the session without a name that expires first among those that were never used.
+    fn first_unused(&self) -> Option<(&(ClusterTime, LogIndex), &SessionId)> {
+        // The id of a session is the log index at which it was opened. If its last use has the same index, it
+        // was never used.
+        self.by_expiry.iter().find(|((_, last_use), id)| last_use.0 == id.0 && !self.is_named(id))
+    }
+
+    /// Returns the `sessions_max` with which a node submits the next new session.
+    ///
+    /// A full table evicts unused sessions first, including one whose first write is on its way. That rule
+    /// can't change, because every release must apply a log in the same way. So the table may grow by an
+    /// eighth, and returns to its limit in one step, while no session is unused.
+    pub(crate) fn sessions_max_for_open(&self, requested: u64) -> u64 {
+        let (count, spare) = (self.sessions.len() as u64, requested / 8);
+        let highest: u64 = requested.saturating_add(spare);
+        let is_crowded: bool = (highest - spare / 2..=highest).contains(&count);
+        // If other clients have a higher limit, this one evicts a single session, and not all of theirs.
+        if is_crowded && self.first_unused().is_none() { requested } else { highest.max(count) }
     }
 
     /// Records that an open session is used, and deletes the outputs that its client no longer needs.

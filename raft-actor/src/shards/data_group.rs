@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     entry::SnapshotView,
-    sessions::{SessionCommand, SessionOutput, Sessions},
+    sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{Batch, BatchStateMachine, Position, Records, StateMachineError, encode},
     types::{ClusterTime, GroupId, ShardId},
 };
@@ -155,6 +155,13 @@ impl<S: Sharded> Shards<S> {
         match self.slots.get(&shard).map(|slot| &slot.content) {
             Some(Content::Serving(shard)) => Reply::Answer(shard.machine.machine().answer(query)),
             _ => self.redirect(shard),
+        }
+    }
+
+    pub(super) fn sessions(&self, shard: ShardId) -> Option<&SessionTable> {
+        match &self.slots.get(&shard)?.content {
+            Content::Serving(shard) => Some(shard.machine.table()),
+            _ => None,
         }
     }
 

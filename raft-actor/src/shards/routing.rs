@@ -17,6 +17,7 @@ use super::{
     peers::{Peers, unreachable},
 };
 use crate::{
+    client::adapt_open,
     config::Config,
     error::{ReadError, SessionError, WriteError},
     groups::Groups,
@@ -227,7 +228,10 @@ impl<S: Sharded> Router<S> {
             }
         }
         match request {
-            Request::Write(write) => replica.write(GroupCommand::Write(shard, write)).await,
+            Request::Write(mut write) => {
+                adapt_open(&replica, &mut write, move |shards| shards.sessions(shard)).await;
+                replica.write(GroupCommand::Write(shard, write)).await
+            }
             Request::Query(consistency, query) => {
                 let answer = replica.read_with(consistency, move |shards| shards.answer(shard, query));
                 answer.await.map_err(write_error)

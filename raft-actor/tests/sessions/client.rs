@@ -9,6 +9,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures_util::future::{join, join_all};
 use raft_actor::{
     client::{Client, ClientConfig, Connection, WriteAnswer},
     config::Config,
@@ -299,5 +300,135 @@ fn a_client_finds_the_next_leader() {
         cluster.forget_node(leader);
         assert_eq!(client.write(2).await, Ok(2));
         assert_eq!(values(&cluster).await, [1, 2]);
+    });
+}
+
+fn with_sessions_max(sessions_max: u64) -> ClientConfig {
+    ClientConfig::default().with_limits(SessionLimits::default().with_sessions_max(sessions_max))
+}
+
+/// Ends all sessions without a name, as a client of release 9cbe1214 can.
+async fn evict_all(cluster: &Cluster<Sessions<Journal>>) {
+    let open = SessionCommand::Open(SessionLimits::default().with_sessions_max(1));
+    assert!(matches!(cluster.node(NodeId(1)).write(open).await, Ok(SessionOutput::Opened(_))));
+}
+
+async fn session_count(cluster: &Cluster<Sessions<Journal>>) -> usize {
+    cluster.node(NodeId(1)).read(|sessions| sessions.table().len()).await.unwrap()
+}
+
+#[test]
+fn a_full_table_evicts_old_sessions_and_not_new_ones() {
+    simulate_on_one_machine(1, async |runtime| {
+        let cluster = cluster(&runtime, 3).await;
+        let open =
+            |id| Client::open(runtime.clone(), [cluster.node(NodeId(id)).clone()], with_sessions_max(100));
+        for _ in 0..200 {
+            for client in [open(1).await.unwrap(), open(2).await.unwrap()] {
+                let session = client.session();
+                client.write(0).await.unwrap();
+                assert_eq!(client.session(), session, "the next client has not evicted this session");
+            }
+            assert!(session_count(&cluster).await <= 112);
+        }
+    });
+}
+
+#[test]
+fn many_clients_that_start_together_can_all_write_although_the_table_is_full() {
+    for sessions_max in [4, 100] {
+        simulate_on_one_machine(1, async |runtime| {
+            let cluster = cluster(&runtime, 3).await;
+            let write = async |value: u64| {
+                let node = cluster.node(NodeId(value % 3 + 1)).clone();
+                Client::open(runtime.clone(), [node], with_sessions_max(sessions_max))
+                    .await?
+                    .write(value)
+                    .await
+            };
+            for round in 0..10 {
+                let results = join_all((round * 40..).take(40).map(&write)).await;
+                assert!(results.iter().all(Result::is_ok), "{results:?}");
+            }
+            let mut values = values(&cluster).await;
+            values.sort_unstable();
+            assert_eq!(values, Vec::from_iter(0..400));
+        });
+    }
+}
+
+#[test]
+fn the_limit_of_one_client_does_not_end_the_sessions_of_all_others() {
+    simulate_on_one_machine(1, async |runtime| {
+        let cluster = cluster(&runtime, 1).await;
+        let open = |config| Client::open(runtime.clone(), [cluster.node(NodeId(1)).clone()], config);
+        let busy = open(ClientConfig::default()).await.unwrap();
+        assert_eq!(busy.write(1).await, Ok(1));
+        open(with_sessions_max(1)).await.unwrap();
+        assert_eq!(busy.write(1).await, Ok(2));
+        for _ in 0..20 {
+            open(ClientConfig::default()).await.unwrap().write(1).await.unwrap();
+        }
+        let before = session_count(&cluster).await;
+        open(with_sessions_max(1)).await.unwrap();
+        assert_eq!(session_count(&cluster).await, before, "it has evicted one session");
+    });
+}
+
+#[test]
+fn concurrent_writes_replace_an_evicted_session_once() {
+    simulate_on_one_machine(5, async |runtime| {
+        let cluster = cluster(&runtime, 3).await;
+        let node = UnreliableNode::new(&cluster, &runtime);
+        let limits = SessionLimits::default().with_idle_max(Duration::from_secs(60));
+        let client = client_of(&runtime, &node, ClientConfig::default().with_limits(limits)).await;
+        // The session is older than `idle_max`, but was never idle for that long.
+        for value in 0..2 {
+            client.write(value).await.unwrap();
+            cluster.sleep(Duration::from_secs(40)).await;
+        }
+        let evicted = client.session();
+        evict_all(&cluster).await;
+        assert!(join_all((2..20).map(|value| client.write(value))).await.iter().all(Result::is_ok));
+        assert_ne!(client.session(), evicted);
+        assert_eq!((values(&cluster).await.len(), session_count(&cluster).await), (20, 2));
+    });
+}
+
+#[test]
+fn a_write_that_may_have_been_applied_is_not_repeated_in_a_new_session() {
+    simulate_on_one_machine(5, async |runtime| {
+        let cluster = cluster(&runtime, 3).await;
+        let node = UnreliableNode::new(&cluster, &runtime);
+        let client = client_of(&runtime, &node, ClientConfig::default()).await;
+        node.lose.store(1, Ordering::Relaxed);
+        // While the first write waits for its lost response, another one replaces the session.
+        let other = async {
+            cluster.sleep(Duration::from_millis(500)).await;
+            evict_all(&cluster).await;
+            client.write(71).await
+        };
+        assert_eq!(join(client.write(70), other).await, (Err(ClientError::Unknown), Ok(2)));
+        assert_eq!(values(&cluster).await, [70, 71]);
+    });
+}
+
+#[test]
+fn a_write_is_not_unknown_because_its_new_session_is() {
+    simulate_on_one_machine(5, async |runtime| {
+        let cluster = cluster(&runtime, 3).await;
+        let node = UnreliableNode::new(&cluster, &runtime);
+        let mut config = ClientConfig::default();
+        (config.backoff_min, config.backoff_max) = (Duration::from_secs(2), Duration::from_secs(2));
+        let client = client_of(&runtime, &node, config).await;
+        evict_all(&cluster).await;
+        let lose_all = async {
+            cluster.sleep(Duration::from_millis(500)).await;
+            node.lose.store(u64::MAX, Ordering::Relaxed);
+        };
+        let (result, ()) = join(client.write(70), lose_all).await;
+        assert!(matches!(result, Err(ClientError::DeadlineExceeded { .. })), "{result:?}");
+        node.lose.store(0, Ordering::Relaxed);
+        assert_eq!(client.write(71).await, Ok(1));
     });
 }

@@ -8,7 +8,7 @@ use actix_web::{
 };
 use raft_actor::{
     ClusterId, ShardId, Sharded, ShardedNode,
-    sessions::SessionCommand,
+    sessions::SessionLimits,
     shards::{MapError, shard_of_command, shard_of_query},
 };
 use raft_actor_protocol::{
@@ -21,8 +21,8 @@ use raft_actor_protocol::{
 };
 
 use super::{
-    Answer, Body, Failure, Format, SessionHeaders, check, checked, consistency, header, invalid,
-    open_command, output_of, query_answer, session_answer, write_answer,
+    Answer, Body, Failure, Format, LimitsMax, SessionHeaders, check, checked, consistency, header, invalid,
+    output_of, query_answer, session_answer, write_answer,
 };
 use crate::{Endpoint, RequestGuard};
 
@@ -31,6 +31,7 @@ use crate::{Endpoint, RequestGuard};
 pub struct ShardApi<S: Sharded> {
     shared: Data<S>,
     guard: RequestGuard,
+    limits_max: LimitsMax,
 }
 
 struct Shared<S: Sharded> {
@@ -46,7 +47,11 @@ impl<S: Sharded> ShardApi<S> {
     /// By default, the routes accept only loopback requests. See [`ShardApi::with_guard`].
     pub fn new(node: &ShardedNode<S>, endpoint: &Endpoint) -> ShardApi<S> {
         let shared = Shared { node: node.clone(), cluster_id: endpoint.cluster_id() };
-        ShardApi { shared: web::Data::new(shared), guard: RequestGuard::local() }
+        ShardApi {
+            shared: web::Data::new(shared),
+            guard: RequestGuard::local(),
+            limits_max: LimitsMax::default(),
+        }
     }
 
     /// Replaces the guard, like [`Api::with_guard`](super::Api::with_guard). If callers have certificates or
@@ -55,9 +60,15 @@ impl<S: Sharded> ShardApi<S> {
         ShardApi { guard, ..self }
     }
 
+    /// Does the same as [`Api::with_session_limits_max`](super::Api::with_session_limits_max). A client has
+    /// a session in each shard, so each of them gets an equal share of `answer_bytes_max`.
+    pub fn with_session_limits_max(self, limits: SessionLimits) -> ShardApi<S> {
+        ShardApi { limits_max: LimitsMax(limits), ..self }
+    }
+
     /// Returns the routes for an actix-web application: `App::new().configure(api.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
-        let ShardApi { shared, guard: clients } = self.clone();
+        let ShardApi { shared, guard: clients, limits_max } = self.clone();
         move |config| {
             let (id, operators) = (shared.node.id().to_string(), clients.clone().for_operators());
             let mut add = |callers: &RequestGuard, resource: Resource| {
@@ -66,7 +77,10 @@ impl<S: Sharded> ShardApi<S> {
             };
             add(&clients, web::resource(WRITE_PATH).post(write::<S>));
             add(&clients, web::resource(QUERY_PATH).post(query::<S>));
-            add(&clients, web::resource(SESSION_PATH).post(open_session::<S>));
+            add(
+                &clients,
+                web::resource(SESSION_PATH).app_data(web::ThinData(limits_max)).post(open_session::<S>),
+            );
             add(&clients, web::resource(SHARD_COUNT_PATH).post(count::<S>));
             add(&clients, web::resource(FIND_SHARD_PATH).post(find::<S>));
             add(&clients, web::resource(SHARDS_PATH).guard(guard::Not(guard::Post())).get(map::<S>));
@@ -77,7 +91,7 @@ impl<S: Sharded> ShardApi<S> {
 
 impl<S: Sharded> Clone for ShardApi<S> {
     fn clone(&self) -> ShardApi<S> {
-        ShardApi { shared: self.shared.clone(), guard: self.guard.clone() }
+        ShardApi { shared: self.shared.clone(), guard: self.guard.clone(), limits_max: self.limits_max }
     }
 }
 
@@ -103,12 +117,13 @@ impl<S: Sharded> Shared<S> {
 async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, shard) = shared.check(&request)?;
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    let write = session.command(checked::<S>(format.decode(body)?)?);
-    let shard = match (shard, &write) {
-        (None, SessionCommand::WithoutSession(command)) => shared.shard_of(command).await?,
+    let command = checked::<S>(format.decode(body)?)?;
+    let shard = match shard {
+        None if !session.is_in_session() => shared.shard_of(&command).await?,
         _ => shard.ok_or_else(ApiError::shard_required)?,
     };
-    let output = output_of(&request, shared.node.write_to(shard, write).await?)?;
+    let output = session.write_with::<S, _>(command, |write| shared.node.write_to(shard, write)).await?;
+    let output = output_of(&request, output)?;
     Ok(shared.add_leader(shard, write_answer(format, &output)?))
 }
 
@@ -121,9 +136,15 @@ async fn query<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) ->
     Ok(shared.add_leader(shard, query_answer(format, answer)?))
 }
 
-async fn open_session<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+async fn open_session<S: Sharded>(
+    shared: Data<S>,
+    limits_max: web::ThinData<LimitsMax>,
+    request: HttpRequest,
+    body: Body,
+) -> Answer {
     let (format, shard) = shared.check(&request)?;
-    let (shard, open) = (shard.ok_or_else(ApiError::shard_required)?, open_command(format.decode(body)?));
+    let (shard, open) = (shard.ok_or_else(ApiError::shard_required)?, format.decode(body)?);
+    let open = limits_max.per_shard(shared.node.shard_count().await?).open_command(open).map_err(invalid)?;
     session_answer(format, shared.cluster_id, shared.node.write_to(shard, open).await)
 }
 

@@ -80,3 +80,15 @@ async fn a_write_whose_answer_is_too_large_for_a_session_changes_nothing() {
     assert_eq!((first.0, &first.1["deleted"]), (200, &json!("3")));
     assert!(write(&keys, "/v3/kv/deleterange", &session, 2, &delete("ZA==")).await == first);
 }
+
+#[actix_web::test]
+async fn a_session_continues_after_its_answers_have_filled_it() {
+    let keys = start().await;
+    let session = open(&keys).await;
+    let value = "dnZ2".repeat(COMMAND_ANSWER_BYTES_MAX as usize / 3 / 8);
+    let put = json!({ "key": "YQ==", "value": value, "prev_kv": true }).to_string();
+    for sequence in 1..=12 {
+        assert_eq!(write(&keys, "/v3/kv/put", &session, sequence, &put).await.0, 200, "{sequence}");
+    }
+    assert_eq!(version(&keys).await, "12");
+}

@@ -209,11 +209,14 @@ impl<W: Workload> SimulatedClient<W> {
         command: Command<W>,
     ) -> Option<(OutcomeOf<W>, Position)> {
         self.lock_sent().take();
-        let outcome = match session.write(command).await {
+        let id: SessionId = session.session();
+        let result = session.write(command).await;
+        // The client hides the loss of a session by opening another one.
+        let outcome = match if session.session() == id { result } else { Err(ClientError::SessionExpired) } {
             Ok(output) => Outcome::Written(output),
             Err(ClientError::Unknown | ClientError::Forgotten) => Outcome::Unknown,
             Err(ClientError::SessionExpired) => {
-                let what = format!("session {} has expired, but nothing has ended it", session.session());
+                let what = format!("session {id} has expired, but nothing has ended it");
                 self.run.monitor.fail(super::EXACTLY_ONCE, what);
                 return None;
             }
