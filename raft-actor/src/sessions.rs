@@ -26,6 +26,10 @@
 //!   other, a node lets the sessions of [`Client`](crate::client::Client)s and of the HTTP API exceed the
 //!   limit by up to an eighth, and evicts idle ones in batches.
 //!
+//! With [`Encoding::MessagePack`], the size of an output can differ between builds, so it never decides
+//! whether a write is applied. If the outputs exceed a limit, the node drops the oldest ones, and a repeated
+//! write gets [`SessionError::AnswerGone`].
+//!
 //! Once a session has ended, its writes are rejected and never applied: the cluster no longer knows which of
 //! these writes it had already applied.
 //!
@@ -79,7 +83,13 @@ use table::{Admission, WriteId};
 /// If the outputs are larger, the cluster deletes those of the sessions that would expire first. A single
 /// session can exceed this limit if its own limits allow it. In named sessions, only the encoded size counts.
 /// The limit is a constant, because every node must delete the same outputs.
+///
+/// With postcard, the limit applies to each shard. With [`Encoding::MessagePack`], the shards of a group share
+/// it, but each gets at least 1 MiB. The encoded sizes and the 64 bytes then each have a limit of this size.
 pub const ALL_ANSWER_BYTES_MAX: u64 = 64 << 20;
+
+/// The smallest part of [`ALL_ANSWER_BYTES_MAX`] that a shard gets.
+const SHARE_BYTES_MIN: u64 = 1 << 20;
 
 /// How many bytes an output counts for, in addition to its size.
 const ANSWER_OVERHEAD: u64 = 64;
@@ -111,7 +121,7 @@ pub struct SessionLimits {
     pub answers_max: u64,
     /// Maximum size of the encoded outputs that the session keeps, in bytes. If the client still waits for
     /// all of them, the session accepts only the oldest write in flight. A single larger output is not kept.
-    /// Default: 1 MiB.
+    /// With [`Encoding::MessagePack`], a full session drops its oldest outputs instead. Default: 1 MiB.
     pub answer_bytes_max: u64,
 }
 
@@ -278,12 +288,14 @@ pub enum SessionOutput<O> {
 pub struct Sessions<S> {
     machine: S,
     table: SessionTable,
+    /// The number of shards that share [`ALL_ANSWER_BYTES_MAX`], or 0.
+    shards: u64,
 }
 
 impl<S: BatchStateMachine> Sessions<S> {
     /// Wraps `machine`. No session is open yet.
     pub fn new(machine: S) -> Sessions<S> {
-        Sessions { machine, table: SessionTable::default() }
+        Sessions { machine, table: SessionTable::default(), shards: 0 }
     }
 
     /// Returns the wrapped state machine.
@@ -295,6 +307,21 @@ impl<S: BatchStateMachine> Sessions<S> {
     pub fn table(&self) -> &SessionTable {
         &self.table
     }
+
+    /// Returns the reason for [`SessionError::AnswerGone`] if the session still has the output of this write,
+    /// but can't decode it.
+    pub fn output_error(&self, session: SessionId, sequence: u64) -> Option<String> {
+        self.table.output_error::<S::Output>(S::ENCODING, session, sequence)
+    }
+
+    /// Divides the memory for outputs among this many shards. Every replica must pass the same number.
+    pub(crate) fn share_memory(&mut self, shards: u64) {
+        self.shards = shards;
+    }
+
+    fn budget(&self) -> u64 {
+        (ALL_ANSWER_BYTES_MAX / self.shards.max(1)).max(SHARE_BYTES_MIN)
+    }
 }
 
 impl<S: StateMachine> Sessions<S> {
@@ -305,7 +332,7 @@ impl<S: StateMachine> Sessions<S> {
         let output = match self.table.admit(Position { encoding, ..at }, encoding, command) {
             Admission::Apply { command, write } => {
                 let output = self.machine.apply(at, command);
-                self.table.applied(write, &output);
+                self.table.applied(write, &output, self.budget());
                 SessionOutput::Output(output)
             }
             Admission::Answered(output) => output,
@@ -322,7 +349,9 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     const ENCODING: Encoding = S::ENCODING;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Sessions<S>>) -> Result<(), StateMachineError> {
-        let mut commands = NewCommands { batch, table: &mut self.table, write: None, first_layout: None };
+        let budget: u64 = self.budget();
+        let mut commands =
+            NewCommands { batch, table: &mut self.table, budget, write: None, first_layout: None };
         self.machine.apply_batch(&mut Batch::new(&mut commands))?;
         self.table.end_batch();
         Ok(())
@@ -408,6 +437,7 @@ impl<S: Queries> Queries for Sessions<S> {
 struct NewCommands<'a, 'b, S: BatchStateMachine> {
     batch: &'a mut Batch<'b, Sessions<S>>,
     table: &'a mut SessionTable,
+    budget: u64,
     /// The session and the sequence number of the last command.
     write: Option<WriteId>,
     /// The position of the last command, if it is in the first layout.
@@ -440,7 +470,7 @@ impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
                 let answer = S::encode_first_layout_output(at, &output).unwrap_or_default();
                 self.table.applied_first_layout(write, answer);
             }
-            (write, _) => self.table.applied(write, &output),
+            (write, _) => self.table.applied(write, &output, self.budget),
         }
         self.batch.reply(SessionOutput::Output(output));
     }

@@ -153,7 +153,8 @@ pub async fn submit<S: BatchStateMachine>(
     command: S::Command,
 ) -> Result<S::Output, Failure> {
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    output_of(request, session.write(node, checked::<S>(command)?).await?)
+    let output = session.write(node, checked::<S>(command)?).await?;
+    output_of(request, session.explain(node, output).await?)
 }
 
 /// Rejects a command that cannot be encoded and decoded. A follower would reject it without the reason.

@@ -179,3 +179,39 @@ async fn a_long_name_is_rejected() {
     })
     .await;
 }
+
+/// Postcard can encode its output, but not decode it.
+struct Echo;
+
+impl StateMachine for Echo {
+    type Command = u64;
+    type Output = Value;
+
+    fn apply(&mut self, _: Position, number: u64) -> Value {
+        json!([number])
+    }
+}
+
+impl Queries for Echo {
+    type Query = ();
+    type Answer = ();
+
+    fn answer(&self, (): ()) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_learns_why_its_output_cannot_be_decoded() {
+    let node =
+        Node::builder(TWO, Sessions::new(Echo)).members([(TWO, "127.0.0.1:1")]).storage(MemoryLog::new());
+    let node = node.transport(HttpTransport::new(CLUSTER, TWO)).start().await.unwrap();
+    let api = Api::new(&node, &Endpoint::new(CLUSTER, TWO, node.inbox()));
+    let server = Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes());
+    let headers = format!("raft-session: {}\r\nraft-sequence: 1\r\n", open(&server, json!({})));
+    assert_eq!(send(&server, "write", &headers, json!(7)), json!([7]));
+    let error = send(&server, "write", &headers, json!(7));
+    assert_eq!((&error["error"], &error["done"]), (&json!("answer_gone"), &json!("yes")));
+    let message = error["message"].as_str().unwrap();
+    assert!(message.contains("cannot decode the output") && message.contains("MessagePack"), "{message}");
+    assert!(!message.contains("memory"), "{message}");
+    node.shutdown().await;
+}

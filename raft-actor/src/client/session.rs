@@ -92,17 +92,24 @@ impl<S: BatchStateMachine<Command: Clone>> Shared<S> {
     }
 }
 
-/// If `command` opens a session, adapts its `sessions_max` to this node's copy of the session table. See
-/// [`SessionTable::sessions_max_for_open`]. The log contains the result, so a stale copy does no harm.
+/// If `command` opens a session, adapts its `sessions_max` to the session table. See
+/// [`SessionTable::sessions_max_for_open`]. The log contains the result, so all nodes evict the same sessions.
 pub(crate) async fn adapt_open<M: BatchStateMachine, C>(
     node: &Node<M>,
     command: &mut SessionCommand<C>,
-    table: impl FnOnce(&M) -> Option<&SessionTable> + Send + 'static,
+    table: impl Fn(&M) -> Option<&SessionTable> + Copy + Send + 'static,
 ) {
     let (SessionCommand::Open(limits) | SessionCommand::OpenNamed { limits, .. }) = command else { return };
     let requested: u64 = limits.sessions_max;
-    let adapt = move |machine: &M| Some(table(machine)?.sessions_max_for_open(requested));
-    if let Ok(Some(adapted)) = node.read_with(Consistency::Local, adapt).await {
+    let look = move |machine: &M| {
+        table(machine).map(|table| (table.len() as u64, table.sessions_max_for_open(requested)))
+    };
+    // A local read can miss the newest session. That matters only if the table is full.
+    for consistency in [Consistency::Local, Consistency::Linearizable] {
+        let Ok(Some((count, adapted))) = node.read_with(consistency, look).await else { return };
         limits.sessions_max = adapted;
+        if count < requested {
+            return;
+        }
     }
 }

@@ -17,6 +17,7 @@ use crate::{
 };
 
 mod first_layout;
+mod output_cache;
 
 /// The numbers of a write in a session.
 #[derive(Clone, Copy)]
@@ -44,10 +45,34 @@ pub struct SessionTable {
     /// The ids of the same sessions, sorted by [`Session::expiry`].
     by_expiry: BTreeMap<(ClusterTime, LogIndex), SessionId>,
     by_name: BTreeMap<String, SessionId>,
-    /// The size of all outputs, counted as in [`ALL_ANSWER_BYTES_MAX`].
-    kept_bytes: u64,
+    usage: Usage,
     /// The records that the current batch has changed. Can contain duplicates.
     changed: Vec<RecordId>,
+}
+
+/// What all sessions together keep.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Usage {
+    /// The size of the outputs, counted as in [`ALL_ANSWER_BYTES_MAX`].
+    kept_bytes: u64,
+    /// The same without the overhead.
+    output_bytes: u64,
+    /// The sum of [`Session::older_writes`].
+    older_writes: u64,
+}
+
+impl Usage {
+    fn add(&mut self, session: &Session) {
+        self.kept_bytes += session.kept_bytes();
+        self.output_bytes += session.answer_bytes;
+        self.older_writes += session.older_writes();
+    }
+
+    fn subtract(&mut self, session: &Session) {
+        self.kept_bytes -= session.kept_bytes();
+        self.output_bytes -= session.answer_bytes;
+        self.older_writes -= session.older_writes();
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +128,28 @@ fn read_encoded<T: DeserializeOwned>(reader: &mut dyn io::Read) -> io::Result<T>
     }
     decode_stored("the session table in the snapshot", &encoded)
         .map_err(|words| io::Error::new(io::ErrorKind::InvalidData, words))
+}
+
+/// Decodes a stored output. The error contains the reason, unless the session has not kept the output.
+fn decode_output<O: Serialize + DeserializeOwned>(
+    encoding: Encoding,
+    answer: &[u8],
+) -> Result<O, Option<String>> {
+    encoding.decode(answer).map_err(|error| (!answer.is_empty()).then(|| explain_output("decode", &error)))
+}
+
+fn explain_output(verb: &str, error: &StateMachineError) -> String {
+    let advice: &str = match error.is::<postcard::Error>() {
+        true => "; if postcard does not support the type, set `ENCODING` to `Encoding::MessagePack`",
+        false => "",
+    };
+    format!("cannot {verb} the output: {error}{advice}")
+}
+
+/// Logs the reason, for which [`SessionError::AnswerGone`] has no field.
+fn log_lost_output(WriteId { session, sequence, .. }: WriteId, reason: &str) {
+    // The reason can quote a client's text, so it is escaped.
+    tracing::warn!(%session, sequence, ?reason, "a write was applied, but a retry cannot return its output");
 }
 
 impl SessionTable {
@@ -255,7 +302,12 @@ impl SessionTable {
         let session = self.use_now(at, write).ok_or(SessionError::SessionExpired)?;
         // A write that was applied before is not applied again (thesis §6.3).
         if let Some(answer) = session.answers.get(&write.sequence) {
-            return encoding.decode(answer).map(Some).map_err(|_| SessionError::AnswerGone);
+            return decode_output(encoding, answer).map(Some).map_err(|reason| {
+                if let Some(reason) = reason {
+                    log_lost_output(write, &reason);
+                }
+                SessionError::AnswerGone
+            });
         }
         if write.sequence < session.forgotten_below {
             return Err(SessionError::Forgotten);
@@ -263,14 +315,30 @@ impl SessionTable {
         if session.has_room_for(write) { Ok(None) } else { Err(SessionError::TooFarAhead) }
     }
 
-    /// Stores the output of a write, if the write is in a session.
-    pub(super) fn applied(&mut self, write: Option<WriteId>, output: &impl Serialize) {
+    /// Returns why this build can't decode the stored output of a write, if it can't.
+    pub(super) fn output_error<O: Serialize + DeserializeOwned>(
+        &self,
+        encoding: Encoding,
+        session: SessionId,
+        sequence: u64,
+    ) -> Option<String> {
+        decode_output::<O>(encoding, self.sessions.get(&session)?.answers.get(&sequence)?).err()?
+    }
+
+    /// Stores the output of a write, if the write is in a session. `budget` replaces
+    /// [`ALL_ANSWER_BYTES_MAX`] for writes in MessagePack.
+    pub(super) fn applied(&mut self, write: Option<WriteId>, output: &impl Serialize, budget: u64) {
         let Some(write) = write else { return };
-        // Encoding fails only if `Serialize` is broken, and then on every node. The first attempt still
-        // returns its output, and a repeated attempt reports that the output is gone.
-        let answer = write.encoding.encode(output).unwrap_or_default();
+        // The first attempt still returns its output, and a repeated attempt reports that the output is gone.
+        let answer: Bytes = write.encoding.encode(output).unwrap_or_else(|error| {
+            log_lost_output(write, &explain_output("encode", &error));
+            Bytes::new()
+        });
+        if write.encoding != Encoding::Postcard {
+            return self.cache(write, answer, budget);
+        }
         self.change(write.session, |session| session.keep(write, answer));
-        if self.kept_bytes > ALL_ANSWER_BYTES_MAX {
+        if self.usage.kept_bytes > ALL_ANSWER_BYTES_MAX {
             self.forget_answers(write.session);
         }
     }
@@ -320,7 +388,7 @@ impl SessionTable {
         if let Some(owner) = &session.owner {
             self.by_name.insert(owner.name.clone(), id);
         }
-        self.kept_bytes += session.kept_bytes();
+        self.usage.add(&session);
         self.changed.extend(session.record_ids(id));
         self.sessions.insert(id, session);
     }
@@ -331,7 +399,7 @@ impl SessionTable {
         if let Some(owner) = &session.owner {
             self.by_name.remove(&owner.name);
         }
-        self.kept_bytes -= session.kept_bytes();
+        self.usage.subtract(&session);
         self.changed.extend(session.record_ids(id));
         Some(session)
     }
@@ -402,9 +470,9 @@ impl SessionTable {
     /// Changes the outputs of an open session. `act` returns the sequence numbers of the changed outputs.
     fn change(&mut self, id: SessionId, act: impl FnOnce(&mut Session) -> Vec<u64>) -> Option<&Session> {
         let session = self.sessions.get_mut(&id)?;
-        self.kept_bytes -= session.kept_bytes();
+        self.usage.subtract(session);
         let changed = act(session);
-        self.kept_bytes += session.kept_bytes();
+        self.usage.add(session);
         self.changed.extend(changed.into_iter().map(|sequence| (id, Some(sequence))));
         Some(session)
     }
@@ -414,7 +482,7 @@ impl SessionTable {
     fn forget_answers(&mut self, last_used: SessionId) {
         let others: Vec<_> = self.by_expiry.values().copied().filter(|id| *id != last_used).collect();
         for id in others {
-            if self.kept_bytes <= ALL_ANSWER_BYTES_MAX / 8 * 7 {
+            if self.usage.kept_bytes <= ALL_ANSWER_BYTES_MAX / 8 * 7 {
                 return;
             }
             self.changed.push((id, None));
@@ -480,7 +548,8 @@ impl Session {
     /// flight. Otherwise, a full session could never continue.
     fn has_room_for(&self, write: WriteId) -> bool {
         let is_received = |(sequence, _): (&u64, _)| *sequence < write.lowest_awaited;
-        let is_full = self.answer_bytes >= self.limits.answer_bytes_max
+        let counts_bytes: bool = write.encoding == Encoding::Postcard;
+        let is_full = counts_bytes && self.answer_bytes >= self.limits.answer_bytes_max
             || self.answers.len() as u64 >= self.answers_max()
                 && !self.answers.first_key_value().is_some_and(is_received);
         !is_full || write.sequence <= write.lowest_awaited.max(self.forgotten_below)

@@ -182,9 +182,11 @@ impl<S: Sharded> Shards<S> {
         at: Position,
         command: Option<SessionCommand<S::Command>>,
     ) -> Result<Option<SessionOutput<S::Output>>, StateMachineError> {
+        let shards = self.slots.len() as u64;
         let Some(Slot { generation, content: Content::Serving(shard) }) = self.slots.get_mut(&id) else {
             return Ok(None);
         };
+        shard.machine.share_memory(shards);
         if let Some(deadline) = shard.next_deadline() {
             self.deadlines.remove(&(deadline, id));
         }

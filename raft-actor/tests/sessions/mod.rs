@@ -2,4 +2,5 @@
 
 mod client;
 mod named;
+mod output_sizes;
 mod table;

@@ -9,7 +9,11 @@ use raft_actor::{
     error::SessionError,
     sessions::{ALL_ANSWER_BYTES_MAX, SessionCommand, SessionId, SessionLimits, SessionOutput},
 };
-use raft_actor_protocol::requests::{LOWEST_AWAITED_HEADER, OpenSession, SEQUENCE_HEADER, SESSION_HEADER};
+use raft_actor_protocol::{
+    ApiError,
+    error::ErrorKind,
+    requests::{LOWEST_AWAITED_HEADER, OpenSession, SEQUENCE_HEADER, SESSION_HEADER},
+};
 
 /// The maximum length of the name of a session. Every node keeps the name in memory.
 const NAME_BYTES_MAX: usize = 1024;
@@ -133,6 +137,25 @@ impl SessionHeaders {
         command: S::Command,
     ) -> WriteAnswer<S> {
         self.write_with::<S, _>(command, |write| node.write(write)).await
+    }
+
+    /// Fails with the cause if a write has failed with `AnswerGone` because `node` can't decode its output.
+    pub(super) async fn explain<S: BatchStateMachine>(
+        self,
+        node: &Node<Sessions<S>>,
+        output: SessionOutput<S::Output>,
+    ) -> Result<SessionOutput<S::Output>, ApiError> {
+        if let (Some(Numbers { session, sequence, .. }), SessionOutput::Refused(SessionError::AnswerGone)) =
+            (self.0, &output)
+        {
+            // Only a linearizable read is sure to include the first attempt.
+            let cause = node.read(move |sessions| sessions.output_error(session, sequence)).await;
+            if let Ok(Some(cause)) = cause {
+                let message = format!("the write was applied, but the node {cause}");
+                return Err(ApiError::new(ErrorKind::AnswerGone, message));
+            }
+        }
+        Ok(output)
     }
 
     /// Does the same as [`SessionHeaders::write`] through `send`.
