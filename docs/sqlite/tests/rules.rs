@@ -78,6 +78,7 @@ const REJECTED: &[&str] = &[
     "INSERT INTO missing VALUES (7)",
     "CREATE TEMP TABLE temporary (a)",
     "CREATE VIRTUAL TABLE pages USING dbstat",
+    "CREATE VIRTUAL TABLE words USING fts5(a)",
     "CREATE TABLE late (a REFERENCES t DEFERRABLE INITIALLY DEFERRED)",
     "CREATE TRIGGER stop AFTER INSERT ON raft BEGIN SELECT RAISE(ABORT, 'no'); END",
     "INSERT INTO t SELECT key FROM raft",

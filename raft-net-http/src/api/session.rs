@@ -145,9 +145,8 @@ impl SessionHeaders {
         node: &Node<Sessions<S>>,
         output: SessionOutput<S::Output>,
     ) -> Result<SessionOutput<S::Output>, ApiError> {
-        if let (Some(Numbers { session, sequence, .. }), SessionOutput::Refused(SessionError::AnswerGone)) =
-            (self.0, &output)
-        {
+        let is_gone: bool = matches!(output, SessionOutput::Refused(SessionError::AnswerGone));
+        if let Some(Numbers { session, sequence, .. }) = self.0.filter(|_| is_gone) {
             // Only a linearizable read is sure to include the first attempt.
             let cause = node.read(move |sessions| sessions.output_error(session, sequence)).await;
             if let Ok(Some(cause)) = cause {
