@@ -84,8 +84,8 @@ use table::{Admission, WriteId};
 /// session can exceed this limit if its own limits allow it. In named sessions, only the encoded size counts.
 /// The limit is a constant, because every node must delete the same outputs.
 ///
-/// With postcard, the limit applies to each shard. With [`Encoding::MessagePack`], the shards of a group share
-/// it, but each gets at least 1 MiB. The encoded sizes and the 64 bytes then each have a limit of this size.
+/// With postcard, the limit applies to each shard. With [`Encoding::MessagePack`], the shards of a group
+/// share it, but each gets at least 1 MiB. The encoded sizes and the 64 bytes then have separate limits.
 pub const ALL_ANSWER_BYTES_MAX: u64 = 64 << 20;
 
 /// The smallest part of [`ALL_ANSWER_BYTES_MAX`] that a shard gets.

@@ -162,7 +162,7 @@ pub fn forbid_functions(connection: &Connection) -> Result<()> {
     let functions = query.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
     for (name, arguments, flags) in functions.collect::<Result<Vec<(String, i32, i32)>>>()? {
         let message = format!("{name}() can differ between nodes; send its result as a parameter");
-        // Without this flag, a `CHECK` could name the function, and no other connection would load the schema.
+        // Without this flag, a `CHECK` could name the function, and no new connection could load the schema.
         let flags = FunctionFlags::from_bits_truncate(flags) & FunctionFlags::SQLITE_DIRECTONLY;
         connection.create_scalar_function(
             &*name,

@@ -93,7 +93,7 @@ impl<S: BatchStateMachine<Command: Clone>> Shared<S> {
 }
 
 /// If `command` opens a session, adapts its `sessions_max` to the session table. See
-/// [`SessionTable::sessions_max_for_open`]. The log contains the result, so all nodes evict the same sessions.
+/// [`SessionTable::sessions_max_for_open`]. The log contains the result, so all nodes evict alike.
 pub(crate) async fn adapt_open<M: BatchStateMachine, C>(
     node: &Node<M>,
     command: &mut SessionCommand<C>,
