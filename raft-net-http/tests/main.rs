@@ -8,6 +8,7 @@ mod guard;
 mod ports;
 mod requests;
 mod serde_types;
+mod sessions;
 mod settings;
 mod shutdown;
 mod suite;

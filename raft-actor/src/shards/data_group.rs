@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     entry::SnapshotView,
-    sessions::{SessionCommand, SessionOutput, Sessions},
+    sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
         Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode,
     },
@@ -160,6 +160,13 @@ impl<S: Sharded> Shards<S> {
         }
     }
 
+    pub(super) fn sessions(&self, shard: ShardId) -> Option<&SessionTable> {
+        match &self.slots.get(&shard)?.content {
+            Content::Serving(shard) => Some(shard.machine.table()),
+            _ => None,
+        }
+    }
+
     fn redirect(&self, shard: ShardId) -> Reply<S> {
         Reply::Redirect(self.slots.get(&shard).and_then(|slot| match slot.stage() {
             Stage::Frozen { to } | Stage::Deleted { to } => {
@@ -177,9 +184,11 @@ impl<S: Sharded> Shards<S> {
         at: Position,
         command: Option<SessionCommand<S::Command>>,
     ) -> Result<Option<SessionOutput<S::Output>>, StateMachineError> {
+        let shards = self.slots.len() as u64;
         let Some(Slot { generation, content: Content::Serving(shard) }) = self.slots.get_mut(&id) else {
             return Ok(None);
         };
+        shard.machine.share_memory(shards);
         if let Some(deadline) = shard.next_deadline() {
             self.deadlines.remove(&(deadline, id));
         }
