@@ -292,8 +292,8 @@ pub enum CommandCheck {
     Response {
         /// The id from the request.
         id: u64,
-        /// Identifies the sender's executable, if the sender can read it.
-        build: Option<u64>,
+        /// Identifies the sender's executable.
+        build: u64,
         /// The position of each command that the sender cannot decode, with the cause.
         objections: Vec<(u32, String)>,
     },

@@ -43,7 +43,6 @@ use crate::{
 
 mod admission;
 mod any;
-mod build;
 mod builder;
 mod leading;
 mod promotion;

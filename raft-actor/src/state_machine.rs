@@ -21,7 +21,7 @@ mod serde_machine;
 
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 pub use digest::Digest;
-pub(crate) use digest::executable_id;
+pub(crate) use digest::{build_of, executable_id};
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{cannot_decode, check_decodable, encode, encode_or_explain};
 pub(crate) use guard::{guarded, panic_message};

@@ -181,8 +181,8 @@ fn entries_with_a_gap_or_an_overflow_are_rejected() {
 #[test]
 fn a_check_of_commands_has_a_kind_that_the_last_release_skips() {
     let request = CommandCheck::Request { id: 1, commands: vec![Bytes::from_static(b"a")] };
-    let response = CommandCheck::Response { id: 1, build: Some(2), objections: vec![(3, "b".to_owned())] };
-    for (check, body) in [(request, &b"\0\x01\x01\x01a"[..]), (response, b"\x01\x01\x01\x02\x01\x03\x01b")] {
+    let response = CommandCheck::Response { id: 1, build: 2, objections: vec![(3, "b".to_owned())] };
+    for (check, body) in [(request, &b"\0\x01\x01\x01a"[..]), (response, b"\x01\x01\x02\x01\x03\x01b")] {
         let batch = vec![envelope(Message::CommandCheck(check))];
         let frame = frame_of(&batch);
         assert_eq!((frame[20], &frame[61..]), (23, body));

@@ -674,8 +674,8 @@ fn decode<S: BatchStateMachine>(at: Position, command: &Bytes) -> Result<S::Comm
     decoded.map_err(|error| {
         let id = at.id;
         let sentence = format!(
-            "cannot decode the command at {id} ({error}); if a newer version of the application wrote it, \
-             start that version; if no version can decode it, stop all nodes and replace it with a no-op on \
+            "cannot decode the command at {id} ({error}); start the build of the application that wrote \
+             it; if no build can decode it, stop all nodes and replace it with a no-op on \
              each of them (on files: `raft-storage skip-command DIR --index {}`)",
             id.index
         );

@@ -193,11 +193,6 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
     }
 
-    pub(crate) fn with_build(mut self, build: Option<u64>) -> Consensus<S> {
-        self.screening.build = build;
-        self
-    }
-
     pub(crate) fn with_observers(mut self, observers: Vec<Arc<dyn Observer>>) -> Consensus<S> {
         self.observers = observers;
         self

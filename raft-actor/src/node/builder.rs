@@ -470,8 +470,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             shutdown.clone(),
             write_permits.clone(),
             runtime.random() as u32,
-        )
-        .with_build(super::build::build_of::<S>());
+        );
         let consensus = starter.start("consensus", consensus, actor.with_observers(self.observers));
 
         Node(Arc::new(Shared {

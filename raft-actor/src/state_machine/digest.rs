@@ -39,7 +39,7 @@ impl Digest {
     /// this digest can't see that two lists have the same elements in another order. It does not see fields
     /// with `#[serde(skip)]` either.
     pub fn of<T: Serialize + ?Sized>(state: &T) -> Digest {
-        let (schema, hash) = (schema_of::<T>(), hash_of(state));
+        let (schema, hash) = (build_of::<T>(), hash_of(state));
         Digest(Box::new(move || Ok(DigestValue { schema, hash: hash? })))
     }
 
@@ -58,7 +58,7 @@ impl Digest {
         Digest(Box::new(move || {
             let mut checksum = Checksum(crc_fast::Digest::new(CrcAlgorithm::Crc64Nvme));
             write(&mut checksum)?;
-            Ok(DigestValue { schema: schema_of::<F>(), hash: checksum.0.finalize() })
+            Ok(DigestValue { schema: build_of::<F>(), hash: checksum.0.finalize() })
         }))
     }
 
@@ -94,8 +94,8 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// The type tells two releases apart that a test runs in one executable.
-fn schema_of<T: ?Sized>() -> u64 {
+/// Identifies the build. The type tells two releases apart that a test runs in one executable.
+pub(crate) fn build_of<T: ?Sized>() -> u64 {
     hash_of_bytes(executable_id(), type_name::<T>().as_bytes())
 }
 

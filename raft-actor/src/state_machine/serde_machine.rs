@@ -77,11 +77,11 @@ impl<S> Deref for SerdeMachine<S> {
     }
 }
 
-/// Decodes a snapshot that the wrapper has written. Passes any other one to `own`, and returns `None`.
-fn read_snapshot<S: Serialize + DeserializeOwned>(
+/// Returns the encoded state in a snapshot of the wrapper. Passes any other one to `own`, and returns `None`.
+fn read_snapshot(
     reader: &mut dyn Read,
     own: impl FnOnce(&mut dyn Read) -> Result<(), StateMachineError>,
-) -> Result<Option<S>, StateMachineError> {
+) -> Result<Option<Vec<u8>>, StateMachineError> {
     let mut bytes: Vec<u8> = Vec::new();
     reader.take(STATE_MARK.len() as u64).read_to_end(&mut bytes)?;
     if !bytes.starts_with(&STATE_MARK[..STATE_MARK.len() - 1]) {
@@ -92,7 +92,7 @@ fn read_snapshot<S: Serialize + DeserializeOwned>(
     }
     bytes.clear();
     reader.read_to_end(&mut bytes)?;
-    Ok(Some(message_pack::decode_state(&bytes)?))
+    Ok(Some(bytes))
 }
 
 impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachine<S> {
@@ -142,14 +142,17 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     }
 
     fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        if let Some(state) = read_snapshot(reader, |reader| self.state.restore(reader))? {
-            self.state = state;
+        if let Some(bytes) = read_snapshot(reader, |reader| self.state.restore(reader))? {
+            self.state = message_pack::decode_state(&bytes)?;
         }
         Ok(())
     }
 
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        read_snapshot::<S>(reader, S::check_snapshot).map(drop)
+        match read_snapshot(reader, S::check_snapshot)? {
+            Some(bytes) => Ok(message_pack::check_state::<S>(&bytes)?),
+            None => Ok(()),
+        }
     }
 
     fn digest(&self) -> Option<Digest> {
@@ -169,8 +172,8 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     }
 
     fn restore_first_layout(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        if let Some(state) = read_snapshot(reader, |reader| self.state.restore_first_layout(reader))? {
-            self.state = state;
+        if let Some(bytes) = read_snapshot(reader, |reader| self.state.restore_first_layout(reader))? {
+            self.state = message_pack::decode_state(&bytes)?;
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use super::{peers::Peers, writes::NewWrite};
 use crate::{
     core::Raft,
     message::{CommandCheck, Message},
-    state_machine::{BatchStateMachine, Encoding, cannot_decode},
+    state_machine::{BatchStateMachine, Encoding, build_of, cannot_decode},
     types::{NodeId, Time},
 };
 
@@ -28,8 +28,7 @@ use crate::{
 const CHECK_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Screening<S: BatchStateMachine> {
-    /// `None` if the build is unknown. It then differs from all others.
-    pub(super) build: Option<u64>,
+    build: u64,
     timeout: Duration,
     /// The upper 32 bits identify this run of the node.
     last_id: u64,
@@ -62,7 +61,7 @@ struct Check {
 impl<S: BatchStateMachine> Screening<S> {
     pub(crate) fn new(timeout: Duration, run: u32) -> Screening<S> {
         Screening {
-            build: None,
+            build: build_of::<S>(),
             timeout,
             last_id: u64::from(run) << 32,
             peers: BTreeMap::new(),
@@ -217,7 +216,7 @@ impl<S: BatchStateMachine> Screening<S> {
                 Some(Message::CommandCheck(CommandCheck::Response { id, build: self.build, objections }))
             }
             CommandCheck::Response { id, build, objections } => {
-                let is_same: bool = build.is_some() && build == self.build;
+                let is_same: bool = build == self.build;
                 self.peers.insert(from, if is_same { Build::Same } else { Build::Other });
                 let check: &mut Check = self.check.as_mut().filter(|check| check.id == id)?;
                 check.awaited.remove(&from);
