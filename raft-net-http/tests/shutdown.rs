@@ -9,7 +9,7 @@ use raft_actor::{
     types::NodeId,
 };
 use raft_actor_testkit::memory::MemoryLog;
-use raft_net_http::{Endpoint, HttpTransport};
+use raft_net_http::{Endpoint, HttpTransport, run};
 use tokio::time::timeout;
 
 use crate::support::{CLUSTER, PATIENCE};
@@ -66,5 +66,22 @@ async fn a_server_stops_soon_after_its_node() {
         // By default, a server waits up to 30 s for its connections to close, and checks them once a second.
         let stopped = timeout(Duration::from_secs(15), server.stop(true)).await;
         stopped.expect("the server does not wait for the links of the other nodes");
+    }
+}
+
+#[tokio::test]
+async fn run_connects_nodes_on_a_plain_tokio_runtime() {
+    let members = [1, 2].map(|id| (NodeId(id), crate::ports::reserve().to_string()));
+    let mut nodes = Vec::new();
+    for (id, address) in members.clone() {
+        let builder = Node::builder(id, Sum(0)).members(members.clone()).storage(MemoryLog::new());
+        let node = builder.transport(HttpTransport::new(CLUSTER, id)).start().await.unwrap();
+        let endpoint = Endpoint::new(CLUSTER, id, node.inbox());
+        nodes.push(node.clone());
+        tokio::spawn(async move { run(&node, &endpoint, address, |_| {}).await });
+    }
+    for node in &nodes {
+        let written = async { while node.write(1).await.is_err() {} };
+        timeout(PATIENCE, written).await.expect("the cluster accepts a write in time");
     }
 }

@@ -6,7 +6,7 @@ use actix_web::{
     App, HttpServer,
     body::MessageBody,
     dev::{Server, ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse},
-    rt, web,
+    web,
 };
 
 use super::{connections, exit::report};
@@ -150,7 +150,8 @@ pub(super) fn start_servers(
     }
     let handles = servers.iter().map(Server::handle).collect();
     for server in servers {
-        rt::spawn(server);
+        // Unlike the `spawn` of actix, this also works on a plain tokio runtime.
+        tokio::spawn(server);
     }
     let scheme = if listen.tls.is_some() { "https" } else { "http" };
     report(&format!("node {} is ready at {scheme}://{address}", node.id()));

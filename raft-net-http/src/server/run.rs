@@ -32,6 +32,8 @@ const SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// then do the servers stop. If this takes too long, or after a second signal, the process exits at once,
 /// with [`EXIT_FORCED`]. No acknowledged write is lost.
 ///
+/// Call this on an actix or tokio runtime. The handlers run on threads of the server in both cases.
+///
 /// Messages go to the log. If the program has not installed a logger for `tracing`, they go to standard
 /// error.
 ///
