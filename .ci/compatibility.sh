@@ -5,7 +5,7 @@ release_commit=9cbe12146beaa1403b013377f96263d0401cca06
 release=$cache/release-${release_commit:0:8}-rust-$(rustc --version | cut -d' ' -f2)
 released_libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client
     raft-actor-admin raftctl)
-libraries=("${released_libraries[@]}" raft-actor-protocol)
+libraries=("${released_libraries[@]}" raft-actor-protocol raft-service)
 
 # describe_api CARGO OPTIONS...: writes the API of all libraries to `doc/*.json` in the target directory.
 # cargo-semver-checks can do this itself, but builds the dependencies again for each library.

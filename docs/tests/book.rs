@@ -164,7 +164,7 @@ fn every_picture_has_a_title_and_a_description_and_is_shown() {
 }
 
 /// Where the files are that the architecture page names.
-const SOURCES: [&str; 10] = [
+const SOURCES: [&str; 11] = [
     "",
     "raft-actor/src",
     "raft-actor/testkit/src",
@@ -174,6 +174,7 @@ const SOURCES: [&str; 10] = [
     "raft-net-http/client/src",
     "raft-net-http/admin/src",
     "raft-net-http/ctl/src",
+    "raft-net-http/service/src",
     "example-app/src",
 ];
 

@@ -300,6 +300,7 @@ fn the_table_in_contributing_lists_every_dependency_with_its_packages() {
         ("raft-actor-client", "raft-net-http/client"),
         ("raft-actor-admin", "raft-net-http/admin"),
         ("raftctl", "raft-net-http/ctl"),
+        ("raft-service", "raft-net-http/service"),
         ("example-app", "example-app"),
         ("docs", "docs"),
     ];

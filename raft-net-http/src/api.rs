@@ -39,12 +39,13 @@ pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard, nodes::Nodes};
 
 /// The routes for clients; see the [module](self).
-pub struct Api<S: Queries> {
+pub struct Api<S: BatchStateMachine> {
     shared: web::Data<Shared<S>>,
     guard: RequestGuard,
+    query_route: fn(Resource) -> Resource,
 }
 
-struct Shared<S: Queries> {
+struct Shared<S: BatchStateMachine> {
     nodes: Nodes<Node<Sessions<S>>>,
     node_id: NodeId,
     cluster_id: ClusterId,
@@ -79,8 +80,24 @@ impl<S: Queries> Api<S> {
     }
 
     fn for_nodes(nodes: Nodes<Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
+        Api::with_query_route(nodes, endpoint, |route| route.post(query::<S>))
+    }
+}
+
+impl<S: BatchStateMachine> Api<S> {
+    /// Does the same as [`Api::new`] for a state machine without [`Queries`]. Clients can open sessions and
+    /// write. A query gets an error.
+    pub fn without_queries(node: &Node<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
+        Api::with_query_route(Nodes::Single(node.clone()), endpoint, |route| route.post(refuse_query))
+    }
+
+    fn with_query_route(
+        nodes: Nodes<Node<Sessions<S>>>,
+        endpoint: &Endpoint,
+        query_route: fn(Resource) -> Resource,
+    ) -> Api<S> {
         let shared = Shared { nodes, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
-        Api { shared: web::Data::new(shared), guard: RequestGuard::local() }
+        Api { shared: web::Data::new(shared), guard: RequestGuard::local(), query_route }
     }
 
     /// Replaces the guard. The default is [`RequestGuard::local`].
@@ -94,7 +111,7 @@ impl<S: Queries> Api<S> {
 
     /// Returns the routes for an actix-web application: `App::new().configure(api.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
-        let Api { shared, guard } = self.clone();
+        let Api { shared, guard, query_route } = self.clone();
         move |config| {
             let id = shared.node_id.to_string();
             let mut add = |path: &str, resource: fn(Resource) -> Resource| {
@@ -103,19 +120,19 @@ impl<S: Queries> Api<S> {
                 config.service(resource.wrap(headers).wrap(guard.clone()));
             };
             add(WRITE_PATH, |route| route.post(write::<S>));
-            add(QUERY_PATH, |route| route.post(query::<S>));
+            add(QUERY_PATH, query_route);
             add(SESSION_PATH, |route| route.post(open_session::<S>));
         }
     }
 }
 
-impl<S: Queries> Clone for Api<S> {
+impl<S: BatchStateMachine> Clone for Api<S> {
     fn clone(&self) -> Api<S> {
-        Api { shared: self.shared.clone(), guard: self.guard.clone() }
+        Api { shared: self.shared.clone(), guard: self.guard.clone(), query_route: self.query_route }
     }
 }
 
-impl<S: Queries> Shared<S> {
+impl<S: BatchStateMachine> Shared<S> {
     /// Returns the format of a request, and the node of its group. Fails if the request is meant for another
     /// cluster.
     fn check(&self, request: &HttpRequest) -> Result<(Format, Selected<'_, S>), Failure> {
@@ -140,6 +157,22 @@ pub async fn submit<S: BatchStateMachine>(
     output_of(request, node.write(session.command(checked::<S>(command)?)).await?)
 }
 
+/// Does the same as [`submit`] without a request of actix-web, for example for another web framework.
+///
+/// # Errors
+///
+/// The same as [`submit`].
+pub async fn submit_in<S: BatchStateMachine>(
+    node: &Node<Sessions<S>>,
+    session: SessionHeaders,
+    command: S::Command,
+) -> Result<S::Output, Failure> {
+    match node.write(session.command(checked::<S>(command)?)).await? {
+        SessionOutput::Output(output) => Ok(output),
+        other => Err(unexpected(other)),
+    }
+}
+
 /// Rejects a command that cannot be encoded and decoded. A follower would reject it without the reason.
 fn checked<S: BatchStateMachine>(command: S::Command) -> Result<S::Command, ApiError> {
     check_command::<S>(&command).map_err(|reason| invalid(reason.to_string()))?;
@@ -150,7 +183,11 @@ fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::Invalid, message)
 }
 
-async fn write<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
+async fn write<S: BatchStateMachine>(
+    shared: web::Data<Shared<S>>,
+    request: HttpRequest,
+    body: Body,
+) -> Answer {
     let (format, node) = shared.check(&request)?;
     write_answer(format, &submit(&node, &request, format.decode(body)?).await?)
 }
@@ -161,7 +198,16 @@ async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, b
     query_answer(format, node.read_with(consistency, |sessions| sessions.answer(query)).await)
 }
 
-async fn open_session<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
+async fn refuse_query(_: Body) -> Answer {
+    Err(invalid("this application serves no queries; implement `Queries`, and call `Service::with_queries`")
+        .into())
+}
+
+async fn open_session<S: BatchStateMachine>(
+    shared: web::Data<Shared<S>>,
+    request: HttpRequest,
+    body: Body,
+) -> Answer {
     let (format, node) = shared.check(&request)?;
     session_answer(format, shared.cluster_id, node.write(open_command(format.decode(body)?)).await)
 }

@@ -15,6 +15,7 @@ const ACYCLIC: &[&str] = &[
     "raft-net-http/protocol/src/",
     "raft-net-http/client/src/",
     "raft-net-http/ctl/src/",
+    "raft-net-http/service/src/",
     "raft-actor/src/actors/",
     "raft-storage-file/src/",
 ];

@@ -7,7 +7,7 @@ use raft_actor::sessions::{SessionCommand, SessionId, SessionLimits};
 use raft_actor_protocol::requests::{LOWEST_AWAITED_HEADER, SEQUENCE_HEADER, SESSION_HEADER};
 
 /// The session of a write, if its headers name one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct SessionHeaders(Option<Numbers>);
 
 #[derive(Clone, Copy, Debug)]

@@ -1,0 +1,41 @@
+//! Serves an axum router as the fallback of the node's actix-web server.
+//!
+//! That server already has TLS, the guard, the connection limits and the shutdown order, so nothing here
+//! checks a request. `bridge` converts requests and responses, and `pipe` moves their bodies between threads.
+
+mod bridge;
+mod extractors;
+mod pipe;
+
+use std::process::ExitCode;
+
+use actix_web::web;
+use axum::{Router, extract::DefaultBodyLimit};
+use raft_actor::BatchStateMachine;
+use tokio::runtime::Handle;
+
+use crate::service::Service;
+
+impl<S: 'static, M: BatchStateMachine> Service<S, M> {
+    /// Does the same as [`Service::serve`] with an axum router, on the same port and with the same
+    /// certificates, roles, limits and shutdown.
+    ///
+    /// Handlers and response streams run on the tokio runtime that calls this method. They are dropped when
+    /// the client disconnects. `ConnectInfo<SocketAddr>` has the address of the client, and the setting
+    /// `body_bytes_max` is the `DefaultBodyLimit`.
+    ///
+    /// The server speaks HTTP/1.1, without upgrades or trailers. So server-sent events work, but WebSockets
+    /// and gRPC don't.
+    pub async fn serve_axum(self, router: Router) -> ExitCode {
+        let limit = DefaultBodyLimit::max(self.settings().body_bytes_max);
+        // Without `with_state`, the router would build the service of a handler for each request.
+        let router: Router = router.layer(limit).with_state(());
+        let runtime = Handle::current();
+        let forward =
+            move |request, payload| bridge::forward(router.clone(), runtime.clone(), request, payload);
+        self.serve(move |app| {
+            app.default_service(web::to(forward.clone()));
+        })
+        .await
+    }
+}

@@ -1,0 +1,97 @@
+//! Passes a request of actix-web to an axum router. The two use different versions of the crate `http`.
+
+use actix_web::{
+    HttpRequest, HttpResponse,
+    body::{BodyStream, SizedStream},
+    dev::Payload,
+    http::{StatusCode, Version},
+    rt, web,
+};
+use axum::{
+    Router,
+    body::{Body, HttpBody},
+    extract::{ConnectInfo, Request},
+    http::{self, header::CONTENT_LENGTH, response::Parts},
+};
+use raft_actor_client::error::ErrorKind;
+use tokio::{runtime::Handle, sync::oneshot};
+use tower_service::Service as _;
+
+use super::pipe::{Reader, pipe};
+use crate::error::Error;
+
+/// A response whose body is still being produced.
+struct Response {
+    head: Parts,
+    length: Option<u64>,
+    body: Reader,
+}
+
+/// Runs the router on `runtime`. If the client disconnects, actix-web drops this future, which drops the
+/// handler.
+pub(super) async fn forward(
+    router: Router,
+    runtime: Handle,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, Error> {
+    let request: Request = convert_request(&request, payload.into_inner())
+        .map_err(|error| Error::new(ErrorKind::Invalid, format!("cannot read the request: {error}")))?;
+    let (reply, response) = oneshot::channel();
+    runtime.spawn(respond(router, request, reply));
+    let response: Response = response.await.map_err(|_| {
+        Error::new(ErrorKind::Unknown, "the handler has ended without a response; see the log of the node")
+    })?;
+    Ok(convert_response(response))
+}
+
+async fn respond(mut router: Router, request: Request, mut reply: oneshot::Sender<Response>) {
+    // A router is always ready, and never fails.
+    let Ok(response) = tokio::select! {
+        response = router.call(request) => response,
+        () = reply.closed() => return,
+    };
+    let (head, body) = response.into_parts();
+    // The response to `HEAD` has a length, but an empty body.
+    let declared: Option<u64> =
+        head.headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
+    let length: Option<u64> = declared.or(body.size_hint().exact());
+    let (writer, body) = pipe(body.into_data_stream());
+    if reply.send(Response { head, length, body }).is_ok() {
+        writer.await;
+    }
+}
+
+fn convert_request(request: &HttpRequest, payload: Payload) -> Result<Request, http::Error> {
+    let is_old: bool = request.version() == Version::HTTP_10;
+    let mut builder = Request::builder()
+        .method(request.method().as_str())
+        .uri(request.uri().to_string())
+        .version(if is_old { http::Version::HTTP_10 } else { http::Version::HTTP_11 });
+    for (name, value) in request.headers() {
+        builder = builder.header(name.as_str(), value.as_bytes());
+    }
+    if let Some(address) = request.peer_addr() {
+        builder = builder.extension(ConnectInfo(address));
+    }
+    if matches!(payload, Payload::None) {
+        return builder.body(Body::empty());
+    }
+    // The payload can't leave this thread. It has its own task, because a response can begin before it ends.
+    let (writer, body) = pipe(payload);
+    rt::spawn(writer);
+    builder.body(Body::from_stream(body.into_stream()))
+}
+
+fn convert_response(Response { head, length, body }: Response) -> HttpResponse {
+    // Both versions of `http` accept the same statuses and header values.
+    let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut builder = HttpResponse::build(status);
+    for (name, value) in &head.headers {
+        builder.append_header((name.as_str(), value.as_bytes()));
+    }
+    match length {
+        Some(length) => builder.body(SizedStream::new(length, body.into_stream())),
+        None => builder.body(BodyStream::new(body.into_stream())),
+    }
+}

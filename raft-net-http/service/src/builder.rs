@@ -1,0 +1,154 @@
+//! Starts a service from its parts.
+
+use std::{
+    error::Error,
+    process::{self, ExitCode},
+};
+
+use raft_actor::{
+    BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine,
+    runtime::Runtime,
+    storage::{LogStorage, SnapshotStorage},
+    transport::Transport,
+};
+use raft_net_http::{
+    Settings, cannot_start,
+    run::{EXIT_FAILED, EXIT_REFUSED},
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    logging,
+    service::{CustomService, Service},
+    storage,
+    witness::serve_witness,
+};
+
+impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
+    /// Starts the node of this process. `state` is the state before the first command. Call this in `main`,
+    /// on an actix or tokio runtime, and then call [`Service::serve`].
+    ///
+    /// The [`Settings`] come from the command line, the environment and a file. The node keeps its log and
+    /// its snapshots in the directories `raft` and `snapshots` of the data directory. It logs to standard
+    /// error, unless you have installed a `tracing` subscriber. `RUST_LOG` adds filter directives.
+    ///
+    /// If the node can't start, this function logs the reason and ends the process with the exit code of
+    /// [`cannot_start`]. To handle the error yourself, use [`Service::builder`]. A witness has no state, so
+    /// with the setting `witness`, this function [runs the witness](serve_witness) and then ends the process.
+    pub async fn start(state: S) -> Service<S> {
+        let settings = Settings::of_this_process();
+        if settings.witness {
+            exit(serve_witness(&settings).await);
+        }
+        Service::builder(state)
+            .settings(settings)
+            .start()
+            .await
+            .unwrap_or_else(|error| exit(cannot_start(error)))
+    }
+
+    /// Returns a builder with the defaults of [`Service::start`].
+    pub fn builder(state: S) -> ServiceBuilder<S> {
+        ServiceBuilder::new(SerdeMachine::new(state), |machine| machine)
+    }
+}
+
+impl<M: BatchStateMachine> CustomService<M> {
+    /// Returns a builder that runs `machine` as it is, with its own encoding and snapshots. Use this for a
+    /// [`BatchStateMachine`], or for state that serde can't serialize.
+    pub fn custom(machine: M) -> ServiceBuilder<M, M> {
+        ServiceBuilder::new(machine, |machine| machine)
+    }
+}
+
+/// Ends the process. An `ExitCode` does not reveal its number.
+fn exit(code: ExitCode) -> ! {
+    let number: Option<u8> = [0, EXIT_FAILED].into_iter().find(|number| ExitCode::from(*number) == code);
+    process::exit(number.unwrap_or(EXIT_REFUSED).into())
+}
+
+/// A change to the builder of the node. That builder needs the node id, which comes with the settings.
+type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send>;
+
+/// Replaces parts of a [`Service`], and starts it. Each part defaults to that of [`Service::start`].
+#[must_use = "a builder does nothing until you call `start`"]
+pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
+    machine: M,
+    state: fn(&M) -> &S,
+    settings: Option<Settings>,
+    steps: Vec<Step<M>>,
+    has_storage: bool,
+    has_snapshots: bool,
+}
+
+impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
+    fn new(machine: M, state: fn(&M) -> &S) -> ServiceBuilder<S, M> {
+        let steps = Vec::new();
+        ServiceBuilder { machine, state, settings: None, steps, has_storage: false, has_snapshots: false }
+    }
+
+    /// Sets the settings. Default: [`Settings::of_this_process`], which exits if they are invalid.
+    pub fn settings(mut self, settings: Settings) -> ServiceBuilder<S, M> {
+        self.settings = Some(settings);
+        self
+    }
+
+    /// Sets the storage for the log. Default: files in the directory `raft` of the data directory.
+    pub fn storage(mut self, storage: impl LogStorage) -> ServiceBuilder<S, M> {
+        self.has_storage = true;
+        self.configure(|node| node.storage(storage))
+    }
+
+    /// Sets the storage for snapshots. Default: files in the directory `snapshots` of the data directory.
+    pub fn snapshots(mut self, snapshots: impl SnapshotStorage) -> ServiceBuilder<S, M> {
+        self.has_snapshots = true;
+        self.configure(|node| node.snapshots(snapshots))
+    }
+
+    /// Sets the transport for Raft messages. Deliver incoming messages to [`Node::inbox`]. The admin routes
+    /// still reach the other nodes over HTTP. Default: [`Settings::transport`].
+    pub fn transport(self, transport: impl Transport) -> ServiceBuilder<S, M> {
+        self.configure(|node| node.transport(transport))
+    }
+
+    /// Sets the runtime of the actors. Default: an actix arbiter with its own thread.
+    pub fn runtime(self, runtime: impl Runtime) -> ServiceBuilder<S, M> {
+        self.configure(|node| node.runtime(runtime))
+    }
+
+    /// Changes the builder of the node after the settings have been applied, for example to add an observer.
+    ///
+    /// To replace a storage, use the methods of this builder. Otherwise, the default storage is opened, too.
+    pub fn configure(
+        mut self,
+        change: impl FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send + 'static,
+    ) -> ServiceBuilder<S, M> {
+        self.steps.push(Box::new(change));
+        self
+    }
+
+    /// Starts the logger and the node. The other nodes can reach it once [`Service::serve`] runs.
+    ///
+    /// # Errors
+    ///
+    /// The storage or the trace file can't be opened, the settings describe a witness, or
+    /// [`NodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit code for it.
+    pub async fn start(self) -> Result<Service<S, M>, Box<dyn Error>> {
+        let settings: Settings = self.settings.unwrap_or_else(Settings::of_this_process);
+        logging::start();
+        if settings.witness {
+            return Err(
+                "the setting `witness` is on, but a witness has no state; call `serve_witness`".into()
+            );
+        }
+        let mut builder = settings.configure(Node::builder(settings.node_id, Sessions::new(self.machine)))?;
+        if !self.has_storage {
+            builder = builder.storage(storage::open_log(&settings)?);
+        }
+        if !self.has_snapshots {
+            builder = builder.snapshots(storage::open_snapshots(&settings)?);
+        }
+        let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await?;
+        Ok(Service::new(node, self.state, settings))
+    }
+}

@@ -1,0 +1,39 @@
+//! The client for a service in other processes.
+
+use raft_actor::{ClientError, SerdeMachine, StateMachine};
+use raft_actor_client::ConnectOptions;
+use serde::{Serialize, de::DeserializeOwned};
+
+/// A client of a [`Service`](crate::Service) with the state `S`. It finds the leader, and retries writes in a
+/// session.
+pub type Client<S> = raft_actor::Client<SerdeMachine<S>>;
+
+/// A [`Client`] whose session has a name, and survives a restart of the client.
+pub type Producer<S> = raft_actor::Producer<SerdeMachine<S>>;
+
+/// Opens a session on the cluster whose nodes have these addresses (`host:port`). One running node is enough.
+///
+/// For a [`CustomService`](crate::CustomService), use [`raft_actor_client::connect`].
+///
+/// # Errors
+///
+/// The same as [`raft_actor_client::connect`].
+pub async fn connect<S: StateMachine<Command: Clone> + Serialize + DeserializeOwned>(
+    addresses: impl IntoIterator<Item = impl AsRef<str>>,
+    options: impl Into<ConnectOptions>,
+) -> Result<Client<S>, ClientError> {
+    raft_actor_client::connect(addresses, options).await
+}
+
+/// Does the same as [`connect`] for a client that continues its session after a restart.
+///
+/// # Errors
+///
+/// The same as [`raft_actor_client::connect_named`].
+pub async fn connect_named<S: StateMachine<Command: Clone> + Serialize + DeserializeOwned>(
+    addresses: impl IntoIterator<Item = impl AsRef<str>>,
+    name: impl Into<String>,
+    options: impl Into<ConnectOptions>,
+) -> Result<Producer<S>, ClientError> {
+    raft_actor_client::connect_named(addresses, name, options).await
+}

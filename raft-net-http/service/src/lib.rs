@@ -1,0 +1,42 @@
+#![doc = include_str!("../README.md")]
+
+#[cfg(feature = "axum")]
+mod axum_server;
+mod builder;
+mod client;
+mod error;
+mod leading;
+mod logging;
+mod server;
+mod service;
+mod session;
+mod storage;
+mod witness;
+
+#[cfg(feature = "axum")]
+pub use axum;
+#[doc(no_inline)]
+pub use {
+    actix_web::{self, web},
+    raft_actor::{
+        self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Position, Queries, SerdeMachine,
+        SnapshotView, StateMachine, StateMachineError,
+    },
+    raft_actor_admin,
+    raft_actor_client::{
+        self, ConnectOptions,
+        error::{Done, ErrorKind},
+    },
+    raft_net_http::{self, Settings, cannot_start},
+    raft_storage_file, tokio,
+};
+
+pub use self::{
+    builder::ServiceBuilder,
+    client::{Client, Producer, connect, connect_named},
+    error::Error,
+    leading::Leading,
+    service::{CustomService, Service},
+    session::Session,
+    witness::serve_witness,
+};

@@ -1,0 +1,163 @@
+//! The handle to a running service.
+
+use std::{fmt, sync::Arc};
+
+use raft_actor::{BatchStateMachine, Consistency, Node, Queries, SerdeMachine, Sessions, status::Alarm};
+use raft_actor_admin::Admin;
+use raft_net_http::{Api, Endpoint, Settings, api::submit_in};
+
+use crate::{error::Error, leading::Leading, session::Session};
+
+/// A handle to a running node whose state is `S`. [`Service::start`] returns it.
+///
+/// Clones are cheap, refer to the same node, and work on any thread. The handle is an extractor for the
+/// handlers that you pass to [`Service::serve`]. With axum, make it the state of the router.
+///
+/// `M` is the state machine around `S`. Only a [`CustomService`] changes it.
+pub struct Service<S, M: BatchStateMachine = SerdeMachine<S>> {
+    node: Node<Sessions<M>>,
+    state: fn(&M) -> &S,
+    pub(crate) server: Arc<ServerParts<M>>,
+}
+
+/// A service that runs its state machine as it is, with its own encoding and snapshots. See
+/// [`Service::custom`].
+pub type CustomService<M> = Service<M, M>;
+
+/// What [`Service::serve`] needs besides the node.
+pub(crate) struct ServerParts<M: BatchStateMachine> {
+    pub(crate) settings: Settings,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) api: Api<M>,
+    pub(crate) admin: Admin,
+}
+
+impl<S: 'static, M: BatchStateMachine> Service<S, M> {
+    pub(crate) fn new(node: Node<Sessions<M>>, state: fn(&M) -> &S, settings: Settings) -> Service<S, M> {
+        let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox());
+        let api: Api<M> = Api::without_queries(&node, &endpoint).with_guard(settings.admin_guard());
+        let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
+        Service { node, state, server: Arc::new(ServerParts { settings, endpoint, api, admin }) }
+    }
+
+    /// Makes [`Service::serve`] respond to the [`Queries`] of remote clients and of `raftctl query`. Without
+    /// this, they can only write.
+    #[must_use = "only the returned handle serves queries"]
+    pub fn with_queries(self) -> Service<S, M>
+    where
+        M: Queries,
+    {
+        let ServerParts { settings, endpoint, admin, .. } = &*self.server;
+        let server = ServerParts {
+            api: Api::new(&self.node, endpoint).with_guard(settings.admin_guard()),
+            settings: settings.clone(),
+            endpoint: endpoint.clone(),
+            admin: admin.clone(),
+        };
+        Service { server: Arc::new(server), ..self }
+    }
+
+    /// Adds a source of alarms for `raftctl`, the metrics and the dashboard. See [`Admin::with_alarms`].
+    pub fn with_alarms<F: Future<Output = Vec<Alarm>> + 'static>(
+        self,
+        check: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Service<S, M> {
+        // All clones of an `Admin` share their alarms.
+        self.server.admin.clone().with_alarms(check);
+        self
+    }
+
+    /// Submits a command, and returns its output once it is committed and applied. Every node accepts writes.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::write`]. [`Error::done`] says whether the command may have been applied.
+    pub async fn write(&self, command: M::Command) -> Result<M::Output, Error> {
+        self.write_in(Session::default(), command).await
+    }
+
+    /// Does the same as [`Service::write`] in the session of a request. The command is applied once, however
+    /// often the client retries. If the request names no session, this is a plain write.
+    ///
+    /// A session identifies a write by its sequence number, so call this at most once per request.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Service::write`], or the session has expired or no longer has the output.
+    pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
+        Ok(submit_in(&self.node, session.0, command).await?)
+    }
+
+    /// Reads the state, including every write that succeeded before the read began (a linearizable read). The
+    /// node applies no commands while `look` runs.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::read`]. You can repeat a read after any error.
+    pub async fn read<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&S) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        self.read_with(Consistency::Linearizable, look).await
+    }
+
+    /// Reads the state with another consistency level.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::read_with`].
+    pub async fn read_with<R: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&S) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let state = self.state;
+        Ok(self.node.read_with(consistency, move |sessions| look(state(sessions.machine()))).await?)
+    }
+
+    /// Calls `look` on the local state, and again after each batch of commands, until it returns `Some`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::wait_for`].
+    pub async fn wait_for<R: Send + 'static>(
+        &self,
+        mut look: impl FnMut(&S) -> Option<R> + Send + 'static,
+    ) -> Result<R, Error> {
+        let state = self.state;
+        Ok(self.node.wait_for(move |sessions| look(state(sessions.machine()))).await?)
+    }
+
+    /// Runs a task in each term that this node leads, and drops it when the leadership ends. See
+    /// [`Node::while_leading`].
+    pub fn while_leading<T: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        mut task: impl FnMut(Leading<S, M>) -> T + Send + 'static,
+    ) {
+        let state = self.state;
+        self.node.while_leading(name, move |leading| task(Leading { leading, state }));
+    }
+
+    /// Returns the node, for its status, events, membership changes and backups.
+    pub fn node(&self) -> &Node<Sessions<M>> {
+        &self.node
+    }
+
+    /// Returns the settings of the node.
+    pub fn settings(&self) -> &Settings {
+        &self.server.settings
+    }
+}
+
+impl<S, M: BatchStateMachine> Clone for Service<S, M> {
+    fn clone(&self) -> Service<S, M> {
+        Service { node: self.node.clone(), state: self.state, server: self.server.clone() }
+    }
+}
+
+impl<S, M: BatchStateMachine> fmt::Debug for Service<S, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Service({})", self.node.id())
+    }
+}

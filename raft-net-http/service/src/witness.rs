@@ -1,0 +1,32 @@
+//! A node without state.
+
+use std::{error::Error, process::ExitCode};
+
+use raft_actor::{Node, state_machine::Witness};
+use raft_actor_admin::Admin;
+use raft_net_http::{Endpoint, Settings, cannot_start, run};
+
+use crate::{logging, storage};
+
+/// Runs a witness with the admin routes until it stops, and returns the exit code for the process.
+///
+/// [`Service::start`](crate::Service::start) calls this if the setting `witness` is on. A program that uses
+/// the [builder](crate::ServiceBuilder) calls it itself.
+pub async fn serve_witness(settings: &Settings) -> ExitCode {
+    logging::start();
+    let node: Node<Witness> = match start(settings).await {
+        Ok(node) => node,
+        Err(error) => return cannot_start(error),
+    };
+    let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox());
+    let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
+    run(&node, &endpoint, settings, move |app| admin.routes()(app)).await
+}
+
+async fn start(settings: &Settings) -> Result<Node<Witness>, Box<dyn Error>> {
+    let builder = settings
+        .configure(Node::witness(settings.node_id))?
+        .storage(storage::open_log(settings)?)
+        .snapshots(storage::open_snapshots(settings)?);
+    Ok(builder.start().await?)
+}

@@ -1,0 +1,10 @@
+//! Tests of services in this process. The package `docs` runs programs that call `Service::start`.
+
+mod axum_bodies;
+mod frameworks;
+mod handle;
+mod migration;
+#[path = "../../tests/ports.rs"]
+mod ports;
+mod remote;
+mod support;
