@@ -31,6 +31,7 @@ step_lints() {
 step_features() {
     cargo clippy --locked --package raft-actor --no-default-features -- -D warnings
     cargo clippy --locked --package raft-actor --no-default-features --features tokio -- -D warnings
+    cargo clippy --locked --package raft-service --no-default-features -- -D warnings
 }
 
 step_workspaces() {

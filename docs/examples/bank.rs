@@ -1,40 +1,31 @@
-//! A complete program with settings, and with routes for clients and operators.
+//! A service with routes for actix-web.
 
 #[path = "../tests/guides/state_machine.rs"]
 #[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]
 mod state_machine;
 
-use state_machine::Bank;
+use state_machine::{Bank, Command};
 
 // ANCHOR: program
-use std::{error::Error, process::ExitCode};
-
-use actix_web::web;
-use raft_actor::{Node, Sessions};
-use raft_actor_admin::Admin;
-use raft_net_http::{Api, Endpoint, Settings, cannot_start, run};
-use raft_storage_file::{FileLog, FileSnapshots, Identity};
+use raft_service::{Error, ErrorKind, Service, Session, web};
 
 #[actix_web::main]
-async fn main() -> ExitCode {
-    serve(&Settings::of_this_process()).await.unwrap_or_else(cannot_start)
+async fn main() -> std::process::ExitCode {
+    let raft = Service::start(Bank::default()).await.with_queries();
+    raft.serve(|app| {
+        app.route("/deposit/{account}/{amount}", web::post().to(deposit));
+    })
+    .await
 }
 
-async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
-    let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
-    let node = settings
-        .configure(Node::builder(settings.node_id, Sessions::new(Bank::default())))?
-        .storage(FileLog::open(settings.data.join("log"), identity)?)
-        .snapshots(FileSnapshots::open(settings.data.join("snapshots"), identity)?)
-        .start()
-        .await?;
-
-    let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox());
-    let api = Api::new(&node, &endpoint).with_guard(settings.admin_guard());
-    let admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
-    let routes = move |app: &mut web::ServiceConfig| {
-        app.configure(api.routes()).configure(admin.routes());
-    };
-    Ok(run(&node, &endpoint, settings, routes).await)
+async fn deposit(
+    raft: Service<Bank>,
+    session: Session,
+    path: web::Path<(String, u64)>,
+) -> Result<String, Error> {
+    let (account, amount) = path.into_inner();
+    let output = raft.write_in(session, Command::Deposit(account, amount)).await?;
+    let balance = output.map_err(|reason| Error::new(ErrorKind::Conflict, reason))?;
+    Ok(format!("{balance}\n"))
 }
 // ANCHOR_END: program

@@ -1,11 +1,6 @@
-use std::{env, error::Error, process::ExitCode};
+use raft_service::{Error, Position, Service, StateMachine, tokio, web};
 
-use actix_web::web;
-use raft_actor::{ClusterId, Node, NodeId, Position, StateMachine};
-use raft_net_http::{Endpoint, HttpTransport, run};
-use raft_storage_file::{FileLog, Identity};
-
-#[derive(Default)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
 
 impl StateMachine for Counter {
@@ -19,24 +14,15 @@ impl StateMachine for Counter {
     }
 }
 
-async fn add(node: web::Data<Node<Counter>>, amount: web::Path<u64>) -> Result<String, Box<dyn Error>> {
-    Ok(format!("{}\n", node.write(amount.into_inner()).await?))
+async fn add(raft: Service<Counter>, amount: web::Path<u64>) -> Result<String, Error> {
+    Ok(format!("{}\n", raft.write(*amount).await?))
 }
 
-#[actix_web::main]
-async fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let id = NodeId(env::args().nth(1).ok_or("name a node: 1, 2 or 3")?.parse()?);
-    let cluster_id = ClusterId(1);
-    let node = Node::builder(id, Counter::default())
-        .members([1, 2, 3].map(|n| (NodeId(n), format!("127.0.0.1:700{n}"))))
-        .storage(FileLog::open(format!("data/{id}"), Identity { cluster_id, node_id: id })?)
-        .transport(HttpTransport::new(cluster_id, id))
-        .start()
-        .await?;
-    let peers = Endpoint::new(cluster_id, id, node.inbox());
-    let data = web::Data::new(node.clone());
-    Ok(run(&node, &peers, format!("127.0.0.1:700{id}"), move |app| {
-        app.app_data(data.clone()).route("/add/{n}", web::post().to(add));
+#[tokio::main]
+async fn main() -> std::process::ExitCode {
+    let raft = Service::start(Counter::default()).await;
+    raft.serve(|app| {
+        app.route("/add/{n}", web::post().to(add));
     })
-    .await)
+    .await
 }

@@ -9,10 +9,9 @@ use std::{
 };
 
 // ANCHOR: imports
-use raft_actor::{Client, ClientConfig};
-use raft_actor_client::connect;
+use raft_service::{Client, ClientConfig, ConnectOptions, connect, connect_named};
 // ANCHOR_END: imports
-use raft_actor_client::{ConnectOptions, HttpClient, connect_named, requests::QUERY_PATH};
+use raft_actor_client::{HttpClient, requests::QUERY_PATH};
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
 use crate::{

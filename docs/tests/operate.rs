@@ -1,9 +1,56 @@
-//! Operates the program that the guide for frameworks shows, like the example application.
+//! Operates the programs that the guides show, like the example application.
 
 #[path = "../../raft-net-http/ctl/tests/any_program.rs"]
 pub(crate) mod any_program;
 
+use std::{fs, process::Command};
+
+use any_program::{Cluster, operate};
+
 #[test]
 fn the_bank_can_be_operated() {
-    any_program::operate(&[env!("CARGO_BIN_EXE_bank")], false);
+    operate(&[env!("CARGO_BIN_EXE_bank")], false);
+}
+
+#[test]
+fn the_bank_can_be_operated_with_axum_and_tls() {
+    operate(&[env!("CARGO_BIN_EXE_bank-axum")], true);
+}
+
+#[test]
+fn the_bank_can_be_operated_with_other_parts() {
+    operate(&[env!("CARGO_BIN_EXE_bank-parts")], false);
+}
+
+#[test]
+fn the_composed_template_can_be_operated() {
+    // This program logs to standard output.
+    operate(&["sh", "-c", r#"exec "$0" >&2"#, env!("CARGO_BIN_EXE_composed-seats")], false);
+}
+
+#[test]
+fn a_service_can_be_a_witness() {
+    let script = r#"[ "$RAFT_NODE_ID" = 3 ] && export RAFT_WITNESS=true; exec "$0""#;
+    let program = ["sh", "-c", script, env!("CARGO_BIN_EXE_counter")];
+    let mut cluster = Cluster::start_with(&program, false, &[("RAFT_WITNESSES", "3")]);
+    assert_eq!(cluster.done(1, &["write", "42"]), "42\n");
+    let status = cluster.done(3, &["status"]);
+    assert!(status.contains("witness"), "{status}");
+    assert_eq!(cluster.stop(3, "TERM").code(), Some(0));
+}
+
+#[test]
+fn a_service_with_a_corrupt_log_names_it_and_exits_with_70() {
+    let data = tempfile::tempdir().expect("a temporary directory can be created");
+    fs::create_dir(data.path().join("raft")).expect("the directory can be created");
+    fs::write(data.path().join("raft/META"), [7; 8192]).expect("the file can be written");
+    let address = crate::ports::reserve().to_string();
+    let output = Command::new(env!("CARGO_BIN_EXE_counter"))
+        .args(["--node-id", "1", "--address", &address, "--members", &format!("1={address}"), "--data"])
+        .arg(data.path())
+        .env("RUST_LOG", "another_crate=debug")
+        .output()
+        .expect("the program can start");
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(70) && log.contains("ERROR") && log.contains("raft/META"), "{log}");
 }

@@ -5,14 +5,38 @@ use crate::{
     session::{check_session, matches, session_of},
 };
 
+/// `.ci/run outside` sets `README_PROGRAM` to a build from outside the workspace.
 #[test]
-fn the_counter_of_the_readme_survives_the_loss_of_a_node() {
+fn the_program_of_the_readme_has_30_lines_with_snapshots_and_the_dashboard() {
+    assert!(read("docs/examples/counter.rs").text.lines().count() <= 30);
+    let program = std::env::var("README_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_counter").to_owned());
+    let more = "$ raftctl snapshot >taken && ls data/node1/snapshots | grep -c snap\n1\n\
+                $ curl -s localhost:7003/raft/ | grep -c '<html'\n1\n\
+                $ grep -o 'node 2 is ready' data/node2/log.txt\nnode 2 is ready\n";
+    check_session(&program, &(session_of(&read("README.md").text) + more));
+}
+
+#[test]
+fn the_composed_counter_survives_the_loss_of_a_node() {
     let run = |node| format!("$ cargo run {node}\nnode {node} is ready at http://127.0.0.1:700{node}\n");
     let three_nodes = [1, 2, 3].map(run).concat();
-    let readme = session_of(&read("README.md").text);
+    let guide = session_of(&read("docs/src/guides/compose.md").text);
     let kill = "$ pkill -9 -f 'counter 1'\n$ curl -X POST localhost:7002/add/0\n42\n";
     let again = run(1) + "$ curl -X POST localhost:7001/add/1\n43\n$ stop\n";
-    check_session(env!("CARGO_BIN_EXE_counter"), &(three_nodes + &readme + kill + &again));
+    check_session(env!("CARGO_BIN_EXE_composed-counter"), &(three_nodes + &guide + kill + &again));
+}
+
+#[test]
+fn the_composed_template_reserves_seats() {
+    let session = session_of(&read("example-app/template/README.md").text);
+    check_session(env!("CARGO_BIN_EXE_composed-seats"), &session);
+}
+
+#[test]
+fn the_bank_responds_alike_with_actix_web_and_with_axum() {
+    for program in [env!("CARGO_BIN_EXE_bank"), env!("CARGO_BIN_EXE_bank-axum")] {
+        check_session(program, &session_of(&read("docs/src/guides/frameworks.md").text));
+    }
 }
 
 #[test]
@@ -68,16 +92,15 @@ fn the_producer_of_chapter_6_adds_each_job_once_although_its_node_dies() {
 fn the_queue_of_chapter_7_runs_on_three_machines_and_refuses_strangers() {
     assert!(std::path::Path::new(env!("CARGO_BIN_EXE_docs-raftctl")).exists());
     check_session(
-        env!("CARGO_BIN_EXE_tutorial-7"),
+        env!("CARGO_BIN_EXE_tutorial-6"),
         &session_of(&read("docs/src/tutorial/three-machines.md").text),
     );
 }
 
-/// The chapter continues with the program of chapter 7.
 #[test]
 fn the_queue_of_chapter_8_gets_its_jobs_back_from_a_backup() {
     assert!(std::path::Path::new(env!("CARGO_BIN_EXE_docs-raftctl")).exists());
-    check_session(env!("CARGO_BIN_EXE_tutorial-7"), &session_of(&read("docs/src/tutorial/backup.md").text));
+    check_session(env!("CARGO_BIN_EXE_tutorial-6"), &session_of(&read("docs/src/tutorial/backup.md").text));
 }
 
 /// Compares a failed simulation with the block of a page that begins with the same seed.
@@ -89,13 +112,11 @@ fn assert_shown(page: &str, failure: &str) {
     assert_current(page, &format!("{before}```text\n{failure}\n```{after}"));
 }
 
-/// Runs the simulation of chapter 3 on the queue of chapter 2.
 #[test]
 #[allow(unnameable_test_items, reason = "this test calls the test of the page, which must fail")]
-fn the_simulation_of_chapter_3_finds_the_bug_of_chapter_2() {
-    #[allow(dead_code, reason = "the simulation needs only the state machine")]
+fn the_simulation_of_chapter_3_finds_the_added_bug() {
     mod jobqueue {
-        include!("../tutorial/2/src/main.rs");
+        include!("../tutorial/3/bug.rs");
 
         pub(super) mod simulation {
             include!("../tutorial/3/src/simulation.rs");
@@ -147,17 +168,29 @@ fn unexpected_output_is_reported() {
 
 #[test]
 fn every_crate_in_a_manifest_on_a_page_exists() {
-    let tutorial =
-        ["queue", "break-it", "clients", "three-machines"].map(|page| format!("docs/src/tutorial/{page}.md"));
-    let others = ["README.md", "docs/src/guides/sqlite.md", "docs/src/guides/shards.md"].map(str::to_owned);
-    for page in tutorial.iter().chain(&others).map(|page| read(page)) {
+    let workspace = read("Cargo.toml").text;
+    let pages = [
+        "tutorial/queue",
+        "tutorial/break-it",
+        "guides/frameworks",
+        "guides/compose",
+        "guides/sqlite",
+        "guides/shards",
+    ];
+    let pages = pages.map(|page| format!("docs/src/{page}.md"));
+    for page in pages.iter().map(String::as_str).chain(["README.md"]).map(read) {
         let manifests = fences_of(&page.text).into_iter().filter(|fence| fence.language == "toml");
         let text: String = manifests.map(|fence| fence.text).collect();
         let paths: Vec<&str> = text.split("../raft-actor/").skip(1).collect();
-        assert!(!paths.is_empty(), "{}", page.path);
+        let names: Vec<&str> =
+            text.lines().filter_map(|line| Some(line.split_once(" = { git = ")?.0)).collect();
+        assert!(!paths.is_empty() || !names.is_empty(), "{}", page.path);
         for path in paths {
             let package = path.split('"').next().unwrap_or_default();
             assert!(root().join(package).join("Cargo.toml").exists(), "{}: {package}", page.path);
+        }
+        for name in names {
+            assert!(workspace.contains(&format!("\n{name} = {{ path = ")), "{}: {name}", page.path);
         }
     }
 }

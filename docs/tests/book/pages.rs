@@ -321,12 +321,11 @@ mod tests {
 
     #[test]
     fn a_block_that_differs_from_its_source_is_replaced() {
-        let block = |code: &str| {
-            format!("a\n<!-- code: tutorial/2/src/main.rs#snapshots -->\n```rust\n{code}\n```\nb\n")
-        };
+        let block =
+            |code: &str| format!("a\n<!-- code: tutorial/2/src/main.rs#reads -->\n```rust\n{code}\n```\nb\n");
         let page = Page { path: "docs/src/start.md".into(), text: block("old\ncode") };
-        let part = part_of("docs/tutorial/2/src/main.rs", "snapshots");
-        assert!(part.starts_with("fn snapshot(&self)"), "{part}");
+        let part = part_of("docs/tutorial/2/src/main.rs", "reads");
+        assert!(part.starts_with("async fn jobs("), "{part}");
         assert_eq!(with_current_code(&page), block(&part));
     }
 

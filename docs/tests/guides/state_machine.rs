@@ -14,7 +14,7 @@ pub enum Command {
 }
 
 /// The balance of each account.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Bank {
     pub balances: BTreeMap<String, u64>,
 }

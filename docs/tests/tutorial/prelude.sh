@@ -7,17 +7,20 @@ cargo() {
     case "$1 $2" in
     new*) mkdir "$2" ;;
     "build --bins") ;;
-    "run --bin") "$PROGRAM-$3" ;;
+    "run --bin") "${BINS:-$PROGRAM}-$3" ;;
     run*)
-        rm -f "output $2"
-        [ "$2" = -- ] && local options=("${@:3}") || local options=("${@:2}")
-        "$PROGRAM" "${options[@]}" >"output $2" 2>&1 &
-        echo $! >"process $2"
+        # The process of `cargo run 2` or `cargo run -- --config node2.toml` is known as 2.
+        local name=$2 options=("${@:2}")
+        [ "$2" = -- ] && options=("${@:3}")
+        [[ $4 = node?.toml ]] && name=${4//[^0-9]/}
+        rm -f "output $name"
+        "$PROGRAM" "${options[@]}" >"output $name" 2>&1 &
+        echo $! >"process $name"
         for _ in {1..1200}; do
-            grep -qs ready "output $2" && break
+            grep -qs ready "output $name" && break
             sleep 0.05
         done
-        cat "output $2"
+        cat "output $name"
         ;;
     esac
 }
@@ -37,8 +40,15 @@ dev_cluster() {
     cat "output dev"
 }
 
-# `pkill -9 -f 'jobqueue 2'` kills node 2, and `pkill -9 jobqueue` kills the only node. This function kills only
-# nodes of this test, not other programs with the same name.
+# Writes the configuration files of chapter 2.
+configure_nodes() {
+    for n in 1 2 3; do
+        sed "s/id = 1/id = $n/; s/7001\"$/700$n\"/; s/node1/node$n/" "$DOCS/tutorial/2/node1.toml" >node$n.toml
+    done
+}
+
+# `pkill -9 -f 'jobqueue --config node2'` kills node 2. This function kills only nodes of this test, not other
+# programs with the same name.
 pkill() {
     tr -dc 0-9 <<<"${*:2}" >killed
     local process
@@ -49,7 +59,7 @@ pkill() {
 
 # Restarts the node that was killed last.
 restart() {
-    cargo run "$(<killed)" >/dev/null
+    cargo run -- --config "node$(<killed).toml" >/dev/null
 }
 
 # Interrupts all nodes, like Ctrl-C in each terminal, and waits up to 20 seconds until they have stopped.

@@ -1,14 +1,15 @@
 //! The replicated state. Every node applies the same commands in the same order.
 
-use std::{collections::BTreeMap, io::Read, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use raft_actor::{ClusterTime, Position, Queries, SnapshotView, StateMachine, StateMachineError};
+use raft_service::{ClusterTime, Position, Queries, StateMachine};
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+/// A snapshot is this struct, serialized.
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Seats(BTreeMap<String, Reservation>);
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Reservation {
     customer: String,
     /// `None` after the customer has confirmed the seat.
@@ -50,16 +51,6 @@ impl StateMachine for Seats {
 
     fn fire(&mut self, at: Position) {
         self.0.retain(|_, held| held.expires.is_none_or(|expires| expires > at.time));
-    }
-
-    fn snapshot(&self) -> Option<SnapshotView> {
-        let copy = self.clone();
-        Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &copy)?)))
-    }
-
-    fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        *self = serde_json::from_reader(reader)?;
-        Ok(())
     }
 }
 

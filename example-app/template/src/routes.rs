@@ -1,15 +1,11 @@
 //! The HTTP API. If the nodes have certificates or tokens, these routes require the role `client`.
 
-use actix_web::{HttpRequest, HttpResponse, web};
-use raft_actor::{Node, Queries, Sessions};
-use raft_net_http::api::{Failure, submit};
+use raft_service::{Error, Queries, Service, Session, actix_web::HttpResponse, web};
 
 use crate::machine::{Command, Seats};
 
-type Data = web::Data<Node<Sessions<Seats>>>;
-
-/// A `Failure` becomes a JSON error that says whether a write may have been applied.
-type Answer = Result<HttpResponse, Failure>;
+/// An `Error` becomes a JSON response that says whether a write may have been applied.
+type Response = Result<HttpResponse, Error>;
 
 pub(crate) fn add(app: &mut web::ServiceConfig) {
     app.route("/seats/{seat}/hold/{customer}/{seconds}", web::post().to(hold))
@@ -17,18 +13,18 @@ pub(crate) fn add(app: &mut web::ServiceConfig) {
         .route("/seats/{seat}", web::get().to(show));
 }
 
-async fn hold(node: Data, request: HttpRequest, path: web::Path<(String, String, u64)>) -> Answer {
+async fn hold(raft: Service<Seats>, session: Session, path: web::Path<(String, String, u64)>) -> Response {
     let (seat, customer, seconds) = path.into_inner();
-    submit(&node, &request, Command::Hold { seat, customer, seconds }).await.map(respond)
+    raft.write_in(session, Command::Hold { seat, customer, seconds }).await.map(respond)
 }
 
-async fn confirm(node: Data, request: HttpRequest, path: web::Path<(String, String)>) -> Answer {
+async fn confirm(raft: Service<Seats>, session: Session, path: web::Path<(String, String)>) -> Response {
     let (seat, customer) = path.into_inner();
-    submit(&node, &request, Command::Confirm { seat, customer }).await.map(respond)
+    raft.write_in(session, Command::Confirm { seat, customer }).await.map(respond)
 }
 
-async fn show(node: Data, seat: web::Path<String>) -> Answer {
-    Ok(match node.read(|seats| seats.answer(seat.into_inner())).await? {
+async fn show(raft: Service<Seats>, seat: web::Path<String>) -> Response {
+    Ok(match raft.read(|seats| seats.answer(seat.into_inner())).await? {
         Some(customer) => HttpResponse::Ok().content_type("text/plain").body(customer + "\n"),
         None => HttpResponse::NotFound().body("the seat is free\n"),
     })

@@ -1,9 +1,6 @@
-use std::{collections::VecDeque, error::Error, process::ExitCode};
+use std::{collections::VecDeque, process::ExitCode};
 
-use actix_web::web;
-use raft_actor::{ClusterId, Node, NodeId, Position, StateMachine};
-use raft_net_http::{Endpoint, HttpTransport, run};
-use raft_storage_file::{FileLog, Identity};
+use raft_service::{Error, Position, Service, StateMachine, tokio, web};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
@@ -14,7 +11,7 @@ enum Command {
 }
 
 /// The waiting jobs, oldest first. Each has a number.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Queue {
     jobs: VecDeque<String>,
     last_number: u64,
@@ -37,29 +34,19 @@ impl StateMachine for Queue {
     }
 }
 
-async fn add(node: web::Data<Node<Queue>>, text: String) -> Result<String, Box<dyn Error>> {
-    Ok(node.write(Command::Add(text)).await? + "\n")
+async fn add(raft: Service<Queue>, text: String) -> Result<String, Error> {
+    Ok(raft.write(Command::Add(text)).await? + "\n")
 }
 
-async fn take(node: web::Data<Node<Queue>>) -> Result<String, Box<dyn Error>> {
-    Ok(node.write(Command::Take).await? + "\n")
+async fn take(raft: Service<Queue>) -> Result<String, Error> {
+    Ok(raft.write(Command::Take).await? + "\n")
 }
 
-#[actix_web::main]
-async fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let (cluster_id, id) = (ClusterId(1), NodeId(1));
-    let node = Node::builder(id, Queue::default())
-        .members([(id, "127.0.0.1:7001")])
-        .storage(FileLog::open("data/1", Identity { cluster_id, node_id: id })?)
-        .transport(HttpTransport::new(cluster_id, id))
-        .start()
-        .await?;
-
-    let peers = Endpoint::new(cluster_id, id, node.inbox());
-    let data = web::Data::new(node.clone());
-    Ok(run(&node, &peers, "127.0.0.1:7001", move |app| {
-        app.app_data(data.clone());
+#[tokio::main]
+async fn main() -> ExitCode {
+    let raft = Service::start(Queue::default()).await;
+    raft.serve(|app| {
         app.route("/add", web::post().to(add)).route("/take", web::post().to(take));
     })
-    .await)
+    .await
 }

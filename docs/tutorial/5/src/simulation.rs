@@ -1,18 +1,19 @@
 use std::time::Duration;
 
 use raft_actor_testkit::{Chance, Operation, Simulation, Workload};
+use raft_service::SerdeMachine;
 
 use super::{Command, Queue};
 
 struct Clients;
 
 impl Workload for Clients {
-    type Machine = Queue;
+    type Machine = SerdeMachine<Queue>;
     type Query = ();
     type Answer = usize;
 
-    fn machine(&self) -> Queue {
-        Queue::default()
+    fn machine(&self) -> SerdeMachine<Queue> {
+        SerdeMachine::new(Queue::default())
     }
 
     fn next(&self, _client: u64, number: u64, chance: &mut Chance) -> Operation<Command, ()> {
@@ -26,7 +27,7 @@ impl Workload for Clients {
         }
     }
 
-    fn read(queue: &Queue, _query: &()) -> usize {
+    fn read(queue: &SerdeMachine<Queue>, _query: &()) -> usize {
         queue.jobs.len()
     }
 }

@@ -1,10 +1,9 @@
 use std::{
     collections::{BTreeMap, VecDeque},
-    io,
     time::Duration,
 };
 
-use raft_actor::{ClusterTime, Position, Queries, SnapshotView, StateMachine, StateMachineError};
+use raft_service::{ClusterTime, Position, Queries, StateMachine};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
@@ -17,7 +16,7 @@ pub enum Command {
 }
 
 /// The waiting jobs, oldest first. Each has a number.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Queue {
     jobs: VecDeque<String>,
     /// The jobs that workers have taken, and when each lease ends.
@@ -57,16 +56,6 @@ impl StateMachine for Queue {
         for (job, _) in self.taken.extract_if(.., |_, lease_end| *lease_end <= at.time) {
             self.jobs.push_front(job);
         }
-    }
-
-    fn snapshot(&self) -> Option<SnapshotView> {
-        let queue = self.clone();
-        Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &queue)?)))
-    }
-
-    fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        *self = serde_json::from_reader(reader)?;
-        Ok(())
     }
 }
 

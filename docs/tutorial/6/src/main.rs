@@ -1,26 +1,9 @@
-use std::{env, error::Error, process::ExitCode};
+use std::process::ExitCode;
 
 use jobqueue::Queue;
-use raft_actor::{ClusterId, Node, NodeId, Sessions};
-use raft_net_http::{Api, Endpoint, HttpTransport, run};
-use raft_storage_file::{FileLog, FileSnapshots, Identity};
+use raft_service::{Service, tokio};
 
-#[actix_web::main]
-async fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let id = NodeId(env::args().nth(1).ok_or("name a node: 1, 2 or 3")?.parse()?);
-    let identity = Identity { cluster_id: ClusterId(1), node_id: id };
-    let node = Node::builder(id, Sessions::new(Queue::default()))
-        .members([1, 2, 3].map(|n| (NodeId(n), format!("127.0.0.1:700{n}"))))
-        .storage(FileLog::open(format!("data/{id}/log"), identity)?)
-        .snapshots(FileSnapshots::open(format!("data/{id}/snapshots"), identity)?)
-        .transport(HttpTransport::new(identity.cluster_id, id))
-        .start()
-        .await?;
-
-    let peers = Endpoint::new(identity.cluster_id, id, node.inbox());
-    let api = Api::new(&node, &peers);
-    Ok(run(&node, &peers, format!("127.0.0.1:700{id}"), move |app| {
-        app.configure(api.routes());
-    })
-    .await)
+#[tokio::main]
+async fn main() -> ExitCode {
+    Service::start(Queue::default()).await.with_queries().serve(|_| {}).await
 }

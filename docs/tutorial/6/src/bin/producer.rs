@@ -1,10 +1,9 @@
 use std::error::Error;
 
 use jobqueue::{Command, Queue};
-use raft_actor::{Client, ClientConfig};
-use raft_actor_client::connect;
+use raft_service::{Client, ClientConfig, connect, tokio};
 
-#[actix_web::main]
+#[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let nodes = [1, 2, 3].map(|n| format!("127.0.0.1:700{n}"));
     let queue: Client<Queue> = connect(nodes, ClientConfig::default()).await?;
