@@ -154,7 +154,7 @@ pub async fn submit<S: BatchStateMachine>(
     command: S::Command,
 ) -> Result<S::Output, Failure> {
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    output_of(request, node.write(session.command(checked::<S>(command)?)).await?)
+    output_of(request, write_in(node, session, command).await?)
 }
 
 /// Does the same as [`submit`] without a request of actix-web, for example for another web framework.
@@ -167,10 +167,18 @@ pub async fn submit_in<S: BatchStateMachine>(
     session: SessionHeaders,
     command: S::Command,
 ) -> Result<S::Output, Failure> {
-    match node.write(session.command(checked::<S>(command)?)).await? {
+    match write_in(node, session, command).await? {
         SessionOutput::Output(output) => Ok(output),
         other => Err(unexpected(other)),
     }
+}
+
+async fn write_in<S: BatchStateMachine>(
+    node: &Node<Sessions<S>>,
+    session: SessionHeaders,
+    command: S::Command,
+) -> Result<SessionOutput<S::Output>, Failure> {
+    Ok(node.write(session.command(checked::<S>(command)?)).await?)
 }
 
 /// Rejects a command that cannot be encoded and decoded. A follower would reject it without the reason.
