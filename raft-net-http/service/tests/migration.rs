@@ -29,10 +29,11 @@ impl<const HAS_SNAPSHOT: bool> StateMachine for Seats<HAS_SNAPSHOT> {
     type Output = Result<(), String>;
 
     fn apply(&mut self, _: Position, Command::Hold { seat, customer }: Command) -> Result<(), String> {
-        match self.0.get(&seat) {
-            Some(holder) => Err(format!("{holder} has the seat")),
-            None => Ok(drop(self.0.insert(seat, customer))),
+        if let Some(holder) = self.0.get(&seat) {
+            return Err(format!("{holder} has the seat"));
         }
+        self.0.insert(seat, customer);
+        Ok(())
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {
