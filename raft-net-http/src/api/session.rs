@@ -59,7 +59,7 @@ impl LimitsMax {
 }
 
 /// The session of a write, if its headers name one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct SessionHeaders(Option<Numbers>);
 
 #[derive(Clone, Copy, Debug)]
