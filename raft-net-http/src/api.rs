@@ -17,7 +17,7 @@ use actix_web::{
     web::{self, Bytes},
 };
 use raft_actor::{
-    Consistency, Groups, ReadError, WriteError,
+    Consistency, Encoding, Groups, ReadError, WriteError,
     client::Connection,
     error::SessionError,
     node::Node,
@@ -209,9 +209,12 @@ async fn write_in<S: BatchStateMachine>(
     Ok(session.explain(node, output).await?)
 }
 
-/// Rejects a command that cannot be encoded and decoded. A follower would reject it without the reason.
+/// Rejects a command that cannot be encoded and decoded. With postcard, a follower would reject it without
+/// the reason.
 fn checked<S: BatchStateMachine>(command: S::Command) -> Result<S::Command, ApiError> {
-    check_command::<S>(&command).map_err(|reason| invalid(reason.to_string()))?;
+    if S::ENCODING == Encoding::Postcard {
+        check_command::<S>(&command).map_err(|reason| invalid(reason.to_string()))?;
+    }
     Ok(command)
 }
 

@@ -1,0 +1,42 @@
+//! Measures what `Service` costs.
+//!
+//! * `writes`: durable writes per second over HTTP, compared with an application that composes the crates
+//! * `pauses`: the longest write and the peak memory during a snapshot and a digest of a large state
+//!
+//! `cargo run --release -p docs --example service_cost -- writes`
+
+mod pauses;
+mod servers;
+mod writes;
+
+use std::{env, error::Error, path::Path, process::ExitCode};
+
+use raft_service::cannot_start;
+
+/// The reason why a benchmark failed.
+type Failure = Box<dyn Error>;
+
+/// Makes this program run a node. Its arguments are then the settings.
+const SERVER_VARIABLE: &str = "SERVICE_COST_SERVER";
+
+/// The data must be on a real disk, which the directory for temporary files may not be.
+const DIRECTORY: &str = "target";
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let result: Result<(), Failure> =
+        match (env::var(SERVER_VARIABLE).as_deref(), env::args().nth(1).as_deref()) {
+            (Ok("service"), _) => return servers::service().await,
+            (Ok(_), _) => return servers::composed().await.unwrap_or_else(cannot_start),
+            (_, Some("writes")) => writes::run(Path::new(DIRECTORY)),
+            (_, Some("pauses")) => pauses::run(Path::new(DIRECTORY)).await,
+            _ => Err("name a benchmark: `writes` or `pauses`".into()),
+        };
+    result.map_or_else(
+        |error| {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
