@@ -283,7 +283,7 @@ pub struct ShardMessage {
     pub body: Bytes,
 }
 
-/// Checks commands before they enter the log. Only a leader whose state machine uses MessagePack sends this.
+/// Checks commands before they enter the log. Only a node whose state machine uses MessagePack asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum CommandCheck {
@@ -292,8 +292,8 @@ pub enum CommandCheck {
     Response {
         /// The id from the request.
         id: u64,
-        /// Identifies the sender's executable, if the sender can read it.
-        build: Option<u64>,
+        /// Identifies the sender's executable.
+        build: u64,
         /// The position of each command that the sender cannot decode, with the cause.
         objections: Vec<(u32, String)>,
     },

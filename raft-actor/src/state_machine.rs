@@ -21,7 +21,7 @@ mod serde_machine;
 
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 pub use digest::Digest;
-pub(crate) use digest::executable_id;
+pub(crate) use digest::{build_of, executable_id};
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{cannot_decode, check_decodable, encode, encode_or_explain};
 pub(crate) use guard::{guarded, panic_message};
@@ -229,6 +229,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Encodes a command for the log and for other nodes. Default: uses [`StateMachine::ENCODING`].
+    ///
+    /// With your own encoding of commands, outputs use postcard.
     ///
     /// Implement this method if your commands are already bytes, or have a format of their own. The node
     /// keeps the returned bytes in its log cache. If they are a slice of a larger buffer, the whole buffer

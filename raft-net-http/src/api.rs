@@ -17,10 +17,11 @@ use actix_web::{
     web::{self, Bytes},
 };
 use raft_actor::{
-    Consistency, Groups, ReadError, WriteError,
+    Consistency, Encoding, Groups, ReadError, WriteError,
+    client::Connection,
     error::SessionError,
     node::Node,
-    sessions::{SessionCommand, SessionOutput, Sessions},
+    sessions::{SessionLimits, SessionOutput, Sessions},
     state_machine::{BatchStateMachine, Queries, check_command},
     types::{ClusterId, GroupId, NodeId},
 };
@@ -28,24 +29,29 @@ use raft_actor_protocol::{
     ApiError,
     error::{Done, ErrorKind},
     requests::{
-        CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, OpenSession, OpenedSession,
-        QUERY_PATH, SESSION_PATH, WRITE_PATH,
+        CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, OpenedSession, QUERY_PATH,
+        SESSION_PATH, WRITE_PATH,
     },
 };
 use serde::Serialize;
 
-use self::{format::Format, session::header};
+use self::{
+    format::Format,
+    session::{LimitsMax, header},
+};
 pub use self::{session::SessionHeaders, shards::ShardApi};
 pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard, nodes::Nodes};
 
 /// The routes for clients; see the [module](self).
-pub struct Api<S: Queries> {
+pub struct Api<S: BatchStateMachine> {
     shared: web::Data<Shared<S>>,
     guard: RequestGuard,
+    limits_max: LimitsMax,
+    query_route: fn(Resource) -> Resource,
 }
 
-struct Shared<S: Queries> {
+struct Shared<S: BatchStateMachine> {
     nodes: Nodes<Node<Sessions<S>>>,
     node_id: NodeId,
     cluster_id: ClusterId,
@@ -80,8 +86,29 @@ impl<S: Queries> Api<S> {
     }
 
     fn for_nodes(nodes: Nodes<Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
+        Api::with_query_route(nodes, endpoint, |route| route.post(query::<S>))
+    }
+}
+
+impl<S: BatchStateMachine> Api<S> {
+    /// Does the same as [`Api::new`] for a state machine without [`Queries`]. Clients can open sessions and
+    /// write. A query gets an error.
+    pub fn without_queries(node: &Node<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
+        Api::with_query_route(Nodes::Single(node.clone()), endpoint, |route| route.post(refuse_query))
+    }
+
+    fn with_query_route(
+        nodes: Nodes<Node<Sessions<S>>>,
+        endpoint: &Endpoint,
+        query_route: fn(Resource) -> Resource,
+    ) -> Api<S> {
         let shared = Shared { nodes, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
-        Api { shared: web::Data::new(shared), guard: RequestGuard::local() }
+        Api {
+            shared: web::Data::new(shared),
+            guard: RequestGuard::local(),
+            limits_max: LimitsMax::default(),
+            query_route,
+        }
     }
 
     /// Replaces the guard. The default is [`RequestGuard::local`].
@@ -93,30 +120,46 @@ impl<S: Queries> Api<S> {
         self
     }
 
+    /// Sets the highest limits that a client can choose for its session. The routes lower higher ones.
+    ///
+    /// Default: 100,000 sessions, each with 65,536 outputs and 64 MiB, and any `idle_max`. A client can't
+    /// choose a `sessions_max` below its default, because that would evict the sessions of others.
+    pub fn with_session_limits_max(mut self, limits: SessionLimits) -> Api<S> {
+        self.limits_max = LimitsMax(limits);
+        self
+    }
+
     /// Returns the routes for an actix-web application: `App::new().configure(api.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
-        let Api { shared, guard } = self.clone();
+        let Api { shared, guard, limits_max, query_route } = self.clone();
         move |config| {
             let id = shared.node_id.to_string();
             let mut add = |path: &str, resource: fn(Resource) -> Resource| {
-                let resource = resource(web::resource(path).app_data(shared.clone()));
+                let resource = resource(
+                    web::resource(path).app_data(shared.clone()).app_data(web::ThinData(limits_max)),
+                );
                 let headers = DefaultHeaders::new().add((FROM_HEADER, id.as_str()));
                 config.service(resource.wrap(headers).wrap(guard.clone()));
             };
             add(WRITE_PATH, |route| route.post(write::<S>));
-            add(QUERY_PATH, |route| route.post(query::<S>));
+            add(QUERY_PATH, query_route);
             add(SESSION_PATH, |route| route.post(open_session::<S>));
         }
     }
 }
 
-impl<S: Queries> Clone for Api<S> {
+impl<S: BatchStateMachine> Clone for Api<S> {
     fn clone(&self) -> Api<S> {
-        Api { shared: self.shared.clone(), guard: self.guard.clone() }
+        Api {
+            shared: self.shared.clone(),
+            guard: self.guard.clone(),
+            limits_max: self.limits_max,
+            query_route: self.query_route,
+        }
     }
 }
 
-impl<S: Queries> Shared<S> {
+impl<S: BatchStateMachine> Shared<S> {
     /// Returns the format of a request, and the node of its group. Fails if the request is meant for another
     /// cluster.
     fn check(&self, request: &HttpRequest) -> Result<(Format, Selected<'_, S>), Failure> {
@@ -138,12 +181,40 @@ pub async fn submit<S: BatchStateMachine>(
     command: S::Command,
 ) -> Result<S::Output, Failure> {
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    output_of(request, node.write(session.command(checked::<S>(command)?)).await?)
+    output_of(request, write_in(node, session, command).await?)
 }
 
-/// Rejects a command that cannot be encoded and decoded. A follower would reject it without the reason.
+/// Does the same as [`submit`] without a request of actix-web, for example for another web framework.
+///
+/// # Errors
+///
+/// The same as [`submit`].
+pub async fn submit_in<S: BatchStateMachine>(
+    node: &Node<Sessions<S>>,
+    session: SessionHeaders,
+    command: S::Command,
+) -> Result<S::Output, Failure> {
+    match write_in(node, session, command).await? {
+        SessionOutput::Output(output) => Ok(output),
+        other => Err(unexpected(other)),
+    }
+}
+
+async fn write_in<S: BatchStateMachine>(
+    node: &Node<Sessions<S>>,
+    session: SessionHeaders,
+    command: S::Command,
+) -> Result<SessionOutput<S::Output>, Failure> {
+    let output = session.write(node, checked::<S>(command)?).await?;
+    Ok(session.explain(node, output).await?)
+}
+
+/// Rejects a command that cannot be encoded and decoded. With postcard, a follower would reject it without
+/// the reason.
 fn checked<S: BatchStateMachine>(command: S::Command) -> Result<S::Command, ApiError> {
-    check_command::<S>(&command).map_err(|reason| invalid(reason.to_string()))?;
+    if S::ENCODING == Encoding::Postcard {
+        check_command::<S>(&command).map_err(|reason| invalid(reason.to_string()))?;
+    }
     Ok(command)
 }
 
@@ -151,7 +222,11 @@ fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::Invalid, message)
 }
 
-async fn write<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
+async fn write<S: BatchStateMachine>(
+    shared: web::Data<Shared<S>>,
+    request: HttpRequest,
+    body: Body,
+) -> Answer {
     let (format, node) = shared.check(&request)?;
     write_answer(format, &submit(&node, &request, format.decode_for::<S, _>(body)?).await?)
 }
@@ -162,9 +237,21 @@ async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, b
     query_answer(format, node.read_with(consistency, |sessions| sessions.answer(query)).await)
 }
 
-async fn open_session<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
+async fn refuse_query(_: Body) -> Answer {
+    Err(invalid("this application serves no queries; implement `Queries`, and call `Service::with_queries`")
+        .into())
+}
+
+async fn open_session<S: BatchStateMachine>(
+    shared: web::Data<Shared<S>>,
+    limits_max: web::ThinData<LimitsMax>,
+    request: HttpRequest,
+    body: Body,
+) -> Answer {
     let (format, node) = shared.check(&request)?;
-    session_answer(format, shared.cluster_id, node.write(open_command(format.decode(body)?)).await)
+    let open = limits_max.open_command(format.decode(body)?).map_err(invalid)?;
+    // Unlike `Node::write`, the connection keeps new sessions from evicting each other.
+    session_answer(format, shared.cluster_id, Connection::<S>::write(&*node, open).await)
 }
 
 /// Returns the format of a request. Fails if the request is meant for another cluster.
@@ -183,14 +270,6 @@ fn check(request: &HttpRequest, ours: ClusterId, node: NodeId) -> Result<Format,
 
 fn consistency(request: &HttpRequest) -> Result<Consistency, Failure> {
     Ok(header(request.headers(), CONSISTENCY_HEADER).map_err(invalid)?.unwrap_or(Consistency::Linearizable))
-}
-
-fn open_command<C>(OpenSession { name, client, limits }: OpenSession) -> SessionCommand<C> {
-    let limits = limits.unwrap_or_default();
-    match name {
-        Some(name) => SessionCommand::OpenNamed { name, client, limits },
-        None => SessionCommand::Open(limits),
-    }
 }
 
 fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Failure> {

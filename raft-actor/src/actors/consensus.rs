@@ -193,11 +193,6 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
     }
 
-    pub(crate) fn with_build(mut self, build: Option<u64>) -> Consensus<S> {
-        self.screening.build = build;
-        self
-    }
-
     pub(crate) fn with_observers(mut self, observers: Vec<Arc<dyn Observer>>) -> Consensus<S> {
         self.observers = observers;
         self
@@ -542,6 +537,9 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
         self.retry();
         self.announce_to_silent_peers(now);
+        if S::ENCODING != Encoding::Postcard {
+            self.screening.request_builds(&self.raft, &mut self.peers, now);
+        }
     }
 
     /// If there is a leader, retries the writes and reads that were waiting for one.
