@@ -39,4 +39,6 @@ fn a_node_that_was_down_catches_up_with_a_snapshot() {
     assert_eq!((&audit.lost, &audit.twice), (&vec![], &vec![]));
     assert_eq!(cluster.get(down, "before").as_deref(), Some("value"));
     assert!(cluster.are_identical().1, "all nodes have the same data");
+    let compared = raft_actor_client::Operator::new([cluster.address(down)], TIMEOUT).compare().unwrap();
+    assert_eq!((compared.digests.len(), compared.divergence(None), compared.gaps()), (3, None, vec![]));
 }
