@@ -289,7 +289,7 @@ impl<S: BatchStateMachine> Applier<S> {
         };
         let snapshot = match self.on_worker(context, skip).await?? {
             Ok((snapshot, view)) => Some(storage.write(snapshot, view).await.inspect_err(|error| {
-                tracing::error!(%error, "a restore or a recovery needs space for a snapshot");
+                tracing::error!(%error, "a restore or a recovery needs a snapshot, and space for it");
             })?),
             Err(error @ SnapshotError::Failed { .. }) => return Err(error.into()),
             Err(_) => {
@@ -558,7 +558,7 @@ impl<S: BatchStateMachine> Machine<S> {
     fn return_to(&mut self, previous: Result<Option<SnapshotView>, String>) -> Result<(), StateMachineError> {
         let view = previous?.ok_or("the state machine does not support snapshots")?;
         let mut bytes = Vec::new();
-        view(&mut bytes)?;
+        with_read_back::<S>(view)(&mut bytes)?;
         self.state_machine.restore(&Records::new(), &mut bytes.as_slice())
     }
 }
@@ -651,7 +651,8 @@ impl<S: BatchStateMachine> Turn<'_, S> {
             Some(_) => format!(
                 "the applier {event} at the command with index {index} ({cause}); if the command is the \
                  cause, every node stops there: start a build that fixes `apply`, or stop all nodes and run \
-                 `raft-storage skip-command DIR --index {index}` on each, which discards the command"
+                 `raft-storage skip-command DIR --index {index}` on each, which discards the command, and \
+                 does not help if `fire` is the cause"
             ),
             None => format!(
                 "the applier {event} outside of a command, at index {index} ({cause}); if every node stops \
@@ -675,8 +676,8 @@ fn decode<S: BatchStateMachine>(at: Position, command: &Bytes) -> Result<S::Comm
         let id = at.id;
         let sentence = format!(
             "cannot decode the command at {id} ({error}); start the build of the application that wrote \
-             it; if no build can decode it, stop all nodes and replace it with a no-op on \
-             each of them (on files: `raft-storage skip-command DIR --index {}`)",
+             it; if no build can decode it, stop all nodes and replace it with a no-op on each of them (on \
+             files: `raft-storage skip-command DIR --index {}`)",
             id.index
         );
         sentence.into()

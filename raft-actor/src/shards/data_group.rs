@@ -390,7 +390,8 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
         for (id, (_, stage)) in read_stages(reader)? {
             let bytes: Vec<u8> = read_section(reader)?;
-            if stage == Stage::Serving {
+            // A frozen shard is the only copy until the next group has opened it.
+            if matches!(stage, Stage::Serving | Stage::Frozen { .. }) {
                 Shard::<S>::check_snapshot(&bytes).map_err(|error| format!("shard {id}: {error}"))?;
             }
         }

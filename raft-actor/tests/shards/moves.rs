@@ -153,6 +153,10 @@ fn a_bug_in_restore_blocks_only_the_moving_shard() {
         assert_eq!((increment(1).await, increment(2).await), (Ok(1), Ok(1)));
         let error = cluster.node(1).change(move_to(1)).await.unwrap_err().to_string();
         assert_eq!(error, "shard 0 is moving to group 2; wait until it has arrived");
+        // The log of the source is the only readable copy of the frozen shard.
+        let (_, source) = cluster.leader(GroupId(1)).await.unwrap();
+        let error = source.snapshot().await.unwrap_err().to_string();
+        assert!(error.contains("shard 0: a bug in restore"), "{error}");
 
         RESTORE_FAILS.set(false);
         assert_eq!(increment(0).await, Ok(2));

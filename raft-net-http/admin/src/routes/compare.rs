@@ -5,12 +5,13 @@ use std::time::Duration;
 use actix_web::web;
 use futures_util::future::join_all;
 use raft_actor::types::{ClusterTime, GroupId};
-use raft_actor_protocol::{ApiError, Compared, NodeStatus};
+use raft_actor_protocol::{ApiError, Compared, NodeStatus, error::ErrorKind};
+use tokio::time::timeout;
 
 use crate::{answer::Answer, rpc::Question, target::Target};
 
-/// How long a node may take. A large database takes minutes.
-const DIGEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a node may take. A large database takes minutes, and `raftctl` waits for ten.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(540);
 
 /// The request must reach all nodes before they apply an entry with the chosen time.
 const LEAD_TIME: Duration = Duration::from_millis(500);
@@ -21,7 +22,7 @@ const ATTEMPTS_MAX: usize = 3;
 pub(crate) async fn compare(target: Target) -> Answer<Compared> {
     let mut compared: Compared = ask_all(&target).await?;
     for _ in 1..ATTEMPTS_MAX {
-        if !compared.is_aligned() {
+        if !compared.is_aligned() && compared.failed.is_empty() {
             compared = ask_all(&target).await?;
         }
     }
@@ -36,7 +37,9 @@ async fn ask_all(target: &Target) -> Result<Compared, ApiError> {
     };
     let time: ClusterTime = target.shared.survey(Some(group)).await.last_log_time().after(LEAD_TIME);
     let digest = async |node| match node == target.shared.process.id() {
-        true => target.local()?.digest(time).await,
+        true => timeout(DIGEST_TIMEOUT, target.local()?.digest(time)).await.unwrap_or_else(|_| {
+            Err(ApiError::new(ErrorKind::Unavailable, format!("it took longer than {DIGEST_TIMEOUT:?}")))
+        }),
         false => target.ask(node, &members, Question::Digest(time), DIGEST_TIMEOUT).await,
     };
     // A witness has no state.
