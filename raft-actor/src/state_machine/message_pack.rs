@@ -105,7 +105,7 @@ pub(super) fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> R
     if defaults.len() > TRIALS_MAX {
         return Err(Error::new("the request lists too many fields with default values"));
     }
-    read.complete(Ignorable::Named(&defaults))
+    read.complete(&|name, value| value.next_is_empty() && defaults.contains(&name))
 }
 
 /// Encodes a snapshot, which follows [`STATE_MARK`].
@@ -119,7 +119,7 @@ pub(super) fn decode_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Res
     if !read.rest.is_empty() {
         return Err(Error::new(format_args!("{} unexpected bytes follow the state", read.rest.len())));
     }
-    read.complete(Ignorable::WithoutData)
+    read.complete(&|_, value| value.next_has_no_data())
 }
 
 /// Fails unless a snapshot of this build restores the state that it was taken from.

@@ -220,3 +220,32 @@ fn a_build_can_give_a_variant_its_first_field_and_can_begin_to_skip_a_field() {
     assert_eq!(as_request::<Command>(&"Clear".to_owned()), Ok(()));
     assert_eq!(as_snapshot::<State>(&json!({ "locked": false, "value": 1 })), Ok(()));
 }
+
+#[test]
+fn a_skipped_field_does_not_excuse_an_unknown_one_with_the_same_name() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Order {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        owner: Option<String>,
+        item: Old,
+    }
+    let order = json!({ "item": { "key": "k", "counts": {}, "owner": "ada" } });
+    assert_eq!(as_request::<Order>(&order), lacks("owner"));
+    assert_eq!(as_snapshot::<Order>(&order), lacks("owner"));
+}
+
+#[test]
+fn empty_bytes_do_not_use_a_new_field() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct WithBytes {
+        key: String,
+        counts: HashMap<String, u8>,
+        #[serde(default)]
+        payload: bytes::Bytes,
+        optional: Option<bytes::Bytes>,
+    }
+    assert_eq!(everywhere!(as_request::<Old>(WithBytes::default())), Ok(()));
+    assert_eq!(everywhere!(as_snapshot::<Old>(WithBytes::default())), Ok(()));
+    let used = WithBytes { optional: Some(bytes::Bytes::new()), ..WithBytes::default() };
+    assert_eq!(everywhere!(as_snapshot::<Old>(used)), lacks("optional"));
+}

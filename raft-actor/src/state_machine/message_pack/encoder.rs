@@ -1,6 +1,9 @@
 //! Writes serde values as MessagePack. Structs and enums have the same shape as in JSON.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use rmp::{Marker, encode as write};
 use serde::{Serialize, Serializer, ser};
@@ -16,8 +19,8 @@ pub(super) struct Encoder {
     pub(super) somes: u64,
     /// The fields with an empty value, and where their names are in `bytes`. `None` if nobody needs them.
     pub(super) empty_fields: Option<BTreeMap<String, Vec<Range<usize>>>>,
-    /// How often `skip_serializing_if` has left out each field.
-    pub(super) skipped: BTreeMap<&'static str, u64>,
+    /// The fields that `skip_serializing_if` has left out.
+    pub(super) skipped: BTreeSet<&'static str>,
     depth: usize,
     depth_max: usize,
 }
@@ -28,7 +31,7 @@ impl Encoder {
             bytes: Vec::with_capacity(256),
             somes: 0,
             empty_fields: None,
-            skipped: BTreeMap::new(),
+            skipped: BTreeSet::new(),
             depth: 0,
             depth_max,
         }
@@ -198,6 +201,11 @@ impl<'a> Serializer for &'a mut Encoder {
                 self.bytes.extend_from_slice(longer);
                 Ok(())
             }
+            [marker, 0] if marker == Marker::Bin8.to_u8() => {
+                self.bytes.truncate(start);
+                self.bytes.extend([Marker::Bin16.to_u8(), 0, 0]);
+                Ok(())
+            }
             [marker, _, count] if marker == Marker::FixExt1.to_u8() => self.some_null(start, count),
             _ => Ok(()),
         }
@@ -332,7 +340,7 @@ macro_rules! items {
             }
 
             $(fn skip_field(&mut self, $key: &'static str) -> Result<(), Error> {
-                *self.encoder.skipped.entry($key).or_default() += 1;
+                self.encoder.skipped.insert($key);
                 Ok(())
             })?
 

@@ -12,30 +12,15 @@ use super::{
     tokens::{Token, Tokens},
 };
 
-/// The fields that a build may ignore.
-#[derive(Clone, Copy)]
-pub(super) enum Ignorable<'a> {
-    /// Those with these names, if their value is empty. The writer has checked that this is their default.
-    Named(&'a [&'a str]),
-    /// Those whose value is a null, or an empty string or collection.
-    WithoutData,
-}
-
-impl Ignorable<'_> {
-    fn contains(self, name: &str, value: Tokens<'_>) -> bool {
-        match self {
-            Ignorable::Named(names) => value.next_is_empty() && names.contains(&name),
-            Ignorable::WithoutData => value.next_has_no_data(),
-        }
-    }
-}
+/// Decides from the name and the value of a field whether a build may ignore it.
+pub(super) type Ignorable<'a> = &'a dyn Fn(&str, Tokens<'_>) -> bool;
 
 /// Returns whether both contain the same names and values, each equally often.
 pub(super) fn are_equal(first: &[u8], second: &[u8]) -> bool {
     let sum = |bytes: &[u8]| {
         let mut sum: u64 = 0;
         let add = |item: Item<'_>| sum = sum.wrapping_add(item.id());
-        visit_all(bytes, Ignorable::Named(&[]), add).ok().map(|()| sum)
+        visit_all(bytes, &|_, _| false, add).ok().map(|()| sum)
     };
     first == second || sum(first).is_some_and(|first| Some(first) == sum(second))
 }
@@ -51,16 +36,17 @@ pub(super) fn first_lost<'a>(
     if are_equal(input, &again.bytes) {
         return Ok(None);
     }
+    // The writer may not have had the `skip_serializing_if` of this build.
+    let ignorable: Ignorable<'_> =
+        &|name, value| ignorable(name, value) || (value.next_is_empty() && again.skipped.contains(name));
     // How much more often each item occurs in `input`.
     let mut missing: HashMap<u64, u64> = HashMap::new();
     visit_all(input, ignorable, |item| *missing.entry(item.id()).or_default() += 1)?;
-    let mut found = |item: Item<'_>, count: u64| match missing.entry(item.id()) {
-        Entry::Occupied(mut entry) if *entry.get() > count => *entry.get_mut() -= count,
+    visit_all(&again.bytes, ignorable, |item| match missing.entry(item.id()) {
+        Entry::Occupied(mut entry) if *entry.get() > 1 => *entry.get_mut() -= 1,
         Entry::Occupied(entry) => _ = entry.remove(),
         Entry::Vacant(_) => {}
-    };
-    visit_all(&again.bytes, ignorable, |item| found(item, 1))?;
-    again.skipped.iter().for_each(|(name, count)| found(Item::Name(name), *count));
+    })?;
 
     let mut lost: Option<&'a str> = None;
     walk(&mut Tokens(input), None, 0, ignorable, &mut |field, item| {
@@ -120,7 +106,7 @@ fn walk<'a, C: Copy>(
         let mut inner: C = context;
         if is_map && let Token::Str(name) = tokens.peek()? {
             tokens.next()?;
-            if ignorable.contains(name, *tokens) {
+            if ignorable(name, *tokens) {
                 ignored += 1;
                 tokens.next()?;
                 continue;

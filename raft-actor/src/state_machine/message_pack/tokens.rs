@@ -38,6 +38,7 @@ impl<'a> Tokens<'a> {
     pub(super) fn next_has_no_data(self) -> bool {
         let marker: Option<Marker> = self.0.first().copied().map(Marker::from_u8);
         matches!(marker, Some(Marker::Null | Marker::FixStr(0) | Marker::FixArray(0) | Marker::FixMap(0)))
+            || self.0.starts_with(&[Marker::Bin8.to_u8(), 0])
     }
 
     /// Returns whether the `Default` of a standard type comes next.
