@@ -11,8 +11,8 @@ use std::{
 };
 
 use raft_actor::{
-    BatchStateMachine, ClusterId, Config, Consistency, LogIndex, Node, NodeId, Position, Sessions,
-    SnapshotView, StateMachine, StateMachineError,
+    BatchStateMachine, ClusterId, Config, Consistency, Encoding, LogIndex, Node, NodeId, Position,
+    SerdeMachine, Sessions, SnapshotView, StateMachine, StateMachineError,
     error::SnapshotError,
     runtime::{SharedRuntime, sleep},
     sessions::SessionCommand,
@@ -229,10 +229,14 @@ struct Bank<const RESTORE: u8> {
 const TODO: u8 = 0;
 const REPLACES: u8 = 1;
 const CLEARS_FIRST: u8 = 2;
+/// A program for a release that calls `restore` only with a stored snapshot.
+const FORBIDDEN: u8 = 3;
 
 impl<const RESTORE: u8> StateMachine for Bank<RESTORE> {
     type Command = ();
     type Output = (u64, u64);
+
+    const ENCODING: Encoding = if RESTORE == FORBIDDEN { Encoding::Postcard } else { Encoding::MessagePack };
 
     fn apply(&mut self, _: Position, (): ()) -> (u64, u64) {
         (self.balance, self.limit)
@@ -245,7 +249,7 @@ impl<const RESTORE: u8> StateMachine for Bank<RESTORE> {
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         match RESTORE {
-            TODO => panic!("not yet implemented"),
+            TODO | FORBIDDEN => panic!("not yet implemented"),
             REPLACES => *self = Bank { balance: serde_json::from_reader(reader)?, limit: 0 },
             _ => {
                 self.balance = 0;
@@ -256,6 +260,7 @@ impl<const RESTORE: u8> StateMachine for Bank<RESTORE> {
     }
 }
 
+#[derive(Serialize, Deserialize)]
 struct WithoutRestore;
 
 impl StateMachine for WithoutRestore {
@@ -267,6 +272,35 @@ impl StateMachine for WithoutRestore {
     fn snapshot(&self) -> Option<SnapshotView> {
         Some(Box::new(|writer| writer.write_all(b"state")))
     }
+}
+
+/// The same mistake with postcard.
+struct CheckedWithoutRestore;
+
+impl StateMachine for CheckedWithoutRestore {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
+
+    fn snapshot(&self) -> Option<SnapshotView> {
+        StateMachine::snapshot(&WithoutRestore)
+    }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut CheckedWithoutRestore, reader)
+    }
+}
+
+#[test]
+fn the_read_back_finds_a_missing_restore() {
+    simulate_on_one_machine(1, async |runtime| {
+        let cluster = Cluster::start(runtime, 1, config(), || CheckedWithoutRestore).await.unwrap();
+        let node = cluster.node(cluster.leader().await);
+        node.write(()).await.unwrap();
+        let error = node.snapshot().await.unwrap_err().to_string();
+        assert!(error.contains("implement `StateMachine::restore`"), "{error}");
+    });
 }
 
 #[test]
@@ -284,7 +318,7 @@ fn a_snapshot_without_restore_never_replaces_the_log() {
             restart(&mut cluster, &runtime).await;
         });
     }
-    check(|| WithoutRestore);
+    check(|| SerdeMachine::new(WithoutRestore));
     check(|| Bank::<TODO> { balance: 100, limit: 7 });
 }
 
@@ -301,6 +335,7 @@ fn the_test_of_restore_keeps_the_initial_state() {
     }
     check::<REPLACES>();
     check::<CLEARS_FIRST>();
+    check::<FORBIDDEN>();
 }
 
 struct WithoutSnapshots;

@@ -10,7 +10,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use super::{BatchStateMachine, Records, StateMachineError, guarded};
+use super::{BatchStateMachine, Encoding, Records, StateMachineError, guarded};
 
 /// The error of the default `restore`, with the name of the trait.
 #[derive(Debug, thiserror::Error)]
@@ -24,8 +24,9 @@ pub(super) struct MissingRestore(pub(super) &'static str);
 ///
 /// The call has changed the state, and a complete snapshot does not bring it back.
 pub(crate) fn lacks_restore<S: BatchStateMachine>(machine: &mut S) -> Result<bool, StateMachineError> {
-    // A `restore` that unwraps the read error would abort the process.
-    if cfg!(panic = "abort") {
+    // A `restore` that unwraps the read error would abort the process, or poison its lock. Programs that use
+    // postcard may be written for a release that never made this call.
+    if cfg!(panic = "abort") || S::ENCODING == Encoding::Postcard {
         return Ok(false);
     }
     let Some(initial) = snapshot_bytes(machine) else { return Ok(false) };
@@ -52,7 +53,7 @@ fn snapshot_bytes<S: BatchStateMachine>(machine: &mut S) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Returns the start of a snapshot, and then an error.
+/// Returns the start of a snapshot, and then one error.
 #[derive(Clone)]
 struct Truncated<'a> {
     start: &'a [u8],
@@ -61,7 +62,7 @@ struct Truncated<'a> {
 
 impl Read for Truncated<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if !self.start.is_empty() || buffer.is_empty() {
+        if !self.start.is_empty() || buffer.is_empty() || self.has_failed {
             return self.start.read(buffer);
         }
         self.has_failed = true;

@@ -83,16 +83,26 @@ fn read_snapshot(
     own: impl FnOnce(&mut dyn Read) -> Result<(), StateMachineError>,
 ) -> Result<Option<Vec<u8>>, StateMachineError> {
     let mut bytes: Vec<u8> = Vec::new();
-    reader.take(STATE_MARK.len() as u64).read_to_end(&mut bytes)?;
+    let error: Option<io::Error> = reader.take(STATE_MARK.len() as u64).read_to_end(&mut bytes).err();
     if !bytes.starts_with(&STATE_MARK[..STATE_MARK.len() - 1]) {
-        return own(&mut bytes.as_slice().chain(reader)).map(|()| None);
+        return own(&mut bytes.as_slice().chain(ReadError(error)).chain(reader)).map(|()| None);
     }
+    error.map_or(Ok(()), Err)?;
     if bytes != STATE_MARK {
         return Err("the snapshot has an unknown version of the encoding; upgrade raft-actor".into());
     }
     bytes.clear();
     reader.read_to_end(&mut bytes)?;
     Ok(Some(bytes))
+}
+
+/// Returns an error of the wrapper's own read to the application, at the same place.
+struct ReadError(Option<io::Error>);
+
+impl Read for ReadError {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        self.0.take().map_or(Ok(0), Err)
+    }
 }
 
 impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachine<S> {
