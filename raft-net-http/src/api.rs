@@ -120,7 +120,8 @@ impl<S: BatchStateMachine> Api<S> {
         self
     }
 
-    /// Sets the highest limits that a client can choose for its session. The routes lower higher ones.
+    /// Sets the highest limits that a client can choose for its session. The routes lower higher ones, except
+    /// for `idle_max` and `answers_max` of a named session.
     ///
     /// Default: 100,000 sessions, each with 65,536 outputs and 64 MiB, and any `idle_max`. A client can't
     /// choose a `sessions_max` below its default, because that would evict the sessions of others.

@@ -170,6 +170,18 @@ async fn the_server_lowers_the_limits_of_a_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_named_session_remembers_as_many_writes_as_its_client_asks_for() {
+    in_both_clusters(Some(SessionLimits::default().with_answers_max(2)), |server, _| {
+        let session = open(server, json!({ "name": "outbox" }));
+        let results = [1, 2, 3, 4, 1].map(|sequence| {
+            write(server, session, sequence, &format!("raft-lowest-awaited: {sequence}\r\n"), 0)
+        });
+        assert_eq!(json!(results), json!([1, 2, 3, 4, 1]));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_long_name_is_rejected() {
     in_both_clusters(None, |server, _| {
         open(server, json!({ "name": "n".repeat(1024) }));

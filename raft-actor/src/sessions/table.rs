@@ -417,8 +417,11 @@ impl SessionTable {
     /// Ends sessions until there is room for another one. Fails if all sessions are in use.
     fn end_surplus(&mut self, at: LogIndex, limits: SessionLimits) -> Result<(), SessionError> {
         let others_max = limits.sessions_max.max(1) - 1;
+        let mut has_unused: bool = true;
         while self.sessions.len() as u64 > others_max {
-            let unused = self.first_unused();
+            // A search without a result reads the whole table, so it is not repeated.
+            let unused = if has_unused { self.first_unused() } else { None };
+            has_unused = unused.is_some();
             // With a factor below 2, clients that open a session for a single write could fill the table.
             let idle_entries = 2 * others_max.saturating_sub(self.by_name.len() as u64);
             let is_idle = |last_use: LogIndex| at.0.saturating_sub(last_use.0) >= idle_entries;

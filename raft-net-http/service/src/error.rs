@@ -26,7 +26,8 @@ impl Error {
         self.0.0.error
     }
 
-    /// Returns whether the write was applied. After [`Done::Maybe`], retry only in a session.
+    /// Returns whether the write was applied. After [`Done::Maybe`], retry only in a session. A failed read
+    /// also has that value. The result says nothing about earlier writes of a handler.
     pub fn done(&self) -> Done {
         self.0.0.done
     }
@@ -70,6 +71,7 @@ impl From<WriteError> for Error {
 
 impl From<ReadError> for Error {
     fn from(error: ReadError) -> Error {
-        Error(error.into())
+        // The handler may have written before it read, so its client must not take this as proof for a retry.
+        ApiError { done: Done::Maybe, ..error.into() }.into()
     }
 }

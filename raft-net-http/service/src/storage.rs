@@ -1,30 +1,50 @@
 //! The layout of the data directory.
 
-use std::{error::Error, path::PathBuf};
+use std::{
+    error::Error,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use raft_net_http::Settings;
 use raft_storage_file::{FileLog, FileSnapshots, Identity};
 
 /// Opens the log in the directory `raft`.
 ///
-/// Refuses to create it if the data directory has a log where other programs keep it. The node would
+/// Refuses to create it if the data directory has a log of this node in another place. The node would
 /// otherwise start empty, and could form a second cluster.
 pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
     let directory: PathBuf = settings.data.join("raft");
-    if !directory.exists() {
-        for other in [settings.data.join("log"), settings.data.clone()] {
-            if other.is_dir() && Identity::of_folder(&other)?.is_some() {
-                return Err(format!(
-                    "{} contains a log, but this program keeps its log in {}; move the log there if the \
-                     earlier program used `Sessions`, and otherwise use another data directory",
-                    other.display(),
-                    directory.display()
-                )
-                .into());
-            }
-        }
+    let is_new: bool = entries(&directory).all(|path| path.ends_with("lost+found"));
+    if is_new
+        && !settings.join
+        && let Some(other) = find_log(settings)
+    {
+        return Err(format!(
+            "{} contains a log, but this program keeps its log in {}; move the log there if the earlier \
+             program used `Sessions` and one Raft group, and otherwise use another data directory",
+            other.display(),
+            directory.display()
+        )
+        .into());
     }
     Ok(FileLog::open(directory, identity(settings))?)
+}
+
+/// Looks for a log of this node in the data directory, its subdirectories, and the directories of groups.
+fn find_log(settings: &Settings) -> Option<PathBuf> {
+    let below = entries(&settings.data).filter(|path| !path.ends_with("snapshots"));
+    let mut places = below.flat_map(|path| [path.join("raft"), path]).chain([settings.data.clone()]);
+    places.find(|path| match Identity::of_folder(path) {
+        Ok(owner) => owner.is_some_and(|owner| owner.node_id == settings.node_id),
+        // A damaged log is still a log. Any other file or directory may be unreadable.
+        Err(_) => path.join("META").exists(),
+    })
+}
+
+/// Returns nothing if the directory is missing.
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
 pub(crate) fn open_snapshots(settings: &Settings) -> Result<FileSnapshots, Box<dyn Error>> {

@@ -119,16 +119,20 @@ async fn continue_with_old_data<const HAS_SNAPSHOT: bool>() {
 
 #[tokio::test]
 async fn a_service_does_not_start_empty_next_to_a_log_in_another_directory() {
-    for name in ["", "log"] {
+    for name in ["", "log", "wal", "group0/raft"] {
         let directory = tempfile::tempdir().unwrap();
         let settings = settings(directory.path(), &[]);
         let (old, new) = (settings.data.join(name), settings.data.join("raft"));
         let session = write_old_data(&settings, &old).await;
+        // An empty directory, such as a mount point, is no log.
+        if name == "wal" {
+            fs::create_dir(&new).unwrap();
+        }
         let start =
             async || Service::builder(Seats::<true>::default()).settings(settings.clone()).start().await;
         let error = start().await.unwrap_err().to_string();
         assert!(error.contains("contains a log, but this program keeps its log in"), "{error}");
-        assert!(!new.exists());
+        assert!(!new.join("META").exists());
         if name == "log" {
             fs::rename(old, new).unwrap();
             let raft = start().await.unwrap();

@@ -24,7 +24,6 @@ pub(super) struct LimitsMax(pub(super) SessionLimits);
 
 impl Default for LimitsMax {
     fn default() -> LimitsMax {
-        // A named session that expires earlier than its client expects would apply writes twice.
         let limits = SessionLimits::default().with_idle_max(Duration::MAX).with_sessions_max(100_000);
         LimitsMax(limits.with_answers_max(65_536).with_answer_bytes_max(ALL_ANSWER_BYTES_MAX))
     }
@@ -52,7 +51,12 @@ impl LimitsMax {
                 "the name of the session has {} bytes; choose one with at most {NAME_BYTES_MAX}",
                 name.len()
             )),
-            Some(name) => Ok(SessionCommand::OpenNamed { name, client, limits }),
+            Some(name) => {
+                // If a named session forgot writes earlier than its client expects, it would apply them
+                // twice.
+                let limits = limits.with_idle_max(requested.idle_max).with_answers_max(requested.answers_max);
+                Ok(SessionCommand::OpenNamed { name, client, limits })
+            }
             None => Ok(SessionCommand::Open(limits)),
         }
     }
