@@ -48,6 +48,10 @@ impl StateMachine for Bank {
         *self = Bank { balances };
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Bank::default().restore(reader)
+    }
 }
 // ANCHOR_END: machine
 
