@@ -196,15 +196,7 @@ impl Reader<'_> {
                 Message::ReadIndex(ReadIndex { term: self.term()?, id: ReadId(self.u64("the read")?) })
             }
             kind::READ_INDEX_REPLY => Message::ReadIndexReply(self.read_index_reply()?),
-            kind::FORWARD_WRITES => {
-                let id = self.u64("the batch")?;
-                let count = self.count("writes", limits.writes_max, 4)?;
-                let mut commands = Vec::with_capacity(count);
-                for _ in 0..count {
-                    commands.push(self.bytes("a command")?);
-                }
-                Message::ForwardWrites(ForwardWrites { id, commands })
-            }
+            kind::FORWARD_WRITES => Message::ForwardWrites(self.forward_writes(limits)?),
             kind::FORWARD_WRITES_REPLY => {
                 let id = self.u64("the batch")?;
                 let count = self.count("results", limits.writes_max, 1)?;
@@ -238,6 +230,16 @@ impl Reader<'_> {
             kind::SHARD_REPLY => Message::ShardReply(self.shard_message()?),
             value => return Err(WireError::Unknown { what: KIND, value, offset }),
         })
+    }
+
+    fn forward_writes(&mut self, limits: &FrameLimits) -> Result<ForwardWrites, WireError> {
+        let id = self.u64("the batch")?;
+        let count = self.count("writes", limits.writes_max, 4)?;
+        let mut commands = Vec::with_capacity(count);
+        for _ in 0..count {
+            commands.push(self.bytes("a command")?);
+        }
+        Ok(ForwardWrites { id, commands })
     }
 
     fn shard_message(&mut self) -> Result<ShardMessage, WireError> {
