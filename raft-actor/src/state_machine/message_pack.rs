@@ -185,9 +185,7 @@ impl<T: Serialize> Read<'_, T> {
     fn complete(self, ignorable: Ignorable<'_>) -> Result<T, Error> {
         if self.may_ignore {
             let again: Encoder = Encoder::new(DEPTH_MAX).encode(&self.value)?;
-            if let Some(name) = fields::first_lost(self.bytes, &again, ignorable)? {
-                return Err(Error::new(format_args!("this build does not have the field {name:.80?}")));
-            }
+            fields::check_complete(self.bytes, &again, ignorable)?;
         }
         Ok(self.value)
     }

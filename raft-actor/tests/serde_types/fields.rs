@@ -249,3 +249,28 @@ fn empty_bytes_do_not_use_a_new_field() {
     let used = WithBytes { optional: Some(bytes::Bytes::new()), ..WithBytes::default() };
     assert_eq!(everywhere!(as_snapshot::<Old>(used)), lacks("optional"));
 }
+
+#[test]
+fn a_flattened_map_does_not_absorb_a_new_field() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Before {
+        #[serde(flatten)]
+        rest: BTreeMap<String, Value>,
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    struct After {
+        label: Option<String>,
+        #[serde(flatten)]
+        rest: BTreeMap<String, Value>,
+    }
+    let moved =
+        Err(r#""label" is a field in one build, and a key of a flattened map in the other"#.to_owned());
+    let rest = |key: &str| BTreeMap::from([(key.to_owned(), json!("red"))]);
+    for label in [None, Some("red".to_owned())] {
+        let value = After { label, rest: rest("color") };
+        assert_eq!(everywhere!(as_request::<Before>(value.clone())), moved);
+        assert_eq!(everywhere!(as_snapshot::<Before>(value)), moved);
+    }
+    assert_eq!(everywhere!(as_request::<After>(Before { rest: rest("label") })), moved);
+    assert_eq!(everywhere!(as_request::<After>(Before { rest: rest("color") })), Ok(()));
+}

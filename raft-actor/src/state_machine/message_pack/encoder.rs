@@ -1,6 +1,7 @@
 //! Writes serde values as MessagePack. Structs and enums have the same shape as in JSON.
 
 use std::{
+    any::type_name,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
 };
@@ -366,13 +367,24 @@ impl ser::SerializeMap for Items<'_> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.key = self.encoder.bytes.len();
-        self.encoder.nested(1, key)
+        self.encoder.nested(1, key)?;
+        // In a struct with `flatten`, serde passes the names of fields as `str`, and the keys of a map as
+        // their own type. Another build may have a field for such a key, so the key gets the longest header.
+        if self.announced.is_none()
+            && type_name::<T>() != type_name::<str>()
+            && let Ok(Token::Str(text)) = Tokens(&self.encoder.bytes[self.key..]).peek()
+        {
+            let header = [Marker::Str32.to_u8()].into_iter().chain(length(text.len())?.to_be_bytes());
+            let end: usize = self.encoder.bytes.len() - text.len();
+            self.encoder.bytes.splice(self.key..end, header);
+        }
+        Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         self.item(value)?;
         // serde presents a struct with `flatten` as a map of unknown length.
-        if self.announced.is_none() {
+        if self.announced.is_none() && !Tokens(&self.encoder.bytes[self.key..]).next_is_flattened_key() {
             self.encoder.note_field(self.key);
         }
         Ok(())

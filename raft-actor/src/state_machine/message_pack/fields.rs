@@ -25,16 +25,13 @@ pub(super) fn are_equal(first: &[u8], second: &[u8]) -> bool {
     first == second || sum(first).is_some_and(|first| Some(first) == sum(second))
 }
 
-/// Returns the name of a field in `input` that is missing in `again`, together with one of its values.
+/// Fails if a field in `input` is missing in `again` together with one of its values, or has moved into or
+/// out of a flattened map.
 ///
 /// A field with an `alias` loses only its name, and a field that is normalized only its value.
-pub(super) fn first_lost<'a>(
-    input: &'a [u8],
-    again: &Encoder,
-    ignorable: Ignorable<'_>,
-) -> Result<Option<&'a str>, Error> {
+pub(super) fn check_complete(input: &[u8], again: &Encoder, ignorable: Ignorable<'_>) -> Result<(), Error> {
     if are_equal(input, &again.bytes) {
-        return Ok(None);
+        return Ok(());
     }
     // The writer may not have had the `skip_serializing_if` of this build.
     let ignorable: Ignorable<'_> =
@@ -42,27 +39,41 @@ pub(super) fn first_lost<'a>(
     // How much more often each item occurs in `input`.
     let mut missing: HashMap<u64, u64> = HashMap::new();
     visit_all(input, ignorable, |item| *missing.entry(item.id()).or_default() += 1)?;
+    let mut moved: Option<&str> = None;
     visit_all(&again.bytes, ignorable, |item| match missing.entry(item.id()) {
         Entry::Occupied(mut entry) if *entry.get() > 1 => *entry.get_mut() -= 1,
         Entry::Occupied(entry) => _ = entry.remove(),
-        Entry::Vacant(_) => {}
+        Entry::Vacant(_) => {
+            if let Item::FlattenedKey(key) = item {
+                moved = Some(key);
+            }
+        }
     })?;
 
-    let mut lost: Option<&'a str> = None;
+    let mut lost: Option<&str> = None;
     walk(&mut Tokens(input), None, 0, ignorable, &mut |field, item| {
         match item {
             _ if !missing.contains_key(&item.id()) => {}
             Item::Name(name) => return field.or(Some(name)),
+            Item::FlattenedKey(key) => moved = Some(key),
             Item::Value(_) => lost = lost.or(field),
         }
         field
     })?;
-    Ok(lost)
+    match (lost, moved) {
+        (Some(name), _) => Err(Error::new(format_args!("this build does not have the field {name:.80?}"))),
+        (_, Some(name)) => Err(Error::new(format_args!(
+            "{name:.80?} is a field in one build, and a key of a flattened map in the other"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 #[derive(Clone, Copy, Hash)]
 enum Item<'a> {
     Name(&'a str),
+    /// Precedes the name.
+    FlattenedKey(&'a str),
     Value(Token<'a>),
 }
 
@@ -105,6 +116,9 @@ fn walk<'a, C: Copy>(
     for _ in 0..count {
         let mut inner: C = context;
         if is_map && let Token::Str(name) = tokens.peek()? {
+            if tokens.next_is_flattened_key() {
+                visit(context, Item::FlattenedKey(name));
+            }
             tokens.next()?;
             if ignorable(name, *tokens) {
                 ignored += 1;

@@ -48,6 +48,11 @@ impl<'a> Tokens<'a> {
         self.next_has_no_data() || self.peek().is_ok_and(is_zero)
     }
 
+    /// Returns whether the next string is the key of a flattened map, rather than the name of a field.
+    pub(super) fn next_is_flattened_key(self) -> bool {
+        self.0.starts_with(&[Marker::Str32.to_u8()])
+    }
+
     pub(super) fn peek(mut self) -> Result<Token<'a>, Error> {
         self.next()
     }
