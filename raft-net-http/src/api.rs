@@ -39,7 +39,7 @@ use self::{
     format::Format,
     session::{LimitsMax, header},
 };
-pub use self::{session::SessionHeaders, shards::ShardApi};
+pub use self::{format::from_json, session::SessionHeaders, shards::ShardApi};
 pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard, nodes::Nodes};
 

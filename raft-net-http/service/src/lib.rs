@@ -11,6 +11,7 @@ mod server;
 mod service;
 mod session;
 mod storage;
+mod strict_json;
 mod witness;
 
 #[cfg(feature = "axum")]
@@ -38,5 +39,6 @@ pub use self::{
     leading::Leading,
     service::{CustomService, Service},
     session::Session,
+    strict_json::StrictJson,
     witness::serve_witness,
 };

@@ -87,6 +87,19 @@ async fn a_retry_in_a_session_is_applied_once_and_errors_are_json() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_route_of_the_application_can_refuse_unknown_fields() {
+    for framework in FRAMEWORKS {
+        let node = Single::serving(framework, &[]).await;
+        let known = node.send("POST /strict", &[JSON], r#"{"type":"Add","key":"a","amount":1}"#);
+        assert_eq!((known.status, known.body.contains(r#""key":"a""#)), (200, true), "{known:?}");
+        let unknown =
+            node.send("POST /strict", &[JSON], r#"{"type":"Add","key":"a","amount":1,"label":"b"}"#);
+        assert_eq!((unknown.status, unknown.json()["done"].as_str()), (400, Some("no")), "{framework:?}");
+        assert!(unknown.body.contains("/label"), "{unknown:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_bodies_and_other_origins_are_rejected() {
     for framework in FRAMEWORKS {
         let node = Single::serving(framework, &[("body_bytes_max", "100")]).await;

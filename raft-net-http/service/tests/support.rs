@@ -12,7 +12,7 @@ use std::{
 };
 
 use raft_service::{
-    Error, Position, Queries, Service, Session, Settings, StateMachine,
+    Error, Position, Queries, Service, Session, Settings, StateMachine, StrictJson,
     axum::{self, Router, extract::State, routing},
     raft_net_http::settings::{DEFINITIONS, Sources},
     web,
@@ -119,7 +119,8 @@ pub(crate) enum Framework {
 pub(crate) const FRAMEWORKS: [Framework; 2] = [Framework::Actix, Framework::Axum];
 
 impl Framework {
-    /// Serves `POST /add`, `POST /json`, and a fallback. The key `late` is added after the node has stopped.
+    /// Serves `POST /add`, `POST /json`, `POST /strict`, and a fallback. The key `late` is added after the
+    /// node has stopped.
     pub(crate) async fn serve(self, raft: Service<Counters>) -> ExitCode {
         async fn count(raft: Service<Counters>, session: Session, key: String) -> Result<String, Error> {
             if key == "late" {
@@ -127,11 +128,15 @@ impl Framework {
             }
             Ok(raft.write_in(session, add(&key, 1)).await?.to_string())
         }
+        async fn strict(StrictJson(command): StrictJson<<Counters as StateMachine>::Command>) -> String {
+            serde_json::to_string(&command).unwrap()
+        }
         match self {
             Framework::Actix => {
                 let routes = |app: &mut web::ServiceConfig| {
                     app.route("/add", web::post().to(count))
                         .route("/json", web::post().to(async |text: web::Json<String>| text.into_inner()))
+                        .route("/strict", web::post().to(strict))
                         .route("/{all:.*}", web::to(async || "fallback"));
                 };
                 raft.serve(routes).await
@@ -141,6 +146,7 @@ impl Framework {
                 let router = Router::new()
                     .route("/add", routing::post(count))
                     .route("/json", routing::post(async |axum::Json(text): axum::Json<String>| text))
+                    .route("/strict", routing::post(strict))
                     .fallback(async || "fallback");
                 raft.clone().serve_axum(router.with_state(raft)).await
             }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode, web::Bytes};
+use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode};
 use raft_actor::{BatchStateMachine, Encoding};
 use raft_actor_protocol::{
     ApiError,
@@ -42,15 +42,9 @@ impl Format {
         self,
         body: Body,
     ) -> Result<T, Failure> {
-        let is_strict: bool = matches!(self, Format::Json) && S::ENCODING != Encoding::Postcard;
-        let json: Option<Bytes> = body.as_ref().ok().filter(|_| is_strict).cloned();
-        let value: T = self.decode(body)?;
-        match json.and_then(|json| json_fields::first_ignored(&json, &value)) {
-            Some(field) => Err(invalid(format!(
-                "this node does not know the field {field:.200?}; check its spelling, or upgrade all members"
-            ))
-            .into()),
-            None => Ok(value),
+        match body {
+            Ok(body) if matches!(self, Format::Json) && S::ENCODING != Encoding::Postcard => from_json(&body),
+            body => self.decode(body),
         }
     }
 
@@ -91,6 +85,21 @@ impl Format {
         };
         Ok(HttpResponse::Ok().content_type(content_type).body(body))
     }
+}
+
+/// Decodes the JSON body of a request to a handler of your own.
+///
+/// # Errors
+///
+/// The body is not a `T`, or has a field that `T` would ignore and whose value is not null.
+pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    let value: T =
+        serde_json::from_slice(body).map_err(|error| invalid(format!("cannot read the request: {error}")))?;
+    let Some(field) = json_fields::first_ignored(body, &value) else { return Ok(value) };
+    let message = format!(
+        "this node does not know the field {field:.200?}; check its spelling, or upgrade all members"
+    );
+    Err(invalid(message).into())
 }
 
 impl fmt::Display for Format {

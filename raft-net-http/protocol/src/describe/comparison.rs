@@ -60,7 +60,8 @@ pub(crate) fn divergence(divergence: &Divergence, group: Option<GroupId>) -> Str
     format!(
         "{finding} at index {index}{place}. Usual causes: `apply` uses a clock, random numbers or the order \
          of a `HashMap`; a snapshot omits a field; a release has changed `apply` without a new `version`. \
-         Fix the cause. Then run `raftctl leader move {keep}{option}`, start a new node with `--join`, and \
+         Fix the cause, and check which state is right, because a majority can be wrong. \
+         Then run `raftctl leader move {keep}{option}`, start a new node with `--join`, and \
          run `raftctl member replace {replace} NEW_ID ADDRESS`."
     )
 }

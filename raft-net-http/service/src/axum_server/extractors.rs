@@ -1,4 +1,4 @@
-//! [`Session`] and [`Error`] in the handlers of axum. Both convert to actix-web, which has the rules.
+//! [`Session`], [`StrictJson`] and [`Error`] in the handlers of axum. They share their rules with actix-web.
 
 use actix_web::{
     ResponseError,
@@ -6,13 +6,16 @@ use actix_web::{
     http::header::{HeaderMap, HeaderName, HeaderValue},
 };
 use axum::{
-    extract::FromRequestParts,
+    body::Bytes,
+    extract::{FromRequest, FromRequestParts, Request},
     http::{StatusCode, header::CONTENT_TYPE, request::Parts},
     response::{IntoResponse, Response},
 };
 use raft_actor_client::requests::JSON;
+use raft_net_http::api::from_json;
+use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{error::Error, session::Session};
+use crate::{error::Error, session::Session, strict_json::StrictJson};
 
 impl<T: Sync> FromRequestParts<T> for Session {
     type Rejection = Error;
@@ -27,6 +30,15 @@ impl<T: Sync> FromRequestParts<T> for Session {
             }
         }
         Session::read(&headers)
+    }
+}
+
+impl<S: Send + Sync, T: Serialize + DeserializeOwned> FromRequest<S> for StrictJson<T> {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, state: &S) -> Result<StrictJson<T>, Response> {
+        let body: Bytes = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
+        from_json(&body).map(StrictJson).map_err(|failure| Error::from(failure).into_response())
     }
 }
 
