@@ -291,9 +291,7 @@ pub enum StartError {
     /// The state machine could not restore its latest snapshot.
     /// What to do: Start the version of the application that wrote the snapshot, or make `restore` accept its
     /// format.
-    #[error(
-        "cannot restore the latest snapshot: {0}; if another build of the application wrote it, start that one"
-    )]
+    #[error("cannot restore the latest snapshot: {0}; if another build wrote it, start that build")]
     Restore(#[source] StateMachineError),
     /// The node could not restore a backup. Nothing was changed.
     /// What to do: Follow the advice in `reason`.
