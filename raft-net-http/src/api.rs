@@ -39,7 +39,7 @@ use self::{
     format::Format,
     session::{LimitsMax, header},
 };
-pub use self::{session::SessionHeaders, shards::ShardApi};
+pub use self::{format::from_json, session::SessionHeaders, shards::ShardApi};
 pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard, nodes::Nodes};
 
@@ -120,7 +120,8 @@ impl<S: BatchStateMachine> Api<S> {
         self
     }
 
-    /// Sets the highest limits that a client can choose for its session. The routes lower higher ones.
+    /// Sets the highest limits that a client can choose for its session. The routes lower higher ones, except
+    /// for `idle_max` and `answers_max` of a named session.
     ///
     /// Default: 100,000 sessions, each with 65,536 outputs and 64 MiB, and any `idle_max`. A client can't
     /// choose a `sessions_max` below its default, because that would evict the sessions of others.

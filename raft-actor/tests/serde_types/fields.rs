@@ -220,3 +220,57 @@ fn a_build_can_give_a_variant_its_first_field_and_can_begin_to_skip_a_field() {
     assert_eq!(as_request::<Command>(&"Clear".to_owned()), Ok(()));
     assert_eq!(as_snapshot::<State>(&json!({ "locked": false, "value": 1 })), Ok(()));
 }
+
+#[test]
+fn a_skipped_field_does_not_excuse_an_unknown_one_with_the_same_name() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Order {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        owner: Option<String>,
+        item: Old,
+    }
+    let order = json!({ "item": { "key": "k", "counts": {}, "owner": "ada" } });
+    assert_eq!(as_request::<Order>(&order), lacks("owner"));
+    assert_eq!(as_snapshot::<Order>(&order), lacks("owner"));
+}
+
+#[test]
+fn empty_bytes_do_not_use_a_new_field() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct WithBytes {
+        key: String,
+        counts: HashMap<String, u8>,
+        #[serde(default)]
+        payload: bytes::Bytes,
+        optional: Option<bytes::Bytes>,
+    }
+    assert_eq!(everywhere!(as_request::<Old>(WithBytes::default())), Ok(()));
+    assert_eq!(everywhere!(as_snapshot::<Old>(WithBytes::default())), Ok(()));
+    let used = WithBytes { optional: Some(bytes::Bytes::new()), ..WithBytes::default() };
+    assert_eq!(everywhere!(as_snapshot::<Old>(used)), lacks("optional"));
+}
+
+#[test]
+fn a_flattened_map_does_not_absorb_a_new_field() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Before {
+        #[serde(flatten)]
+        rest: BTreeMap<String, Value>,
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    struct After {
+        label: Option<String>,
+        #[serde(flatten)]
+        rest: BTreeMap<String, Value>,
+    }
+    let moved =
+        Err(r#""label" is a field in one build, and a key of a flattened map in the other"#.to_owned());
+    let rest = |key: &str| BTreeMap::from([(key.to_owned(), json!("red"))]);
+    for label in [None, Some("red".to_owned())] {
+        let value = After { label, rest: rest("color") };
+        assert_eq!(everywhere!(as_request::<Before>(value.clone())), moved);
+        assert_eq!(everywhere!(as_snapshot::<Before>(value)), moved);
+    }
+    assert_eq!(everywhere!(as_request::<After>(Before { rest: rest("label") })), moved);
+    assert_eq!(everywhere!(as_request::<After>(Before { rest: rest("color") })), Ok(()));
+}

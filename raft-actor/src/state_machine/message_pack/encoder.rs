@@ -1,6 +1,10 @@
 //! Writes serde values as MessagePack. Structs and enums have the same shape as in JSON.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    any::type_name,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use rmp::{Marker, encode as write};
 use serde::{Serialize, Serializer, ser};
@@ -16,8 +20,8 @@ pub(super) struct Encoder {
     pub(super) somes: u64,
     /// The fields with an empty value, and where their names are in `bytes`. `None` if nobody needs them.
     pub(super) empty_fields: Option<BTreeMap<String, Vec<Range<usize>>>>,
-    /// How often `skip_serializing_if` has left out each field.
-    pub(super) skipped: BTreeMap<&'static str, u64>,
+    /// The fields that `skip_serializing_if` has left out.
+    pub(super) skipped: BTreeSet<&'static str>,
     depth: usize,
     depth_max: usize,
 }
@@ -28,7 +32,7 @@ impl Encoder {
             bytes: Vec::with_capacity(256),
             somes: 0,
             empty_fields: None,
-            skipped: BTreeMap::new(),
+            skipped: BTreeSet::new(),
             depth: 0,
             depth_max,
         }
@@ -198,6 +202,11 @@ impl<'a> Serializer for &'a mut Encoder {
                 self.bytes.extend_from_slice(longer);
                 Ok(())
             }
+            [marker, 0] if marker == Marker::Bin8.to_u8() => {
+                self.bytes.truncate(start);
+                self.bytes.extend([Marker::Bin16.to_u8(), 0, 0]);
+                Ok(())
+            }
             [marker, _, count] if marker == Marker::FixExt1.to_u8() => self.some_null(start, count),
             _ => Ok(()),
         }
@@ -332,7 +341,7 @@ macro_rules! items {
             }
 
             $(fn skip_field(&mut self, $key: &'static str) -> Result<(), Error> {
-                *self.encoder.skipped.entry($key).or_default() += 1;
+                self.encoder.skipped.insert($key);
                 Ok(())
             })?
 
@@ -358,13 +367,24 @@ impl ser::SerializeMap for Items<'_> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.key = self.encoder.bytes.len();
-        self.encoder.nested(1, key)
+        self.encoder.nested(1, key)?;
+        // In a struct with `flatten`, serde passes the names of fields as `str`, and the keys of a map as
+        // their own type. Another build may have a field for such a key, so the key gets the longest header.
+        if self.announced.is_none()
+            && type_name::<T>() != type_name::<str>()
+            && let Ok(Token::Str(text)) = Tokens(&self.encoder.bytes[self.key..]).peek()
+        {
+            let header = [Marker::Str32.to_u8()].into_iter().chain(length(text.len())?.to_be_bytes());
+            let end: usize = self.encoder.bytes.len() - text.len();
+            self.encoder.bytes.splice(self.key..end, header);
+        }
+        Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         self.item(value)?;
         // serde presents a struct with `flatten` as a map of unknown length.
-        if self.announced.is_none() {
+        if self.announced.is_none() && !Tokens(&self.encoder.bytes[self.key..]).next_is_flattened_key() {
             self.encoder.note_field(self.key);
         }
         Ok(())

@@ -38,6 +38,7 @@ impl<'a> Tokens<'a> {
     pub(super) fn next_has_no_data(self) -> bool {
         let marker: Option<Marker> = self.0.first().copied().map(Marker::from_u8);
         matches!(marker, Some(Marker::Null | Marker::FixStr(0) | Marker::FixArray(0) | Marker::FixMap(0)))
+            || self.0.starts_with(&[Marker::Bin8.to_u8(), 0])
     }
 
     /// Returns whether the `Default` of a standard type comes next.
@@ -45,6 +46,11 @@ impl<'a> Tokens<'a> {
         let is_zero =
             |token| matches!(token, Token::Bool(false) | Token::U64(0) | Token::F32(0) | Token::F64(0));
         self.next_has_no_data() || self.peek().is_ok_and(is_zero)
+    }
+
+    /// Returns whether the next string is the key of a flattened map, rather than the name of a field.
+    pub(super) fn next_is_flattened_key(self) -> bool {
+        self.0.starts_with(&[Marker::Str32.to_u8()])
     }
 
     pub(super) fn peek(mut self) -> Result<Token<'a>, Error> {
