@@ -19,6 +19,7 @@ fn needed(route: &str) -> Role {
         "/raft/v1/members",
         "/raft/v1/leader",
         "/raft/v1/snapshot",
+        "/raft/v1/compare",
         "/raft/v1/shards",
         "/v3/cluster/member/add",
         "/v3/cluster/member/promote",
@@ -28,7 +29,7 @@ fn needed(route: &str) -> Role {
     ];
     match route.split_once(' ').expect("the route has a method") {
         ("GET", "/livez" | "/readyz" | "/raft/") => Role::Nobody,
-        ("GET", "/raft/v1/backup") => Role::Operator,
+        ("GET", "/raft/v1/backup" | "/raft/v1/backup/error") => Role::Operator,
         ("GET", path) if path.starts_with("/raft/") || path == "/metrics" => Role::Viewer,
         ("POST", path) if controls.contains(&path) || path.starts_with("/raft/admin/") => Role::Operator,
         _ => Role::Client,
