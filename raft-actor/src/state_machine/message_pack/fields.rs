@@ -112,7 +112,10 @@ fn walk<'a, C: Copy>(
             return Ok(());
         }
     };
-    let mut ignored: usize = 0;
+    if is_map {
+        // The map itself is data, even if a build may ignore each of its entries.
+        visit(context, Item::Value(Token::Map(0)));
+    }
     for _ in 0..count {
         let mut inner: C = context;
         if is_map && let Token::Str(name) = tokens.peek()? {
@@ -121,7 +124,6 @@ fn walk<'a, C: Copy>(
             }
             tokens.next()?;
             if ignorable(name, *tokens) {
-                ignored += 1;
                 tokens.next()?;
                 continue;
             }
@@ -130,10 +132,6 @@ fn walk<'a, C: Copy>(
             walk(tokens, context, depth + 1, ignorable, visit)?;
         }
         walk(tokens, inner, depth + 1, ignorable, visit)?;
-    }
-    if ignored == count {
-        // The map itself is data, even if a build may ignore each of its entries.
-        visit(context, Item::Value(Token::Map(0)));
     }
     Ok(())
 }
