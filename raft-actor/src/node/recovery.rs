@@ -88,7 +88,7 @@ impl<'a> ClusterRecovery<'a> {
     }
 
     /// Sets the wall-clock time that determines the first term of the new cluster. In a simulation, pass
-    /// [`Runtime::unix_time`]. Default: the system clock.
+    /// [`Runtime::unix_time`](crate::runtime::Runtime::unix_time). Default: the system clock.
     pub fn with_unix_time(self, unix_time: Duration) -> ClusterRecovery<'a> {
         ClusterRecovery { unix_time, ..self }
     }

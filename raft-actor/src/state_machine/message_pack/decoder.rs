@@ -17,7 +17,7 @@ use super::{
 
 pub(super) struct Decoder<'de> {
     tokens: Tokens<'de>,
-    /// Whether the type has skipped a value, or has accepted one of any kind.
+    /// Whether the type has skipped a value, accepted one of any kind, or read the key of a flattened map.
     pub(super) may_ignore: bool,
     /// The number of `Some`s around the nulls that the type has not skipped.
     pub(super) somes: u64,
@@ -270,6 +270,7 @@ impl<'de> MapAccess<'de> for Items<'_, 'de> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        self.decoder.may_ignore |= self.decoder.tokens.next_is_flattened_key();
         self.next_element_seed(seed)
     }
 
