@@ -28,6 +28,7 @@ pub enum Encoding {
 
 impl Encoding {
     /// Returns the encoding of `bytes`, which an application with this encoding has stored or received.
+    #[inline]
     pub fn of(self, bytes: &[u8]) -> Encoding {
         match self {
             Encoding::MessagePack if message_pack::is_marked(bytes) => Encoding::MessagePack,
@@ -49,6 +50,7 @@ impl Encoding {
     /// # Errors
     ///
     /// The encoding does not support the value.
+    #[inline]
     pub fn encode(self, value: &impl Serialize) -> Result<Bytes, StateMachineError> {
         match self {
             Encoding::Postcard => Ok(postcard::to_allocvec(value)?.into()),
@@ -61,6 +63,7 @@ impl Encoding {
     /// # Errors
     ///
     /// The bytes are not a value of this type.
+    #[inline]
     pub fn decode<T: Serialize + DeserializeOwned>(self, bytes: &[u8]) -> Result<T, StateMachineError> {
         match self.of(bytes) {
             Encoding::Postcard => Ok(postcard::from_bytes(bytes)?),
@@ -73,6 +76,7 @@ impl Encoding {
     /// # Errors
     ///
     /// The encoding does not support the value.
+    #[inline]
     pub fn encode_request<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
@@ -88,6 +92,7 @@ impl Encoding {
     /// # Errors
     ///
     /// The bytes are not a value of this type, or they contain data that `T` would drop.
+    #[inline]
     pub fn decode_request<T: Serialize + DeserializeOwned>(
         self,
         bytes: &[u8],
