@@ -6,13 +6,14 @@
 mod decoder;
 mod encoder;
 mod fields;
+mod items;
 mod tokens;
 
 use std::fmt::Display;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use self::{decoder::Decoder, encoder::Encoder, fields::Ignorable};
+use self::{decoder::Decoder, encoder::Encoder, items::Ignorable};
 
 /// Tells these bytes from those of other encodings. The last byte is the version of the format.
 ///
@@ -130,7 +131,7 @@ pub(super) fn check_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Resu
 /// Fails unless `bytes` decode to the value whose encoding is `expected`.
 fn check_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8], expected: &[u8]) -> Result<(), Error> {
     let again: Encoder = Encoder::new(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX)?.value)?;
-    if fields::are_equal(expected, &again.bytes) {
+    if items::are_equal(expected, &again.bytes) {
         return Ok(());
     }
     Err(Error::new(
@@ -179,13 +180,11 @@ fn read<T: Serialize + DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Resu
     }
 }
 
-impl<T: Serialize> Read<'_, T> {
-    /// Returns the value, unless a field is lost. serde buffers the fields of tagged enums and of `flatten`,
-    /// and drops unknown ones silently. So only encoding the value again shows what is missing.
+impl<T: Serialize + DeserializeOwned> Read<'_, T> {
+    /// Returns the value, unless a field is lost.
     fn complete(self, ignorable: Ignorable<'_>) -> Result<T, Error> {
         if self.may_ignore {
-            let again: Encoder = Encoder::new(DEPTH_MAX).encode(&self.value)?;
-            fields::check_complete(self.bytes, &again, ignorable)?;
+            fields::check_complete(self.bytes, &self.value, ignorable)?;
         }
         Ok(self.value)
     }

@@ -274,3 +274,128 @@ fn a_flattened_map_does_not_absorb_a_new_field() {
     assert_eq!(everywhere!(as_request::<After>(Before { rest: rest("label") })), moved);
     assert_eq!(everywhere!(as_request::<After>(Before { rest: rest("color") })), Ok(()));
 }
+
+#[test]
+fn a_field_that_has_moved_to_another_struct_is_missing() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Order {
+        owner: Option<String>,
+        item: Old,
+    }
+    let order = json!({ "item": { "key": "k", "counts": {}, "owner": "ada" } });
+    assert_eq!(everywhere!(as_request::<Order>(order.clone())), lacks("owner"));
+    assert_eq!(as_snapshot::<Order>(&order), lacks("owner"));
+}
+
+#[test]
+fn a_field_of_one_variant_does_not_excuse_an_unknown_field_of_another() {
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Step {
+        Scan {
+            #[serde(default, skip_serializing_if = "is_zero")]
+            limit: u32,
+        },
+        Count {
+            limit: Option<u32>,
+        },
+        Delete {},
+    }
+    fn is_zero(number: &u32) -> bool {
+        *number == 0
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Later {
+        Scan { limit: u32 },
+        Count {},
+        Delete { limit: u32 },
+    }
+    for known in [Later::Scan { limit: 0 }, Later::Count {}] {
+        let mut steps = vec![known; 300];
+        assert_eq!(as_snapshot::<Vec<Step>>(&steps), Ok(()));
+        steps.push(Later::Delete { limit: 0 });
+        assert_eq!(as_snapshot::<Vec<Step>>(&steps), lacks("limit"));
+    }
+}
+
+#[test]
+fn a_new_build_can_rename_convert_and_skip_in_one_release() {
+    #[derive(Clone, Serialize, Deserialize)]
+    enum Status {
+        #[serde(alias = "Open")]
+        Active,
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Seconds {
+        seconds: u64,
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum AnyTimeout {
+        Old(Seconds),
+        New { millis: u64 },
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(from = "AnyTimeout")]
+    struct Timeout {
+        millis: u64,
+    }
+    impl From<AnyTimeout> for Timeout {
+        fn from(timeout: AnyTimeout) -> Timeout {
+            match timeout {
+                AnyTimeout::Old(Seconds { seconds }) => Timeout { millis: seconds * 1000 },
+                AnyTimeout::New { millis } => Timeout { millis },
+            }
+        }
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Labels {
+        #[serde(flatten)]
+        all: BTreeMap<String, u8>,
+    }
+    fn labels() -> Labels {
+        Labels { all: [("tier".to_owned(), 1)].into() }
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Ticket {
+        #[serde(alias = "status")]
+        state: Status,
+        #[serde(alias = "cost")]
+        price: f64,
+        #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
+        enabled: bool,
+        timeout: Timeout,
+        #[serde(default = "labels")]
+        labels: Labels,
+    }
+    let ticket = json!({ "status": "Open", "cost": 3, "enabled": true, "timeout": { "seconds": 5 } });
+    assert_eq!(as_request::<Internal<Ticket>>(&Internal::Set(ticket.clone())), Ok(()));
+
+    // Many changed entries hide no unknown field, also not in a renamed map.
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Board {
+        #[serde(alias = "tickets")]
+        cards: HashMap<String, Ticket>,
+    }
+    let mut tickets = Value::from_iter((0..500).map(|key| (format!("t{key:03}"), ticket.clone())));
+    assert_eq!(as_snapshot::<Board>(&json!({ "tickets": tickets })), Ok(()));
+    tickets["t499"]["timeout"]["jitter"] = json!(1);
+    assert_eq!(as_snapshot::<Board>(&json!({ "tickets": tickets })), lacks("jitter"));
+}
+
+#[test]
+fn a_field_in_the_key_of_a_map_is_not_ignored() {
+    #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    struct Key {
+        id: u8,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    struct LongerKey {
+        id: u8,
+        region: Option<u8>,
+    }
+    let map = |region| HashMap::from([(LongerKey { id: 1, region }, 2)]);
+    assert_eq!(as_snapshot::<HashMap<Key, u8>>(&map(None)), Ok(()));
+    assert_eq!(as_snapshot::<HashMap<Key, u8>>(&map(Some(0))), lacks("region"));
+}

@@ -2,7 +2,7 @@
 
 use std::{
     any::type_name,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, HashSet},
     ops::Range,
 };
 
@@ -11,6 +11,7 @@ use serde::{Serialize, Serializer, ser};
 
 use super::{
     Error,
+    items::hash,
     tokens::{I128, SOME_NULL, Token, Tokens, U128},
 };
 
@@ -20,8 +21,8 @@ pub(super) struct Encoder {
     pub(super) somes: u64,
     /// The fields with an empty value, and where their names are in `bytes`. `None` if nobody needs them.
     pub(super) empty_fields: Option<BTreeMap<String, Vec<Range<usize>>>>,
-    /// The fields that `skip_serializing_if` has left out.
-    pub(super) skipped: BTreeSet<&'static str>,
+    /// The hashes of the textual keys that are no names of fields. `None` if nobody needs them.
+    pub(super) data_keys: Option<HashSet<u64>>,
     depth: usize,
     depth_max: usize,
 }
@@ -32,7 +33,7 @@ impl Encoder {
             bytes: Vec::with_capacity(256),
             somes: 0,
             empty_fields: None,
-            skipped: BTreeSet::new(),
+            data_keys: None,
             depth: 0,
             depth_max,
         }
@@ -40,6 +41,10 @@ impl Encoder {
 
     pub(super) fn noting_empty_fields(self) -> Encoder {
         Encoder { empty_fields: Some(BTreeMap::new()), ..self }
+    }
+
+    pub(super) fn noting_data_keys(self) -> Encoder {
+        Encoder { data_keys: Some(HashSet::new()), ..self }
     }
 
     pub(super) fn encode<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Encoder, Error> {
@@ -340,11 +345,6 @@ macro_rules! items {
                 self.$write($($key,)? value)
             }
 
-            $(fn skip_field(&mut self, $key: &'static str) -> Result<(), Error> {
-                self.encoder.skipped.insert($key);
-                Ok(())
-            })?
-
             fn end(self) -> Result<(), Error> {
                 self.finish()
             }
@@ -377,6 +377,13 @@ impl ser::SerializeMap for Items<'_> {
             let header = [Marker::Str32.to_u8()].into_iter().chain(length(text.len())?.to_be_bytes());
             let end: usize = self.encoder.bytes.len() - text.len();
             self.encoder.bytes.splice(self.key..end, header);
+        }
+        let key: Tokens<'_> = Tokens(&self.encoder.bytes[self.key..]);
+        if let Some(keys) = &mut self.encoder.data_keys
+            && (self.announced.is_some() || key.next_is_flattened_key())
+            && let Ok(Token::Str(text)) = key.peek()
+        {
+            keys.insert(hash(text));
         }
         Ok(())
     }

@@ -1,137 +1,131 @@
-//! Compares two encodings of a value. The order of their items does not matter, because that of a hash map
-//! changes whenever it is decoded.
+//! Finds a field that this build ignores.
+//!
+//! serde buffers the fields of tagged enums and of `flatten`, and drops unknown ones silently. So the decoded
+//! value is encoded again, and every value that does not come back in its place is a suspect. Aliases, skipped
+//! fields and conversions have suspects, too. A suspect is ignored if nonsense in its place changes nothing.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
-    hash::{DefaultHasher, Hash, Hasher},
+    collections::{HashMap, HashSet},
+    panic::{AssertUnwindSafe, catch_unwind},
 };
 
+use serde::{Serialize, de::DeserializeOwned};
+
 use super::{
-    DEPTH_MAX, Error,
+    DEPTH_MAX, Error, check_round_trip,
     encoder::Encoder,
+    items::{Ignorable, Item, Place, Walk, are_equal, hash, take_value},
     tokens::{Token, Tokens},
 };
 
-/// Decides from the name and the value of a field whether a build may ignore it.
-pub(super) type Ignorable<'a> = &'a dyn Fn(&str, Tokens<'_>) -> bool;
+/// `[{"?": "?"}, "?"]`. A type either refuses this value, or keeps a trace of it.
+const NONSENSE: &[u8] = b"\x92\x81\xA1?\xA1?\xA1?";
 
-/// Returns whether both contain the same names and values, each equally often.
-pub(super) fn are_equal(first: &[u8], second: &[u8]) -> bool {
-    let sum = |bytes: &[u8]| {
-        let mut sum: u64 = 0;
-        let add = |item: Item<'_>| sum = sum.wrapping_add(item.id());
-        visit_all(bytes, &|_, _| false, add).ok().map(|()| sum)
-    };
-    first == second || sum(first).is_some_and(|first| Some(first) == sum(second))
-}
+/// Each trial decodes the whole value again.
+const TRIALS_MAX: usize = 128;
 
-/// Fails if a field in `input` is missing in `again` together with one of its values, or has moved into or
-/// out of a flattened map.
-///
-/// A field with an `alias` loses only its name, and a field that is normalized only its value.
-pub(super) fn check_complete(input: &[u8], again: &Encoder, ignorable: Ignorable<'_>) -> Result<(), Error> {
-    if are_equal(input, &again.bytes) {
+/// The entries of a collection are mostly alike, so a few of them stand for all.
+const TRIALS_PER_SHAPE: usize = 8;
+
+/// Suspects that look alike can still have different types, as in a tuple. Their trials decode about this much.
+const ALIKE_BYTES: usize = 16 << 20;
+
+/// How much more often each item occurs in the input than in the value that is encoded again.
+type Surplus = HashMap<u64, i64>;
+
+/// A name, and the tokens that begin with its value.
+type Suspect<'a> = (&'a str, Tokens<'a>);
+
+/// Fails if `value`, which was decoded from `input`, lacks a field of it. Also fails if a field has moved
+/// into or out of a flattened map.
+pub(super) fn check_complete<T: Serialize + DeserializeOwned>(
+    input: &[u8],
+    value: &T,
+    ignorable: Ignorable<'_>,
+) -> Result<(), Error> {
+    let again: Vec<u8> = Encoder::new(DEPTH_MAX).encode(value)?.bytes;
+    if are_equal(input, &again) {
         return Ok(());
     }
-    // The writer may not have had the `skip_serializing_if` of this build.
-    let ignorable: Ignorable<'_> =
-        &|name, value| ignorable(name, value) || (value.next_is_empty() && again.skipped.contains(name));
-    // How much more often each item occurs in `input`.
-    let mut missing: HashMap<u64, u64> = HashMap::new();
-    visit_all(input, ignorable, |item| *missing.entry(item.id()).or_default() += 1)?;
-    let mut moved: Option<&str> = None;
-    visit_all(&again.bytes, ignorable, |item| match missing.entry(item.id()) {
-        Entry::Occupied(mut entry) if *entry.get() > 1 => *entry.get_mut() -= 1,
-        Entry::Occupied(entry) => _ = entry.remove(),
-        Entry::Vacant(_) => {
-            if let Item::FlattenedKey(key) = item {
-                moved = Some(key);
-            }
-        }
-    })?;
+    let (mut surplus, no_keys): (Surplus, HashSet<u64>) = Default::default();
+    count(&mut surplus, &Walk { ignorable, data_keys: &no_keys }, input, 1)?;
+    count(&mut surplus, &Walk { ignorable, data_keys: &no_keys }, &again, -1)?;
+    let data_keys: Option<HashSet<u64>> = match surplus.values().any(|count| *count > 0) {
+        true => Encoder::new(DEPTH_MAX).noting_data_keys().encode(value)?.data_keys,
+        false => None,
+    };
+    let walk = Walk { ignorable, data_keys: &data_keys.unwrap_or_default() };
+    let (suspects, moved): (Vec<Suspect<'_>>, Option<&str>) = find_suspects(&walk, input, &surplus)?;
 
-    let mut lost: Option<&str> = None;
-    walk(&mut Tokens(input), None, 0, ignorable, &mut |field, item| {
-        match item {
-            _ if !missing.contains_key(&item.id()) => {}
-            Item::Name(name) => return field.or(Some(name)),
-            Item::FlattenedKey(key) => moved = Some(key),
-            Item::Value(_) => lost = lost.or(field),
+    for (name, mut tokens) in suspects {
+        let before: &[u8] = &input[..input.len() - tokens.0.len()];
+        take_value(&mut tokens, 0)?;
+        let changed: Vec<u8> = [before, NONSENSE, tokens.0].concat();
+        if let Ok(Ok(())) = catch_unwind(AssertUnwindSafe(|| check_round_trip::<T>(&changed, &again))) {
+            return Err(Error::new(format_args!("this build does not have the field {name:.80?}")));
         }
-        field
-    })?;
-    match (lost, moved) {
-        (Some(name), _) => Err(Error::new(format_args!("this build does not have the field {name:.80?}"))),
-        (_, Some(name)) => Err(Error::new(format_args!(
+    }
+    moved.map_or(Ok(()), |name| {
+        Err(Error::new(format_args!(
             "{name:.80?} is a field in one build, and a key of a flattened map in the other"
-        ))),
-        _ => Ok(()),
-    }
+        )))
+    })
 }
 
-#[derive(Clone, Copy, Hash)]
-enum Item<'a> {
-    Name(&'a str),
-    /// Precedes the name.
-    FlattenedKey(&'a str),
-    Value(Token<'a>),
+/// The items in a map or list count by themselves, so its length does not.
+fn value_id(place: Place<'_>, tokens: Tokens<'_>) -> u64 {
+    let token: Option<Token<'_>> = tokens.peek().ok().map(|token| match token {
+        Token::Array(_) => Token::Array(0),
+        Token::Map(_) => Token::Map(0),
+        token => token,
+    });
+    hash((place.path, token))
 }
 
-impl Item<'_> {
-    fn id(self) -> u64 {
-        let mut hasher: DefaultHasher = DefaultHasher::new();
-        self.hash(&mut hasher);
-        hasher.finish()
-    }
-}
-
-fn visit_all<'a>(
-    bytes: &'a [u8],
-    ignorable: Ignorable<'_>,
-    mut visit: impl FnMut(Item<'a>),
-) -> Result<(), Error> {
-    walk(&mut Tokens(bytes), (), 0, ignorable, &mut |(), item| visit(item))
-}
-
-/// Visits the items of the next value. What `visit` returns for a name is the context of that field's items.
-fn walk<'a, C: Copy>(
-    tokens: &mut Tokens<'a>,
-    context: C,
-    depth: usize,
-    ignorable: Ignorable<'_>,
-    visit: &mut impl FnMut(C, Item<'a>) -> C,
-) -> Result<(), Error> {
-    if depth > DEPTH_MAX {
-        return Err(Error::too_deep(DEPTH_MAX));
-    }
-    let (count, is_map): (usize, bool) = match tokens.next()? {
-        Token::Array(count @ 1..) => (count, false),
-        Token::Map(count @ 1..) => (count, true),
-        token => {
-            visit(context, Item::Value(token));
-            return Ok(());
+fn count(surplus: &mut Surplus, walk: &Walk<'_>, bytes: &[u8], amount: i64) -> Result<(), Error> {
+    let mut add = |id: u64| {
+        let count: &mut i64 = surplus.entry(id).or_default();
+        *count += amount;
+        if *count == 0 {
+            surplus.remove(&id);
         }
     };
-    if is_map {
-        // The map itself is data, even if a build may ignore each of its entries.
-        visit(context, Item::Value(Token::Map(0)));
-    }
-    for _ in 0..count {
-        let mut inner: C = context;
-        if is_map && let Token::Str(name) = tokens.peek()? {
-            if tokens.next_is_flattened_key() {
-                visit(context, Item::FlattenedKey(name));
+    walk.all(bytes, |place, item| match item {
+        Item::Value(tokens) => add(value_id(place, tokens)),
+        // An alias changes the path, but not the name.
+        Item::Key { name, is_flattened: true } => [place.path, hash(name)].into_iter().for_each(&mut add),
+        Item::Key { .. } => {}
+    })
+}
+
+/// Returns the suspects to try, and a name that has moved into or out of a flattened map.
+fn find_suspects<'a>(
+    walk: &Walk<'_>,
+    input: &'a [u8],
+    surplus: &Surplus,
+) -> Result<(Vec<Suspect<'a>>, Option<&'a str>), Error> {
+    let surplus = |id: u64| surplus.get(&id).copied().unwrap_or_default();
+    let mut chosen: HashMap<u64, Vec<u64>> = HashMap::new();
+    // The first suspect of every shape comes before the second of any.
+    let mut rounds: [Vec<Suspect<'a>>; TRIALS_PER_SHAPE] = Default::default();
+    let mut others: Vec<Suspect<'a>> = Vec::new();
+    let others_max: usize = (ALIKE_BYTES / input.len()).clamp(TRIALS_PER_SHAPE, TRIALS_MAX);
+    let mut moved: Option<&'a str> = None;
+    walk.all(input, |place, item| match (item, place.name) {
+        (Item::Key { name, is_flattened: true }, _) if surplus(hash(name)) > 0 => moved = Some(name),
+        (Item::Key { name, is_flattened: false }, _) if surplus(place.path) < 0 => moved = Some(name),
+        (Item::Value(tokens), Some(name))
+            if rounds[0].len() < TRIALS_MAX && surplus(value_id(place, tokens)) > 0 =>
+        {
+            let (alike, id) = (chosen.entry(place.shape).or_default(), hash((place.path, place.tags)));
+            if alike.len() < TRIALS_PER_SHAPE && !alike.contains(&id) {
+                rounds[alike.len()].push((name, tokens));
+                alike.push(id);
+            } else if others.len() < others_max {
+                others.push((name, tokens));
             }
-            tokens.next()?;
-            if ignorable(name, *tokens) {
-                tokens.next()?;
-                continue;
-            }
-            inner = visit(context, Item::Name(name));
-        } else if is_map {
-            walk(tokens, context, depth + 1, ignorable, visit)?;
         }
-        walk(tokens, inner, depth + 1, ignorable, visit)?;
-    }
-    Ok(())
+        _ => {}
+    })?;
+    Ok((rounds.into_iter().flatten().chain(others).take(TRIALS_MAX).collect(), moved))
 }
