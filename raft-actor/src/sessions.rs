@@ -427,6 +427,10 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         S::check_snapshot(reader)
     }
 
+    fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError> {
+        self.machine.lacks_restore_method()
+    }
+
     /// Leaves out the sessions: equal outputs can have different encodings, for example with a hash map.
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
         self.machine.digest()

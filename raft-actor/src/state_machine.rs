@@ -28,7 +28,6 @@ pub(crate) use guard::{guarded, panic_message};
 pub use records::{RecordChange, Records};
 pub(crate) use records::{position_in, position_record};
 use restore_probe::MissingRestore;
-pub(crate) use restore_probe::lacks_restore;
 pub use serde_machine::SerdeMachine;
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.

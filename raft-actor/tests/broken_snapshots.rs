@@ -261,16 +261,16 @@ impl<const RESTORE: u8> StateMachine for Bank<RESTORE> {
 }
 
 #[derive(Serialize, Deserialize)]
-struct WithoutRestore;
+struct WithoutRestore<const BYTES: usize>;
 
-impl StateMachine for WithoutRestore {
+impl<const BYTES: usize> StateMachine for WithoutRestore<BYTES> {
     type Command = ();
     type Output = ();
 
     fn apply(&mut self, _: Position, (): ()) {}
 
     fn snapshot(&self) -> Option<SnapshotView> {
-        Some(Box::new(|writer| writer.write_all(b"state")))
+        Some(Box::new(|writer| writer.write_all(&[7; BYTES])))
     }
 }
 
@@ -284,7 +284,7 @@ impl StateMachine for CheckedWithoutRestore {
     fn apply(&mut self, _: Position, (): ()) {}
 
     fn snapshot(&self) -> Option<SnapshotView> {
-        StateMachine::snapshot(&WithoutRestore)
+        StateMachine::snapshot(&WithoutRestore::<5>)
     }
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
@@ -318,7 +318,8 @@ fn a_snapshot_without_restore_never_replaces_the_log() {
             restart(&mut cluster, &runtime).await;
         });
     }
-    check(|| SerdeMachine::new(WithoutRestore));
+    check(|| SerdeMachine::new(WithoutRestore::<5>));
+    check(|| SerdeMachine::new(WithoutRestore::<0>));
     check(|| Bank::<TODO> { balance: 100, limit: 7 });
 }
 

@@ -308,6 +308,53 @@ fn a_node_that_cannot_restore_a_snapshot_keeps_its_data_and_retries_less_often()
     });
 }
 
+/// Version 1 of [`Number`], whose snapshots lose the number. Only `check_snapshot` notices that.
+struct Lossy(Number<1>);
+
+impl StateMachine for Lossy {
+    type Command = Command;
+    type Output = u64;
+
+    fn apply(&mut self, at: Position, command: Command) -> u64 {
+        self.0.apply(at, command)
+    }
+
+    fn snapshot(&self) -> Option<SnapshotView> {
+        StateMachine::snapshot(&Number::<1>(0))
+    }
+
+    fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut self.0, reader)
+    }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Err(error("the number is lost"))
+    }
+}
+
+#[test]
+fn a_node_stops_if_it_cannot_return_to_its_state_after_a_rejected_snapshot() {
+    simulate_on_one_machine(7, async |runtime| {
+        let mut config = Config::default();
+        (config.snapshot_entries, config.trailing_entries) = (20, 0);
+        let test = TestCluster::new(runtime, config);
+        let (one, _two) = (test.start(1, Number::<3>(0)).await, test.start(2, Number::<3>(0)).await);
+        let old = test.start(3, Lossy(Number(0))).await;
+        assert_eq!(one.write(Command::Add(5)).await, Ok(5));
+        test.sleep(1).await;
+        for other in [1, 2] {
+            test.network.partition(NodeId(3), NodeId(other));
+        }
+        for _ in 0..100 {
+            one.write(Command::Add(1)).await.expect("the write succeeds");
+        }
+        test.network.heal();
+        test.sleep(5).await;
+        let failure = old.status().await.failure.expect("the node has stopped").to_string();
+        assert!(failure.contains("unknown format") && failure.contains("the number is lost"), "{failure}");
+    });
+}
+
 fn deliver<S: BatchStateMachine>(node: &Node<S>, from: NodeId, message: Message) {
     let (group, to, identity) = (GroupId(0), node.id(), SenderIdentity::default());
     node.inbox().deliver(vec![Envelope { group, from, to, identity, message }]);

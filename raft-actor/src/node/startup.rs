@@ -7,7 +7,7 @@ use crate::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
     error::StartError,
     runtime::{Runtime, on_worker},
-    state_machine::{BatchStateMachine, Records, executable_id, lacks_restore, position_in, position_record},
+    state_machine::{BatchStateMachine, Records, executable_id, position_in, position_record},
     storage::{LogStorage, SnapshotStorage, StorageError},
     types::{LogId, LogIndex},
 };
@@ -108,7 +108,7 @@ fn load<S: BatchStateMachine>(
     executable_id();
     let records: Option<Records> = machine.load_records().map_err(StartError::Load)?;
     let needs_restore: bool = has_snapshots && records.is_none();
-    Ok((records, needs_restore && lacks_restore(machine).map_err(StartError::Restore)?))
+    Ok((records, needs_restore && machine.lacks_restore_method().map_err(StartError::Restore)?))
 }
 
 /// If the node has data in the first layout, keeps older releases from opening its log.

@@ -159,6 +159,12 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Ok(())
     }
 
+    /// Returns whether `restore` is missing. A wrapper asks the state machine in it.
+    #[doc(hidden)]
+    fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError> {
+        super::restore_probe::lacks_restore(self)
+    }
+
     /// See [`StateMachine::digest`]. With a database, begin a read transaction, and return
     /// [`Digest::of_bytes`]. A state machine that wraps another one must forward it.
     ///

@@ -2,8 +2,7 @@
 //!
 //! Without `check_snapshot`, a node has no second instance for a trial. So it calls `restore` on the initial
 //! state, with a snapshot of that state whose last byte is a read error. The error keeps a working `restore`
-//! from replacing fields that a snapshot does not contain. Wrappers such as `Sessions` read their part
-//! first, so the call reaches the application.
+//! from replacing fields that a snapshot does not contain.
 
 use std::{
     io::{self, Read},
@@ -23,15 +22,14 @@ pub(super) struct MissingRestore(pub(super) &'static str);
 /// # Errors
 ///
 /// The call has changed the state, and a complete snapshot does not bring it back.
-pub(crate) fn lacks_restore<S: BatchStateMachine>(machine: &mut S) -> Result<bool, StateMachineError> {
+pub(super) fn lacks_restore<S: BatchStateMachine>(machine: &mut S) -> Result<bool, StateMachineError> {
     // A `restore` that unwraps the read error would abort the process, or poison its lock. Programs that use
     // postcard may be written for a release that never made this call.
     if cfg!(panic = "abort") || S::ENCODING == Encoding::Postcard {
         return Ok(false);
     }
     let Some(initial) = snapshot_bytes(machine) else { return Ok(false) };
-    let Some((_, start)) = initial.split_last() else { return Ok(false) };
-    let mut reader = Truncated { start, has_failed: false };
+    let mut reader = Truncated { start: &initial[..initial.len().saturating_sub(1)], has_failed: false };
     if guarded(|| S::check_snapshot(&mut reader.clone())).is_err() {
         // The application implements `check_snapshot`, which tests more.
         return Ok(false);
