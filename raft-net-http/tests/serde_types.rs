@@ -45,8 +45,12 @@ enum Command {
         key: String,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
-        #[serde(default)]
+        #[serde(default, alias = "checks")]
         rules: Vec<Rule>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        steps: Vec<Step>,
+        #[serde(default, skip_serializing_if = "Options::is_default")]
+        options: Options,
         #[serde(default)]
         tags: std::collections::HashSet<u8>,
     },
@@ -55,6 +59,30 @@ enum Command {
 #[derive(Serialize, Deserialize)]
 struct Rule {
     value: Value,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Step {
+    Scan {
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        all: bool,
+    },
+    Delete {
+        prefix: String,
+    },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Options {
+    fast: bool,
+}
+
+impl Options {
+    fn is_default(&self) -> bool {
+        !self.fast
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -88,11 +116,19 @@ async fn a_json_request_with_an_unknown_field_is_refused() {
             for (body, field) in [
                 (r#"{"type":"Set","key":"k","tags":[1,2,3,4,5,6,7,8],"owner":"ada"}"#, "/owner"),
                 (r#"{"type":"Set","key":"k","rules":[{"value":1,"a/b":false}]}"#, "/rules/0/a~1b"),
+                (r#"{"type":"Set","key":"k","checks":[{"value":1,"new":2}]}"#, "/checks/0/new"),
+                (r#"{"type":"Set","key":"k","options":{"fast":false,"new":true}}"#, "/options/new"),
+                (
+                    r#"{"type":"Set","key":"k",
+                        "steps":[{"type":"Scan","all":false},{"type":"Delete","prefix":"","all":true}]}"#,
+                    "/steps/1/all",
+                ),
             ] {
                 let response = post(&server, path, JSON, body);
                 assert!(parts(&response).0 == "400" && response.contains(field), "{response}");
             }
-            let known = r#"{"type":"Set","name":"k","force":false,"owner":null,"rules":[{"value":{"a":1}}]}"#;
+            let known = r#"{"type":"Set","name":"k","force":false,"owner":null,
+                            "checks":[{"value":{"a":1}}],"options":{"fast":false}}"#;
             assert_eq!(parts(&post(&server, path, JSON, known)), ("200", "1\n"));
         }
     };
