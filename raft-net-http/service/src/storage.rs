@@ -16,13 +16,10 @@ use raft_storage_file::{FileLog, FileSnapshots, Identity};
 pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
     let directory: PathBuf = settings.data.join("raft");
     let is_new: bool = entries(&directory).all(|path| path.ends_with("lost+found"));
-    if is_new
-        && !settings.join
-        && let Some(other) = find_log(settings)
-    {
+    if is_new && let Some(other) = find_log(settings) {
         return Err(format!(
             "{} contains a log, but this program keeps its log in {}; move the log there if the earlier \
-             program used `Sessions` and one Raft group, and otherwise use another data directory",
+             program used `Sessions` and one Raft group, and otherwise move it out of the data directory",
             other.display(),
             directory.display()
         )
@@ -33,7 +30,9 @@ pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
 
 /// Looks for a log of this node in the data directory, its subdirectories, and the directories of groups.
 fn find_log(settings: &Settings) -> Option<PathBuf> {
-    let below = entries(&settings.data).filter(|path| !path.ends_with("snapshots"));
+    let is_set_aside =
+        |path: &Path| path.file_name().is_some_and(|it| it.to_string_lossy().contains(".set-aside-"));
+    let below = entries(&settings.data).filter(|path| !path.ends_with("snapshots") && !is_set_aside(path));
     let mut places = below.flat_map(|path| [path.join("raft"), path]).chain([settings.data.clone()]);
     places.find(|path| match Identity::of_folder(path) {
         Ok(owner) => owner.is_some_and(|owner| owner.node_id == settings.node_id),

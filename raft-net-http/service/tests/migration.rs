@@ -132,6 +132,10 @@ async fn a_service_does_not_start_empty_next_to_a_log_in_another_directory() {
             async || Service::builder(Seats::<true>::default()).settings(settings.clone()).start().await;
         let error = start().await.unwrap_err().to_string();
         assert!(error.contains("contains a log, but this program keeps its log in"), "{error}");
+        let mut joining = settings.clone();
+        joining.join = true;
+        let refused = Service::builder(Seats::<true>::default()).settings(joining).start().await;
+        assert_eq!(refused.unwrap_err().to_string(), error);
         assert!(!new.join("META").exists());
         if name == "log" {
             fs::rename(old, new).unwrap();
