@@ -6,11 +6,13 @@
 FROM rust:1.95-slim-trixie AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked --package example-app --package raftctl
+RUN cargo build --release --locked --package example-app --package raftctl \
+    --package raft-storage-file --features raft-storage-file/tool
 
 FROM debian:trixie-slim
-RUN useradd --uid 10001 raft && mkdir /data && chown raft /data
-COPY --from=build /source/target/release/example-app /source/target/release/raftctl /usr/local/bin/
+RUN useradd --uid 10001 raft && mkdir --mode 0700 /data && chown raft /data
+COPY --from=build /source/target/release/example-app /source/target/release/raftctl \
+    /source/target/release/raft-storage /usr/local/bin/
 USER 10001
 # Every node needs a volume of its own.
 VOLUME /data

@@ -7,7 +7,7 @@ x-node: &node
   build:
     context: ../..
     dockerfile: docs/deploy/Dockerfile
-  restart: on-failure
+  restart: unless-stopped
   stop_grace_period: 30s
 
 x-settings: &settings

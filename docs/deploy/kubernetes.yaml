@@ -48,6 +48,10 @@ spec:
     start: 1
   # A node becomes ready only after a second one has started.
   podManagementPolicy: Parallel
+  # With `Parallel`, a rolling update can delete a pod while another one is down. It also ignores the disruption
+  # budget. So delete each pod yourself, after `raftctl health` has succeeded.
+  updateStrategy:
+    type: OnDelete
   selector:
     matchLabels:
       app: raft
@@ -60,6 +64,7 @@ spec:
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -91,6 +96,12 @@ spec:
               containerPort: 7001
             - name: peers
               containerPort: 8001
+          # The port opens only after the node has recovered or restored its state. This allows a day for that.
+          startupProbe:
+            httpGet: { path: /livez, port: clients, scheme: HTTPS }
+            timeoutSeconds: 2
+            periodSeconds: 5
+            failureThreshold: 17280
           livenessProbe:
             httpGet: { path: /livez, port: clients, scheme: HTTPS }
             timeoutSeconds: 2
@@ -103,6 +114,8 @@ spec:
             - { name: node-1, mountPath: /certs/node-1, readOnly: true }
             - { name: node-2, mountPath: /certs/node-2, readOnly: true }
             - { name: node-3, mountPath: /certs/node-3, readOnly: true }
+      # All pods share this template, so each one can read the keys of all nodes. `subPathExpr` could hide the
+      # others, but such a mount never receives renewed certificates.
       volumes:
         - { name: node-1, secret: { secretName: raft-node-1 } }
         - { name: node-2, secret: { secretName: raft-node-2 } }

@@ -4,6 +4,7 @@
 mod book;
 mod bugs;
 mod clients;
+mod deploy;
 mod figure_2;
 mod guides;
 mod monitoring;

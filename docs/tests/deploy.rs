@@ -1,0 +1,41 @@
+//! Checks the settings in `docs/deploy` on which the availability and the privacy of a cluster depend.
+
+use raft_net_http::run::{EXIT_FAILED, EXIT_REFUSED};
+
+use crate::figure_2::read;
+
+/// Asserts that a file has each of these sequences of words, outside of comments.
+#[track_caller]
+fn assert_has(file: &str, parts: &[&str]) {
+    let text = read(&format!("docs/deploy/{file}"));
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let words = Vec::from_iter(lines.flat_map(str::split_whitespace)).join(" ");
+    for part in parts {
+        assert!(format!(" {words} ").contains(&format!(" {part} ")), "{file} lacks `{part}`");
+    }
+}
+
+#[test]
+fn kubernetes_stops_no_pod_for_an_update_or_a_slow_start() {
+    let startup = "startupProbe: httpGet: { path: /livez, port: clients, scheme: HTTPS }";
+    assert_has("kubernetes.yaml", &["updateStrategy: type: OnDelete", "maxUnavailable: 1", startup]);
+}
+
+#[test]
+fn systemd_restarts_a_node_unless_that_cannot_help() {
+    let permanent = format!("RestartPreventExitStatus={EXIT_REFUSED} {EXIT_FAILED} TimeoutStopSec=30");
+    let reload = "ExecReload=/bin/kill -HUP $MAINPID";
+    assert_has("raft.service", &["Restart=always", "StartLimitIntervalSec=0", &permanent, reload]);
+}
+
+#[test]
+fn state_and_backups_are_private() {
+    for unit in ["raft.service", "raft-backup.service"] {
+        assert_has(unit, &["StateDirectoryMode=0700", "UMask=0077"]);
+    }
+}
+
+#[test]
+fn the_image_has_the_repair_tool() {
+    assert_has("Dockerfile", &["--features raft-storage-file/tool", "/source/target/release/raft-storage"]);
+}
