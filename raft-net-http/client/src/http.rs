@@ -1,22 +1,32 @@
 //! A blocking HTTP client that sends each request to one node, and tries the next one if that node can't
 //! answer.
 
+mod response;
+mod watchdog;
+
 use std::{io, time::Duration};
 
 use raft_actor::types::GroupId;
 use raft_actor_protocol::{
-    Outcome, Reason,
+    Reason,
     error::{ApiError, Done, ErrorKind},
 };
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value;
 use ureq::{
-    Body, RequestBuilder,
+    Agent, Body, RequestBuilder, SendBody,
     config::ConfigBuilder,
-    http::Response,
+    http::{
+        Response,
+        header::{CONTENT_LENGTH, CONTENT_TYPE},
+    },
     typestate::{AgentScope, WithBody, WithoutBody},
 };
 
+pub(crate) use self::watchdog::Stream;
+use self::{
+    response::{Failure, describe},
+    watchdog::Watchdog,
+};
 #[cfg(feature = "tls")]
 use crate::certificates::CredentialError;
 use crate::headers::{Headers, bearer};
@@ -28,11 +38,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const LONG_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client for the nodes of one cluster. It works with every HTTP API whose errors are JSON objects with a
-/// field `message`.
+/// field `message`. A redirect, or a body other than the expected JSON, counts as a missing response.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
-    agent: ureq::Agent,
+    agent: Agent,
     has_certificates: bool,
+    /// Whether a [`Watchdog`] supervises each request, and not only streams.
+    is_supervised: bool,
     pub(crate) headers: Headers,
     nodes: Vec<String>,
 }
@@ -54,7 +66,7 @@ pub enum ClientError {
     /// What to do: Look at the cluster before you repeat the request.
     #[error("the outcome is unknown: {node}: {message}; the request may have been carried out")]
     Unknown { node: String, message: String },
-    /// No node has received the request.
+    /// No node has received the request, or has responded to a request that changes nothing.
     /// What to do: Start a node, or use the addresses of other nodes.
     #[error("no node responds: {}", .tried.join("; "))]
     NoResponse { tried: Vec<String> },
@@ -82,7 +94,13 @@ impl HttpClient {
     pub fn new(nodes: impl IntoIterator<Item = impl AsRef<str>>, timeout: Duration) -> HttpClient {
         let nodes = nodes.into_iter().map(|node| host_of(node.as_ref())).collect();
         let agent = HttpClient::config(timeout).build().into();
-        HttpClient { agent, has_certificates: false, headers: Headers::default(), nodes }
+        HttpClient {
+            agent,
+            has_certificates: false,
+            is_supervised: false,
+            headers: Headers::default(),
+            nodes,
+        }
     }
 
     /// Encrypts all connections, and identifies the caller with the certificate in this folder. See
@@ -118,6 +136,11 @@ impl HttpClient {
         self.nodes.iter().map(|node| HttpClient { nodes: vec![node.clone()], ..self.clone() })
     }
 
+    /// Returns a client for requests with a long timeout. It gives up earlier if the node freezes.
+    pub(crate) fn supervised(&self) -> HttpClient {
+        HttpClient { is_supervised: true, ..self.clone() }
+    }
+
     fn add_headers<B>(&self, mut request: RequestBuilder<B>) -> RequestBuilder<B> {
         // A request without a map has an invalid URL, and fails when it is sent.
         if let Some(map) = request.headers_mut() {
@@ -127,10 +150,11 @@ impl HttpClient {
     }
 
     fn config(timeout: Duration) -> ConfigBuilder<AgentScope> {
-        ureq::Agent::config_builder()
+        Agent::config_builder()
             .timeout_global(Some(timeout))
             .timeout_connect(Some(CONNECT_TIMEOUT.min(timeout)))
             .http_status_as_error(false)
+            .max_redirects(0)
             // Ignore the proxy settings in the environment, and connect to the nodes directly.
             .proxy(None)
             // Open a new connection for each request. If the connection is refused, the node has definitely
@@ -138,14 +162,41 @@ impl HttpClient {
             .max_idle_connections(0)
     }
 
-    fn to_get(&self, node: &str, path: &str) -> Result<RequestBuilder<WithoutBody>, ureq::Error> {
-        let request = self.agent.get(url(node, self.has_certificates, path).map_err(ureq::Error::BadUri)?);
-        Ok(self.add_headers(request))
+    fn url(&self, node: &str, path: &str) -> Result<String, Failure> {
+        url(node, self.has_certificates, path).map_err(Failure::NotSent)
     }
 
-    fn to_post(&self, node: &str, path: &str) -> Result<RequestBuilder<WithBody>, ureq::Error> {
-        let request = self.agent.post(url(node, self.has_certificates, path).map_err(ureq::Error::BadUri)?);
-        Ok(self.add_headers(request))
+    fn to_get(&self, agent: &Agent, node: &str, path: &str) -> Result<RequestBuilder<WithoutBody>, Failure> {
+        Ok(self.add_headers(agent.get(self.url(node, path)?)))
+    }
+
+    fn post(
+        &self,
+        agent: &Agent,
+        node: &str,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<Response<Body>, Failure> {
+        let body: Vec<u8> = serde_json::to_vec(body).map_err(|error| {
+            Failure::Error(ApiError::new(ErrorKind::Invalid, format!("cannot encode the request: {error}")))
+        })?;
+        let request: RequestBuilder<WithBody> = self
+            .add_headers(agent.post(self.url(node, path)?))
+            .header(CONTENT_TYPE, "application/json; charset=utf-8")
+            .header(CONTENT_LENGTH, body.len());
+        // ureq reports a failed name lookup or TLS handshake like a broken connection. But it reads the body
+        // as soon as it has sent the headers, so an unread body proves that the node has no request.
+        let mut unread: &[u8] = &body;
+        let sent: Result<Response<Body>, ureq::Error> = request.send(SendBody::from_reader(&mut unread));
+        sent.map_err(|error| match unread.len() == body.len() {
+            true => Failure::NotSent(describe(&error)),
+            false => Failure::NoResponse(describe(&error)),
+        })
+    }
+
+    fn watchdog(&self, node: &str, silence_max: Duration) -> Result<Watchdog, Failure> {
+        Watchdog::start(&self.agent, self.url(node, "/livez")?, silence_max)
+            .map_err(|error| Failure::NotSent(format!("cannot start a thread: {error}")))
     }
 
     /// Returns the addresses of the nodes, in the order in which the client tries them.
@@ -159,16 +210,19 @@ impl HttpClient {
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.call(path, true, |node| self.to_get(node, path)?.call())
+        self.call(path, true, |agent, node| {
+            self.to_get(agent, node, path)?.call().map_err(|error| Failure::NoResponse(describe(&error)))
+        })
     }
 
-    /// Like [`HttpClient::get`], but returns the body as a stream without a timeout.
+    /// Like [`HttpClient::get`], but returns the body as a stream without a timeout. While the stream is
+    /// silent, the client probes the node. If a probe gets no response, the read fails.
     ///
     /// # Errors
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn get_stream(&self, path: &str) -> Result<impl io::BufRead + use<>, ClientError> {
-        Ok(io::BufReader::new(self.open(path)?.1.into_reader()))
+        Ok(io::BufReader::new(self.open(path, None, Duration::MAX)?.1))
     }
 
     /// Posts a request that changes nothing to one node after the other, until one responds.
@@ -177,7 +231,7 @@ impl HttpClient {
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn read<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
-        self.call(path, true, |node| self.to_post(node, path)?.send_json(body))
+        self.call(path, true, |agent, node| self.post(agent, node, path, body))
     }
 
     /// Posts a request that changes something. Tries the next node only if the previous one has definitely
@@ -187,54 +241,69 @@ impl HttpClient {
     ///
     /// Every [`ClientError`].
     pub fn write<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
-        self.call(path, false, |node| self.to_post(node, path)?.send_json(body))
+        self.call(path, false, |agent, node| self.post(agent, node, path, body))
     }
 
     /// Opens an answer that is too large for the memory, or that does not end on its own, such as a stream of
-    /// events.
-    pub(crate) fn open(&self, path: &str) -> Result<(String, Body), ClientError> {
-        let send = |node: &str| {
-            let config = self.to_get(node, path)?.config().timeout_global(None);
-            config.timeout_recv_response(Some(LONG_ANSWER_TIMEOUT)).build().call()
-        };
-        self.first_success(path, true, send, Ok)
+    /// events. Returns the node, too.
+    pub(crate) fn open(
+        &self,
+        path: &str,
+        content_type: Option<&str>,
+        silence_max: Duration,
+    ) -> Result<(String, Stream), ClientError> {
+        self.first_success(true, |node| {
+            let watchdog: Watchdog = self.watchdog(node, silence_max)?;
+            let request: RequestBuilder<WithoutBody> = self
+                .to_get(watchdog.agent(), node, path)?
+                .config()
+                .timeout_global(None)
+                .timeout_resolve(Some(LONG_ANSWER_TIMEOUT))
+                .timeout_recv_response(Some(LONG_ANSWER_TIMEOUT))
+                .build();
+            let send = || request.call().map_err(|error| Failure::NoResponse(describe(&error)));
+            let body: Body = watchdog.wait(|| response::success(path, send()?))?.into_body();
+            match (body.mime_type(), content_type) {
+                (Some(found), Some(expected)) if found != expected => {
+                    Err(response::unexpected(&format!("its content type is {found}, not {expected}")))
+                }
+                _ => Ok((node.to_owned(), Stream { body: body.into_reader(), watchdog })),
+            }
+        })
     }
 
     fn call<T: DeserializeOwned>(
         &self,
         path: &str,
         is_harmless: bool,
-        send: impl Fn(&str) -> Result<Response<Body>, ureq::Error>,
+        send: impl Fn(&Agent, &str) -> Result<Response<Body>, Failure>,
     ) -> Result<T, ClientError> {
-        let (node, body) = self.first_success(path, is_harmless, send, read_body)?;
-        serde_json::from_value(serde_json::from_slice(&body).unwrap_or(Value::Null)).map_err(|error| {
-            ClientError::Unknown { node, message: format!("cannot read the answer: {error}") }
+        self.first_success(is_harmless, |node| {
+            let attempt = |agent: &Agent| response::json(path, response::success(path, send(agent, node)?)?);
+            if !self.is_supervised {
+                return attempt(&self.agent);
+            }
+            let watchdog: Watchdog = self.watchdog(node, Duration::MAX)?;
+            watchdog.wait(|| attempt(watchdog.agent()))
         })
     }
 
-    /// Tries one node after the other while that is safe. Returns the node that succeeds, and its body.
+    /// Tries one node after the other while that is safe.
     fn first_success<T>(
         &self,
-        path: &str,
         is_harmless: bool,
-        send: impl Fn(&str) -> Result<Response<Body>, ureq::Error>,
-        read: impl Fn(Body) -> Result<T, ureq::Error>,
-    ) -> Result<(String, T), ClientError> {
+        attempt: impl Fn(&str) -> Result<T, Failure>,
+    ) -> Result<T, ClientError> {
         let (mut tried, mut unavailable) = (Vec::new(), None);
-        let broken = |error| ApiError::new(ErrorKind::Unknown, describe(&error));
         for node in self.nodes.iter().cloned() {
-            let ApiError { error, message, done, .. } = match send(&node).map(Response::into_parts) {
-                Ok((head, body)) if head.status.is_success() => match read(body) {
-                    Ok(body) => return Ok((node, body)),
-                    Err(error) => broken(error),
-                },
-                Ok((head, body)) => read_body(body)
-                    .map_or_else(broken, |body| Outcome::of(path, head.status.as_u16(), &body).error),
-                Err(error) if is_harmless || never_sent(&error) => {
-                    tried.push(format!("{node}: {}", describe(&error)));
+            let ApiError { error, message, done, .. } = match attempt(&node) {
+                Ok(success) => return Ok(success),
+                Err(Failure::Error(error)) => error,
+                Err(Failure::NoResponse(cause)) if !is_harmless => ApiError::new(ErrorKind::Unknown, cause),
+                Err(Failure::NotSent(cause) | Failure::NoResponse(cause)) => {
+                    tried.push(format!("{node}: {cause}"));
                     continue;
                 }
-                Err(error) => broken(error),
             };
             match done {
                 Done::Yes if !is_harmless => return Err(ClientError::Applied { node, message }),
@@ -262,45 +331,6 @@ pub(crate) fn url(address: &str, has_certificates: bool, path: &str) -> Result<S
         host if host == address => Ok(format!("http://{host}{path}")),
         _ => Err("an address with https needs the certificates of the cluster".to_owned()),
     }
-}
-
-fn read_body(mut body: Body) -> Result<Vec<u8>, ureq::Error> {
-    body.with_config().limit(u64::MAX).read_to_vec()
-}
-
-fn describe(error: &ureq::Error) -> String {
-    match error {
-        ureq::Error::Protocol(_) => {
-            "the answer is not HTTP; if the nodes have certificates, you need one, too".to_owned()
-        }
-        ureq::Error::BadUri(reason) => reason.clone(),
-        error => error.to_string(),
-    }
-}
-
-/// Returns whether the error means that the node has not received the request.
-fn never_sent(error: &ureq::Error) -> bool {
-    match error {
-        ureq::Error::Io(error) => {
-            error.kind() == io::ErrorKind::ConnectionRefused || is_from_another_server(error)
-        }
-        ureq::Error::HostNotFound
-        | ureq::Error::ConnectionFailed
-        | ureq::Error::BadUri(_)
-        | ureq::Error::Http(_)
-        | ureq::Error::Timeout(ureq::Timeout::Resolve | ureq::Timeout::Connect) => true,
-        _ => false,
-    }
-}
-
-/// Returns whether the client has closed a connection because of the certificate of the server.
-fn is_from_another_server(error: &io::Error) -> bool {
-    #[cfg(feature = "tls")]
-    if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref()) {
-        return matches!(error, rustls::Error::InvalidCertificate(_));
-    }
-    let _ = error;
-    false
 }
 
 #[cfg(feature = "tls")]

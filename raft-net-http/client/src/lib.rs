@@ -22,6 +22,8 @@ pub use http::{ClientError, HttpClient};
 pub use operator::Operator;
 // Whole modules, so that an item appears here whichever crate has enabled its feature.
 #[doc(inline)]
+pub use raft_actor_protocol::printable;
+#[doc(inline)]
 pub use raft_actor_protocol::{
     ApiError, CallerRole, Cluster, Compared, Finding, HealthReport, NodeStatus, Outcome, Reason,
     certificates, changes, cluster, error, events, groups, requests, status, story, summary, tokens, words,

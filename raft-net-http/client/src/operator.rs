@@ -12,17 +12,18 @@ use raft_actor::{
     shards::{MapChange, ShardMap},
     types::{GroupId, NodeId},
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
     Compared, Reason,
-    changes::{LeaderChange, LeaderChanged, MembersChange, SnapshotsTaken},
+    changes::{LeaderChange, MembersChange, SnapshotsTaken},
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
     groups::Overview,
     headers::Headers,
-    http::{ClientError, HttpClient},
+    http::{ClientError, HttpClient, Stream},
+    printable,
     requests::{
         FIND_SHARD_PATH, OpenSession, OpenedSession, QUERY_PATH, SESSION_PATH, SHARDS_PATH, WRITE_PATH,
     },
@@ -31,6 +32,12 @@ use crate::{
 
 /// How long to wait before a request is repeated because the cluster could not carry it out.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
+
+/// How long a node that responds to probes may send no part of a backup.
+const BACKUP_SILENCE_MAX: Duration = Duration::from_secs(600);
+
+/// How long a stream of events may be silent. A node sends a heartbeat every second.
+const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Observes and controls a cluster through any of its nodes.
 #[derive(Clone, Debug)]
@@ -107,6 +114,12 @@ impl Operator {
     ///
     /// Every [`ClientError`].
     pub fn move_leader(&self, to: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
+        /// Requires the field, because otherwise every JSON object would be a success.
+        #[derive(Deserialize)]
+        struct LeaderChanged {
+            #[serde(deserialize_with = "Option::deserialize")]
+            leader: Option<NodeId>,
+        }
         let changed: LeaderChanged = self.post("/raft/v1/leader", &LeaderChange { to })?;
         Ok(changed.leader)
     }
@@ -135,7 +148,7 @@ impl Operator {
     ///
     /// Every [`ClientError`].
     pub fn take_snapshots(&self) -> Result<SnapshotsTaken, ClientError> {
-        self.post("/raft/v1/snapshot", &())
+        self.repeat(|| self.http.supervised().write("/raft/v1/snapshot", &()))
     }
 
     /// Lets every replica compute a digest of its state at the same entry.
@@ -144,20 +157,22 @@ impl Operator {
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn compare(&self) -> Result<Compared, ClientError> {
-        self.repeat(|| self.http.read("/raft/v1/compare", &()))
+        self.repeat(|| self.http.supervised().read("/raft/v1/compare", &()))
     }
 
     /// Returns a copy of the whole state, in the format of [`raft_actor::backup`]. If `is_stale` is true, the
-    /// latest writes can be missing, but the copy needs no leader.
+    /// latest writes can be missing, but the copy needs no leader. Reading fails if the node freezes, or
+    /// sends nothing for ten minutes.
     ///
     /// # Errors
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn backup(&self, is_stale: bool) -> Result<impl Read + use<>, ClientError> {
         let path = format!("/raft/v1/backup?stale={is_stale}");
-        let (node, body) = self.repeat(|| self.http.open(&path))?;
+        let (node, body): (String, Stream) =
+            self.repeat(|| self.http.open(&path, Some("application/octet-stream"), BACKUP_SILENCE_MAX))?;
         let node: Option<HttpClient> = self.http.each_node().find(|http| http.nodes() == [node.as_str()]);
-        Ok(BackupBody { body: body.into_reader(), node })
+        Ok(BackupBody { body, node })
     }
 
     /// Sends a command to the application, and returns its output. The nodes must mount `raft_net_http::Api`.
@@ -220,8 +235,9 @@ impl Operator {
     ///
     /// No node responds.
     pub fn events(&self) -> Result<Events, ClientError> {
-        let (_, body) = self.http.open("/raft/v1/events?status=false")?;
-        Ok(Events { lines: Box::new(BufReader::new(body.into_reader())), kind: String::new() })
+        let (_, body): (String, Stream) =
+            self.http.open("/raft/v1/events?status=false", Some("text/event-stream"), EVENTS_SILENCE_MAX)?;
+        Ok(Events { lines: Box::new(BufReader::new(body)), kind: String::new() })
     }
 
     fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
@@ -259,13 +275,15 @@ struct BackupBody<R> {
 impl<R: Read> Read for BackupBody<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.body.read(buffer).map_err(|error| {
-            let cause = self.node.as_ref().and_then(|node| node.get("/raft/v1/backup/error").ok()?);
-            cause.map_or(error, |cause: String| io::Error::other(cause))
+            let node: Option<&HttpClient> =
+                self.node.as_ref().filter(|_| error.kind() != io::ErrorKind::TimedOut);
+            let cause = node.and_then(|node| node.get("/raft/v1/backup/error").ok()?);
+            cause.map_or(error, |cause: String| io::Error::other(printable(&cause)))
         })
     }
 }
 
-/// The events of a cluster. The iterator ends when the connection ends.
+/// The events of a cluster. The iterator ends when the connection ends, or its node freezes.
 pub struct Events {
     lines: Box<dyn BufRead + Send>,
     kind: String,

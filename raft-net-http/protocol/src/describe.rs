@@ -4,6 +4,7 @@ pub(crate) mod advice;
 pub(crate) mod comparison;
 pub(crate) mod health;
 pub(crate) mod phrases;
+pub(crate) mod printable;
 #[doc(alias("timeline", "history"))]
 pub mod story;
 pub mod summary;

@@ -27,6 +27,7 @@ pub use cluster::Cluster;
 pub use describe::{
     comparison::Compared,
     health::{Finding, HealthReport},
+    printable::printable,
     story, summary,
     summary::summary,
     words,

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::{
     error::{ApiError, Done, ErrorKind},
+    printable,
     reason::Reason,
     requests::WRITE_PATH,
 };
@@ -44,9 +45,12 @@ impl Outcome {
             _ => ErrorKind::Invalid,
         });
         let mut message = match (message, status) {
-            (Some(message), _) => message.to_owned(),
+            (Some(message), _) => printable(message),
             (None, 404) => format!("its program has no route for this request (HTTP {status})"),
-            (None, 400..=499) => format!("{} (HTTP {status})", String::from_utf8_lossy(body).trim()),
+            // The body can be a whole web page.
+            (None, 400..=499) => {
+                format!("{:.500} (HTTP {status})", printable(String::from_utf8_lossy(body).trim()))
+            }
             (None, _) => format!("HTTP {status}"),
         };
         if let Ok(reason) = Reason::deserialize(&json["reason"]) {
