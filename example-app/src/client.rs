@@ -3,7 +3,22 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use raft_actor_client::{ClientError, HttpClient};
 use raftctl::table::table;
+use serde::Deserialize;
 use serde_json::{Value, json};
+
+/// A response of etcd's API. Other JSON, such as that of a proxy, must not count as a success.
+#[derive(Deserialize)]
+#[serde(try_from = "Value")]
+pub(crate) struct EtcdResponse(pub(crate) Value);
+
+impl TryFrom<Value> for EtcdResponse {
+    type Error = &'static str;
+
+    fn try_from(json: Value) -> Result<EtcdResponse, &'static str> {
+        let is_valid: bool = ["member_id", "revision"].iter().any(|field| json["header"][field].is_string());
+        is_valid.then_some(EtcdResponse(json)).ok_or("etcd's field `header` is missing")
+    }
+}
 
 /// The options of `get`.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +42,7 @@ pub fn get(client: &HttpClient, get: &Get, as_json: bool) -> Result<String, Clie
         "key": key, "range_end": range_end, "limit": get.limit.to_string(),
         "revision": get.revision.to_string(), "serializable": get.serializable,
     });
-    let answer: Value = client.read("/v3/kv/range", &request)?;
+    let EtcdResponse(answer) = client.read("/v3/kv/range", &request)?;
     if as_json {
         return Ok(format!("{answer}\n"));
     }
@@ -51,7 +66,7 @@ pub fn get(client: &HttpClient, get: &Get, as_json: bool) -> Result<String, Clie
 /// Sets a key.
 pub fn put(client: &HttpClient, key: &str, value: &str, as_json: bool) -> Result<String, ClientError> {
     let request = json!({ "key": STANDARD.encode(key), "value": STANDARD.encode(value) });
-    let answer: Value = client.write("/v3/kv/put", &request)?;
+    let EtcdResponse(answer) = client.write("/v3/kv/put", &request)?;
     if as_json {
         return Ok(format!("{answer}\n"));
     }
@@ -61,7 +76,8 @@ pub fn put(client: &HttpClient, key: &str, value: &str, as_json: bool) -> Result
 /// Deletes a key, or all keys that start with it.
 pub fn delete(client: &HttpClient, key: &str, prefix: bool, as_json: bool) -> Result<String, ClientError> {
     let (key, range_end) = span(key, prefix);
-    let answer: Value = client.write("/v3/kv/deleterange", &json!({ "key": key, "range_end": range_end }))?;
+    let EtcdResponse(answer) =
+        client.write("/v3/kv/deleterange", &json!({ "key": key, "range_end": range_end }))?;
     if as_json {
         return Ok(format!("{answer}\n"));
     }
@@ -72,7 +88,7 @@ pub fn delete(client: &HttpClient, key: &str, prefix: bool, as_json: bool) -> Re
 /// Deletes the history before `revision` on all nodes.
 pub fn compact(client: &HttpClient, revision: i64, as_json: bool) -> Result<String, ClientError> {
     let request = json!({ "revision": revision.to_string(), "physical": true });
-    let answer: Value = client.write("/v3/kv/compaction", &request)?;
+    let EtcdResponse(answer) = client.write("/v3/kv/compaction", &request)?;
     Ok(if as_json { format!("{answer}\n") } else { format!("compacted revision {revision}\n") })
 }
 

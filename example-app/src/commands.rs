@@ -1,7 +1,13 @@
 //! The commands and their flags.
 
 use std::{
-    error::Error, ffi::OsString, fmt::Display, io::Write, path::PathBuf, process::ExitCode, time::Duration,
+    error::Error,
+    ffi::OsString,
+    fmt::Display,
+    io::{self, Write},
+    path::PathBuf,
+    process::ExitCode,
+    time::Duration,
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -12,8 +18,9 @@ use raft_net_http::{
     settings::{self, Sources, command_with_settings},
 };
 use raftctl::{
-    Failure,
+    Failure, Printable,
     dev::{self, Plan},
+    wants_json,
 };
 
 use crate::{
@@ -31,8 +38,12 @@ pub fn run(
     arguments: impl IntoIterator<Item = OsString>,
     serve: impl AsyncFnOnce(&Settings) -> Result<ExitCode, Box<dyn Error>>,
 ) -> ExitCode {
-    let matches = match command_line().try_get_matches_from(arguments) {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let matches = match command_line().try_get_matches_from(&arguments) {
         Ok(matches) => matches,
+        Err(error) if error.use_stderr() && wants_json(&arguments) => {
+            return refuse(Failure::Usage(error).to_json());
+        }
         Err(error) => {
             // clap reports `--help` and `--version` as errors, but they are successes.
             let refused = error.use_stderr();
@@ -218,9 +229,25 @@ fn run_cluster(flags: &ArgMatches, arguments: &[&str]) -> ExitCode {
 
 fn run_client(command: &str, flags: &ArgMatches) -> ExitCode {
     match client_for(nodes(flags), flags) {
-        Ok(client) => ask(&client, command, flags).map_or_else(refuse, say),
-        Err(error) => refuse(error),
+        Ok(client) => finish(flags, ask(&client, command, flags).map_err(Box::from)),
+        Err(error) => finish(flags, Err(error.into())),
     }
+}
+
+/// Prints the output or the error of a command. With `--json`, the error is JSON, too.
+pub(crate) fn finish(flags: &ArgMatches, output: Result<String, Box<dyn Error>>) -> ExitCode {
+    let flags: &ArgMatches = flags.subcommand().map_or(flags, |(_, flags)| flags);
+    let as_json: bool = matches!(flags.try_get_one("json"), Ok(Some(true)));
+    let failure: Failure = match output.map(|text| print(&text)) {
+        Ok(Ok(())) => return ExitCode::SUCCESS,
+        Ok(Err(error)) => Failure::Output(error),
+        Err(error) if !as_json => return refuse(error),
+        Err(error) => match error.downcast::<ClientError>() {
+            Ok(error) => Failure::Client(*error),
+            Err(error) => Failure::Refused(error.to_string()),
+        },
+    };
+    if as_json { refuse(failure.to_json()) } else { refuse(failure) }
 }
 
 pub(crate) fn nodes(flags: &ArgMatches) -> impl Iterator<Item = &String> {
@@ -240,7 +267,8 @@ pub(crate) fn client_for<'a>(
 }
 
 pub(crate) fn refuse(error: impl Display) -> ExitCode {
-    eprintln!("{error}");
+    // If standard error is closed, the exit code still shows the error.
+    let _ = writeln!(Printable::new(io::stderr()), "{error}");
     ExitCode::from(EXIT_REFUSED)
 }
 
@@ -265,10 +293,16 @@ fn ask(client: &HttpClient, command: &str, flags: &ArgMatches) -> Result<String,
     }
 }
 
+fn say(text: String) -> ExitCode {
+    print(&text).map_or_else(|error| refuse(Failure::Output(error)), |()| ExitCode::SUCCESS)
+}
+
 /// Writes to standard output. The reader of the pipe may have exited, as `head` does. That is not an error.
-pub(crate) fn say(text: String) -> ExitCode {
-    let _ = std::io::stdout().write_all(text.as_bytes());
-    ExitCode::SUCCESS
+fn print(text: &str) -> io::Result<()> {
+    match Printable::new(io::stdout()).write_all(text.as_bytes()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
 }
 
 #[cfg(test)]

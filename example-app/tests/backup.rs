@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{
     PROGRAM,
-    harness::{Cluster, load::Load},
+    harness::{Cluster, load::Load, wait_until},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -103,5 +103,23 @@ fn the_same_restore_never_repeats_a_revision_or_a_session() {
         cluster.flags = ["--restore", path].map(str::to_owned).to_vec();
         cluster.start(1);
         cluster.wait_for_leader(TIMEOUT);
+    }
+}
+
+#[test]
+fn the_log_mentions_a_backup_and_a_restore_with_the_old_cluster_id() {
+    let mut cluster = Cluster::started(PROGRAM, 1);
+    let file = cluster.data(1).with_file_name("store.backup");
+    let path = file.to_str().unwrap();
+    raftctl(&cluster.address(1), &["backup", "save", path]);
+    wait_until(TIMEOUT, "the backup to be logged", || cluster.log(1).contains("sent a backup"));
+    for (id, warns) in [("2", false), ("1", true)] {
+        cluster.kill(1);
+        fs::remove_dir_all(cluster.data(1)).unwrap();
+        cluster.flags = ["--restore", path, "--cluster-id", id].map(str::to_owned).to_vec();
+        cluster.start(1);
+        cluster.wait_for_leader(TIMEOUT);
+        let has_warned = || cluster.log(1).contains("has this node's `cluster_id`");
+        wait_until(TIMEOUT, "a warning only for the old id", || has_warned() == warns);
     }
 }

@@ -41,6 +41,7 @@ use std::{
 };
 
 use raft_actor::{
+    backup::BackupReader,
     config::Config,
     groups::Groups,
     node::NodeBuilder,
@@ -217,6 +218,13 @@ impl Settings {
             builder = builder.join();
         }
         if let Some(file) = self.restore.as_ref().map(own_file) {
+            if BackupReader::open(&file).is_ok_and(|backup| backup.header().cluster_id == self.cluster_id) {
+                tracing::warn!(
+                    cluster_id = self.cluster_id.0,
+                    "the backup in `restore` has this node's `cluster_id`, so old clients can't tell that a \
+                     restore has lost writes; restore with a new id, unless no old client will connect"
+                );
+            }
             builder = builder.restore(file);
         }
         if let Some(file) = self.trace.as_ref().map(own_file) {

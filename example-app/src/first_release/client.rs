@@ -7,7 +7,10 @@ use raft_actor_client::{ClientError, HttpClient};
 use raftctl::table::table;
 use serde_json::{Value, json};
 
-use crate::commands::{client_for, nodes};
+use crate::{
+    client::EtcdResponse,
+    commands::{client_for, nodes},
+};
 
 type Outcome<T = String> = Result<T, Box<dyn Error>>;
 
@@ -38,7 +41,8 @@ pub(super) fn text(value: &Value) -> String {
 /// Returns the status or the error of each endpoint. Fails if none returns a status.
 fn statuses(endpoints: &[Endpoint]) -> Outcome<Vec<Value>> {
     let report = |Endpoint { address, client }: &Endpoint| match client.get::<Value>("/raft/status") {
-        Ok(status) => json!({ "endpoint": address, "status": status }),
+        Ok(status) if status["role"].is_string() => json!({ "endpoint": address, "status": status }),
+        Ok(_) => json!({ "endpoint": address, "error": "the response is not the status of a node" }),
         Err(error) => json!({ "endpoint": address, "error": reason(&error) }),
     };
     let reports: Vec<Value> = endpoints.iter().map(report).collect();
@@ -88,6 +92,10 @@ pub(super) fn snapshot(flags: &ArgMatches) -> Outcome {
     let (mut reports, mut rows) = (Vec::new(), Vec::new());
     for Endpoint { address, client } in endpoints(flags)? {
         let snapshot: Value = client.write("/raft/admin/snapshot", &json!({}))?;
+        if snapshot["node_id"].is_null() {
+            let message: String = "the response does not describe a snapshot".to_owned();
+            return Err(ClientError::Unknown { node: address, message }.into());
+        }
         let cells = ["node_id", "index", "term", "size_bytes"].map(|field| text(&snapshot[field]));
         reports.push(json!({ "endpoint": address, "snapshot": snapshot }));
         rows.push([&[address], &cells[..]].concat());
@@ -101,7 +109,8 @@ pub(super) fn transfer(flags: &ArgMatches) -> Outcome {
     let rank = |status: &Value| (status["role"] != "leader", status.is_null());
     let best = endpoints.iter().zip(statuses(&endpoints)?).min_by_key(|(_, report)| rank(&report["status"]));
     let (Endpoint { address, client }, _) = best.ok_or("--endpoints names no node")?;
-    let response = client.write("/v3/maintenance/transfer-leadership", &json!({ "targetID": id(flags) }))?;
+    let EtcdResponse(response) =
+        client.write("/v3/maintenance/transfer-leadership", &json!({ "targetID": id(flags) }))?;
     Ok(output(flags, &response, format!("{address} has handed leadership over\n")))
 }
 
@@ -110,7 +119,7 @@ pub(super) fn member(command: &str, flags: &ArgMatches) -> Outcome {
     let list = || client.read("/v3/cluster/member/list", &json!({ "linearizable": true }));
     let change = |request: Value| client.write(&format!("/v3/cluster/member/{command}"), &request);
     let urls = || [flags.get_one::<String>("address")];
-    let response: Value = match command {
+    let EtcdResponse(response) = match command {
         "list" => list()?,
         "priority" => {
             let request = json!({ "priorities": { id(flags): flags.get_one::<u8>("priority") } });

@@ -15,7 +15,7 @@ use raft_net_http::run::EXIT_WITH_PARENT;
 use raftctl::dev::Plan;
 
 use super::{client, event_printer, recover, settings};
-use crate::commands::{refuse, say, switch, with_nodes};
+use crate::commands::{finish, switch, with_nodes};
 
 /// The distance between the ports of two nodes with `--base-port`.
 const PORT_STEP: u16 = 10;
@@ -110,7 +110,7 @@ pub(crate) fn run(matches: &ArgMatches) -> Option<ExitCode> {
         "trace" => return Some(trace(flags)),
         _ => return None,
     };
-    Some(output.map_or_else(refuse, say))
+    Some(finish(flags, output))
 }
 
 /// Sets [`EXIT_WITH_PARENT`] through `exec`, because `env::set_var` is unsafe. The process keeps its id and

@@ -9,6 +9,7 @@ use std::{
 };
 
 use clap::ArgMatches;
+use raftctl::Printable;
 use serde_json::{Value, json};
 
 use super::client::{Endpoint, endpoints, reason, text};
@@ -30,7 +31,7 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Box<dyn Error>> {
     for event in events {
         errors.extend(event.get("error").map(|_| line(&event)));
         let line = if flags.get_flag("json") { event.to_string() } else { line(&event) };
-        if writeln!(io::stdout(), "{line}").is_err() {
+        if writeln!(Printable::new(io::stdout()), "{line}").is_err() {
             return Ok(());
         }
     }

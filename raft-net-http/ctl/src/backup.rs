@@ -1,7 +1,7 @@
 //! The commands `backup save`, `backup verify` and `backup show`.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read, Write},
     path::{Path, PathBuf},
 };
@@ -66,6 +66,9 @@ pub(crate) fn run(
         "verify" => writeln!(out, "{} is complete: {saved}", file.display())?,
         _ => writeln!(out, "{saved}")?,
     }
+    if saved.replaced == Some(true) {
+        writeln!(out, "this backup has replaced the earlier file {}", file.display())?;
+    }
     Ok(())
 }
 
@@ -79,13 +82,16 @@ struct Saved {
     /// The size of the state, if the whole file was read.
     #[serde(skip_serializing_if = "Option::is_none")]
     size_bytes: Option<u64>,
+    /// After `save`: whether the file existed before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replaced: Option<bool>,
 }
 
 impl Saved {
     fn new(header: &Header, size_bytes: Option<u64>) -> Saved {
         let Header { cluster_id, node_id, snapshot: SnapshotMeta { last, membership, .. } } = header;
         let voters = membership.voters().into_iter().collect();
-        Saved { cluster_id: *cluster_id, node_id: *node_id, last: *last, voters, size_bytes }
+        Saved { cluster_id: *cluster_id, node_id: *node_id, last: *last, voters, size_bytes, replaced: None }
     }
 }
 
@@ -106,18 +112,19 @@ fn save(operator: &Operator, stale: bool, file: &Path) -> Result<Saved, Failure>
         let advice: &str = if is_permanent { "fix the application first" } else { "try again" };
         Failure::Refused(format!("the backup is incomplete ({error}), so it was not saved; {advice}"))
     };
+    // Renaming would replace a device such as /dev/null, instead of writing to it.
+    if fs::metadata(file).is_ok_and(|existing| !existing.is_file()) {
+        return Err(failed(io::Error::other("it is not a regular file")));
+    }
     let mut backup = operator.backup(stale)?;
-    // With `File`, the umask decides who can read the backup. tempfile's default allows only the owner.
-    let part = tempfile::Builder::new()
-        .prefix("raftctl-")
-        .suffix(".part")
-        .make_in(folder, |it| File::create_new(it));
+    // tempfile creates the file with mode 0600.
+    let part = tempfile::Builder::new().prefix("raftctl-").suffix(".part").tempfile_in(folder);
     let (mut writer, part) = part.map_err(failed)?.into_parts();
     while io::copy(&mut (&mut backup).take(SYNC_BYTES), &mut writer).map_err(incomplete)? > 0 {
         writer.sync_data().map_err(failed)?;
     }
     writer.sync_all().map_err(failed)?;
-    let saved = verify(&part)?;
+    let saved: Saved = Saved { replaced: Some(file.symlink_metadata().is_ok()), ..verify(&part)? };
     part.persist(file).map_err(|error| failed(error.error))?;
     File::open(folder)
         .and_then(|folder| folder.sync_all())

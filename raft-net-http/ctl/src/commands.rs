@@ -8,7 +8,7 @@ use raft_actor::types::NodeId;
 use raft_actor_client::Operator;
 
 use crate::{
-    Failure, application, backup, certs, compare, dev,
+    Failure, Printable, application, backup, certs, compare, dev,
     flags::{group, switch},
     leader, members, shards, snapshot, status, tokens, trace, watch,
 };
@@ -30,7 +30,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
             | ("backup", Some("save"))
             | ("shard", Some("join" | "leave" | "move" | "balance"))
     );
-    run_command(command, flags, out).map_err(|failure| match failure {
+    run_command(command, flags, &mut Printable::new(out)).map_err(|failure| match failure {
         // These commands print only after their change.
         Failure::Output(_) if changes => failure.after("the command may have taken effect"),
         _ => failure,
@@ -79,8 +79,10 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
         "trace" => trace::print(flags.get_many::<PathBuf>("file").into_iter().flatten(), json, out),
         _ => {
             let shell = flags.get_one::<Shell>("shell").copied().unwrap_or(Shell::Bash);
-            clap_complete::generate(shell, &mut command_line(), "raftctl", &mut Output(out));
-            Ok(())
+            // `generate` panics if it can't write.
+            let mut script: Vec<u8> = Vec::new();
+            clap_complete::generate(shell, &mut command_line(), "raftctl", &mut script);
+            Ok(out.write_all(&script)?)
         }
     }
 }
@@ -99,19 +101,6 @@ fn operator(nodes: &[&String], flags: &ArgMatches, timeout: Duration) -> Result<
         operator = operator.with_group(group);
     }
     Ok(operator)
-}
-
-/// `clap_complete` needs a type with a known size.
-struct Output<'a>(&'a mut dyn Write);
-
-impl Write for Output<'_> {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        self.0.flush()
-    }
 }
 
 /// Returns the definition of all commands.

@@ -138,14 +138,15 @@ pub fn run(plan: &Plan) -> Result<(), Failure> {
             Failure::Refused(format!("cannot start {}: {error}", plan.program[0].display()))
         })?);
     }
+    let mut view: View = View::new(&children);
     for child in &children {
-        println!("node {} is process {} at http://{}", child.node, child.id(), child.address);
+        view.say(&format!("node {} is process {} at http://{}", child.node, child.id(), child.address));
     }
     if !plan.logs {
-        println!("logs: {}", plan.data.join("node*").join("log.txt").display());
+        view.say(&format!("logs: {}", plan.data.join("node*").join("log.txt").display()));
     }
-    println!("Press Ctrl-C to stop all nodes, and again to kill them.");
-    watch(plan, children, &signals)
+    view.say("Press Ctrl-C to stop all nodes, and again to kill them.");
+    watch(plan, children, view, &signals)
 }
 
 /// Counts the signals to stop that this process receives.
@@ -169,8 +170,7 @@ fn count_signals() -> io::Result<Arc<AtomicU32>> {
     Ok(signals)
 }
 
-fn watch(plan: &Plan, mut children: Vec<Child>, signals: &AtomicU32) -> Result<(), Failure> {
-    let mut view = View::new(&children);
+fn watch(plan: &Plan, mut children: Vec<Child>, mut view: View, signals: &AtomicU32) -> Result<(), Failure> {
     let mistakes = plan.checks.then(|| checks::start(children.iter().map(|it| it.address.clone()).collect()));
     while signals.load(Ordering::Relaxed) == 0 {
         mistakes.iter().flat_map(Receiver::try_iter).for_each(|mistake| view.say(&mistake));

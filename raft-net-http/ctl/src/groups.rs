@@ -6,6 +6,7 @@ use raft_actor::types::{GroupId, NodeId};
 use raft_actor_client::{
     Operator,
     groups::{Overview, count_of_groups},
+    printable,
 };
 
 use crate::{Failure, table::table};
@@ -21,9 +22,14 @@ pub(crate) fn show(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let rows: Vec<_> = overview.nodes.keys().map(|node| row(overview, *node)).collect();
-    write!(out, "{}\n\n{}", overview.summary, table(&["NODE", "ADDRESS", "GROUPS", "LEADS"], &rows))?;
+    write!(
+        out,
+        "{}\n\n{}",
+        printable(&overview.summary),
+        table(&["NODE", "ADDRESS", "GROUPS", "LEADS"], &rows)
+    )?;
     let mut notes = lines(problems.clone().into_iter());
-    notes.extend(overview.nodes.values().filter_map(|node| node.error.clone()));
+    notes.extend(overview.nodes.values().filter_map(|node| node.error.as_deref().map(printable)));
     if !notes.is_empty() {
         writeln!(out, "\n{}", notes.join("\n"))?;
     }

@@ -20,17 +20,17 @@ mod shards;
 mod snapshot;
 mod status;
 pub mod table;
+mod terminal;
 mod tokens;
 mod trace;
 mod watch;
 
-use std::{
-    ffi::OsString,
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{ffi::OsString, io, process::ExitCode};
 
 use raft_actor_client::{ClientError, Reason};
+use serde_json::{Value, json};
+
+pub use self::terminal::{Printable, wants_json};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +82,22 @@ impl Failure {
         }
     }
 
+    /// Returns the error for `--json`: its kind in the field `error`, and its text in `message`.
+    pub fn to_json(&self) -> Value {
+        let kind: &str = match self {
+            Failure::Usage(_) => "usage",
+            Failure::Client(ClientError::Refused { .. }) | Failure::Refused(_) => "refused",
+            Failure::Client(ClientError::Unavailable { .. }) => "unavailable",
+            Failure::Client(ClientError::NoResponse { .. }) => "no_response",
+            Failure::Client(ClientError::Applied { .. }) => "applied",
+            Failure::Incomplete { is_unknown: false, .. } => "refused",
+            Failure::Client(_) | Failure::Incomplete { .. } | Failure::Unfinished(_) => "unknown",
+            Failure::Unhealthy => "unhealthy",
+            Failure::Output(_) => "output",
+        };
+        json!({ "error": kind, "message": self.to_string().trim_end() })
+    }
+
     /// Returns the exit code for the process.
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -102,13 +118,15 @@ impl Failure {
 /// Runs the command in `arguments`, which begin with the name of the program. Returns the exit code for the
 /// process.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let json: bool = wants_json(&arguments);
     let Err(failure) = commands::run(arguments, &mut io::stdout()) else { return ExitCode::SUCCESS };
     match &failure {
-        Failure::Usage(error) => drop(error.print()),
+        Failure::Usage(error) if !json || !error.use_stderr() => drop(error.print()),
         Failure::Unhealthy => {}
         _ if failure.exit_code() == 0 => {}
-        // If this message cannot be written either, the exit code still shows the error.
-        _ => drop(writeln!(io::stderr(), "{failure}")),
+        _ if json => terminal::print_error(&failure.to_json().to_string()),
+        _ => terminal::print_error(&failure.to_string()),
     }
     ExitCode::from(failure.exit_code())
 }

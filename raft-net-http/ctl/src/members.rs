@@ -2,7 +2,10 @@
 //!
 //! If the program has several Raft groups, they change all groups of the node, unless `--group` names one.
 
-use std::{io::Write, slice};
+use std::{
+    io::{self, Write},
+    slice,
+};
 
 use clap::ArgMatches;
 use raft_actor::shards::MAP_GROUP;
@@ -16,6 +19,7 @@ use crate::{
     progress::{Progress, is_settled},
     replace,
     status::print_json,
+    terminal::note,
 };
 
 pub(crate) fn run(
@@ -30,7 +34,7 @@ pub(crate) fn run(
     }
     let (node, (change, done)) = (node(flags), change_of(command, flags));
     let waits = command == "add" && !flags.get_flag("learner") && !flags.get_flag("no-wait");
-    let progress = Progress::default();
+    let progress = Progress::new(json);
     let wait_for_vote = |operator: &Operator| {
         progress.wait(operator, node, |cluster| cluster.members.voters.contains(&node) && is_settled(cluster))
     };
@@ -39,7 +43,7 @@ pub(crate) fn run(
     let check = |group: &Cluster| check_changes(group, slice::from_ref(&change));
     if let Some(groups) = checked_groups(operator, flags, scope, check)? {
         if groups.values().any(|group| leaves_no_spare(group, &change)) {
-            eprintln!("without node {node}, a group stops if another voter fails");
+            note(&format!("without node {node}, a group stops if another voter fails"), json);
         }
         let change_group = |operator: &Operator, _: &Cluster| {
             let members = operator.change_members(&change)?;
@@ -65,19 +69,19 @@ pub(crate) fn run(
         )?);
     }
     if ["remove", "demote"].contains(&command) && leaves_no_spare(&operator.cluster()?, &change) {
-        eprintln!("without node {node}, the cluster stops if another voter fails");
+        note(&format!("without node {node}, the cluster stops if another voter fails"), json);
     }
     let members = operator.change_members(&change)?;
     if json {
         return print_json(&if waits { wait_for_vote(operator)? } else { members }, out);
     }
-    writeln!(out, "{done}")?;
+    let printed: io::Result<()> = writeln!(out, "{done}");
     if waits {
         // The cluster promotes the node even if this command is interrupted.
         wait_for_vote(operator)?;
         writeln!(out, "{has_vote}")?;
     }
-    Ok(())
+    Ok(printed?)
 }
 
 /// Returns the change that a command asks for, and the words that report its success.

@@ -1,7 +1,6 @@
 //! Waits until a new member has caught up, and shows its progress.
 
 use std::{
-    io::{IsTerminal, stderr},
     sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
@@ -10,7 +9,10 @@ use std::{
 use raft_actor::{status::PeerState, types::NodeId};
 use raft_actor_client::{Cluster, Operator, Reason, cluster::Problem, status::Members};
 
-use crate::Failure;
+use crate::{
+    Failure,
+    terminal::{can_replace_line, note, replace_line},
+};
 
 /// How often a command looks at a new node.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -33,10 +35,16 @@ pub(crate) fn has_caught_up(cluster: &Cluster, node: NodeId) -> bool {
 }
 
 /// Shows on standard error how far a new node is. All groups share the last line, so they don't repeat it.
-#[derive(Default)]
-pub(crate) struct Progress(Mutex<String>);
+pub(crate) struct Progress {
+    shown: Mutex<String>,
+    json: bool,
+}
 
 impl Progress {
+    pub(crate) fn new(json: bool) -> Progress {
+        Progress { shown: Mutex::default(), json }
+    }
+
     /// Shows the progress of the added `node` until the cluster meets a condition. Returns its members then.
     pub(crate) fn wait(
         &self,
@@ -44,7 +52,8 @@ impl Progress {
         node: NodeId,
         is_done: impl Fn(&Cluster) -> bool,
     ) -> Result<Members, Failure> {
-        let (is_terminal, mut last_busy, mut was_member) = (stderr().is_terminal(), Instant::now(), false);
+        let (is_terminal, mut last_busy, mut was_member) =
+            (can_replace_line(self.json), Instant::now(), false);
         let outcome = loop {
             let cluster = operator.cluster();
             if let Ok(cluster) = &cluster {
@@ -60,12 +69,12 @@ impl Progress {
                     last_busy = Instant::now();
                 }
                 let progress = progress(cluster, node, is_terminal);
-                let mut shown = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
                 // A long line wraps, so rewriting it would fill the terminal.
                 match is_terminal {
                     _ if progress == *shown => {}
-                    true => eprint!("\r\x1b[K{progress}"),
-                    false => eprintln!("{progress}"),
+                    true => replace_line(&progress, self.json),
+                    false => note(&progress, self.json),
                 }
                 *shown = progress;
             }
@@ -77,9 +86,7 @@ impl Progress {
             }
             thread::sleep(CHECK_EVERY);
         };
-        if is_terminal {
-            eprint!("\r\x1b[K");
-        }
+        replace_line("", self.json);
         outcome.map_err(|reason| Failure::Incomplete {
             message: format!("node {node} was added, but {reason}; check `raftctl status`, then repeat this"),
             is_unknown: true,
@@ -93,9 +100,7 @@ fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> String {
         Some(it) => it.failure.as_ref().or(it.refusal.as_ref()).or(it.replication_error.as_ref()),
         None => report.error.as_ref(),
     });
-    // The text can come from any server at that address.
-    let error = error.map(|error| error.replace(char::is_control, " "));
-    match (cluster.problem(node), error) {
+    match (cluster.problem(node), error.cloned()) {
         // A sharded node starts its replica when the map lists it.
         (Some(Problem::Silent), error)
             if error.as_deref().and_then(Reason::of) != Some(Reason::ReplicaNotStarted) =>

@@ -30,7 +30,7 @@ pub(crate) fn run(
             "the new node needs another id, but it can have the address of node {old}"
         )));
     }
-    let progress = Progress::default();
+    let progress = Progress::new(json);
     let plan = |cluster: &Cluster| plan(&cluster.members, old, new, &address);
     let added = |failure: Failure| {
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))

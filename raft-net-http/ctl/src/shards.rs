@@ -1,7 +1,7 @@
 //! `raftctl shard`: shows and changes the shard map of a sharded application.
 
 use std::{
-    io::{IsTerminal, Write, stderr},
+    io::Write,
     thread,
     time::{Duration, Instant},
 };
@@ -14,7 +14,7 @@ use raft_actor::{
 use raft_actor_client::Operator;
 use serde_json::json;
 
-use crate::{Failure, flags::switch, status::print_json, table::table};
+use crate::{Failure, flags::switch, status::print_json, table::table, terminal::replace_line};
 
 /// How often the command checks whether the shards have arrived.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -85,13 +85,13 @@ pub(crate) fn run(
     let (mut map, mut changed) = (read()?, Instant::now());
     while !flags.get_flag("no-wait") && !is_complete(&change, &map) {
         if changed.elapsed() > STALLED_AFTER {
-            list(&map, json, out)?;
+            // A closed pipe counts as a success, so it must not replace the verdict.
+            let _ = list(&map, json, out);
             return Err(Failure::Unfinished(format!("no shard has moved for {STALLED_AFTER:?}")));
         }
-        let moving = map.shards.iter().filter(|shard| shard.moving_to.is_some()).count();
-        show_progress(&format!("shards left to move: {moving}"));
+        replace_line(&progress(&map), json);
         thread::sleep(CHECK_EVERY);
-        show_progress("");
+        replace_line("", json);
         if std::mem::replace(&mut map, read()?).revision != map.revision {
             changed = Instant::now();
         }
@@ -99,9 +99,13 @@ pub(crate) fn run(
     list(&map, json, out)
 }
 
-fn show_progress(text: &str) {
-    if stderr().is_terminal() {
-        eprint!("\r\x1b[K{text}");
+/// Describes an unfinished change. The cluster plans the moves only after a new group has started.
+fn progress(map: &ShardMap) -> String {
+    let moving: usize = map.shards.iter().filter(|shard| shard.moving_to.is_some()).count();
+    match map.groups.iter().find(|(_, group)| group.state == GroupState::Starting) {
+        _ if moving > 0 => format!("shards left to move: {moving}"),
+        Some((group, _)) => format!("waiting for group {group} to start"),
+        None => "waiting for the cluster to plan the moves".to_owned(),
     }
 }
 
@@ -149,4 +153,22 @@ fn find(map: &ShardMap, key: &str, json: bool, out: &mut dyn Write) -> Result<()
     }
     let moving = moving_to.map(|to| format!(" It is moving to group {to}.")).unwrap_or_default();
     Ok(writeln!(out, "The routing key {key} belongs to shard {shard}, in group {group}.{moving}")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unfinished_change_never_has_zero_shards_left() {
+        let progress = |state: &str, moving_to: Option<u32>| {
+            let mut map = json!(ShardMap::default());
+            map["groups"] = json!({ "5": { "state": state, "members": [1] } });
+            map["shards"] = json!([{ "group": 1, "generation": 1, "moving_to": moving_to }]);
+            progress(&serde_json::from_value(map).unwrap())
+        };
+        assert_eq!(progress("starting", None), "waiting for group 5 to start");
+        assert_eq!(progress("active", None), "waiting for the cluster to plan the moves");
+        assert_eq!(progress("active", Some(5)), "shards left to move: 1");
+    }
 }

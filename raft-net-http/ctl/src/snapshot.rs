@@ -2,14 +2,15 @@
 
 use std::io::Write;
 
-use raft_actor_client::{Operator, Reason};
+use raft_actor_client::{Operator, Reason, printable};
 
 use crate::{Failure, status::print_json, table::table};
 
 pub(crate) fn take(operator: &Operator, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
     let snapshots = operator.take_snapshots()?;
-    if json {
-        print_json(&snapshots, out)?;
+    // A closed pipe counts as a success, so it must not replace the verdict.
+    let printed: Result<(), Failure> = if json {
+        print_json(&snapshots, out)
     } else {
         let rows = snapshots.taken.iter().map(|(node, taken)| {
             vec![
@@ -19,13 +20,16 @@ pub(crate) fn take(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
                 taken.size_bytes.to_string(),
             ]
         });
-        write!(out, "{}", table(&["NODE", "INDEX", "TERM", "BYTES"], &rows.collect::<Vec<_>>()))?;
-    }
-    let failed =
-        snapshots.failed.iter().map(|(node, reason)| format!("node {node} took no snapshot: {reason}"));
+        write!(out, "{}", table(&["NODE", "INDEX", "TERM", "BYTES"], &rows.collect::<Vec<_>>()))
+            .map_err(Failure::from)
+    };
+    let failed = snapshots
+        .failed
+        .iter()
+        .map(|(node, reason)| format!("node {node} took no snapshot: {}", printable(reason)));
     let failed: Vec<String> = failed.collect();
     if failed.is_empty() {
-        return Ok(());
+        return printed;
     }
     // After any other reason, such as a lost response, the node may have taken its snapshot.
     let refusals = [Reason::SnapshotUnsupported, Reason::SnapshotBusy, Reason::SnapshotFailed].map(Some);

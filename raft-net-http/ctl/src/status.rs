@@ -8,7 +8,8 @@ use std::{
 
 use raft_actor::types::NodeId;
 use raft_actor_client::{
-    ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, summary::Summary, words,
+    ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, printable, summary::Summary,
+    words,
 };
 
 use crate::{Failure, groups, table::table};
@@ -82,7 +83,11 @@ impl Judged {
     }
 
     fn print_problems(&self, out: &mut dyn Write) -> Result<(), Failure> {
-        Ok(self.health.problems.iter().try_for_each(|problem| writeln!(out, "{}", problem.message))?)
+        Ok(self
+            .health
+            .problems
+            .iter()
+            .try_for_each(|problem| writeln!(out, "{}", printable(&problem.message)))?)
     }
 }
 
@@ -104,7 +109,7 @@ fn show_nodes(cluster: &Cluster, out: &mut dyn Write) -> Result<(), Failure> {
     let nodes: Vec<NodeId> = cluster.members.addresses.keys().chain(cluster.nodes.keys()).copied().collect();
     let nodes = std::collections::BTreeSet::from_iter(nodes);
     let rows: Vec<Vec<String>> = nodes.iter().map(|node| row(cluster, *node)).collect();
-    write!(out, "{}\n\n{}", cluster.summary, table(&heading, &rows))?;
+    write!(out, "{}\n\n{}", printable(&cluster.summary), table(&heading, &rows))?;
     let notes: Vec<String> = nodes.iter().filter_map(|node| note(cluster, *node)).collect();
     if !notes.is_empty() {
         writeln!(out, "\n{}", notes.join("\n"))?;
@@ -137,7 +142,7 @@ pub(crate) fn row(cluster: &Cluster, node: NodeId) -> Vec<String> {
 
 /// Describes a problem or a special setting of a node.
 fn note(cluster: &Cluster, node: NodeId) -> Option<String> {
-    let note = words::note(cluster, node)?;
+    let note: String = printable(&words::note(cluster, node)?);
     // If a node does not respond, the reason contains its name.
     let has_name = cluster.nodes.get(&node)?.status.is_none();
     Some(if has_name { note } else { format!("node {node}: {note}") })
@@ -160,7 +165,7 @@ pub(crate) fn check(
             let cluster = cluster.or_else(|error| Judged::without_group(operator, error))?;
             let printed = match json {
                 true => print_json(&cluster, out),
-                false => writeln!(out, "{}", cluster.report.summary())
+                false => writeln!(out, "{}", printable(cluster.report.summary()))
                     .map_err(Failure::from)
                     .and_then(|()| cluster.print_problems(out)),
             };

@@ -1,6 +1,6 @@
 //! The commands for backups.
 
-use std::fs;
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use crate::{run, support::Nodes};
 
@@ -41,15 +41,29 @@ fn a_backup_is_saved_checked_and_shown() {
 }
 
 #[test]
-fn a_backup_has_the_usual_permissions_and_touches_no_other_file() {
+fn a_backup_is_private_and_touches_no_other_file() {
     let (nodes, directory) = (Nodes::start(1, 0), tempfile::tempdir().unwrap());
     let [file, other, taken] = ["backup", "backup.part", "taken"].map(|name| directory.path().join(name));
     fs::write(&other, "another backup in progress").unwrap();
     run(&nodes.address(1), &["backup", "save", file.to_str().unwrap()]).unwrap();
     assert_eq!(fs::read_to_string(&other).unwrap(), "another backup in progress");
-    assert_eq!(file.metadata().unwrap().permissions(), other.metadata().unwrap().permissions());
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
     fs::create_dir(&taken).unwrap();
     run(&nodes.address(1), &["backup", "save", taken.to_str().unwrap()]).unwrap_err();
     assert_eq!(fs::read_dir(&directory).unwrap().count(), 3, "a failure leaves no temporary file");
+}
+
+#[test]
+fn a_backup_says_that_it_replaces_a_file_and_never_replaces_a_special_one() {
+    let (nodes, directory) = (Nodes::start(1, 0), tempfile::tempdir().unwrap());
+    let save = |name: &str, flags: &[&str]| {
+        let file = directory.path().join(name);
+        run(&nodes.address(1), &[&["backup", "save", file.to_str().unwrap()], flags].concat())
+    };
+    assert!(save("backup", &["--json"]).unwrap().contains(r#""replaced":false"#));
+    assert!(save("backup", &["--json"]).unwrap().contains(r#""replaced":true"#));
+    assert!(save("backup", &[]).unwrap().contains("has replaced the earlier file"));
+    let _socket = std::os::unix::net::UnixListener::bind(directory.path().join("socket")).unwrap();
+    assert!(save("socket", &[]).unwrap_err().to_string().ends_with("it is not a regular file"));
 }

@@ -10,9 +10,12 @@ mod groups;
 mod health;
 mod interface;
 mod mistakes;
+mod mock;
 mod outcomes;
+mod output;
 #[path = "../../tests/ports.rs"]
 mod ports;
+mod servers;
 #[path = "../../admin/tests/support.rs"]
 #[allow(dead_code, reason = "the tests of raft-actor-admin use more of it")]
 mod support;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::stream::{StreamExt, iter, unfold};
 use raft_actor::{error::SnapshotError, node::Consistency};
 use raft_actor_protocol::{ApiError, error::ErrorKind};
@@ -39,6 +39,7 @@ pub(crate) struct Wanted {
 
 pub(crate) async fn save(
     target: Target,
+    request: HttpRequest,
     wanted: Result<web::Query<Wanted>, actix_web::Error>,
 ) -> Result<HttpResponse, Failure> {
     if target.shared.process.is_sharded() {
@@ -46,8 +47,8 @@ pub(crate) async fn save(
         return Err(ApiError::new(ErrorKind::Conflict, message).into());
     }
     let invalid = |error: actix_web::Error| ApiError::new(ErrorKind::Invalid, error.to_string());
-    let consistency =
-        if wanted.map_err(invalid)?.stale { Consistency::Local } else { Consistency::Linearizable };
+    let stale: bool = wanted.map_err(invalid)?.stale;
+    let consistency = if stale { Consistency::Local } else { Consistency::Linearizable };
     let (node, shared) = (target.local()?.node, target.shared);
     let permit = shared.backups.clone().try_acquire_owned().map_err(|_| {
         let message = format!("this node already sends {BACKUPS_MAX} backups; try again later");
@@ -60,10 +61,16 @@ pub(crate) async fn save(
     let backup = node.backup(consistency).await.map_err(|error| snapshot_error(&error))?;
     let (pieces, mut body) = mpsc::channel(PIECES_MAX);
     *shared.last_backup.error() = None;
+    let group: u32 = node.group().0;
+    let client: Option<String> = request.peer_addr().map(|address| address.ip().to_string());
     let write = move || {
         let _permit = permit;
+        let index: u64 = backup.last().index.0;
         match backup.write_to(shared.process.cluster_id, &mut Pieces(&pieces)) {
-            Ok(()) => shared.last_backup.set_to_now(),
+            Ok(()) => {
+                tracing::info!(target: "raft_actor_admin::backup", group, index, stale, client, "sent a backup");
+                shared.last_backup.set_to_now();
+            }
             Err(error) => {
                 tracing::warn!(target: "raft_actor_admin::backup", %error, "a backup was not completed");
                 if let Some(error) = SnapshotError::of_view(&error) {

@@ -14,6 +14,7 @@ use crate::{
     groups,
     status::{self, Report},
     table::table,
+    terminal::printable_lines,
 };
 
 /// How long to wait for the state of the cluster.
@@ -40,7 +41,7 @@ impl View {
     /// Prints a line that stays above the table.
     pub(super) fn say(&mut self, line: &str) {
         let erase = self.erase();
-        write(&format!("{erase}{line}\n"));
+        write(&format!("{erase}{}\n", printable_lines(line)));
     }
 
     /// Shows the current state of the cluster.
@@ -51,11 +52,11 @@ impl View {
             self.has_dashboard = true;
             self.say(&format!("dashboard: http://{}/raft/", children[0].address));
         }
-        let summary = cluster.as_ref().map(Report::summary).unwrap_or_default();
+        let summary: String = printable_lines(cluster.as_ref().map(Report::summary).unwrap_or_default());
         if !self.on_terminal {
             if !summary.is_empty() && self.printed != summary {
                 write(&format!("{summary}\n"));
-                summary.clone_into(&mut self.printed);
+                self.printed = summary;
             }
             return;
         }
