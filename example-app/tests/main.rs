@@ -5,9 +5,11 @@ mod backup;
 mod basics;
 mod clients;
 mod cluster_command;
+mod command_line;
 mod compaction;
 mod etcd;
 mod first_release;
+mod followers;
 mod fuzz;
 #[cfg_attr(not(feature = "long-tests"), allow(dead_code, reason = "the long tests use more of it"))]
 mod harness;

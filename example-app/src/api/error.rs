@@ -63,7 +63,7 @@ impl ApiError {
         ApiError::maybe_done(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, 13, text))
     }
 
-    fn no_leader() -> ApiError {
+    pub(super) fn no_leader() -> ApiError {
         ApiError::unavailable("etcdserver: no leader")
     }
 
@@ -72,7 +72,7 @@ impl ApiError {
     }
 
     /// The outcome is unknown. Clients of etcd ask the next node only after code 14.
-    fn timed_out() -> ApiError {
+    pub(super) fn timed_out() -> ApiError {
         ApiError { is_unknown: true, ..ApiError::unavailable("etcdserver: request timed out") }
     }
 
@@ -210,7 +210,7 @@ impl From<ChangeError> for ApiError {
 impl From<TransferError> for ApiError {
     fn from(error: TransferError) -> ApiError {
         match error {
-            TransferError::NotLeader { .. } => ApiError::precondition(format!("etcdserver: {error}")),
+            TransferError::NotLeader { .. } => ApiError::precondition("etcdserver: not leader"),
             TransferError::NotAVoter(_) | TransferError::Witness(_) | TransferError::PriorityZero(_) => {
                 ApiError::precondition("etcdserver: bad leader transferee")
             }

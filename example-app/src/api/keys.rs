@@ -45,7 +45,7 @@ pub(super) async fn put(keys: web::Data<Keys>, http: HttpRequest, body: Body) ->
 pub(super) async fn range(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let range: Range = body.decode()?;
     range.check()?;
-    let consistency = consistency(&http, range.serializable)?;
+    let consistency: Consistency = keys.prepare_read(&http, range.serializable).await?;
     let response = keys.api.unless_rejected(keys.read(range, consistency)).await?;
     keys.answer_read(response).await
 }
@@ -60,7 +60,7 @@ pub(super) async fn txn(keys: web::Data<Keys>, http: HttpRequest, body: Body) ->
     if !txn.only_reads() {
         return keys.write(&http, Command::Txn(txn)).await;
     }
-    let consistency = consistency(&http, txn.is_serializable())?;
+    let consistency: Consistency = keys.prepare_read(&http, txn.is_serializable()).await?;
     let read = keys.node().read_with(consistency, move |store| store.machine().read_txn(&txn));
     let response = keys.api.unless_rejected(read).await?;
     keys.answer_read(response).await
@@ -102,16 +102,33 @@ impl Keys {
         let session = SessionHeaders::read(http.headers()).map_err(ApiError::invalid)?;
         command.check()?;
         self.check_space(&command).await?;
+        let keeps_revision: bool = matches!(command, Command::Compact(_) | Command::Alarm(_));
         match self.api.unless_rejected(session.write(self.node(), command)).await? {
-            SessionOutput::Output(Response { revision, result }) => self
-                .outgoing
-                .send_applied(self.api.header(revision), result?)
-                .await
-                .map_err(ApiError::maybe_done),
+            SessionOutput::Output(Response { revision, result }) => {
+                self.api.own_writes.acknowledge(revision);
+                if keeps_revision {
+                    // A read can't wait for these rare writes by revision. They have succeeded, even if this
+                    // node can't catch up.
+                    let _ = self.api.barrier().await;
+                }
+                self.outgoing
+                    .send_applied(self.api.header(revision), result?)
+                    .await
+                    .map_err(ApiError::maybe_done)
+            }
             SessionOutput::Refused(error) => Err(error.into()),
             // Cannot happen: the state machine returns an output of the matching kind for each command.
             _ => Err(ApiError::internal("the store returned no answer to a command")),
         }
+    }
+
+    /// Returns the consistency of a read, as soon as such a read includes this node's own writes.
+    async fn prepare_read(&self, http: &HttpRequest, serializable: bool) -> Result<Consistency, ApiError> {
+        let consistency: Consistency = consistency(http, serializable)?;
+        if matches!(consistency, Consistency::Local | Consistency::Within(_)) {
+            self.api.apply_own_writes().await?;
+        }
+        Ok(consistency)
     }
 
     /// Reads a range in steps, so that the node can do other work in between.

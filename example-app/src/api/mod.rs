@@ -7,10 +7,12 @@ mod alarms;
 pub(crate) mod body;
 pub(crate) mod error;
 mod keys;
+mod leader;
 mod leases;
 mod maintenance;
 pub(crate) mod members;
 mod outgoing;
+mod own_writes;
 mod response;
 pub(crate) mod routes;
 mod session;
@@ -24,7 +26,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -32,7 +34,6 @@ use std::{
 use actix_web::{HttpResponse, rt};
 use raft_actor::{
     error::ReadError,
-    events::{EventKind, Events},
     message::IdentityMismatch,
     node::{Consistency, Node},
     state_machine::BatchStateMachine,
@@ -43,7 +44,7 @@ use raft_net_http::RequestGuard;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use self::{error::ApiError, response::Header};
+use self::{error::ApiError, leader::Leader, own_writes::OwnWrites, response::Header};
 use crate::store::Summary;
 
 pub use self::{
@@ -74,8 +75,8 @@ pub struct Api<S: BatchStateMachine> {
     scheme: &'static str,
     /// The guard of the routes that observe or control the cluster.
     pub(crate) guard: RequestGuard,
-    /// The current term of the node.
-    term: Arc<AtomicU64>,
+    leader: Arc<Leader>,
+    own_writes: OwnWrites,
     /// Whether the other nodes rejected this node at the last check.
     was_rejected: AtomicBool,
 }
@@ -90,8 +91,8 @@ impl<S: BatchStateMachine> Api<S> {
         client_addresses: BTreeMap<NodeId, String>,
         summary: fn(&S) -> Summary,
     ) -> Api<S> {
-        let term = Arc::default();
-        rt::spawn(follow_term(node.events(64), Arc::clone(&term)));
+        let leader: Arc<Leader> = Arc::default();
+        rt::spawn(Arc::clone(&leader).follow(node.clone(), node.events(64)));
         Api {
             node,
             cluster_id,
@@ -100,7 +101,8 @@ impl<S: BatchStateMachine> Api<S> {
             summary,
             scheme: "http",
             guard: RequestGuard::local(),
-            term,
+            leader,
+            own_writes: OwnWrites::default(),
             was_rejected: AtomicBool::new(false),
         }
     }
@@ -171,20 +173,7 @@ impl<S: BatchStateMachine> Api<S> {
     }
 
     fn header(&self, revision: i64) -> Header {
-        let raft_term = self.term.load(Ordering::Relaxed);
+        let raft_term = self.leader.term.load(Ordering::Relaxed);
         Header { cluster_id: self.cluster_id.0, member_id: self.node.id().0, revision, raft_term }
-    }
-}
-
-/// Remembers the current term of a node. Clients leave a node whose term is lower than one that they have
-/// seen.
-async fn follow_term(mut events: Events, term: Arc<AtomicU64>) {
-    while let Some(event) = events.next().await {
-        let new = match event.change {
-            EventKind::Current { status, .. } => status.term,
-            EventKind::RoleChanged { term, .. } | EventKind::ElectionStarted { term } => term,
-            _ => continue,
-        };
-        term.fetch_max(new.0, Ordering::Relaxed);
     }
 }

@@ -9,7 +9,7 @@ mod tests;
 
 use std::convert::Infallible;
 
-use actix_web::{HttpRequest, HttpResponse, rt, web};
+use actix_web::{HttpRequest, HttpResponse, http::StatusCode, rt, web};
 use actix_ws::{AggregatedMessage, AggregatedMessageStream, Session};
 use futures_util::stream::unfold;
 
@@ -24,8 +24,15 @@ pub(super) use self::notifier::{Watches, notify};
 /// The maximum size of a request on a WebSocket, in bytes.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-pub(super) async fn watch(keys: web::Data<Keys>, body: Body) -> Answer {
+/// Returns whether the client prefers an error to a node without a leader, which reports no more changes.
+fn requires_leader(request: &HttpRequest) -> bool {
+    request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true")
+}
+
+pub(super) async fn watch(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let mut stream = WatchStream::new(keys);
+    let is_refused: bool = requires_leader(&http) && !stream.require_leader().await;
+    let status: StatusCode = if is_refused { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     for request in body.decode_all()? {
         stream.request(Ok(request)).await;
     }
@@ -34,7 +41,7 @@ pub(super) async fn watch(keys: web::Data<Keys>, body: Body) -> Answer {
         let line = stream.next().await? + "\n";
         Some((Ok::<_, Infallible>(web::Bytes::from(line)), stream))
     });
-    Ok(HttpResponse::Ok().content_type("application/json").streaming(lines))
+    Ok(HttpResponse::build(status).content_type("application/json").streaming(lines))
 }
 
 pub(super) async fn open_socket(
@@ -44,7 +51,11 @@ pub(super) async fn open_socket(
 ) -> Result<HttpResponse, actix_web::Error> {
     let (response, session, messages) = actix_ws::handle(&request, payload)?;
     let messages = messages.max_frame_size(REQUEST_BYTES_MAX).aggregate_continuations();
-    rt::spawn(serve_socket(WatchStream::new(keys), session, messages));
+    let mut stream: WatchStream = WatchStream::new(keys);
+    if requires_leader(&request) {
+        stream.require_leader().await;
+    }
+    rt::spawn(serve_socket(stream, session, messages));
     Ok(response)
 }
 

@@ -23,6 +23,7 @@ use crate::{
     api::{
         Keys,
         error::ApiError,
+        leader::Leader,
         response::{self, Header, Message, PairJson},
     },
     store::{
@@ -57,6 +58,8 @@ pub(super) struct WatchStream {
     next_id: i64,
     /// Set after an error, which is the last message.
     has_failed: bool,
+    /// Whether the stream fails if the node loses its leader.
+    requires_leader: bool,
 }
 
 struct Watch {
@@ -112,12 +115,23 @@ impl WatchStream {
             progress: VecDeque::new(),
             next_id: 0,
             has_failed: false,
+            requires_leader: false,
         }
+    }
+
+    /// Lets the stream fail if the node has no leader, now or later. Returns whether it has one now.
+    pub(super) async fn require_leader(&mut self) -> bool {
+        self.requires_leader = true;
+        if self.keys.node().status().await.leader.is_none() {
+            self.fail(&ApiError::no_leader());
+        }
+        !self.has_failed
     }
 
     /// Executes a request of the client. [`WatchStream::next`] returns the answer.
     pub(super) async fn request(&mut self, request: Result<WatchRequest, ApiError>) {
         let done = match request {
+            _ if self.has_failed => Ok(()),
             Ok(WatchRequest { create_request: Some(create), .. }) => self.create(create).await,
             Ok(WatchRequest { cancel_request: Some(cancel), .. }) => {
                 if self.watches.remove(&cancel.watch_id).is_some() {
@@ -147,7 +161,16 @@ impl WatchStream {
     /// future, no message is lost.
     pub(super) async fn next(&mut self) -> Option<String> {
         while self.ready.is_empty() && !self.has_failed && !self.is_idle() {
-            if let Err(error) = self.prepare().await {
+            let leader: Option<Arc<Leader>> = self.requires_leader.then(|| self.keys.api.leader.clone());
+            let prepared: Result<(), ApiError> = match leader {
+                None => self.prepare().await,
+                Some(leader) => tokio::select! {
+                    biased;
+                    prepared = self.prepare() => prepared,
+                    () = leader.lost() => Err(ApiError::no_leader()),
+                },
+            };
+            if let Err(error) = prepared {
                 self.fail(&error);
             }
         }
@@ -160,6 +183,7 @@ impl WatchStream {
     }
 
     async fn request_progress(&mut self) -> Result<(), ApiError> {
+        self.keys.api.apply_own_writes().await?;
         let revision = self.keys.api.summary().await?.revision;
         if self.watches.is_empty() {
             self.report_progress(NO_WATCH, revision);
@@ -181,6 +205,7 @@ impl WatchStream {
     }
 
     async fn create(&mut self, create: Create) -> Result<(), ApiError> {
+        self.keys.api.apply_own_writes().await?;
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
         }
