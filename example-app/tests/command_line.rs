@@ -24,7 +24,6 @@ fn a_proxy_is_never_a_success() {
             (&["put a 1", "del a", "compact 1", "snapshot", "member remove 1"][..], "unknown"),
             (&["get a", "member list"], "no_response"),
             (&["status"], "refused"),
-            (&["put a", "compact x"], "usage"),
         ] {
             for command in commands {
                 let (code, output, error) = run(&proxy, &format!("{command} --json"));
@@ -37,6 +36,12 @@ fn a_proxy_is_never_a_success() {
             }
         }
     }
+}
+
+#[test]
+fn a_usage_error_is_json_if_the_output_is() {
+    let (code, _, error) = run("127.0.0.1:1", "compact x --json");
+    assert_eq!((code, &serde_json::from_str::<Value>(&error).unwrap()["error"]), (Some(1), &json!("usage")));
 }
 
 #[test]

@@ -19,6 +19,8 @@ use crate::{
     target::Target,
 };
 
+const LOG_TARGET: &str = "raft_actor_admin::backup";
+
 /// The maximum number of backups that a node sends at the same time.
 pub(crate) const BACKUPS_MAX: usize = 2;
 
@@ -68,11 +70,11 @@ pub(crate) async fn save(
         let index: u64 = backup.last().index.0;
         match backup.write_to(shared.process.cluster_id, &mut Pieces(&pieces)) {
             Ok(()) => {
-                tracing::info!(target: "raft_actor_admin::backup", group, index, stale, client, "sent a backup");
+                tracing::info!(target: LOG_TARGET, group, index, stale, client, "sent a backup");
                 shared.last_backup.set_to_now();
             }
             Err(error) => {
-                tracing::warn!(target: "raft_actor_admin::backup", %error, "a backup was not completed");
+                tracing::warn!(target: LOG_TARGET, %error, "a backup was not completed");
                 if let Some(error) = SnapshotError::of_view(&error) {
                     *shared.last_backup.error() = Some(error.to_string());
                 }
