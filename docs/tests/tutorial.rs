@@ -194,3 +194,15 @@ fn every_crate_in_a_manifest_on_a_page_exists() {
         }
     }
 }
+
+#[test]
+fn a_service_checks_its_configuration_without_starting() {
+    let directory = tempfile::tempdir().unwrap();
+    let check = |address: &str| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_counter"));
+        command.args(["--check-config", "--node-id=1", "--join", "--data=d", "--address", address]);
+        command.current_dir(&directory).output().unwrap().status.code()
+    };
+    assert_eq!(["127.0.0.1:0", "0.0.0.0:0"].map(check), [Some(0), Some(1)]);
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+}

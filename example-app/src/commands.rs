@@ -4,8 +4,12 @@ use std::{
     error::Error, ffi::OsString, fmt::Display, io::Write, path::PathBuf, process::ExitCode, time::Duration,
 };
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use raft_actor_client::{ClientError, HttpClient, certificates::CredentialError};
+use clap::{
+    Arg, ArgAction, ArgMatches, Command,
+    builder::{OsStringValueParser, TypedValueParser},
+    value_parser,
+};
+use raft_actor_client::{Address, ClientError, HttpClient, is_blank, parse_list, parse_path};
 use raft_net_http::{
     cannot_start,
     run::EXIT_REFUSED,
@@ -25,6 +29,9 @@ use crate::{
 
 /// The timeout for each node that a command asks.
 const TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The nodes of the command `cluster`.
+const DEFAULT_NODES: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
 
 /// Runs the command in `arguments` and returns the exit code of the process. `serve` runs a node.
 pub fn run(
@@ -151,14 +158,14 @@ pub(crate) fn with_nodes(command: Command) -> Command {
                 .long("node")
                 .value_name("URL")
                 .value_delimiter(',')
-                .default_value("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003")
+                .default_value(DEFAULT_NODES)
                 .help("Addresses of the nodes, as host:port,host:port. If one fails, the next is used"),
         )
         .arg(
             Arg::new("certs")
                 .long("certs")
                 .value_name("FOLDER")
-                .value_parser(value_parser!(PathBuf))
+                .value_parser(OsStringValueParser::new().map(PathBuf::from))
                 .help("Folder with your certificate, such as certs/client, if the nodes have certificates"),
         )
         .arg(switch("json", "Print JSON"));
@@ -190,7 +197,7 @@ fn run_serve(
 }
 
 fn check_config(flags: &ArgMatches) -> ExitCode {
-    match load(flags) {
+    match load(flags).and_then(|settings| settings.check().map(|()| settings).map_err(refuse)) {
         Ok(settings) => say(format!("the configuration of node {} is valid\n", settings.node.node_id)),
         Err(code) => code,
     }
@@ -223,18 +230,25 @@ fn run_client(command: &str, flags: &ArgMatches) -> ExitCode {
     }
 }
 
-pub(crate) fn nodes(flags: &ArgMatches) -> impl Iterator<Item = &String> {
-    flags.get_many("node").into_iter().flatten()
+/// Returns the addresses in `--node`, or the default if the option is blank.
+pub(crate) fn nodes(flags: &ArgMatches) -> Vec<String> {
+    // clap has already split the text at commas, also inside quotes and brackets.
+    let parts: Vec<&str> =
+        flags.get_many::<String>("node").into_iter().flatten().map(String::as_str).collect();
+    let nodes: Vec<String> = parse_list(&parts.join(","));
+    if nodes.is_empty() { parse_list(DEFAULT_NODES) } else { nodes }
 }
 
 /// Returns a client for `nodes`, with the certificate and the timeout from the flags.
-pub(crate) fn client_for<'a>(
-    nodes: impl IntoIterator<Item = &'a String>,
-    flags: &ArgMatches,
-) -> Result<HttpClient, CredentialError> {
+pub(crate) fn client_for(nodes: Vec<String>, flags: &ArgMatches) -> Result<HttpClient, Box<dyn Error>> {
+    for node in &nodes {
+        Address::parse_endpoint(node).map_err(|error| format!("--node: {error}"))?;
+    }
     let client = HttpClient::new(nodes, first_release::commands::timeout(flags).unwrap_or(TIMEOUT));
-    match flags.get_one::<PathBuf>("certs") {
-        Some(folder) => client.with_certificates(folder),
+    match flags.get_one::<PathBuf>("certs").filter(|folder| !folder.to_str().is_some_and(is_blank)) {
+        Some(folder) => {
+            Ok(client.with_certificates(&parse_path(folder).map_err(|error| format!("--certs: {error}"))?)?)
+        }
         None => Ok(client),
     }
 }

@@ -3,7 +3,9 @@
 
 use std::path::PathBuf;
 
+use raft_actor_client::normalize_log_filter;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
+use raft_storage_file::Identity;
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 use crate::first_release;
@@ -67,10 +69,20 @@ impl Settings {
             quota_backend_bytes: values.number("quota_backend_bytes", 1),
             auto_compaction_retention: values.number("auto_compaction_retention", 0),
             segment_bytes: values.number("segment_bytes", 16 << 10),
-            log: values.text("log"),
+            log: normalize_log_filter(&values.text("log")),
         };
         check_log(&settings.log, &mut values);
         values.finish().map(|()| settings)
+    }
+
+    /// Runs the checks of `serve` that have no side effects.
+    pub(crate) fn check(&self) -> Result<(), SettingsError> {
+        let mut problems: Vec<String> =
+            self.node.check().err().map(|error| error.problems).unwrap_or_default();
+        let identity: Identity = Identity { cluster_id: self.node.cluster_id, node_id: self.node.node_id };
+        problems
+            .extend(identity.check_folder(self.log_directory()).err().map(|error| format!("data: {error}")));
+        if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
     }
 
     /// Returns the directory of the log, inside the data directory.
@@ -85,8 +97,11 @@ impl Settings {
 }
 
 fn check_log(log: &str, values: &mut Values) {
+    if log.is_empty() {
+        return values.report("log: it has no level; use off, error, warn, info, debug or trace");
+    }
     if let Err(error) = EnvFilter::try_new(log) {
-        return values.report(format!("log: {error}"));
+        return values.report(format!("log: {log:?} is not a filter: {error}"));
     }
     // tracing treats an unknown level as the name of a target, and would log everything from that target.
     let words = log.split(',').filter(|word| !word.contains(['=', '[']));

@@ -26,6 +26,7 @@ mod operate;
 mod ports;
 mod restarts;
 mod second_cluster;
+mod setting_forms;
 mod sharded;
 mod snapshots;
 mod stored_data;

@@ -1,6 +1,6 @@
 //! The settings of a node: its id, its addresses, its data directory, the members, and all limits. They come
 //! from a file, environment variables and command-line options. Environment variables override the file, and
-//! options override both.
+//! options override both. An empty value counts as not set.
 //!
 //! The table [`DEFINITIONS`] defines the settings that every program has. The options, the environment
 //! variables and the reference file are derived from it. A program can add [`Definition`]s of its own:
@@ -29,7 +29,9 @@
 //! # assert_eq!((settings.node.node_id.0, settings.jobs_max), (1, 1000));
 //! ```
 
+mod check;
 mod definitions;
+mod file;
 mod sources;
 mod trace_file;
 mod values;
@@ -37,9 +39,11 @@ mod values;
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
+    io::{self, Write},
     path::PathBuf,
 };
 
+use clap::{Arg, ArgAction};
 use raft_actor::{
     config::Config,
     groups::Groups,
@@ -49,6 +53,7 @@ use raft_actor::{
     state_machine::BatchStateMachine,
     types::{ClusterId, NodeId},
 };
+use raft_actor_protocol::Address;
 
 pub use self::{
     definitions::{DEFINITIONS, Definition},
@@ -109,8 +114,19 @@ pub struct Settings {
 impl Settings {
     /// Reads the settings of this process, for programs without settings or commands of their own. Prints the
     /// help text if the command line asks for it. If there are problems, prints them all, and exits.
+    ///
+    /// With the option `--check-config`, it also runs [`Settings::check`], prints the result, and exits.
     pub fn of_this_process() -> Settings {
-        let command = command_with_settings(clap::Command::new("node"), DEFINITIONS);
+        Settings::of_this_process_with(Settings::check)
+    }
+
+    /// Does the same as [`Settings::of_this_process`], but `--check-config` runs `check`.
+    pub fn of_this_process_with(check: impl FnOnce(&Settings) -> Result<(), SettingsError>) -> Settings {
+        let only_check: Arg = Arg::new("check-config")
+            .long("check-config")
+            .action(ArgAction::SetTrue)
+            .help("Check the configuration, list every problem, and exit");
+        let command = command_with_settings(clap::Command::new("node").arg(only_check), DEFINITIONS);
         let matches = command.try_get_matches().unwrap_or_else(|error| {
             // clap reports `--help` as an error, but it is a success.
             let refused = error.use_stderr();
@@ -119,10 +135,17 @@ impl Settings {
         });
         let read = Sources::from_matches(&matches, DEFINITIONS).read(DEFINITIONS).and_then(|mut values| {
             let settings = Settings::read(&mut values);
-            values.finish().map(|()| settings)
+            values.finish()?;
+            if matches.get_flag("check-config") {
+                check(&settings)?;
+                // The exit code has the result, even if nobody reads the output.
+                let _ = writeln!(io::stdout(), "the configuration of node {} is valid", settings.node_id);
+                std::process::exit(0);
+            }
+            Ok(settings)
         });
         read.unwrap_or_else(|error| {
-            eprintln!("{error}");
+            let _ = writeln!(io::stderr(), "{error}");
             std::process::exit(EXIT_REFUSED.into())
         })
     }
@@ -135,16 +158,21 @@ impl Settings {
             // A node that joins a cluster gets the members from the log of the cluster.
             values.allow_empty("members");
         }
-        let (certs, tokens) = (values.text("certs"), values.text("tokens"));
+        let (certs, tokens) = (values.path("certs"), values.path("tokens"));
+        let before: usize = values.problems.len();
+        let members: BTreeMap<NodeId, String> = values.addresses("members");
+        // If a member could not be read, the checks below would only report that it is missing.
+        let members: BTreeMap<NodeId, String> =
+            if values.problems.len() == before { members } else { BTreeMap::new() };
         let mut settings = Settings {
             join,
             cluster_id: ClusterId(values.number("cluster_id", 1)),
             node_id: NodeId(values.number("node_id", 1)),
-            data: PathBuf::from(values.text("data")),
+            data: values.path("data").unwrap_or_default(),
             address: values.address("address"),
             peer_address: Some(values.address("peer_address")).filter(|address| !address.is_empty()),
-            restore: Some(values.text("restore")).filter(|file| !file.is_empty()).map(PathBuf::from),
-            members: values.addresses("members"),
+            restore: values.path("restore"),
+            members,
             witness: values.flag("witness"),
             witnesses: values.nodes("witnesses"),
             priorities: values.priorities("priorities"),
@@ -154,7 +182,7 @@ impl Settings {
             insecure: values.flag("insecure"),
             http_workers: http_workers(values),
             body_bytes_max: values.size("body_bytes_max", 1),
-            trace: Some(values.text("trace")).filter(|file| !file.is_empty()).map(PathBuf::from),
+            trace: values.path("trace"),
             raft: raft(values),
         };
         let Settings { node_id, members, .. } = &settings;
@@ -162,11 +190,11 @@ impl Settings {
             values.report(format!("members: this node ({node_id}) is missing"));
         }
         settings.check_roles(values);
-        if !certs.is_empty() {
+        if let Some(certs) = certs {
             let loaded = Tls::load(certs, settings.cluster_id, settings.node_id);
             settings.tls = loaded.map_err(|error| values.report(format!("certs: {error}"))).ok();
         }
-        if !tokens.is_empty() {
+        if let Some(tokens) = tokens {
             let loaded = Tokens::load(tokens);
             settings.tokens = loaded.map_err(|error| values.report(format!("tokens: {error}"))).ok();
         }
@@ -235,12 +263,12 @@ impl Settings {
     }
 
     /// Returns the addresses in `members`. A node that has joined need not be listed there. It then tells its
-    /// peers where it listens, unless that is a wildcard address.
+    /// peers where it listens, unless that is a wildcard address or port 0.
     fn addresses(&self) -> BTreeMap<NodeId, String> {
         let mut addresses: BTreeMap<NodeId, String> = self.members.clone();
         let own: &String = self.peer_address.as_ref().unwrap_or(&self.address);
-        if self.join && !own.parse::<std::net::SocketAddr>().is_ok_and(|own| own.ip().is_unspecified()) {
-            addresses.entry(self.node_id).or_insert_with(|| own.clone());
+        if let (true, Ok(own)) = (self.join, Address::parse(own).and_then(Address::for_member)) {
+            addresses.entry(self.node_id).or_insert_with(|| own.to_string());
         }
         addresses
     }
@@ -323,7 +351,7 @@ impl From<&Settings> for Listen {
 }
 
 fn http_workers(values: &mut Values) -> usize {
-    let workers = values.size("http_workers", 1);
+    let workers = usize::try_from(values.number("http_workers", 1)).unwrap_or(usize::MAX);
     if workers > HTTP_WORKERS_MAX {
         values.report(format!("http_workers must be at most {HTTP_WORKERS_MAX}"));
     }
@@ -333,16 +361,19 @@ fn http_workers(values: &mut Values) -> usize {
 fn raft(values: &mut Values) -> Config {
     let before = values.problems.len();
     let mut raft = Config::default();
-    raft.heartbeat_interval = values.milliseconds("heartbeat_interval_ms");
-    raft.election_timeout_min = values.milliseconds("election_timeout_min_ms");
-    raft.election_timeout_max = values.milliseconds("election_timeout_max_ms");
-    raft.request_timeout = values.milliseconds("request_timeout_ms");
-    raft.shutdown_timeout = values.milliseconds("shutdown_timeout_ms");
+    raft.heartbeat_interval = values.duration("heartbeat_interval_ms");
+    raft.election_timeout_min = values.duration("election_timeout_min_ms");
+    raft.election_timeout_max = values.duration("election_timeout_max_ms");
+    raft.request_timeout = values.duration("request_timeout_ms");
+    raft.shutdown_timeout = values.duration("shutdown_timeout_ms");
     raft.promotion_lag_max = values.number("promotion_lag_max", 0);
     raft.lease_reads = values.flag("lease_reads");
     raft.clock_drift_percent_max = values.number("clock_drift_percent_max", 0);
     raft.forward_writes = values.flag("forward_writes");
-    raft.version_max = u32::try_from(values.number("version_max", 0)).unwrap_or(u32::MAX);
+    raft.version_max = u32::try_from(values.number("version_max", 0)).unwrap_or_else(|_| {
+        values.report(format!("version_max must be at most {}", u32::MAX));
+        0
+    });
     raft.append_entries_max = values.number("append_entries_max", 0);
     raft.append_bytes_max = values.number("append_bytes_max", 0);
     raft.inflight_max = values.number("inflight_max", 0);
@@ -358,7 +389,7 @@ fn raft(values: &mut Values) -> Config {
     raft.snapshot_chunk_bytes = values.number("snapshot_chunk_bytes", 0);
     raft.snapshot_bytes_per_second = values.number("snapshot_bytes_per_second", 0);
     raft.scrub_bytes_per_second = values.number("scrub_bytes_per_second", 0);
-    raft.digest_interval = values.milliseconds("digest_interval_ms");
+    raft.digest_interval = values.duration("digest_interval_ms");
     // If a number could not be read, `validate` would only report the same problem again.
     if values.problems.len() == before
         && let Err(error) = raft.validate()

@@ -8,7 +8,11 @@ use raft_net_http::settings::{self, DEFINITIONS, Definition, Settings, SettingsE
 
 use crate::groups::Sum;
 
-fn load(file: &str, environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
+pub(crate) fn load(
+    file: &str,
+    environment: &[(&str, &str)],
+    flags: &[(&str, &str)],
+) -> Result<Settings, SettingsError> {
     let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
     let mut written = tempfile::Builder::new().suffix(".toml").tempfile().expect("a temporary file");
     written.write_all(file.as_bytes()).expect("the file can be written");
@@ -21,13 +25,13 @@ fn load(file: &str, environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Res
 }
 
 /// Reads the settings. This also checks that the program reads every setting that it defines.
-fn read(sources: &Sources) -> Result<Settings, SettingsError> {
+pub(crate) fn read(sources: &Sources) -> Result<Settings, SettingsError> {
     let mut values = sources.read(DEFINITIONS)?;
     let settings = Settings::read(&mut values);
     values.finish().map(|()| settings)
 }
 
-const SMALLEST: &str = r#"
+pub(crate) const SMALLEST: &str = r#"
     node_id = 1
     data = "d"
     members = ["1=127.0.0.1:7001"]
@@ -200,7 +204,7 @@ fn an_address_is_a_host_and_a_port() {
     for valid in ["db_1.example.org.:1", "0.0.0.0:0", "[::1]:1", ":::1", "[fe80::1%2]:1", "fe80::1%eth0:1"] {
         assert_eq!(load(valid).expect(valid).address, valid);
     }
-    for wrong in ["http://db:1", "user@db:1", "d b:1", "d%62:1", "db:1/", "db:65536", "db", ":1"] {
+    for wrong in ["ftp://db:1", "user@db:1", "d b:1", "d%62:1", "db:1/x", "db:65536", "db", ":1"] {
         assert!(load(wrong).expect_err(wrong).to_string().contains("is not of the form host:port"));
     }
 }

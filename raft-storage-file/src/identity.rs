@@ -40,6 +40,12 @@ impl Identity {
         let meta = Meta::read_from(&RealDisk, &Layout::of(folder.as_ref()).meta())?;
         Ok(meta.map(|meta| meta.identity))
     }
+
+    /// Returns the error that opening a log would return if another node owns the directory. Changes nothing.
+    pub fn check_folder(self, folder: impl AsRef<Path>) -> Result<(), StorageError> {
+        let meta: Option<Meta> = Meta::read_from(&RealDisk, &Layout::of(folder.as_ref()).meta())?;
+        meta.map_or(Ok(()), |meta| meta.check(self, folder.as_ref()))
+    }
 }
 
 /// The content of META.

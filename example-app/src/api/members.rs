@@ -17,7 +17,7 @@ use raft_actor::{
     types::NodeId,
 };
 use raft_actor_admin::{Admin, ClientAddress};
-use raft_actor_client::changes::is_address;
+use raft_actor_client::{Address, ParseError};
 use raft_net_http::settings::Settings;
 use serde::Deserialize;
 use serde_json::json;
@@ -51,12 +51,15 @@ impl MemberBody {
     }
 
     /// Returns the only address. An etcd member can have several addresses, but a member here has one.
-    fn address(&self) -> Result<String, ApiError> {
+    fn address<S: BatchStateMachine>(&self, api: &Api<S>) -> Result<Address, ApiError> {
         let [url] = &self.peer_urls[..] else { return Err(ApiError::bad_member_urls()) };
-        let address = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).unwrap_or(url);
-        let address = address.trim_end_matches('/');
-        if is_address(address) { Ok(address.to_owned()) } else { Err(ApiError::bad_member_urls()) }
+        // Clients of etcd compare the text of this error, so it can't name the cause.
+        api.member_address(url).map_err(|_| ApiError::bad_member_urls())
     }
+}
+
+fn is_same(stored: &str, address: &Address) -> bool {
+    Address::parse(stored).is_ok_and(|stored| stored.is_same(address))
 }
 
 pub(super) async fn list<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
@@ -69,9 +72,9 @@ pub(super) async fn list<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Bod
 
 pub(super) async fn add<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let request: MemberBody = body.decode()?;
-    let address = request.address()?;
+    let address = request.address(&api)?;
     let members = peer_addresses(&api.members_now().await?);
-    if members.values().any(|taken| *taken == address) {
+    if members.values().any(|taken| is_same(taken, &address)) {
         return Err(ApiError::peer_urls_exist());
     }
     let node = match request.node()? {
@@ -80,8 +83,8 @@ pub(super) async fn add<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body
     };
     let change = MembershipChange::new();
     let change = match request.is_witness {
-        true => change.add_witness(node, address),
-        false => change.add_learner(node, address),
+        true => change.add_witness(node, address.to_string()),
+        false => change.add_learner(node, address.to_string()),
     };
     api.node
         .change_membership(if request.is_learner { change } else { change.promote_when_ready(node) })
@@ -106,12 +109,12 @@ pub(super) async fn remove<S: BatchStateMachine>(api: web::Data<Api<S>>, body: B
 
 pub(super) async fn update<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let request: MemberBody = body.decode()?;
-    let (node, address) = (request.node()?, request.address()?);
+    let (node, address) = (request.node()?, request.address(&api)?);
     let members = peer_addresses(&api.members_now().await?);
-    if members.iter().any(|(member, taken)| *taken == address && *member != node) {
+    if members.iter().any(|(member, taken)| is_same(taken, &address) && *member != node) {
         return Err(ApiError::peer_urls_exist());
     }
-    api.node.change_membership(MembershipChange::new().set_address(node, address)).await?;
+    api.node.change_membership(MembershipChange::new().set_address(node, address.to_string())).await?;
     api.answer_change(None).await
 }
 
@@ -135,6 +138,10 @@ fn peer_addresses(status: &Status) -> BTreeMap<NodeId, String> {
 }
 
 impl<S: BatchStateMachine> Api<S> {
+    pub(crate) fn member_address(&self, text: &str) -> Result<Address, ParseError> {
+        Address::parse(text)?.with_certificates(self.scheme == "https")?.for_member()
+    }
+
     /// Lets each member report its own address for `clientURLs`. Without this call, a member that is missing
     /// in the `client_addresses` of [`Api::new`] must serve clients at its peer address.
     pub fn discover_client_addresses(&self, admin: &Admin, settings: &Settings) {

@@ -19,10 +19,10 @@ pub(super) struct Endpoint {
 
 pub(super) fn endpoints(flags: &ArgMatches) -> Outcome<Vec<Endpoint>> {
     let endpoint = |node| {
-        let client = client_for([node], flags)?;
+        let client = client_for(vec![node], flags)?;
         Ok(Endpoint { address: client.nodes().concat(), client })
     };
-    nodes(flags).map(endpoint).collect()
+    nodes(flags).into_iter().map(endpoint).collect()
 }
 
 /// Formats a value for the terminal, with control characters escaped.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use raft_actor_client::{is_variable_on, parse_duration_in};
 use raft_net_http::run::EXIT_WITH_PARENT;
 use raftctl::dev::Plan;
 
@@ -51,7 +52,14 @@ pub(crate) fn with_setting_aliases(command: Command) -> Command {
 pub(crate) fn with_client_aliases(command: Command) -> Command {
     command
         .mut_arg("node", |node| node.alias("endpoints"))
-        .arg(Arg::new("timeout").long("timeout").value_parser(value_parser!(u64).range(1..)).hide(true))
+        .arg(Arg::new("timeout").long("timeout").value_parser(seconds).hide(true))
+}
+
+fn seconds(text: &str) -> Result<u64, String> {
+    match parse_duration_in(text, Duration::from_secs(1)).map_err(|error| error.to_string())? {
+        0 => Err("it must be at least 1 second".to_owned()),
+        seconds => Ok(seconds),
+    }
 }
 
 fn deprecated(name: &'static str, replacement: &str) -> Command {
@@ -97,7 +105,7 @@ pub(crate) fn apply_base_port(plan: Plan, flags: &ArgMatches) -> Plan {
 pub(crate) fn run(matches: &ArgMatches) -> Option<ExitCode> {
     let (command, flags) = matches.subcommand()?;
     let output = match command {
-        "serve" if flags.get_flag("exit-with-parent") && env::var_os(EXIT_WITH_PARENT).is_none() => {
+        "serve" if flags.get_flag("exit-with-parent") && !is_variable_on(EXIT_WITH_PARENT) => {
             let error = exec_with_variable();
             Err(format!("cannot apply --exit-with-parent: {error}; set {EXIT_WITH_PARENT}=1 instead").into())
         }

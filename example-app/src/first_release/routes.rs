@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, http::StatusCode, web};
 use raft_actor::{BatchStateMachine, MembershipChange, NodeId, Status, membership::ChangeError};
-use raft_actor_client::changes::is_address;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -71,16 +70,16 @@ async fn membership<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) ->
     let request: ChangeBody = body.decode()?;
     let mut change = MembershipChange::new();
     for (node, address) in request.learners {
-        change = change.add_learner(node, checked(address)?);
+        change = change.add_learner(node, checked(&api, &address)?);
     }
     for (node, address) in request.witnesses {
-        change = change.add_witness(node, checked(address)?);
+        change = change.add_witness(node, checked(&api, &address)?);
     }
     for (node, priority) in request.priorities {
         change = change.set_priority(node, priority);
     }
     for (node, address) in request.addresses {
-        change = change.set_address(node, checked(address)?);
+        change = change.set_address(node, checked(&api, &address)?);
     }
     change = request.promote.into_iter().fold(change, MembershipChange::promote);
     change = request.demote.into_iter().fold(change, MembershipChange::demote);
@@ -89,7 +88,7 @@ async fn membership<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) ->
 
 async fn learner<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     let NodeBody { node, address } = body.decode()?;
-    apply(&api, MembershipChange::new().add_learner(node, checked(address)?)).await
+    apply(&api, MembershipChange::new().add_learner(node, checked(&api, &address)?)).await
 }
 
 async fn promote<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
@@ -100,11 +99,9 @@ async fn remove<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Ans
     apply(&api, MembershipChange::new().remove(body.decode::<NodeBody>()?.node)).await
 }
 
-fn checked(address: String) -> Result<String, ApiError> {
-    match is_address(&address) {
-        true => Ok(address),
-        false => Err(ApiError::invalid(format!("{address:?} is not of the form host:port"))),
-    }
+fn checked<S: BatchStateMachine>(api: &Api<S>, address: &str) -> Result<String, ApiError> {
+    let address = api.member_address(address).map_err(|error| ApiError::invalid(error.to_string()));
+    Ok(address?.to_string())
 }
 
 async fn apply<S: BatchStateMachine>(api: &Api<S>, change: MembershipChange) -> Answer {

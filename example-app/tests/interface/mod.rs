@@ -51,7 +51,8 @@ fn each_setting_is_a_file_key_and_an_environment_variable() {
         Command::new(PROGRAM).args(["print-config", "--config"]).arg(file.path()).output(),
         Command::new(PROGRAM).arg("print-config").envs(variables).output(),
     ] {
-        let text = String::from_utf8(output.unwrap().stdout).unwrap();
+        // A variable that is a path or another text keeps its type in the output.
+        let text = String::from_utf8(output.unwrap().stdout).unwrap().replace("\"77\"", "77");
         assert!(!text.contains("# default"), "{text}");
         assert!(text.lines().filter_map(|line| Some(line.split_once(" = 77 ")?.0)).eq(names()), "{text}");
     }

@@ -19,7 +19,10 @@ use ureq::{
 
 #[cfg(feature = "tls")]
 use crate::certificates::CredentialError;
-use crate::headers::{Headers, bearer};
+use crate::{
+    endpoints::{endpoints, url},
+    headers::{Headers, bearer},
+};
 
 /// The timeout for opening a connection to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -80,7 +83,7 @@ impl HttpClient {
     /// Creates a client for the nodes at these addresses (`host:port`, with or without `http://`). Each
     /// request to a node times out after `timeout`.
     pub fn new(nodes: impl IntoIterator<Item = impl AsRef<str>>, timeout: Duration) -> HttpClient {
-        let nodes = nodes.into_iter().map(|node| host_of(node.as_ref())).collect();
+        let nodes = endpoints(nodes);
         let agent = HttpClient::config(timeout).build().into();
         HttpClient { agent, has_certificates: false, headers: Headers::default(), nodes }
     }
@@ -246,21 +249,6 @@ impl HttpClient {
             }
         }
         Err(unavailable.unwrap_or(ClientError::NoResponse { tried }))
-    }
-}
-
-/// Returns an address without `http://`.
-pub(crate) fn host_of(address: &str) -> String {
-    address.trim().trim_start_matches("http://").trim_end_matches('/').to_owned()
-}
-
-/// Returns the URL of a route. If the address begins with `https://`, the client needs certificates, because
-/// it must not send anything without encryption.
-pub(crate) fn url(address: &str, has_certificates: bool, path: &str) -> Result<String, String> {
-    match address.strip_prefix("https://").unwrap_or(address) {
-        host if has_certificates => Ok(format!("https://{host}{path}")),
-        host if host == address => Ok(format!("http://{host}{path}")),
-        _ => Err("an address with https needs the certificates of the cluster".to_owned()),
     }
 }
 

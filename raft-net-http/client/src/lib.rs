@@ -8,6 +8,8 @@
 //! * All other modules come from [`raft_actor_protocol`], which servers use, too.
 
 #[cfg(feature = "http")]
+mod endpoints;
+#[cfg(feature = "http")]
 mod headers;
 #[cfg(feature = "http")]
 pub mod http;
@@ -21,6 +23,11 @@ pub use http::{ClientError, HttpClient};
 #[cfg(feature = "http")]
 pub use operator::Operator;
 // Whole modules, so that an item appears here whichever crate has enabled its feature.
+#[doc(inline)]
+pub use raft_actor_protocol::{
+    Address, ParseError, is_blank, is_variable_on, normalize_log_filter, parse_bool, parse_duration,
+    parse_duration_in, parse_integer, parse_list, parse_path, parse_size,
+};
 #[doc(inline)]
 pub use raft_actor_protocol::{
     ApiError, CallerRole, Cluster, Compared, Finding, HealthReport, NodeStatus, Outcome, Reason,

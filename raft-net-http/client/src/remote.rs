@@ -44,9 +44,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::certificates::{ClientCertificates, CredentialError, at};
 use crate::{
     Outcome,
+    endpoints::{endpoints, url},
     error::{ApiError, Done, ErrorKind},
     headers::{Headers, bearer},
-    http::{host_of, url},
     requests::{
         FROM_HEADER, LEADER_HEADER, MESSAGE_PACK, OpenSession, OpenedSession, POSTCARD, QUERY_PATH,
         SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH,
@@ -229,11 +229,11 @@ impl ConnectOptions {
             cluster: OnceLock::new(),
             unreachable: Mutex::default(),
         });
-        let connect = |address: &str| {
-            let (address, node, leader) = (host_of(address), Arc::default(), AtomicU64::new(0));
+        let connect = |address: String| {
+            let (node, leader) = (Arc::default(), AtomicU64::new(0));
             RemoteNode { address, node, shard: None, leader, shared: shared.clone() }
         };
-        let connections = addresses.into_iter().map(|address| connect(address.as_ref())).collect();
+        let connections = endpoints(addresses).into_iter().map(connect).collect();
         (Arc::new(TokioRuntime::current()), connections, self.config)
     }
 }

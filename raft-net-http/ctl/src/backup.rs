@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
     backup::{BackupReader, Header},
     entry::SnapshotMeta,
@@ -21,7 +21,7 @@ use crate::{Failure, flags::switch, status::print_json};
 const SYNC_BYTES: u64 = 8 << 20;
 
 pub(crate) fn command() -> Command {
-    let file = || Arg::new("file").required(true).value_parser(value_parser!(PathBuf));
+    let file = || Arg::new("file").required(true).value_parser(crate::flags::path());
     Command::new("backup")
         .about("Save the state of the cluster in a file, or check such a file")
         .subcommand_required(true)

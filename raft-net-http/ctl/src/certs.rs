@@ -4,22 +4,26 @@ use std::{
     collections::BTreeMap,
     fs,
     io::Write,
+    net::IpAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use raft_actor::types::{ClusterId, NodeId};
-use raft_actor_client::certificates;
+use raft_actor_client::{Address, certificates, parse_integer};
 
-use crate::Failure;
+use crate::{
+    Failure,
+    flags::{list, path},
+};
 
 pub(crate) fn command() -> Command {
     let cluster = Arg::new("cluster").long("cluster").value_name("ID").value_parser(value_parser!(u64));
     let node = Arg::new("node").long("node").value_name("ID=HOST").action(ArgAction::Append).required(true);
     let days = Arg::new("days").long("days").value_name("DAYS").default_value("3650");
     let days = days.value_parser(value_parser!(u32).range(1..=36_500));
-    let folder = Arg::new("folder").value_parser(value_parser!(PathBuf)).default_value("certs");
+    let folder = Arg::new("folder").value_parser(path()).default_value("certs");
     Command::new("certs")
         .about("Create the certificates of a cluster")
         .subcommand_required(true)
@@ -40,12 +44,15 @@ pub(crate) fn create(flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Fail
     let Some((_, flags)) = flags.subcommand() else { return Ok(()) };
     let cluster = ClusterId(flags.get_one::<u64>("cluster").copied().unwrap_or_default());
     let mut nodes: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-    for text in flags.get_many::<String>("node").into_iter().flatten() {
-        let parts = text.split_once('=').and_then(|(id, host)| Some((id.parse().ok()?, host)));
+    for text in list(flags, "node") {
+        let parts = text.split_once('=').and_then(|(id, host)| Some((parse_integer(id).ok()?, host)));
         let Some((id @ 1.., host)) = parts else {
             return Err(Failure::Refused(format!("{text:?} is not of the form id=host, such as 1=10.0.0.1")));
         };
-        nodes.entry(NodeId(id)).or_default().push(host.to_owned());
+        nodes.entry(NodeId(id)).or_default().push(host_of(host)?);
+    }
+    if nodes.is_empty() {
+        return Err(Failure::Refused("--node is empty; write id=host, such as 1=10.0.0.1".to_owned()));
     }
     let folder = flags.get_one::<PathBuf>("folder").cloned().unwrap_or_default();
     let valid_for = 86_400 * Duration::from_secs(flags.get_one::<u32>("days").copied().unwrap_or(1).into());
@@ -61,6 +68,16 @@ pub(crate) fn create(flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Fail
     let authority = folder.join("authority");
     writeln!(out, "Keep {} in a safe place. It can create more certificates.", authority.display())?;
     Ok(())
+}
+
+/// A certificate has no port, so the items of the setting `members` work, too.
+fn host_of(text: &str) -> Result<String, Failure> {
+    if text.parse::<IpAddr>().is_ok() {
+        return Ok(text.to_owned());
+    }
+    let address: Address =
+        Address::parse_endpoint(text).map_err(|error| Failure::Refused(format!("--node: {error}")))?;
+    Ok(address.host().to_owned())
 }
 
 /// Returns the files in the directories of all holders.

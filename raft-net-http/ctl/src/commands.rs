@@ -5,11 +5,14 @@ use std::{ffi::OsString, io::Write, path::PathBuf, time::Duration};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
 use raft_actor::types::NodeId;
-use raft_actor_client::Operator;
+use raft_actor_client::{Operator, parse_duration};
 
 use crate::{
     Failure, application, backup, certs, compare, dev,
-    flags::{group, switch},
+    flags::{
+        CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group,
+        optional_path, path, switch,
+    },
     leader, members, shards, snapshot, status, tokens, trace, watch,
 };
 
@@ -38,17 +41,26 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
 }
 
 fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Failure> {
-    let nodes: Vec<&String> = flags.get_many("node").into_iter().flatten().collect();
     let json = flags.get_flag("json");
     match command {
         "certs" => return certs::create(flags, out),
         "token" => return tokens::create(flags, json, out),
+        "dev" => {
+            let program = flags.get_many::<OsString>("program").into_iter().flatten().cloned();
+            return dev::run(&dev::Plan::new(flags, program.collect()).with_checks());
+        }
+        "trace" => return trace::print(flags.get_many::<PathBuf>("file").into_iter().flatten(), json, out),
+        "completions" => {
+            let shell = flags.get_one::<Shell>("shell").copied().unwrap_or(Shell::Bash);
+            clap_complete::generate(shell, &mut command_line(), "raftctl", &mut Output(out));
+            return Ok(());
+        }
         _ => {}
     }
     if command == "backup" {
-        return backup::run(|| operator(&nodes, flags, TIMEOUT), flags, json, out);
+        return backup::run(|| operator(flags, TIMEOUT), flags, json, out);
     }
-    let operator = operator(&nodes, flags, TIMEOUT)?;
+    let operator = operator(flags, TIMEOUT)?;
     match command {
         "status" => status::show(&operator, json, out),
         "watch" => watch::watch(&operator, json, out),
@@ -69,31 +81,21 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             leader::transfer(&operator, to.map(NodeId), json, out)
         }
         // A snapshot of a large state takes minutes.
-        "snapshot" => snapshot::take(&self::operator(&nodes, flags, 60 * TIMEOUT)?, json, out),
-        "compare" => compare::run(&self::operator(&nodes, flags, 60 * TIMEOUT)?, group(flags), json, out),
-        "write" | "query" => application::run(&operator, command, flags, out),
-        "dev" => {
-            let program = flags.get_many::<OsString>("program").into_iter().flatten().cloned();
-            dev::run(&dev::Plan::new(flags, program.collect()).with_checks())
-        }
-        "trace" => trace::print(flags.get_many::<PathBuf>("file").into_iter().flatten(), json, out),
-        _ => {
-            let shell = flags.get_one::<Shell>("shell").copied().unwrap_or(Shell::Bash);
-            clap_complete::generate(shell, &mut command_line(), "raftctl", &mut Output(out));
-            Ok(())
-        }
+        "snapshot" => snapshot::take(&self::operator(flags, 60 * TIMEOUT)?, json, out),
+        "compare" => compare::run(&self::operator(flags, 60 * TIMEOUT)?, group(flags), json, out),
+        _ => application::run(&operator, command, flags, out),
     }
 }
 
 /// Returns an operator with the certificate, the token and the group that the options name.
-fn operator(nodes: &[&String], flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> {
-    let mut operator = Operator::new(nodes, timeout);
-    if let Some(folder) = flags.get_one::<PathBuf>("certs") {
-        let with_certificates = operator.with_certificates(folder);
+fn operator(flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> {
+    let mut operator = Operator::new(endpoints(flags)?, timeout);
+    if let Some(folder) = optional_path(flags, "certs", CERTS_VARIABLE)? {
+        let with_certificates = operator.with_certificates(&folder);
         operator = with_certificates.map_err(|error| Failure::Refused(error.to_string()))?;
     }
-    if let Some(file) = flags.get_one::<PathBuf>("token-file") {
-        operator = operator.with_token(&tokens::read(file)?);
+    if let Some(file) = optional_path(flags, "token-file", TOKEN_VARIABLE)? {
+        operator = operator.with_token(&tokens::read(&file)?);
     }
     if let Some(group) = group(flags) {
         operator = operator.with_group(group);
@@ -116,7 +118,7 @@ impl Write for Output<'_> {
 
 /// Returns the definition of all commands.
 pub fn command_line() -> Command {
-    let wait = Arg::new("wait").long("wait").value_name("TIME").value_parser(humantime::parse_duration);
+    let wait = Arg::new("wait").long("wait").value_name("TIME").value_parser(parse_duration);
     let shell = Arg::new("shell").required(true).value_parser(value_parser!(Shell));
     Command::new("raftctl")
         .about("Observe and control a cluster of raft-actor nodes")
@@ -161,7 +163,7 @@ pub fn command_line() -> Command {
                 Arg::new("file")
                     .required(true)
                     .num_args(1..)
-                    .value_parser(value_parser!(PathBuf))
+                    .value_parser(path())
                     .help("Trace files, one per node"),
             ),
         )
@@ -176,30 +178,30 @@ pub fn command_line() -> Command {
 fn connection_options() -> [Arg; 4] {
     let node = Arg::new("node")
         .long("node")
-        .env("RAFTCTL_NODE")
+        .env(NODE_VARIABLE)
         .hide_env_values(true)
         .global(true)
         .value_name("URL")
         .value_delimiter(',')
-        .default_value("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003")
+        .default_value(DEFAULT_NODES)
         .help(
             "Address of any node, as host:port. Separate several with commas: if one fails, the next is used",
         );
     let certs = Arg::new("certs")
         .long("certs")
-        .env("RAFTCTL_CERTS")
+        .env(CERTS_VARIABLE)
         .hide_env_values(true)
         .global(true)
         .value_name("FOLDER")
-        .value_parser(value_parser!(PathBuf))
+        .value_parser(any_path())
         .help("Folder with your certificate, such as certs/operator, if the nodes have certificates");
     let token = Arg::new("token-file")
         .long("token-file")
-        .env("RAFTCTL_TOKEN_FILE")
+        .env(TOKEN_VARIABLE)
         .hide_env_values(true)
         .global(true)
         .value_name("FILE")
-        .value_parser(value_parser!(PathBuf))
+        .value_parser(any_path())
         .help("File with your token, if the nodes have tokens");
     let group = Arg::new("raft-group")
         .long("group")

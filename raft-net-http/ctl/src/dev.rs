@@ -26,7 +26,10 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{child::Child, view::View};
-use crate::{Failure, flags::switch};
+use crate::{
+    Failure,
+    flags::{path, switch},
+};
 
 /// How often this process checks the nodes.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -66,7 +69,7 @@ pub fn command(command: Command) -> Command {
         .arg(number("nodes", "3", "Number of nodes, 1 to 9").value_parser(value_parser!(u16).range(1..=9)))
         .arg(
             number("data", "data", "Directory for the data of all nodes, which is kept between runs")
-                .value_parser(value_parser!(PathBuf)),
+                .value_parser(path()),
         )
         .arg(
             number("port", "7001", "Port of node 1. Each further node uses the next port")

@@ -10,7 +10,7 @@ use raft_actor_client::{Cluster, Operator, changes::MembersChange, groups::count
 
 use crate::{
     Failure,
-    flags::{group, node},
+    flags::{group, member_address, node},
     groups::change_each,
     preflight::{Groups, Scope, check_changes, checked_groups},
     progress::{Progress, is_settled},
@@ -28,7 +28,7 @@ pub(crate) fn run(
     if command == "replace" {
         return replace::run(operator, flags, json, out);
     }
-    let (node, (change, done)) = (node(flags), change_of(command, flags));
+    let (node, (change, done)) = (node(flags), change_of(command, flags, member_address(flags)?));
     let waits = command == "add" && !flags.get_flag("learner") && !flags.get_flag("no-wait");
     let progress = Progress::default();
     let wait_for_vote = |operator: &Operator| {
@@ -81,9 +81,8 @@ pub(crate) fn run(
 }
 
 /// Returns the change that a command asks for, and the words that report its success.
-fn change_of(command: &str, flags: &ArgMatches) -> (MembersChange, String) {
+fn change_of(command: &str, flags: &ArgMatches, address: String) -> (MembersChange, String) {
     let node = node(flags);
-    let address = || flags.get_one::<String>("address").cloned().unwrap_or_default();
     let (mut change, is_learner) = (MembersChange::default(), command == "add" && flags.get_flag("learner"));
     change.force = ["remove", "demote"].contains(&command) && flags.get_flag("force");
     let done = match command {
@@ -93,7 +92,7 @@ fn change_of(command: &str, flags: &ArgMatches) -> (MembersChange, String) {
                 (_, true) => &mut change.witnesses,
                 _ => &mut change.voters,
             };
-            kind.insert(node, address());
+            kind.insert(node, address);
             format!("node {node} was added as a learner")
         }
         "promote" => {
@@ -112,8 +111,8 @@ fn change_of(command: &str, flags: &ArgMatches) -> (MembersChange, String) {
             }
         }
         "move" => {
-            change.addresses.insert(node, address());
-            format!("node {node} has the address {} now", address())
+            change.addresses.insert(node, address.clone());
+            format!("node {node} has the address {address} now")
         }
         _ => {
             let priority = flags.get_one::<u8>("priority").copied().unwrap_or_default();

@@ -10,7 +10,7 @@ use raft_actor_client::{
 
 use crate::{
     Failure,
-    flags::node,
+    flags::{member_address, node},
     groups::change_each,
     preflight::{Groups, Scope, check_changes, checked_groups},
     progress::{Progress, has_caught_up},
@@ -24,7 +24,7 @@ pub(crate) fn run(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let (old, new) = (node(flags), NodeId(flags.get_one("new").copied().unwrap_or_default()));
-    let address = flags.get_one::<String>("address").cloned().unwrap_or_default();
+    let address = member_address(flags)?;
     if old == new {
         return Err(Failure::Refused(format!(
             "the new node needs another id, but it can have the address of node {old}"

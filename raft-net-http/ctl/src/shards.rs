@@ -14,7 +14,12 @@ use raft_actor::{
 use raft_actor_client::Operator;
 use serde_json::json;
 
-use crate::{Failure, flags::switch, status::print_json, table::table};
+use crate::{
+    Failure,
+    flags::{node_ids, switch},
+    status::print_json,
+    table::table,
+};
 
 /// How often the command checks whether the shards have arrived.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -32,7 +37,6 @@ pub(crate) fn command() -> Command {
         .long("members")
         .value_name("IDS")
         .value_delimiter(',')
-        .value_parser(value_parser!(u64).range(1..))
         .help("Nodes that run the group, such as 4,5,6. Default: the voters of group 0");
     Command::new("shard")
         .about("Show and move the shards of a sharded application")
@@ -73,7 +77,7 @@ pub(crate) fn run(
             return find(&operator.shard_map()?, key, json, out);
         }
         "join" => {
-            let members = flags.get_many("members").into_iter().flatten().copied().map(NodeId).collect();
+            let members = node_ids(flags, "members")?.into_iter().collect();
             MapChange::Join { group: GroupId(number("id")), members }
         }
         "leave" => MapChange::Leave { group: GroupId(number("id")) },

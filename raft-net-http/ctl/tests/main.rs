@@ -6,6 +6,7 @@ mod clients;
 mod commands;
 mod dev;
 mod errors;
+mod forms;
 mod groups;
 mod health;
 mod interface;

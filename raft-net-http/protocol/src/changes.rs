@@ -1,14 +1,20 @@
 //! Requests that change a cluster, and their answers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use raft_actor::{
     membership::MembershipChange,
     types::{LogIndex, NodeId, Term},
 };
-use serde::{Deserialize, Serialize};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{self, MapAccess, Visitor},
+};
 
-use crate::error::{ApiError, ErrorKind};
+use crate::{
+    error::{ApiError, ErrorKind},
+    parse::{ParseError, address::Address},
+};
 
 /// Changes of the members, which take effect together: `POST /raft/v1/members`. The answer contains the new
 /// [`Members`](crate::status::Members).
@@ -16,13 +22,13 @@ use crate::error::{ApiError, ErrorKind};
 #[serde(default, deny_unknown_fields)]
 pub struct MembersChange {
     /// New nodes and their addresses. Each becomes a voter as soon as it has caught up.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "by_node")]
     pub voters: BTreeMap<NodeId, String>,
     /// New witnesses and their addresses. Each becomes a voter as soon as it has caught up.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "by_node")]
     pub witnesses: BTreeMap<NodeId, String>,
     /// New learners and their addresses.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "by_node")]
     pub learners: BTreeMap<NodeId, String>,
     /// Learners that become voters. They must have caught up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -34,10 +40,10 @@ pub struct MembersChange {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<NodeId>,
     /// Members and their new addresses.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "by_node")]
     pub addresses: BTreeMap<NodeId, String>,
     /// Members and their new election priorities.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "by_node")]
     pub priorities: BTreeMap<NodeId, u8>,
     /// Whether to make the change even if too few of the remaining voters seem to work. The leader still
     /// rejects it if they have not answered for a while.
@@ -45,19 +51,36 @@ pub struct MembersChange {
     pub force: bool,
 }
 
+impl MembersChange {
+    /// Rewrites each address as `host:port`. `has_certificates` says whether the cluster uses TLS.
+    ///
+    /// # Errors
+    ///
+    /// An [`Address`] is invalid for a member, or two nodes would get the same one.
+    pub fn normalize(mut self, has_certificates: bool) -> Result<MembersChange, ApiError> {
+        let mut taken: Vec<(NodeId, Address)> = Vec::new();
+        let all = [&mut self.voters, &mut self.witnesses, &mut self.learners, &mut self.addresses];
+        for (node, text) in all.into_iter().flatten() {
+            let address: Address = member_address(text, has_certificates)?;
+            if let Some((other, _)) = taken.iter().find(|(other, it)| other != node && it.is_same(&address)) {
+                let message: String = format!("nodes {other} and {node} have the same address");
+                return Err(ApiError::new(ErrorKind::Invalid, message));
+            }
+            *text = address.to_string();
+            taken.push((*node, address));
+        }
+        Ok(self)
+    }
+}
+
 impl TryFrom<MembersChange> for MembershipChange {
     type Error = ApiError;
 
-    /// Fails if an address is not of the form `host:port`.
+    /// Fails if [`MembersChange::normalize`] does. Accepts `https://`.
     fn try_from(request: MembersChange) -> Result<MembershipChange, ApiError> {
         let MembersChange {
             voters, witnesses, learners, promote, demote, remove, addresses, priorities, ..
-        } = request;
-        let all = [&voters, &witnesses, &learners, &addresses];
-        if let Some(wrong) = all.into_iter().flat_map(|nodes| nodes.values()).find(|text| !is_address(text)) {
-            let message = format!("{wrong:?} is not an address of the form host:port");
-            return Err(ApiError::new(ErrorKind::Invalid, message));
-        }
+        } = request.normalize(true)?;
         let new_voters = voters.keys().chain(witnesses.keys()).copied();
         let mut change = new_voters.fold(MembershipChange::new(), MembershipChange::promote_when_ready);
         for (node, address) in voters.into_iter().chain(learners) {
@@ -78,16 +101,41 @@ impl TryFrom<MembersChange> for MembershipChange {
     }
 }
 
-/// Returns whether `text` has the form `host:port`. The host is a name or an IP address.
-// Not a URI authority, which allows `user@` and shell characters, and rejects `:::7001`.
-pub fn is_address(text: &str) -> bool {
-    let parts = text.rsplit_once(':');
-    parts.is_some_and(|(host, port)| {
-        // An IPv6 address can have a zone, as in `[fe80::1%2]`.
-        let signs = if host.contains(':') { "-._[]:%" } else { "-._[]" };
-        let is_host = |c: char| c.is_ascii_alphanumeric() || signs.contains(c);
-        !host.is_empty() && host.chars().all(is_host) && port.parse::<u16>().is_ok()
-    })
+/// Parses the address of a member, and returns the error of a route.
+fn member_address(text: &str, has_certificates: bool) -> Result<Address, ApiError> {
+    let address: Result<Address, ParseError> = Address::parse(text).map_err(|mut error| {
+        error.expected = "an address of the form host:port";
+        error
+    });
+    let address: Result<Address, ParseError> =
+        address.and_then(|address| address.with_certificates(has_certificates)?.for_member());
+    address.map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))
+}
+
+/// Reads a JSON object with a value per node. A plain map would keep only the last value of a repeated id.
+fn by_node<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<BTreeMap<NodeId, T>, D::Error> {
+    struct ByNode<T>(BTreeMap<NodeId, T>);
+
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for ByNode<T> {
+        type Value = BTreeMap<NodeId, T>;
+
+        fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+            formatter.write_str("a map")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self::Value, A::Error> {
+            while let Some((node, value)) = map.next_entry::<NodeId, T>()? {
+                if self.0.insert(node, value).is_some() {
+                    return Err(de::Error::custom(format!("node {node} is named twice")));
+                }
+            }
+            Ok(self.0)
+        }
+    }
+
+    input.deserialize_map(ByNode(BTreeMap::new()))
 }
 
 /// Transfers leadership: `POST /raft/v1/leader`.

@@ -8,6 +8,7 @@
 //! * [`Outcome`] decides whether a failed request was applied, and [`Reason`] names the cause of an error.
 //! * [`summary()`] says in plain words how a cluster is, [`words`] how each node is, and [`story`] what has
 //!   happened.
+//! * [`Address`], [`parse_list`], [`parse_duration`], [`parse_size`] and [`parse_path`] parse typed values.
 //! * [`certificates`] describes the certificates of nodes and clients, and [`tokens`] the tokens of clients.
 
 mod auth;
@@ -18,6 +19,7 @@ pub mod error;
 pub mod events;
 pub mod groups;
 mod outcome;
+mod parse;
 mod reason;
 pub mod requests;
 pub mod status;
@@ -33,5 +35,13 @@ pub use describe::{
 };
 pub use error::ApiError;
 pub use outcome::Outcome;
+pub use parse::{
+    ParseError,
+    address::Address,
+    is_blank,
+    path::parse_path,
+    quantity::{parse_duration, parse_duration_in, parse_integer, parse_size},
+    words::{is_variable_on, normalize_log_filter, parse_bool, parse_list},
+};
 pub use reason::Reason;
 pub use status::NodeStatus;

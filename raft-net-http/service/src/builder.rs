@@ -36,7 +36,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
     /// [`cannot_start`]. To handle the error yourself, use [`Service::builder`]. A witness has no state, so
     /// with the setting `witness`, this function [runs the witness](serve_witness) and then ends the process.
     pub async fn start(state: S) -> Service<S> {
-        let settings = Settings::of_this_process();
+        let settings = Settings::of_this_process_with(storage::check);
         if settings.witness {
             exit(serve_witness(&settings).await);
         }
@@ -134,7 +134,8 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// The storage or the trace file can't be opened, the settings describe a witness, or
     /// [`NodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit code for it.
     pub async fn start(self) -> Result<Service<S, M>, Box<dyn Error>> {
-        let settings: Settings = self.settings.unwrap_or_else(Settings::of_this_process);
+        let check = if self.has_storage { Settings::check } else { storage::check };
+        let settings: Settings = self.settings.unwrap_or_else(|| Settings::of_this_process_with(check));
         logging::start();
         if settings.witness {
             return Err(

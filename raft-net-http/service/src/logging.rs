@@ -13,7 +13,8 @@ const DEFAULT_FILTER: &str = "info,actix_server=warn";
 /// Logs to standard error, unless the program has installed a subscriber. `RUST_LOG` adds to the filter, so
 /// a directive for one module does not silence the errors of the node.
 pub(crate) fn start() {
-    let directives: String = env::var("RUST_LOG").unwrap_or_default();
+    let directives: String =
+        raft_actor_client::normalize_log_filter(&env::var("RUST_LOG").unwrap_or_default());
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(format!("{DEFAULT_FILTER},{directives}")))
         .with_ansi(stderr().is_terminal())

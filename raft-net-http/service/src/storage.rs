@@ -6,14 +6,27 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use raft_net_http::Settings;
+use raft_net_http::{Settings, settings::SettingsError};
 use raft_storage_file::{FileLog, FileSnapshots, Identity};
 
-/// Opens the log in the directory `raft`.
-///
-/// Refuses to create it if the data directory has a log of this node in another place. The node would
-/// otherwise start empty, and could form a second cluster.
+/// Runs the checks of `--check-config`: those of every node, and those of [`open_log`].
+pub(crate) fn check(settings: &Settings) -> Result<(), SettingsError> {
+    let mut problems: Vec<String> = settings.check().err().map(|error| error.problems).unwrap_or_default();
+    let checked: Result<(), Box<dyn Error>> =
+        log_directory(settings).and_then(|directory| Ok(identity(settings).check_folder(directory)?));
+    problems.extend(checked.err().map(|error| format!("data: {error}")));
+    if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
+}
+
 pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
+    Ok(FileLog::open(log_directory(settings)?, identity(settings))?)
+}
+
+/// Returns the directory `raft`.
+///
+/// Refuses a new one if the data directory has a log of this node in another place. The node would otherwise
+/// start empty, and could form a second cluster.
+fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
     let directory: PathBuf = settings.data.join("raft");
     let is_new: bool = entries(&directory).all(|path| path.ends_with("lost+found"));
     if is_new
@@ -28,7 +41,7 @@ pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
         )
         .into());
     }
-    Ok(FileLog::open(directory, identity(settings))?)
+    Ok(directory)
 }
 
 /// Looks for a log of this node in the data directory, its subdirectories, and the directories of groups.

@@ -251,6 +251,11 @@ impl Endpoint {
         let _ = self.tls.set(tls);
     }
 
+    /// Returns whether the connections between nodes use TLS.
+    pub fn has_tls(&self) -> bool {
+        self.tls.get().is_some()
+    }
+
     /// Returns the routes for an actix-web application: `App::new().configure(endpoint.routes())`.
     ///
     /// Enable `tcp_nodelay(true)` on the server, so that replies to pings are not delayed.

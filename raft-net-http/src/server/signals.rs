@@ -24,7 +24,7 @@ impl StopSignals {
         Ok(StopSignals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            parent: std::env::var_os(EXIT_WITH_PARENT).map(|_| parent_ended()),
+            parent: raft_actor_protocol::is_variable_on(EXIT_WITH_PARENT).then(parent_ended),
         })
     }
 

@@ -75,7 +75,7 @@ pub const DEFINITIONS: &[Definition] = &[
         r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#,
         "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\
          other nodes connect to these addresses. After the first start, the list only supplies addresses.\n\
-         In an environment variable or an option, separate the members with commas.",
+         In an environment variable or an option, separate the members with commas or spaces.",
     ),
     Definition::optional(
         "restore",

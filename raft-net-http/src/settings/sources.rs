@@ -2,15 +2,20 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    ffi::OsString,
     fmt::Write,
     path::PathBuf,
 };
 
-use clap::{Arg, ArgMatches, Command, value_parser};
-use config::{Environment, File, FileFormat, Source, Value};
+use clap::{
+    Arg, ArgMatches, Command,
+    builder::{OsStringValueParser, TypedValueParser},
+};
+use config::{Value, ValueKind};
+use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
-use super::{Definition, SettingsError, Values};
+use super::{Definition, SettingsError, Values, file, values::is_unset};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +31,10 @@ pub struct Sources {
 impl Sources {
     /// Returns the environment variables of this process, without a file or options.
     pub fn of_this_process() -> Sources {
-        Sources { environment: std::env::vars().collect(), ..Sources::default() }
+        // `Values` refuses a value with invalid bytes. In other variables, they do not matter.
+        let text = |text: OsString| text.to_string_lossy().into_owned();
+        let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        Sources { environment: environment.collect(), ..Sources::default() }
     }
 
     /// Returns the environment variables of this process, and the options of a command from
@@ -63,80 +71,116 @@ impl Sources {
         let values = values.map_err(|sentence| SettingsError { problems: vec![sentence] })?;
         let mut text = String::new();
         for definition in definitions {
-            let value = values.get(definition.name);
-            let from = match value {
-                _ if self.flags.contains_key(definition.name) => "flag",
-                Some(value) => value.origin().unwrap_or("default"),
-                None => "not set",
-            };
+            let name: &str = definition.name;
             // Writing to a string cannot fail.
-            let _ = match value.map(toml_of).filter(|value| value != "\"\"") {
-                Some(value) => writeln!(text, "{} = {value}  # {from}", definition.name),
-                None => writeln!(text, "# {} is not set", definition.name),
+            let _ = match values.get(name).filter(|value| !is_unset(value)) {
+                Some(value) => {
+                    let from: &str = value.origin().unwrap_or("default");
+                    writeln!(text, "{name} = {}  # {from}", toml_for(definition, value))
+                }
+                None => writeln!(text, "# {name} is not set"),
             };
         }
         Ok(text)
     }
 
+    /// Returns the value of each setting from the highest source that sets it. A blank value sets nothing.
     fn merge(&self, definitions: &[Definition]) -> Result<HashMap<String, Value>, String> {
-        let mut builder = config::Config::builder();
-        let failed = |error: config::ConfigError| format!("cannot read the configuration: {error}");
-        for definition in definitions {
-            builder = builder.set_default(definition.name, definition.default).map_err(failed)?;
+        let default = |definition: &Definition| (definition.name.to_owned(), definition.default.into());
+        let mut values: HashMap<String, Value> = definitions.iter().map(default).collect();
+        let path: Option<&PathBuf> = self.file.as_ref().filter(|path| !path.to_str().is_some_and(is_blank));
+        let file: HashMap<String, Value> = path.map(|path| file::read(path)).transpose()?.unwrap_or_default();
+        let flags = self.flags.iter().map(|(name, text)| (name.clone(), text_from("flag", text)));
+        for (name, value) in file.into_iter().chain(self.variables(definitions)).chain(flags) {
+            // An unknown name stays even without a value, so that it is reported.
+            if !is_unset(&value) || !values.contains_key(&name) {
+                values.insert(name, value);
+            }
         }
-        if let Some(path) = &self.file {
-            builder = builder.add_source(File::from(path.as_path()).format(FileFormat::Toml));
-        }
-        let is_setting = |variable: &str| {
-            let name = variable.strip_prefix("RAFT_").map(str::to_lowercase);
-            name.is_some_and(|name| definitions.iter().any(|definition| definition.name == name))
-        };
-        // Other programs may use the same prefix, so ignore unknown variables.
-        let ours = self.environment.iter().filter(|(variable, _)| is_setting(variable));
-        let ours = ours.map(|(variable, value)| (variable.clone(), value.clone())).collect();
-        builder =
-            builder.add_source(Environment::with_prefix("RAFT").prefix_separator("_").source(Some(ours)));
-        for (name, value) in &self.flags {
-            builder = builder.set_override(name, value.as_str()).map_err(failed)?;
-        }
-        // Unlike `try_deserialize`, `collect` keeps the origin of each value.
-        builder.build().and_then(|merged| merged.collect()).map_err(failed)
+        Ok(values)
     }
+
+    /// Returns the variables that are settings. Other programs may use the same prefix.
+    fn variables(&self, definitions: &[Definition]) -> Vec<(String, Value)> {
+        let mut variables: Vec<(&String, &String)> = self.environment.iter().collect();
+        // If several spellings of a name are set, the one in capital letters comes last, and wins.
+        variables.sort_by(|one, other| other.cmp(one));
+        let setting = |(variable, text): (&String, &String)| {
+            let name: String = variable.strip_prefix("RAFT_")?.to_lowercase();
+            // Kubernetes sets RAFT_PORT=tcp://... in every pod if a service has the name `raft`.
+            let is_link: bool = variable.ends_with("_PORT")
+                && ["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme));
+            let is_setting: bool = !is_link && definitions.iter().any(|definition| definition.name == name);
+            is_setting.then(|| (name, text_from("the environment", text)))
+        };
+        variables.into_iter().filter_map(setting).collect()
+    }
+}
+
+fn text_from(origin: &str, text: &str) -> Value {
+    Value::new(Some(&origin.to_owned()), text)
 }
 
 /// Adds an option for each setting to a command, and the option `--config` for the file.
 pub fn command_with_settings(command: Command, definitions: &[Definition]) -> Command {
     let file = Arg::new("config")
         .long("config")
-        .value_parser(value_parser!(PathBuf))
+        .value_parser(OsStringValueParser::new().map(PathBuf::from))
         .help("Configuration file (TOML)");
     // If an option is given twice, the last value is used.
     let command = command.arg(file).args_override_self(true);
     definitions.iter().fold(command, |command, setting| {
         let flag = Arg::new(setting.name).long(setting.name.replace('_', "-")).help(setting.about);
+        // Otherwise, the error for `-1` would not name the setting.
+        let flag: Arg = flag.allow_negative_numbers(true);
         // An option that is off by default can be turned on without a value.
         let is_switch = setting.default == "false";
         command.arg(if is_switch { flag.num_args(0..=1).default_missing_value("true") } else { flag })
     })
 }
 
-fn toml_of(value: &Value) -> String {
-    match value.clone().into_array() {
-        Ok(list) => format!("[{}]", list.iter().map(toml_of).collect::<Vec<_>>().join(", ")),
-        Err(_) => toml_scalar(&value.clone().into_string().unwrap_or_default()),
+/// A text such as `7` keeps its quotes if the default or the example shows that the setting is a text.
+fn toml_for(definition: &Definition, value: &Value) -> String {
+    let sample: &str = if definition.default.is_empty() { definition.example } else { definition.default };
+    match &value.kind {
+        ValueKind::String(text) if !sample.is_empty() && !is_bare(sample) => toml_string(text),
+        ValueKind::String(text) => toml_scalar(text),
+        _ => toml_of(value),
     }
 }
 
+fn toml_of(value: &Value) -> String {
+    match &value.kind {
+        ValueKind::String(text) => toml_string(text),
+        ValueKind::Float(number) => number.to_toml_value(),
+        ValueKind::Array(list) => format!("[{}]", list.iter().map(toml_of).collect::<Vec<_>>().join(", ")),
+        ValueKind::Table(table) => {
+            let pair = |(key, value): (&String, &Value)| format!("{} = {}", toml_string(key), toml_of(value));
+            let sorted: BTreeMap<&String, &Value> = table.iter().collect();
+            format!("{{ {} }}", sorted.into_iter().map(pair).collect::<Vec<_>>().join(", "))
+        }
+        other => other.to_string(),
+    }
+}
+
+fn is_bare(text: &str) -> bool {
+    text.parse::<bool>().is_ok() || text.parse().is_ok_and(|n: i64| n.to_string() == text)
+}
+
 fn toml_scalar(text: &str) -> String {
-    let is_bare = text.parse::<bool>().is_ok() || text.parse().is_ok_and(|n: i64| n.to_string() == text);
-    if is_bare { text.to_owned() } else { TomlStringBuilder::new(text).as_basic().to_toml_value() }
+    if is_bare(text) { text.to_owned() } else { toml_string(text) }
+}
+
+fn toml_string(text: &str) -> String {
+    TomlStringBuilder::new(text).as_basic().to_toml_value()
 }
 
 /// Returns a TOML file that explains all settings and contains their defaults.
 pub fn reference(definitions: &[Definition]) -> String {
     let mut text = "# All settings of a node, with their defaults.\n\
         # You can also set each one with an environment variable (RAFT_NODE_ID for node_id) or with an\n\
-        # option of the command line (--node-id). Options override variables, and both override this file.\n"
+        # option of the command line (--node-id). Options override variables, and both override this file.\n\
+        # An empty value counts as not set. Times and sizes can have a unit, as in \"1.5s\" or \"64MiB\".\n"
         .to_owned();
     for definition in definitions {
         text.push('\n');

@@ -3,14 +3,24 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    error::Error,
+    path::PathBuf,
     time::Duration,
 };
 
-use config::{ConfigError, Value};
+use config::{Value, ValueKind};
 use raft_actor::types::NodeId;
-use raft_actor_protocol::changes::is_address;
+use raft_actor_protocol::{
+    Address, ParseError, is_blank, parse_bool, parse_duration, parse_duration_in, parse_integer, parse_list,
+    parse_path, parse_size,
+};
 
 use super::Definition;
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+type Converted<T> = Result<T, Box<dyn Error>>;
 
 /// All problems of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,17 +37,18 @@ pub struct Values {
     /// The values that were not read yet.
     values: HashMap<String, Value>,
     definitions: Vec<Definition>,
+    has_certificates: bool,
     pub(super) problems: Vec<String>,
 }
 
 impl Values {
     pub(super) fn new(values: HashMap<String, Value>, definitions: &[Definition]) -> Values {
         let is_unknown = |name: &&String| !definitions.iter().any(|definition| definition.name == **name);
-        let unknown = values.keys().filter(is_unknown);
-        let mut unknown: Vec<String> =
-            unknown.map(|name| format!("{name} is unknown; `--help` lists all settings")).collect();
-        unknown.sort();
-        Values { values, definitions: definitions.to_vec(), problems: unknown }
+        let mut problems: Vec<String> =
+            values.keys().filter(is_unknown).map(|name| unknown(name, definitions)).collect();
+        problems.sort();
+        let has_certificates: bool = values.get("certs").is_some_and(|certs| !is_unset(certs));
+        Values { values, definitions: definitions.to_vec(), has_certificates, problems }
     }
 
     /// Adds a problem.
@@ -59,124 +70,233 @@ impl Values {
 
     /// Removes the value of a setting if it is empty, so that a required setting can be missing.
     pub(super) fn allow_empty(&mut self, name: &str) {
-        if self.values.get(name).is_some_and(is_empty) {
+        if self.values.get(name).is_some_and(|value| items(value).is_ok_and(|items| items.is_empty())) {
             self.values.remove(name);
         }
     }
 
-    /// Returns the converted value of a setting. Returns `None` if it is not set or has the wrong type.
-    /// Records a problem if the type is wrong or a required setting is missing.
-    fn take<T>(&mut self, name: &str, convert: impl FnOnce(Value) -> Result<T, ConfigError>) -> Option<T> {
+    /// Returns the converted value of a setting. Returns `None` if it is not set or is invalid. Records a
+    /// problem if it is invalid, or if a required setting is missing.
+    fn take<T>(&mut self, name: &str, convert: impl FnOnce(&Value) -> Converted<T>) -> Option<T> {
         let value = self.values.remove(name)?;
-        if is_empty(&value) {
-            let definition = self.definitions.iter().find(|definition| definition.name == name).copied();
-            if let Some(required) = definition.filter(|definition| definition.required) {
-                self.report(format!("{name} is not set; for example {}", required.example));
-            }
+        if is_unset(&value) {
+            self.report_if_required(name);
             return None;
         }
-        let converted = convert(value).map_err(|error| self.report(format!("{name}: {error}")));
+        let converted = convert(&value).map_err(|error| self.report(format!("{name}: {error}")));
         converted.ok()
     }
 
-    /// Returns a text, or an empty one if the setting has no value.
-    pub fn text(&mut self, name: &str) -> String {
-        self.take(name, Value::into_string).unwrap_or_default()
+    fn report_if_required(&mut self, name: &str) {
+        let definition = self.definitions.iter().find(|definition| definition.name == name).copied();
+        if let Some(required) = definition.filter(|definition| definition.required) {
+            self.report(format!("{name} is not set; for example {}", required.example));
+        }
     }
 
-    /// Returns whether a setting is `true`.
+    fn parse<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Result<T, ParseError>) -> Option<T> {
+        self.take(name, |value| Ok(parse(&spelling(value)?)?))
+    }
+
+    /// Returns a text, or an empty one if the setting has no value. The text keeps its spaces and quotes, and
+    /// loses only a leading byte order mark and a trailing carriage return.
+    pub fn text(&mut self, name: &str) -> String {
+        let text: String = self.take(name, spelling).unwrap_or_default();
+        text.trim_start_matches('\u{feff}').trim_end_matches('\r').to_owned()
+    }
+
+    /// Returns whether a setting is `true`, `yes`, `on` or `1`.
     pub fn flag(&mut self, name: &str) -> bool {
-        self.take(name, Value::into_bool).unwrap_or_default()
+        self.parse(name, parse_bool).unwrap_or_default()
     }
 
     /// Returns a number that must be at least `least`.
+    ///
+    /// A word in the name decides which units the value can have. With `bytes`, it is a size such as `64MiB`.
+    /// With `ms` or `seconds`, it is a duration such as `1m30s`, and the result is in that unit.
     pub fn number(&mut self, name: &str, least: u64) -> u64 {
-        let number = self.take(name, Value::into_uint);
+        self.at_least(name, least, parse_integer)
+    }
+
+    /// Does the same as [`Values::number`], but also accepts a size if the name has no unit.
+    pub fn size(&mut self, name: &str, least: u64) -> usize {
+        usize::try_from(self.at_least(name, least, parse_size)).unwrap_or(usize::MAX)
+    }
+
+    fn at_least(&mut self, name: &str, least: u64, other: fn(&str) -> Result<u64, ParseError>) -> u64 {
+        let number: Option<u64> = self.parse(name, |text| match time_unit(name) {
+            _ if has_word(name, "bytes") && name.ends_with("_per_second") => {
+                parse_size(&text.replacen("B/s", "B", 1))
+            }
+            _ if has_word(name, "bytes") => parse_size(text),
+            _ if has_word(name, "percent") => {
+                parse_integer(text.trim_end().strip_suffix('%').unwrap_or(text))
+            }
+            Some(unit) => parse_duration_in(text, unit),
+            None => other(text),
+        });
         if number.is_some_and(|number| number < least) {
             self.report(format!("{name} must be at least {least}"));
         }
         number.unwrap_or_default()
     }
 
-    /// Does the same as [`Values::number`].
-    pub fn size(&mut self, name: &str, least: u64) -> usize {
-        usize::try_from(self.number(name, least)).unwrap_or(usize::MAX)
-    }
-
-    pub(super) fn milliseconds(&mut self, name: &str) -> Duration {
-        Duration::from_millis(self.number(name, 0))
-    }
-
-    /// Returns an address, which must have the form `host:port`.
-    pub fn address(&mut self, name: &str) -> String {
-        let address = self.text(name);
-        if !address.is_empty() && !is_address(&address) {
-            self.report(format!("{name}: {address:?} is not of the form host:port"));
+    /// Returns a duration such as `500ms` or `1m30s`, or zero if the setting has no value. A number without a
+    /// unit is valid only if the name has the word `ms` or `seconds`.
+    pub fn duration(&mut self, name: &str) -> Duration {
+        match time_unit(name) {
+            Some(MILLISECOND) => Duration::from_millis(self.number(name, 0)),
+            Some(_) => Duration::from_secs(self.number(name, 0)),
+            None => self.parse(name, parse_duration).unwrap_or_default(),
         }
-        address
     }
 
-    fn list(&mut self, name: &str) -> Vec<String> {
-        let list: Option<Vec<String>> = self.take(name, |value| match value.clone().into_array() {
-            Ok(list) => list.into_iter().map(Value::into_string).collect(),
-            Err(_) => Ok(value.into_string()?.split(',').map(|member| member.trim().to_owned()).collect()),
-        });
+    /// Returns a path, or `None` if the setting has no value. See [`parse_path`].
+    pub fn path(&mut self, name: &str) -> Option<PathBuf> {
+        self.take(name, |value| match value.kind {
+            ValueKind::String(_) => Ok(parse_path(spelling(value)?)?),
+            _ => Err(format!("expected a path in quotes, but found {}", kind(value)).into()),
+        })
+    }
+
+    /// Returns an address as `host:port`, or an empty text if the setting has no value. See [`Address`].
+    /// Accepts `https://` only if the setting `certs` is set.
+    pub fn address(&mut self, name: &str) -> String {
+        let has_certificates: bool = self.has_certificates;
+        let address: Option<Address> =
+            self.parse(name, |text| Address::parse(text)?.with_certificates(has_certificates));
+        address.map(|address| address.to_string()).unwrap_or_default()
+    }
+
+    /// Returns the items of a text or an array. See [`parse_list`]. A table has an item `key=value` per key.
+    pub fn list(&mut self, name: &str) -> Vec<String> {
+        let list: Option<Vec<String>> = self.take(name, items);
+        if list.as_ref().is_some_and(Vec::is_empty) {
+            self.report_if_required(name);
+        }
         list.unwrap_or_default()
     }
 
     pub(super) fn nodes(&mut self, name: &str) -> BTreeSet<NodeId> {
-        let mut nodes = BTreeSet::new();
-        for member in self.list(name) {
-            match member.trim().parse() {
-                Ok(node) => drop(nodes.insert(NodeId(node))),
-                Err(_) => self.report(format!("{name}: {member:?} is not a node id")),
+        let parse = |item: &str| match parse_integer(item) {
+            Ok(id) => Ok((id, ())),
+            Err(_) => Err(format!("{item:?} is not a node id").into()),
+        };
+        self.by_node(name, parse).into_keys().collect()
+    }
+
+    pub(super) fn priorities(&mut self, name: &str) -> BTreeMap<NodeId, u8> {
+        self.by_node(name, |item| {
+            let parts: Option<(u64, u8)> = pair(item)
+                .and_then(|(id, priority)| Some((id, parse_integer(priority).ok()?.try_into().ok()?)));
+            Ok(parts.ok_or(format!("{item:?} is not of the form id=priority, 0 to 255"))?)
+        })
+    }
+
+    pub(super) fn addresses(&mut self, name: &str) -> BTreeMap<NodeId, String> {
+        let has_certificates: bool = self.has_certificates;
+        let addresses: BTreeMap<NodeId, Address> = self.by_node(name, |item| {
+            let (id, text): (u64, &str) =
+                pair(item).ok_or(format!("{item:?} is not of the form id=host:port"))?;
+            Ok((id, Address::parse(text)?.with_certificates(has_certificates)?.for_member()?))
+        });
+        // Nodes may share an address for clients, such as that of a load balancer.
+        for (node, address) in addresses.iter().filter(|_| name == "members") {
+            if let Some((other, _)) = addresses.range(..*node).find(|(_, taken)| taken.is_same(address)) {
+                self.report(format!("{name}: nodes {other} and {node} have the same address"));
+            }
+        }
+        addresses.into_iter().map(|(node, address)| (node, address.to_string())).collect()
+    }
+
+    /// Reads a list that names each node at most once.
+    fn by_node<T>(&mut self, name: &str, parse: impl Fn(&str) -> Converted<(u64, T)>) -> BTreeMap<NodeId, T> {
+        let mut nodes: BTreeMap<NodeId, T> = BTreeMap::new();
+        for item in self.list(name) {
+            match parse(&item) {
+                Ok((0, _)) => self.report(format!("{name}: node id 0 is reserved; number the nodes from 1")),
+                Ok((id, value)) => {
+                    if nodes.insert(NodeId(id), value).is_some() {
+                        self.report(format!("{name}: node {id} is named twice"));
+                    }
+                }
+                Err(error) => self.report(format!("{name}: {error}")),
             }
         }
         nodes
     }
+}
 
-    pub(super) fn priorities(&mut self, name: &str) -> BTreeMap<NodeId, u8> {
-        let mut priorities = BTreeMap::new();
-        for member in self.list(name) {
-            let parts =
-                member.split_once('=').map(|(id, priority)| (id.trim().parse(), priority.trim().parse()));
-            match parts {
-                Some((Ok(id), Ok(priority))) => drop(priorities.insert(NodeId(id), priority)),
-                _ => self.report(format!("{name}: {member:?} is not of the form id=priority, 0 to 255")),
-            }
-        }
-        priorities
-    }
-
-    pub(super) fn addresses(&mut self, name: &str) -> BTreeMap<NodeId, String> {
-        let mut addresses = BTreeMap::new();
-        for member in self.list(name) {
-            let parts = member.split_once('=').map(|(id, address)| (id.trim().parse(), address.trim()));
-            match parts {
-                Some((Ok(0), _)) => {
-                    self.report(format!("{name}: node id 0 is reserved; number the nodes from 1"))
-                }
-                Some((Ok(id), address)) if is_address(address) => {
-                    // Nodes may share an address for clients, such as that of a load balancer.
-                    if name == "members"
-                        && let Some((other, _)) = addresses.iter().find(|(_, taken)| *taken == address)
-                    {
-                        self.report(format!("{name}: nodes {other} and {id} have the same address"));
-                    }
-                    if addresses.insert(NodeId(id), address.to_owned()).is_some() {
-                        self.report(format!("{name}: node {id} is named twice"));
-                    }
-                }
-                _ => self.report(format!("{name}: {member:?} is not of the form id=host:port")),
-            }
-        }
-        addresses
+pub(super) fn is_unset(value: &Value) -> bool {
+    match &value.kind {
+        ValueKind::String(text) => is_blank(text),
+        ValueKind::Array(list) => list.iter().all(is_unset),
+        ValueKind::Table(table) => table.is_empty(),
+        _ => false,
     }
 }
 
-fn is_empty(value: &Value) -> bool {
-    match value.clone().into_array() {
-        Ok(list) => list.is_empty(),
-        Err(_) => value.clone().into_string().is_ok_and(|text| text.is_empty()),
+/// Returns a single value as text, so that all sources share one parser. That parser refuses `true` for a
+/// number, and `1.5` for an integer.
+fn spelling(value: &Value) -> Converted<String> {
+    match &value.kind {
+        ValueKind::Array(_) | ValueKind::Table(_) => {
+            Err(format!("expected a single value, but found {}", kind(value)).into())
+        }
+        ValueKind::String(text) if text.contains(char::REPLACEMENT_CHARACTER) => {
+            Err(format!("{text:?} is not valid UTF-8").into())
+        }
+        _ => Ok(value.clone().into_string()?),
+    }
+}
+
+fn kind(value: &Value) -> &'static str {
+    match value.kind {
+        ValueKind::Array(_) => "an array",
+        ValueKind::Table(_) => "a table",
+        ValueKind::Boolean(_) => "a boolean",
+        _ => "a number",
+    }
+}
+
+fn items(value: &Value) -> Converted<Vec<String>> {
+    let mut items: Vec<String> = Vec::new();
+    match &value.kind {
+        ValueKind::Table(table) => {
+            for (key, value) in BTreeMap::from_iter(table) {
+                items.push(format!("{key}={}", spelling(value)?));
+            }
+        }
+        ValueKind::Array(list) => {
+            for value in list {
+                items.extend(parse_list(&spelling(value)?));
+            }
+        }
+        _ => items = parse_list(&spelling(value)?),
+    }
+    Ok(items)
+}
+
+fn pair(item: &str) -> Option<(u64, &str)> {
+    let (id, value): (&str, &str) = item.split_once('=')?;
+    Some((parse_integer(id).ok()?, value))
+}
+
+fn has_word(name: &str, word: &str) -> bool {
+    name.split('_').any(|part| part == word)
+}
+
+fn time_unit(name: &str) -> Option<Duration> {
+    let units: [(&str, Duration); 3] = [("ms", MILLISECOND), ("seconds", SECOND), ("secs", SECOND)];
+    units.into_iter().find(|(word, _)| has_word(name, word)).map(|(_, unit)| unit)
+}
+
+/// Names the setting that differs only in letter case, dashes or the unit, if there is one.
+fn unknown(name: &str, definitions: &[Definition]) -> String {
+    let plain: String = name.to_lowercase().replace('-', "_");
+    let is_meant = |it: &&Definition| it.name == plain || it.name.strip_suffix("_ms") == Some(plain.as_str());
+    match definitions.iter().find(is_meant) {
+        Some(meant) => format!("{name} is unknown; write {}", meant.name),
+        None => format!("{} is unknown; `--help` lists all settings", name.escape_debug()),
     }
 }

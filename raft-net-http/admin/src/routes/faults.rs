@@ -1,7 +1,7 @@
 //! `POST /raft/v1/fault`: stops a node, so that its users can see what happens. This route exists only on
 //! nodes that `raftctl dev` has started.
 
-use std::{env, process::Command, thread, time::Duration};
+use std::{process::Command, thread, time::Duration};
 
 use actix_web::web::{self, Bytes};
 use raft_actor_protocol::{
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns whether `raftctl dev` has started this process.
 pub(crate) fn are_allowed() -> bool {
-    env::var_os("RAFT_DEVELOPMENT").is_some()
+    raft_actor_protocol::is_variable_on("RAFT_DEVELOPMENT")
 }
 
 pub(crate) async fn cause(target: Target, body: Bytes) -> Answer<()> {

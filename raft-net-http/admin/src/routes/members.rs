@@ -19,7 +19,9 @@ use crate::{
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
-    let request: MembersChange = parse(&body)?;
+    // Another node may carry out the change. A question must be ASCII text, and older releases reject URLs.
+    let request: MembersChange =
+        parse::<MembersChange>(&body)?.normalize(target.shared.endpoint.has_tls())?;
     let takes_votes = !request.remove.is_empty() || !request.demote.is_empty();
     if takes_votes && !request.force {
         check_voters(target.judged().await?, &request)?;
@@ -32,8 +34,6 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
     if member.id == target.shared.process.id() {
         return Ok(web::Json(carry_out(&target.local()?.node, request).await?));
     }
-    // A question must be ASCII text, so check the addresses before sending them.
-    MembershipChange::try_from(request.clone())?;
     let question = Question::ChangeMembers(Box::new(request));
     Ok(web::Json(target.ask(member.id, &member.members, question, CHANGE_TIMEOUT).await?))
 }

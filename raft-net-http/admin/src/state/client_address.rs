@@ -1,8 +1,9 @@
 //! The addresses at which nodes serve clients.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::collections::BTreeMap;
 
 use raft_actor::types::NodeId;
+use raft_actor_protocol::Address;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -20,8 +21,9 @@ pub enum ClientAddress {
 impl ClientAddress {
     pub(crate) fn resolve(&self, peer: &str) -> String {
         let ClientAddress::At(address) = self else { return peer.to_owned() };
-        match (address.parse::<SocketAddr>(), peer.rsplit_once(':')) {
-            (Ok(bound), Some((host, _))) if bound.ip().is_unspecified() => format!("{host}:{}", bound.port()),
+        let wildcard: Option<Address> = Address::parse(address).ok().filter(Address::is_wildcard);
+        match (wildcard.and_then(|bound| bound.port()), peer.rsplit_once(':')) {
+            (Some(port), Some((host, _))) => format!("{host}:{port}"),
             _ => address.clone(),
         }
     }

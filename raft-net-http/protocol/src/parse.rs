@@ -1,0 +1,42 @@
+//! Parsers for what people type into settings, arguments and requests. Each kind of value has one parser,
+//! which returns what the text means, or an error with the cause.
+
+pub(crate) mod address;
+pub(crate) mod path;
+pub(crate) mod quantity;
+pub(crate) mod words;
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// Why a text is not a valid value. The caller adds the name of the setting or argument.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not {expected}: {cause}")]
+#[non_exhaustive]
+pub struct ParseError {
+    text: String,
+    pub(crate) expected: &'static str,
+    cause: String,
+}
+
+impl ParseError {
+    fn new(text: &str, expected: &'static str, cause: impl Into<String>) -> ParseError {
+        ParseError { text: text.to_owned(), expected, cause: cause.into() }
+    }
+}
+
+/// Returns whether a text is empty, apart from white space, a byte order mark and a pair of quotes. Such a
+/// value means "not set".
+pub fn is_blank(text: &str) -> bool {
+    trim(text).is_empty()
+}
+
+fn is_space(character: char) -> bool {
+    character.is_whitespace() || character == BYTE_ORDER_MARK
+}
+
+/// Removes what editors and env files leave around a value: white space, a byte order mark, and quotes.
+fn trim(text: &str) -> &str {
+    let text: &str = text.trim_matches(is_space);
+    let inside = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote).filter(|it| !it.contains(quote));
+    inside('"').or_else(|| inside('\'')).map_or(text, |inside| inside.trim_matches(is_space))
+}

@@ -1,0 +1,55 @@
+//! Reads the TOML file with the settings.
+
+use std::{
+    collections::HashMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use config::{FileFormat, Format, Value, ValueKind};
+use raft_actor_protocol::parse_path;
+
+/// Returns the values in the file, or a sentence that says why it can't be read.
+pub(super) fn read(path: &Path) -> Result<HashMap<String, Value>, String> {
+    let path: PathBuf =
+        parse_path(path).map_err(|error| format!("cannot read the configuration: {error}"))?;
+    // The name may omit its extension.
+    let longer: PathBuf = path.with_added_extension("toml");
+    let path: PathBuf = if !path.is_file() && longer.is_file() { longer } else { path };
+    let origin: String = path.display().to_string().replace(char::is_control, "?");
+    let failed = |cause: String| format!("cannot read the configuration {origin}: {cause}");
+    let text: String = read_text(&path).map_err(|error| failed(error.to_string()))?;
+    let mut values: HashMap<String, Value> =
+        FileFormat::Toml.parse(Some(&origin), &text).map_err(|error| failed(error.to_string()))?;
+    for (name, value) in &mut values {
+        if let (ValueKind::Float(_), Some(spelling)) = (&value.kind, thousands(&text, name)) {
+            value.kind = ValueKind::String(spelling.to_owned());
+        }
+    }
+    Ok(values)
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it. Invalid bytes become U+FFFD,
+/// which is harmless in a comment, and is refused in a value.
+fn read_text(path: &Path) -> io::Result<String> {
+    // A program may read its settings several times, and a pipe would be empty from the second time on.
+    if !fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<u16>>())
+    };
+    let text: String = match &fs::read(path)?[..] {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        bytes => String::from_utf8_lossy(bytes).into_owned(),
+    };
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// Returns the spelling of a value such as `100.000`. TOML reads it as 100, but many people mean 100000.
+fn thousands<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = text.lines().filter_map(|line| line.split('#').next()?.split_once('='));
+    let (_, value): (&str, &str) = pairs.find(|(key, _)| key.trim() == name)?;
+    Some(value.trim()).filter(|value| value.ends_with(".000"))
+}
