@@ -64,9 +64,8 @@ fn an_address_loses_its_scheme_and_keeps_the_spelling_of_its_host() {
     for text in ["0.0.0.0:1", "0:1", "[::]:1", ":::1", "[::ffff:0.0.0.0]:1"] {
         refuses(member, &[(text, "wildcard")]);
     }
-    for text in ["http://db:1/raft", "http://me@db:1", "db:1?x", "db:1#x"] {
-        refuses(member, &[(text, "a path, a query or a user")]);
-    }
+    refuses(member, &[("http://db:1/raft", "path"), ("http://me@db:1", "user")]);
+    refuses(member, &[("db:1?x", "query"), ("db:1#x", "fragment"), ("http://http://db:1", "second scheme")]);
     refuses(member, &[("db:0", "port 0"), ("http://db", "port is missing"), ("db:65536", "65535")]);
     refuses(member, &[("https://db:1", "certificates"), ("tcp://db:1", "http://"), ("a..b:1", "dots")]);
     refuses(member, &[("10.0.0.256:1", "IPv4"), ("10.0.0.010:1", "IPv4"), ("7001", "IPv4")]);
@@ -93,11 +92,11 @@ fn a_list_has_any_usual_separator() {
 
 #[test]
 fn a_client_takes_lists_and_urls_and_sends_nothing_to_an_invalid_address() {
-    let client = HttpClient::new(["HTTP://a:1/ b:2;", "", "https://proxy/"], MILLISECOND);
-    assert_eq!(client.nodes(), ["a:1", "b:2", "https://proxy"]);
-    let client = HttpClient::new([format!("http://{}/raft", crate::ports::reserve())], MILLISECOND);
+    let client = HttpClient::new(["HTTP://a:1/ b:2;", "", "https://me:pw@proxy/one/"], MILLISECOND);
+    assert_eq!(client.nodes(), ["a:1", "b:2", "https://me:pw@proxy/one"]);
+    let client = HttpClient::new([format!("http://{}?raft", crate::ports::reserve())], MILLISECOND);
     let error = client.write::<()>("/x", &()).unwrap_err().to_string();
-    assert!(error.starts_with("no node responds") && error.contains("must not have a path"), "{error}");
+    assert!(error.starts_with("no node responds") && error.contains("must not have a query"), "{error}");
 }
 
 #[test]

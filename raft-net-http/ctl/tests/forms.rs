@@ -18,9 +18,9 @@ fn addresses_can_be_urls_and_lists_have_any_separator() {
 #[test]
 fn a_wrong_argument_is_refused_with_its_name_before_any_request() {
     let unused = reserve().to_string();
-    let with_path = format!("{unused}/raft");
+    let with_query = format!("{unused}?raft");
     for (node, line, code, words) in [
-        (&with_path, "status", 2, "must not have a path"),
+        (&with_query, "status", 2, "must not have a query"),
         (&unused, "member add 2 0.0.0.0:1", 1, "address: \"0.0.0.0:1\" is not the address of a member"),
         (&unused, "member move 2 https://127.0.0.1:1", 1, "needs the certificates"),
         (&unused, "member replace 1 2 127.0.0.1:0", 1, "port 0"),

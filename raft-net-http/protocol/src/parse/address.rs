@@ -19,6 +19,8 @@ pub struct Address {
     has_brackets: bool,
     port: Option<u16>,
     is_https: bool,
+    /// The `user@` and the `/path` for a proxy, or empty texts.
+    proxy: [String; 2],
 }
 
 impl Address {
@@ -29,17 +31,19 @@ impl Address {
     /// The host or the port is invalid or missing, or the URL has another scheme, a user, a path or a query.
     pub fn parse(text: &str) -> Result<Address, ParseError> {
         let address: Result<Address, &str> = split(text).and_then(|address| match address.port {
+            _ if address.proxy.iter().any(|part| !part.is_empty()) => Err("it must not have a path or a user"),
             Some(_) => Ok(address),
             None => Err("the port is missing"),
         });
         address.map_err(|cause| malformed(text, cause))
     }
 
-    /// Parses an address to which a client connects. Without a port, the scheme decides it.
+    /// Parses an address to which a client connects. Without a port, the scheme decides it. For a proxy, the
+    /// address can have a user and a path.
     ///
     /// # Errors
     ///
-    /// The same as [`Address::parse`], except for a missing port.
+    /// The host or the port is invalid, or the URL has another scheme or a query.
     pub fn parse_endpoint(text: &str) -> Result<Address, ParseError> {
         split(text).map(Address::with_brackets).map_err(|cause| malformed(text, cause))
     }
@@ -114,11 +118,14 @@ impl Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [user, path]: &[String; 2] = &self.proxy;
+        formatter.write_str(user)?;
         match self.has_brackets {
             true => write!(formatter, "[{}]", self.host)?,
             false => formatter.write_str(&self.host)?,
         }
-        self.port.map_or(Ok(()), |port| write!(formatter, ":{port}"))
+        self.port.map_or(Ok(()), |port| write!(formatter, ":{port}"))?;
+        formatter.write_str(path)
     }
 }
 
@@ -134,8 +141,13 @@ fn split(text: &str) -> Result<Address, &'static str> {
         return Err("a URL must begin with http:// or https://");
     }
     let rest: &str = rest.trim_end_matches('/');
-    if rest.contains(['/', '?', '#', '@']) {
-        return Err("it must not have a path, a query or a user");
+    if rest.contains(['?', '#']) || rest.contains("://") {
+        return Err("it must not have a query, a fragment or a second scheme");
+    }
+    let (rest, path): (&str, &str) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let (user, rest): (&str, &str) = rest.split_at(rest.rfind('@').map_or(0, |at| at + 1));
+    if !user.chars().chain(path.chars()).all(|it| it.is_ascii_graphic() && !"\"'".contains(it)) {
+        return Err("its user or its path has a character that a URL must escape");
     }
     let (host, port): (&str, Option<&str>) = match rest.rsplit_once(':') {
         Some((host, port)) if !rest.ends_with(']') => (host, Some(port)),
@@ -150,7 +162,8 @@ fn split(text: &str) -> Result<Address, &'static str> {
     }
     let port: Option<u16> =
         port.map(str::parse).transpose().map_err(|_| "the port must be a number up to 65535")?;
-    Ok(Address { host: host.to_owned(), has_brackets: inside.is_some(), port, is_https })
+    let proxy: [String; 2] = [user, path].map(str::to_owned);
+    Ok(Address { host: host.to_owned(), has_brackets: inside.is_some(), port, is_https, proxy })
 }
 
 fn is_name(text: &str) -> bool {
