@@ -30,7 +30,9 @@ fn needed(route: &str) -> Role {
     match route.split_once(' ').expect("the route has a method") {
         ("GET", "/livez" | "/readyz" | "/raft/") => Role::Nobody,
         ("GET", "/raft/v1/backup" | "/raft/v1/backup/error") => Role::Operator,
-        ("GET", path) if path.starts_with("/raft/") || path == "/metrics" => Role::Viewer,
+        ("GET", path) if path.starts_with("/raft/") || ["/metrics", "/health"].contains(&path) => {
+            Role::Viewer
+        }
         ("POST", path) if controls.contains(&path) || path.starts_with("/raft/admin/") => Role::Operator,
         _ => Role::Client,
     }
@@ -113,8 +115,42 @@ fn check_roles(program: &[&str], routes: &BTreeSet<String>) {
             assert_eq!(is_rejected, needed(route) > role, "{route} with {caller}: {status}");
         }
     }
+    check_refusals(&cluster.addresses[0], &with_token("viewer"), routes);
+    if routes.contains("POST /v3/maintenance/alarm") {
+        check_alarms(&cluster.addresses[0], &with_token("client"), &with_certificate("operator"));
+    }
     // The answer to an unknown token takes a second, so this is only one request.
     let unknown = ["--header".to_owned(), "authorization: Bearer unknown".to_owned()];
     let route = BTreeSet::from(["GET /raft/v1/cluster".to_owned()]);
     assert_eq!(statuses(&cluster.addresses[0], &unknown, &route), [401]);
+}
+
+fn post(address: &str, caller: &[String], path: &str, body: &str) -> String {
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--insecure", "--max-time", "20", "--data", body]).args(caller);
+    let output = curl.arg(format!("https://{address}{path}")).output().expect("curl is installed");
+    String::from_utf8(output.stdout).expect("the response is text")
+}
+
+/// A refusal names the role of the route, and not just the next higher one.
+fn check_refusals(address: &str, viewer: &[String], routes: &BTreeSet<String>) {
+    let controls = routes.iter().filter(|route| needed(route) == Role::Operator);
+    for path in controls.filter_map(|route| route.strip_prefix("POST ")) {
+        let refusal = post(address, viewer, path, "{}");
+        assert!(refusal.contains("needs the role operator"), "{path}: {refusal}");
+    }
+}
+
+/// Clients list the alarms, and only operators change them.
+fn check_alarms(address: &str, client: &[String], operator: &[String]) {
+    let send = |caller: &[String], action: &str| {
+        let body = format!(r#"{{"action":"{action}","memberID":"1","alarm":"NOSPACE"}}"#);
+        post(address, caller, "/v3/maintenance/alarm", &body)
+    };
+    for (action, was_active) in [("ACTIVATE", false), ("DEACTIVATE", true)] {
+        assert!(send(client, action).contains("needs the role operator"));
+        let list = send(client, "GET");
+        assert!(list.contains("header") && list.contains("NOSPACE") == was_active, "{list}");
+        assert!(send(operator, action).contains("NOSPACE"));
+    }
 }

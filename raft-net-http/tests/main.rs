@@ -1,6 +1,7 @@
 //! The integration tests of raft-net-http, in one binary. They use real connections.
 
 mod api;
+mod certificate_files;
 mod endpoint;
 mod fuzz;
 mod groups;
@@ -11,6 +12,7 @@ mod serde_types;
 mod sessions;
 mod settings;
 mod shutdown;
+mod streams;
 mod suite;
 mod support;
 mod tls;

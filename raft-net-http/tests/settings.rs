@@ -183,7 +183,8 @@ async fn each_group_keeps_its_members_and_has_its_own_trace_and_backup() {
     };
     let node = settings.configure(builder(7)).unwrap().start().await.unwrap();
     assert_eq!(node.membership().await.voters().len(), 1);
-    assert!(folder.path().join("trace.7").exists());
+    let trace = folder.path().join("trace.7").metadata().unwrap();
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&trace) & 0o777, 0o600);
 
     settings.restore = Some(folder.path().join("missing.backup"));
     let error = settings.configure(builder(8)).unwrap().start().await.unwrap_err();

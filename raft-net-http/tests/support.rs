@@ -158,3 +158,18 @@ pub(crate) async fn error_of(link: &mut Box<dyn PeerLink>) -> String {
     };
     timeout(PATIENCE, sending).await.expect("the link returns an error in time")
 }
+
+/// Returns the ways in which editors and shells save a text.
+pub(crate) fn encodings() -> [fn(&str) -> Vec<u8>; 6] {
+    fn windows(text: &str) -> String {
+        format!("\u{feff}{}", text.replace('\n', "\r\n"))
+    }
+    [
+        |text| text.into(),
+        |text| text.replace('\n', "\r").into(),
+        |text| windows(text).into(),
+        |text| windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| windows(text).encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+    ]
+}

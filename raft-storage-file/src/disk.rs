@@ -3,14 +3,12 @@
 //! [`RealDisk`] uses ordinary system calls (`pwrite`, `fdatasync`, `fsync` of directories, `rename`), so
 //! tests can also inject faults from outside the process.
 
-#[cfg(target_os = "linux")]
-use std::os::unix::fs::OpenOptionsExt;
 use std::{
     any::Any,
     fmt,
-    fs::{self, File, OpenOptions, TryLockError},
+    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, Read, Seek, Write},
-    os::unix::fs::{FileExt, MetadataExt},
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::Path,
     sync::Arc,
 };
@@ -101,7 +99,7 @@ pub enum Lock {
     },
 }
 
-/// The file system of this machine.
+/// The file system of this machine. New files and directories are private to their owner.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -114,7 +112,7 @@ impl Disk for RealDisk {
         if let Some(parent) = parent {
             self.create_folder(parent)?;
         }
-        match fs::create_dir(folder) {
+        match DirBuilder::new().mode(0o700).create(folder) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
@@ -135,7 +133,7 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
+        let file = private_file().truncate(true).open(path)?;
         Ok(Arc::new(RealFile(file)))
     }
 
@@ -177,7 +175,7 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {
-        let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let mut file = private_file().truncate(false).open(path)?;
         match file.try_lock() {
             Ok(()) => {
                 // Only the holder writes to the file, so this is always the process id of the holder.
@@ -194,6 +192,13 @@ impl Disk for RealDisk {
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
+}
+
+/// Creates a missing file with mode 0600. An existing file keeps its mode.
+fn private_file() -> OpenOptions {
+    let mut options: OpenOptions = OpenOptions::new();
+    options.read(true).write(true).create(true).mode(0o600);
+    options
 }
 
 /// Unlocks the file explicitly when dropped. Closing it would not be enough: a child process that is just

@@ -8,6 +8,7 @@ mod format;
 mod fuzz;
 mod identity;
 mod interface;
+mod modes;
 mod new_cluster;
 mod nodes;
 mod preallocation;

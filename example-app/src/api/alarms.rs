@@ -33,6 +33,6 @@ fn describe((member, kind): (i64, AlarmKind)) -> Alarm {
     Alarm::new(
         impact,
         name,
-        format!("{problem}. Then run `curl ADDRESS/v3/maintenance/alarm -d '{request}'`."),
+        format!("{problem}. Then run `curl ADDRESS/v3/maintenance/alarm -d '{request}'` as an operator."),
     )
 }

@@ -10,6 +10,10 @@ use crate::store::{AlarmAction, AlarmRequest, Command, Compact, Reply, Response,
 pub(super) async fn alarm(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let request: AlarmRequest = body.decode()?;
     if request.action != AlarmAction::Get {
+        // An alarm stops the writes of all clients.
+        if let Some(refusal) = keys.api.guard.clone().for_operators().refusal(&http) {
+            return Ok(refusal);
+        }
         return keys.write(&http, Command::Alarm(request)).await;
     }
     let read = move |store: &Sessions<Store>| {

@@ -3,6 +3,7 @@
 use actix_web::{FromRequest, Handler, HttpResponse, Resource, Responder, ResponseError, web};
 use raft_actor::BatchStateMachine;
 use raft_actor_admin::metrics::AppMetrics;
+use raft_net_http::guard::for_viewers;
 
 use super::{Api, Keys, error::ApiError, keys, leases, maintenance, members, session, status, watch};
 use crate::first_release;
@@ -70,14 +71,14 @@ pub fn routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut 
                 post(prefix, "cluster/member/update", members::update::<S>),
                 post(prefix, "maintenance/transfer-leadership", members::transfer_leadership::<S>),
             ] {
-                config.service(route.wrap(api.guard.clone().for_operators()));
+                config.service(api.guard.operator_route(route));
             }
         }
         first_release::routes::add(config, &api);
         config
             .app_data(api)
             .service(resource("/version").get(status::version))
-            .service(resource("/health").get(status::health::<S>))
+            .service(for_viewers(resource("/health").get(status::health::<S>)))
             .default_service(web::to(|| async { ApiError::not_found().error_response() }));
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn add<S: BatchStateMachine>(config: &mut web::ServiceConfig, api: &A
         resource("/raft/admin/promote").post(promote::<S>),
         resource("/raft/admin/remove").post(remove::<S>),
     ] {
-        config.service(route.wrap(api.guard.clone().for_operators()));
+        config.service(api.guard.operator_route(route));
     }
 }
 

@@ -51,7 +51,8 @@ impl Headers {
 
 /// Returns the value of the header `authorization` for a token.
 pub(crate) fn bearer(token: &str) -> HeaderValue {
-    let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
+    // `fs::read_to_string` keeps the byte order mark of a file.
+    let value = HeaderValue::from_str(&format!("Bearer {}", token.trim_start_matches('\u{feff}').trim()));
     // No token contains such characters, so the nodes reject it anyway.
     let mut value = value.unwrap_or_else(|_| HeaderValue::from_static("Bearer not-a-token"));
     // Debug output must not contain the token.

@@ -5,10 +5,10 @@ use std::{
     fs,
     io::Write,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource, value_parser};
 use raft_actor::types::{ClusterId, NodeId};
 use raft_actor_client::certificates;
 
@@ -57,6 +57,14 @@ pub(crate) fn create(flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Fail
     });
     for folder in created? {
         writeln!(out, "{}", folder.display())?;
+    }
+    if flags.value_source("days") == Some(ValueSource::CommandLine)
+        && let Ok(end) = certificates::authority_expiry(&folder)
+    {
+        let days: u64 = end.duration_since(SystemTime::now()).unwrap_or_default().as_secs().div_ceil(86_400);
+        if days * 86_400 < valid_for.as_secs() {
+            writeln!(out, "The CA expires in {days} days, so the certificates expire then, too.")?;
+        }
     }
     let authority = folder.join("authority");
     writeln!(out, "Keep {} in a safe place. It can create more certificates.", authority.display())?;

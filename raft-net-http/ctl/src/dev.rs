@@ -12,6 +12,7 @@ mod view;
 use std::{
     ffi::OsString,
     fs, io,
+    os::unix::fs::DirBuilderExt,
     path::PathBuf,
     sync::{
         Arc,
@@ -133,7 +134,7 @@ pub fn run(plan: &Plan) -> Result<(), Failure> {
         if plan.fresh && directory.exists() {
             fs::remove_dir_all(&directory).map_err(refused)?;
         }
-        fs::create_dir_all(&directory).map_err(refused)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(refused)?;
         children.push(Child::start(plan, node).map_err(|error| {
             Failure::Refused(format!("cannot start {}: {error}", plan.program[0].display()))
         })?);

@@ -1,6 +1,6 @@
 //! The command `token new`, and the token of the caller.
 
-use std::{fs, io::Write, path::Path};
+use std::{io::Write, path::Path};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 use raft_actor_client::{CallerRole, tokens};
@@ -34,13 +34,5 @@ pub(crate) fn create(flags: &ArgMatches, json: bool, out: &mut dyn Write) -> Res
 
 /// Reads the token of the caller from a file.
 pub(crate) fn read(file: &Path) -> Result<String, Failure> {
-    let text = fs::read_to_string(file);
-    let text = text.map_err(|error| Failure::Refused(format!("{}: {error}", file.display())))?;
-    match text.trim() {
-        token if !token.is_empty() && !token.contains(char::is_whitespace) => Ok(token.to_owned()),
-        _ => Err(Failure::Refused(format!(
-            "{}: the file must contain only the token that `raftctl token new` has printed",
-            file.display()
-        ))),
-    }
+    tokens::read(file).map_err(|error| Failure::Refused(error.to_string()))
 }

@@ -12,7 +12,7 @@ const SCRIPT: &str = "trap 'exit 0' TERM; echo \"$RAFT_NODE_ID {node} $RAFT_ADDR
 struct Supervisor {
     process: Child,
     output: Lines<BufReader<ChildStdout>>,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Supervisor {
@@ -26,7 +26,7 @@ impl Supervisor {
             .spawn()
             .expect("the program can start");
         let output = BufReader::new(process.stdout.take().expect("the output is piped")).lines();
-        Supervisor { process, output, _directory: directory }
+        Supervisor { process, output, directory }
     }
 
     /// Reads lines until each of `expected` was part of one. Their order does not matter, because the nodes
@@ -61,6 +61,8 @@ fn any_program_runs_as_a_cluster_and_is_restarted() {
     let role = "2 2 127.0.0.1:17002 1=127.0.0.1:17001,2=127.0.0.1:17002";
     let line = supervisor.read_until(&["node 2 is process ", role]);
     let process = line.split(' ').nth(4).expect("the line names the process");
+    let directory = supervisor.directory.path().join("node2").metadata().expect("the directory exists");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&directory) & 0o777, 0o700);
     signal(process, "KILL");
     supervisor.read_until(&["node 2 was restarted", role]);
     signal(&supervisor.process.id().to_string(), "TERM");

@@ -96,6 +96,19 @@ fn a_token_file_contains_only_a_token() {
 }
 
 #[test]
+fn certs_new_says_when_the_ca_shortens_the_validity() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let path = directory.path().to_str().expect("the path is text");
+    for (days, is_shortened) in [("3650", false), ("36500", true)] {
+        let output = run("", &["certs", "new", path, "--cluster", "1", "--node", "1=a", "--days", days]);
+        assert_eq!(
+            output.expect("the command succeeds").contains("The CA expires in 3650 days"),
+            is_shortened
+        );
+    }
+}
+
+#[test]
 fn a_file_that_is_not_a_trace_is_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let file = directory.path().join("one.trace");

@@ -2,4 +2,5 @@
 
 #[doc(alias("TLS", "mTLS", "CA"))]
 pub mod certificates;
+mod text;
 pub mod tokens;

@@ -28,8 +28,8 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
                 .app_data(web::JsonConfig::default().limit(service.settings().body_bytes_max))
                 .configure(service.server.api.routes())
                 .configure(service.server.admin.routes())
-                // The guard requires a lower role for these paths, or none. A route of the application with a
-                // wildcard must not receive them.
+                // The guard requires a lower role for these paths. A route of the application with a wildcard
+                // must not receive them.
                 .service(web::scope("/raft").default_service(web::to(HttpResponse::NotFound)))
                 .configure(&routes);
         };

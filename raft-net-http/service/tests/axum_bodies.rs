@@ -110,6 +110,30 @@ async fn a_handler_and_a_stream_are_dropped_when_their_client_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deleting_a_token_from_the_file_drops_its_quiet_stream() {
+    use raft_service::raft_actor_client::{CallerRole, tokens};
+
+    let (file, (token, line)) =
+        (tempfile::NamedTempFile::new().unwrap(), tokens::create(CallerRole::Client).unwrap());
+    std::fs::write(&file, line).unwrap();
+    let (report, reports) = mpsc::channel();
+    let events = move || async move {
+        Body::from_stream(stream::once(async move {
+            let _dropped = Dropped(report);
+            std::future::pending::<Result<String, String>>().await
+        }))
+    };
+    let node = Single::start(&[("tokens", file.path().to_str().unwrap())]).await;
+    tokio::spawn(node.raft.clone().serve_axum(Router::new().route("/", get(events))));
+    let mut stream = connect(&node.address);
+    stream.write_all(head("GET /", &[&format!("authorization: Bearer {token}")]).as_bytes()).unwrap();
+    assert!(read_until(&mut stream, "\r\n\r\n").starts_with("HTTP/1.1 200"));
+    std::fs::write(&file, "").unwrap();
+    assert_eq!(reports.recv_timeout(TIMEOUT), Ok("dropped"));
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_truncated_request_never_looks_complete() {
     let (report, reports) = mpsc::channel();
     let upload = move |body: Body| async move {

@@ -127,9 +127,13 @@ async fn the_routes_of_the_application_need_the_token_of_a_client() {
         let statuses =
             [&[][..], &[&*viewer], &[&*client]].map(|token| node.send("POST /add", token, "a").status);
         assert_eq!(statuses, [401, 403, 200], "{framework:?}");
+        assert_eq!(node.send("GET /raft/keys.txt", &[], "").status, 401);
+        for (request, status) in [("GET /raft", 307), ("GET /raft/", 200), ("GET /raft/page.js", 200)] {
+            assert_eq!(node.send(request, &[], "").status, status, "{request}");
+        }
         // The guard lets these pass without the role `client`.
         for (request, token) in [
-            ("GET /raft/keys.txt", &[][..]),
+            ("GET /raft/keys.txt", &[&*viewer][..]),
             ("POST /raft/v1/link", &[]),
             ("POST /raft/v1/request", &[]),
             ("GET /raft/keys", &[&*viewer]),

@@ -18,6 +18,20 @@ const METRICS_ROUTE: &str = "/metrics";
 /// The routes that need no certificate, because orchestrators and load balancers have none.
 const HEALTH_ROUTES: [&str; 2] = ["/livez", "/readyz"];
 
+/// The routes of this framework that change the cluster. They have their own guards, but the guard of the
+/// server rejects a request first, and must name the right role.
+const CONTROL_ROUTES: [&str; 6] = [
+    "/raft/v1/members",
+    "/raft/v1/leader",
+    "/raft/v1/snapshot",
+    "/raft/v1/compare",
+    "/raft/v1/fault",
+    "/raft/v1/shards",
+];
+
+/// The routes that only operators may read.
+const BACKUP_ROUTES: [&str; 2] = ["/raft/v1/backup", "/raft/v1/backup/error"];
+
 /// Returns whether a certificate contains a name.
 type HasName = Box<dyn Fn(&str) -> bool>;
 
@@ -36,6 +50,10 @@ impl Caller {
             |role: &CallerRole| certificate.as_ref().is_some_and(|has| has(&role.name_in(cluster)));
         let role = CallerRole::ALL.into_iter().find(has_role);
         Caller { cluster, certificate, role }
+    }
+
+    pub(crate) fn role(&self) -> Option<CallerRole> {
+        self.role
     }
 
     pub(crate) fn has_certificate(&self) -> bool {
@@ -80,26 +98,17 @@ pub(crate) fn authorize(
     Err((kind, format!("rejected: this request needs the role {needed}, but {reason}\n")))
 }
 
-/// Returns the role that a caller needs for a request, or `None` if everyone may send it. Routes that control
-/// the cluster need a higher role, which [`RequestGuard::for_operators`](crate::RequestGuard::for_operators)
-/// checks.
+/// Returns the role that a caller needs for a path, or `None` if everyone may send the request. A route can
+/// declare another role to the [guard](crate::guard).
 pub(crate) fn role_for(request: &RequestHead) -> Option<CallerRole> {
     let path = request.uri.path();
     match request.method.is_safe() {
-        true if HEALTH_ROUTES.contains(&path) || is_page(path) => None,
+        true if HEALTH_ROUTES.contains(&path) => None,
+        _ if BACKUP_ROUTES.contains(&path) => Some(CallerRole::Operator),
+        false if CONTROL_ROUTES.contains(&path) => Some(CallerRole::Operator),
         true if path.starts_with(RAFT_ROUTES) || path == METRICS_ROUTE => Some(CallerRole::Viewer),
         _ => Some(CallerRole::Client),
     }
-}
-
-/// Returns whether a path belongs to a file of the dashboard. These files contain no data, and a browser
-/// can't send a token when it loads them.
-fn is_page(path: &str) -> bool {
-    // A name without an extension, such as `/raft/status`, is a route of the application.
-    let is_file = |name: &str| {
-        name.contains('.') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
-    };
-    path == "/raft" || path == RAFT_ROUTES || path.strip_prefix(RAFT_ROUTES).is_some_and(is_file)
 }
 
 #[cfg(test)]
@@ -143,9 +152,9 @@ mod tests {
             role_for(TestRequest::with_uri(path).method(method).to_http_request().head())
         };
         assert_eq!(role(Method::GET, "/readyz"), None);
-        assert_eq!(role(Method::GET, "/raft"), None);
-        assert_eq!(role(Method::GET, "/raft/"), None);
-        assert_eq!(role(Method::GET, "/raft/page.js"), None);
+        assert_eq!(role(Method::GET, "/raft"), Some(CallerRole::Client));
+        assert_eq!(role(Method::GET, "/raft/"), Some(CallerRole::Viewer));
+        assert_eq!(role(Method::GET, "/raft/page.js"), Some(CallerRole::Viewer));
         assert_eq!(role(Method::GET, "/raft/status"), Some(CallerRole::Viewer));
         assert_eq!(role(Method::POST, "/raft/"), Some(CallerRole::Client));
         assert_eq!(role(Method::GET, "/raft/%76%31/cluster"), Some(CallerRole::Viewer));
@@ -153,7 +162,7 @@ mod tests {
         assert_eq!(role(Method::GET, "/readyz/jobs"), Some(CallerRole::Client));
         assert_eq!(role(Method::GET, "/raft/v1/cluster"), Some(CallerRole::Viewer));
         assert_eq!(role(Method::GET, "/metrics"), Some(CallerRole::Viewer));
-        assert_eq!(role(Method::POST, "/raft/v1/members"), Some(CallerRole::Client));
+        assert_eq!(role(Method::POST, "/raft/v1/members"), Some(CallerRole::Operator));
         assert_eq!(role(Method::GET, "/%72aft/v1/cluster"), Some(CallerRole::Client));
         assert_eq!(role(Method::GET, "/"), Some(CallerRole::Client));
     }

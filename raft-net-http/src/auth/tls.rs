@@ -1,6 +1,7 @@
 //! Connections with TLS. Both ends prove with a certificate who they are.
 
 mod expiry;
+mod names;
 
 use std::{
     fmt, io,
@@ -15,18 +16,19 @@ use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
-use raft_actor_protocol::certificates::{CERTIFICATE_FILE, Certificates, CredentialError, node_name};
+use raft_actor_protocol::certificates::{Certificates, CredentialError, at, node_name};
 use rustls::{
-    CertificateError as Invalid, ClientConfig, ServerConfig,
-    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
-    pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier},
+    CertificateError as Invalid, ClientConfig, ExtendedKeyPurpose, ServerConfig,
+    client::verify_server_cert_signed_by_trust_anchor,
+    pki_types::{ServerName, UnixTime},
+    server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use tokio::{io::AsyncWriteExt, time::timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
+use self::names::Names;
 use crate::{
-    auth::{caller::Caller, expiry::Expiry, tokens::CHECK_EVERY},
+    auth::{caller::Caller, expiry::Expiry},
     common::{
         log_limit::LogLimit,
         stream::{Connection, CountingStream, unreachable},
@@ -34,6 +36,9 @@ use crate::{
 };
 
 const LOG_TARGET: &str = "raft_net_http::tls";
+
+/// How often to look for new certificates.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// How long a caller may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,11 +79,12 @@ impl Tls {
     ///
     /// # Errors
     ///
-    /// A file can't be read, or the certificate is not valid now, or it belongs to another node.
+    /// A file can't be read, or the other nodes would reject the certificate: it is not valid now, or not
+    /// for both servers and clients, or it belongs to another CA or another node.
     pub fn load(folder: impl AsRef<Path>, cluster: ClusterId, node: NodeId) -> Result<Tls, CredentialError> {
         let folder = folder.as_ref().to_owned();
         let current = Current::new(Certificates::read(&folder)?, 0, cluster, node);
-        let current = RwLock::new(current.map_err(|error| invalid(&folder, &error, cluster, node))?);
+        let current = RwLock::new(current.map_err(|error| invalid(&folder, error))?);
         let (log_limit, turn) = (Mutex::default(), tokio::sync::Mutex::default());
         let shared = Arc::new(Shared { cluster, node, folder, current, log_limit, turn });
         let watched = Arc::downgrade(&shared);
@@ -104,7 +110,7 @@ impl Tls {
             return Ok(false);
         }
         let new = Current::new(certificates, current.version + 1, *cluster, *node);
-        let new = new.map_err(|error| invalid(folder, &error, *cluster, *node))?;
+        let new = new.map_err(|error| invalid(folder, error))?;
         *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = new;
         Ok(true)
     }
@@ -139,21 +145,27 @@ impl Tls {
         let name = ServerName::try_from(node_name(cluster, peer));
         let name = name.map_err(|error| unreachable(error.to_string()))?;
         let connected = TlsConnector::from(self.current().client).connect(name, stream).await;
+        let other_node = |names: String| {
+            let reason = format!(
+                "the server there is not node {peer} of cluster {cluster}, because its certificate is for \
+                 {names}; check the address of node {peer}"
+            );
+            TransportError::Refused { peer, address: address.to_owned(), reason }
+        };
         let error = match connected {
-            Ok(stream) => return Ok(Box::new(stream)),
+            Ok(stream) => {
+                let names: Names = Names::of(stream.get_ref().1.peer_certificates().unwrap_or_default());
+                if !names.contains(&node_name(cluster, peer)) {
+                    return Err(other_node(names.describe()));
+                }
+                return Ok(Box::new(stream));
+            }
             Err(error) => error,
         };
         Err(match tls_error(&error) {
             Some(rustls::Error::InvalidCertificate(Invalid::NotValidForNameContext {
                 presented, ..
-            })) => {
-                let reason = format!(
-                    "the server there is not node {peer} of cluster {cluster}, because its certificate is \
-                     for {}; check the address of node {peer}",
-                    names(presented)
-                );
-                TransportError::Refused { peer, address: address.to_owned(), reason }
-            }
+            })) => other_node(names::describe(presented)),
             Some(rustls::Error::InvalidMessage(_)) => unreachable(
                 "the server there does not use TLS; start that node with certificates, too".into(),
             ),
@@ -197,11 +209,10 @@ impl Tls {
 
     /// Returns the caller at the other end of a connection.
     pub(crate) fn caller(&self, stream: &TlsStream<TcpStream>) -> Caller {
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-        let has_name = |certificate: CertificateDer<'static>| {
-            Box::new(move |name: &str| has_name(&certificate, name).is_ok()) as Box<dyn Fn(&str) -> bool>
-        };
-        Caller::new(self.0.cluster, certificate.map(has_name))
+        let names: Option<Names> = stream.get_ref().1.peer_certificates().map(Names::of);
+        let has_name =
+            |names: Names| Box::new(move |name: &str| names.contains(name)) as Box<dyn Fn(&str) -> bool>;
+        Caller::new(self.0.cluster, names.map(has_name))
     }
 }
 
@@ -217,15 +228,18 @@ impl Current {
         version: u64,
         cluster: ClusterId,
         node: NodeId,
-    ) -> Result<Current, rustls::Error> {
-        let now = UnixTime::now();
-        check(&certificates, now)?;
-        has_name(&certificates.chain[0], &node_name(cluster, node))?;
+    ) -> Result<Current, String> {
+        let (now, failed) = (UnixTime::now(), |error: rustls::Error| describe(&error));
+        let (names, name): (Names, String) = (Names::of(&certificates.chain), node_name(cluster, node));
+        if !names.contains(&name) {
+            return Err(format!("this certificate is for {}, not for {name}", names.describe()));
+        }
+        check(&certificates, now).map_err(failed)?;
         Ok(Current {
             version,
-            expiry: expiry::read(&certificates, now)?,
-            client: Arc::new(certificates.client_config()?),
-            server: Arc::new(server_config(&certificates)?),
+            expiry: expiry::read(&certificates, now).map_err(failed)?,
+            client: Arc::new(certificates.client_config().map_err(failed)?),
+            server: Arc::new(server_config(&certificates).map_err(failed)?),
             certificates: Arc::new(certificates),
         })
     }
@@ -261,14 +275,8 @@ fn watch(shared: &Weak<Shared>) {
 }
 
 /// Describes why the certificate of this node can't be used.
-fn invalid(folder: &Path, error: &rustls::Error, cluster: ClusterId, node: NodeId) -> CredentialError {
-    let reason = match error {
-        rustls::Error::InvalidCertificate(Invalid::NotValidForNameContext { presented, .. }) => {
-            format!("this certificate is for {}, not for {}", names(presented), node_name(cluster, node))
-        }
-        error => describe(error),
-    };
-    CredentialError { file: folder.join(CERTIFICATE_FILE).display().to_string(), reason }
+fn invalid(folder: &Path, reason: String) -> CredentialError {
+    at(&Certificates::certificate_file(folder))(reason)
 }
 
 /// Checks the certificate of this node in the same way as the other nodes do.
@@ -279,25 +287,22 @@ fn check(certificates: &Certificates, at: UnixTime) -> Result<(), rustls::Error>
     let provider = Certificates::provider();
     let algorithms = provider.signature_verification_algorithms.all;
     let (parsed, roots) = (ParsedCertificate::try_from(own)?, certificates.roots()?);
-    verify_server_cert_signed_by_trust_anchor(&parsed, &roots, between, at, algorithms)
+    verify_server_cert_signed_by_trust_anchor(&parsed, &roots, between, at, algorithms)?;
+    client_verifier(certificates)?.verify_client_cert(own, between, at).map(drop)
 }
 
-/// Returns an error if a certificate does not contain this name.
-fn has_name(certificate: &CertificateDer<'_>, name: &str) -> Result<(), rustls::Error> {
-    let name = ServerName::try_from(name).map_err(|error| rustls::Error::General(error.to_string()))?;
-    verify_server_name(&ParsedCertificate::try_from(certificate)?, &name)
-}
-
-fn server_config(certificates: &Certificates) -> Result<ServerConfig, rustls::Error> {
-    let provider = Certificates::provider();
+fn client_verifier(certificates: &Certificates) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
     let roots = Arc::new(certificates.roots()?);
     // The routes check the certificate, because a health check has none.
     let callers =
-        WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).allow_unauthenticated();
-    let callers = callers.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(callers)
+        WebPkiClientVerifier::builder_with_provider(roots, Certificates::provider()).allow_unauthenticated();
+    callers.build().map_err(|error| rustls::Error::General(error.to_string()))
+}
+
+fn server_config(certificates: &Certificates) -> Result<ServerConfig, rustls::Error> {
+    let mut config = ServerConfig::builder_with_provider(Certificates::provider())
+        .with_protocol_versions(&Certificates::versions())?
+        .with_client_cert_verifier(client_verifier(certificates)?)
         .with_single_cert(certificates.chain.clone(), certificates.key.clone_key())?;
     // A resumed connection would not notice that a certificate has expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -324,14 +329,19 @@ fn describe(error: &rustls::Error) -> String {
         rustls::Error::InvalidCertificate(Invalid::Expired | Invalid::ExpiredContext { .. }) => {
             "the certificate has expired".to_owned()
         }
+        rustls::Error::InvalidCertificate(Invalid::NotValidYetContext { time, not_before }) => {
+            let seconds: u64 = not_before.as_secs().saturating_sub(time.as_secs());
+            format!(
+                "the certificate is not valid yet, but only in {seconds} s; check the clock of this machine"
+            )
+        }
+        rustls::Error::InvalidCertificate(Invalid::InvalidPurposeContext { required, .. }) => {
+            let is_client: bool = matches!(required, ExtendedKeyPurpose::ClientAuth);
+            format!(
+                "the certificate lacks the extended key usage {}; a node needs both serverAuth and clientAuth",
+                if is_client { "clientAuth" } else { "serverAuth" }
+            )
+        }
         error => error.to_string(),
     }
-}
-
-/// Returns the names of nodes and roles in a certificate, or all names if there are none.
-fn names(presented: &[String]) -> String {
-    // rustls writes `DnsName("node-1.cluster-7.raft.internal")`.
-    let all = || presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name));
-    let ours: Vec<&str> = all().filter(|name| name.ends_with(".raft.internal")).collect();
-    if ours.is_empty() { all().collect::<Vec<_>>().join(", ") } else { ours.join(", ") }
 }

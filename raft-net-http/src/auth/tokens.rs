@@ -1,37 +1,40 @@
 //! The tokens of callers without a certificate.
 
 use std::{
-    fmt, fs,
+    fmt, fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, RwLock, Weak},
+    sync::{Arc, Mutex, PoisonError, Weak},
     thread,
     time::{Duration, Instant},
 };
 
 use actix_web::{dev::RequestHead, http::header::AUTHORIZATION};
 use raft_actor_protocol::{
-    certificates::{CallerRole, CredentialError},
+    certificates::{CallerRole, CredentialError, at},
     tokens::KnownTokens,
 };
+use rustix::io::Errno;
+use tokio::sync::watch::{Receiver, Sender};
 
 use crate::common::log_limit::LogLimit;
 
 const LOG_TARGET: &str = "raft_net_http::tokens";
 
-/// How often to look for changes of a file with certificates or tokens.
-pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// How often to read the file, and how long an editor has to finish writing it.
+const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tokens with which callers prove who they are, if they have no certificate. Clones share them.
 ///
 /// The file contains the line that `raftctl token new` prints, for each token. Changes take effect while the
-/// node runs: a thread reads the file every 10 s. If the new content is not valid, the node keeps the old
-/// tokens, and logs the reason.
+/// node runs, after about 2 s. If a token is deleted or gets a lower role, its open requests and streams end.
 #[derive(Clone)]
 pub struct Tokens(Arc<Shared>);
 
 struct Shared {
     file: PathBuf,
-    known: RwLock<KnownTokens>,
+    known: Sender<KnownTokens>,
+    /// Held during a reload, so that older content never replaces newer content.
+    reloading: Mutex<()>,
     log_limit: Mutex<LogLimit>,
 }
 
@@ -46,6 +49,27 @@ pub(crate) enum Token {
     Known(CallerRole),
 }
 
+/// The role that a token had at the beginning of a request.
+#[derive(Clone)]
+pub(crate) struct Grant {
+    pub(crate) role: CallerRole,
+    token: Arc<str>,
+    known: Receiver<KnownTokens>,
+}
+
+impl Grant {
+    /// Waits until the token is deleted, or has a lower role.
+    pub(crate) async fn revoked(mut self) {
+        while self.known.changed().await.is_ok() {
+            if self.known.borrow_and_update().role_of(&self.token) < Some(self.role) {
+                return;
+            }
+        }
+        // The server is shutting down, and lets its requests finish.
+        std::future::pending().await
+    }
+}
+
 impl Tokens {
     /// Reads the tokens from a file.
     ///
@@ -54,8 +78,12 @@ impl Tokens {
     /// The file can't be read, or a line is not valid.
     pub fn load(file: impl AsRef<Path>) -> Result<Tokens, CredentialError> {
         let file = file.as_ref().to_owned();
-        let known = RwLock::new(read(&file)?);
-        let shared = Arc::new(Shared { file, known, log_limit: Mutex::default() });
+        let known: Sender<KnownTokens> = match read(&file, &KnownTokens::default()) {
+            (known, None) => Sender::new(known),
+            (_, Some(error)) => return Err(error),
+        };
+        let shared =
+            Arc::new(Shared { file, known, reloading: Mutex::default(), log_limit: Mutex::default() });
         let watched = Arc::downgrade(&shared);
         let thread = thread::Builder::new().name("tokens".to_owned()).spawn(move || watch(&watched));
         thread.map_err(|error| CredentialError {
@@ -66,29 +94,35 @@ impl Tokens {
     }
 
     /// Uses the content of the file if it has changed, and returns whether it has. This also happens
-    /// automatically, every 10 s.
+    /// automatically.
     ///
     /// # Errors
     ///
-    /// The same as [`Tokens::load`]. The node then keeps the old tokens.
+    /// The same as [`Tokens::load`]. The valid lines take effect nevertheless. If the file can't be read, no
+    /// token is valid.
     pub fn reload(&self) -> Result<bool, CredentialError> {
-        let new = read(&self.0.file)?;
-        let mut known = self.0.known.write().unwrap_or_else(PoisonError::into_inner);
-        let has_changed = *known != new;
-        *known = new;
-        Ok(has_changed)
+        let _reloading = self.0.reloading.lock().unwrap_or_else(PoisonError::into_inner);
+        let old: KnownTokens = self.0.known.borrow().clone();
+        let (new, error) = read(&self.0.file, &old);
+        let has_changed: bool = new != old;
+        if has_changed {
+            self.0.known.send_replace(new);
+        }
+        error.map_or(Ok(has_changed), Err)
     }
 
-    /// Returns what the token of a request proves.
-    pub(crate) fn check(&self, request: &RequestHead) -> Token {
+    /// Returns what the token of a request proves, and the grant of a known token.
+    pub(crate) fn check(&self, request: &RequestHead) -> (Token, Option<Grant>) {
         let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let words = header.and_then(|value| value.split_once(' '));
         let Some((_, token)) = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
-            return Token::Missing;
+            return (Token::Missing, None);
         };
-        let known = self.0.known.read().unwrap_or_else(PoisonError::into_inner);
-        match known.role_of(token.trim()) {
-            Some(role) => Token::Known(role),
+        // Subscribe first, so that the grant misses no change.
+        let known: Receiver<KnownTokens> = self.0.known.subscribe();
+        let role: Option<CallerRole> = known.borrow().role_of(token.trim());
+        match role {
+            Some(role) => (Token::Known(role), Some(Grant { role, token: token.trim().into(), known })),
             None => {
                 let limit = &self.0.log_limit;
                 if limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now()) {
@@ -97,7 +131,7 @@ impl Tokens {
                         address = ?request.peer_addr, "a caller uses an unknown token"
                     );
                 }
-                Token::Unknown
+                (Token::Unknown, None)
             }
         }
     }
@@ -109,30 +143,40 @@ impl fmt::Debug for Tokens {
     }
 }
 
-fn read(file: &Path) -> Result<KnownTokens, CredentialError> {
-    let known = fs::read_to_string(file).map_err(|error| error.to_string());
-    let known = known.and_then(|text| KnownTokens::parse(&text));
-    known.map_err(|reason| CredentialError { file: file.display().to_string(), reason })
+/// Returns the tokens that replace `old`, and what is wrong with the file.
+fn read(file: &Path, old: &KnownTokens) -> (KnownTokens, Option<CredentialError>) {
+    let (known, error): (KnownTokens, Option<String>) = match fs::read(file) {
+        Ok(bytes) => old.updated(&bytes),
+        // This says nothing about the file, and a flood of connections must not revoke all tokens.
+        Err(error) if is_out_of_descriptors(&error) => (old.clone(), Some(error.to_string())),
+        Err(error) => (KnownTokens::default(), Some(format!("{error}; no token is valid without this file"))),
+    };
+    (known, error.map(at(file)))
+}
+
+fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Looks for new tokens until the node no longer uses them.
 fn watch(shared: &Weak<Shared>) {
-    let mut last_error = None;
+    let mut last_error: Option<CredentialError> = None;
     loop {
-        thread::sleep(CHECK_EVERY);
+        thread::sleep(READ_INTERVAL);
         let Some(tokens) = shared.upgrade().map(Tokens) else { return };
-        let error = match tokens.reload() {
-            Ok(false) => None,
-            Ok(true) => {
-                tracing::info!(target: LOG_TARGET, file = %tokens.0.file.display(), "uses new tokens");
-                None
-            }
-            Err(error) => Some(error),
-        };
-        // Log each error once.
-        if let Some(error) = error.as_ref().filter(|error| last_error.as_ref() != Some(*error)) {
-            tracing::warn!(target: LOG_TARGET, "keeps the old tokens: {error}");
+        let old: KnownTokens = tokens.0.known.borrow().clone();
+        let (new, error) = read(&tokens.0.file, &old);
+        if new == old && error == last_error {
+            continue;
         }
-        last_error = error;
+        // An editor may have just truncated or renamed the file. That must not end all streams.
+        thread::sleep(READ_INTERVAL);
+        last_error = tokens.reload().err();
+        if *tokens.0.known.borrow() != old {
+            tracing::info!(target: LOG_TARGET, file = %tokens.0.file.display(), "uses new tokens");
+        }
+        if let Some(error) = &last_error {
+            tracing::warn!(target: LOG_TARGET, "cannot load all tokens: {error}");
+        }
     }
 }

@@ -6,10 +6,12 @@
 //!   the name of the attacker's site.
 //! * **Endless request bodies.** A body must arrive within 10 s, and all unfinished bodies together may take
 //!   at most 64 MiB. If the application responds before it has read the whole body, the connection is closed.
+//!   These limits end when the application accepts a WebSocket, or begins a successful streamed response.
 //!
 //! With TLS or [`Tokens`], it also checks the role of the caller. Health checks need none. Other `GET`
 //! requests to `/metrics` and to paths below `/raft/` need the role viewer, and all other requests the role
-//! client.
+//! client. A route can differ: see [`for_everyone`], [`for_viewers`] and [`RequestGuard::operator_route`].
+//! If a token is revoked, the guard ends its open requests and streams.
 //!
 //! ```no_run
 //! # use actix_web::{App, HttpServer};
@@ -21,6 +23,8 @@
 
 mod body;
 mod origin;
+mod revocation;
+mod routes;
 
 use std::{
     future::{Ready, ready},
@@ -30,9 +34,9 @@ use std::{
 };
 
 use actix_web::{
-    Error, HttpMessage, HttpResponse, ResponseError,
+    Error, HttpMessage, HttpRequest, HttpResponse, Resource, ResponseError,
     body::{EitherBody, MessageBody},
-    dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
+    dev::{HttpServiceFactory, Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
     http::{
         StatusCode,
         header::{HeaderValue, WWW_AUTHENTICATE},
@@ -41,6 +45,7 @@ use actix_web::{
 };
 use raft_actor_protocol::{ApiError, CallerRole, error::ErrorKind};
 
+pub use self::routes::{for_everyone, for_viewers};
 use self::{
     body::{Body, Budget},
     origin::Addresses,
@@ -48,7 +53,7 @@ use self::{
 use crate::{
     auth::{
         caller::{Caller, authorize, role_for},
-        tokens::{Token, Tokens},
+        tokens::{Grant, Token, Tokens},
     },
     common::{close_after::close_after, failure::Failure},
     peer::handshake::{LINK_PATH, REQUEST_PATH},
@@ -98,9 +103,25 @@ impl RequestGuard {
     }
 
     /// Returns a guard for routes that control the cluster. With TLS or tokens, it accepts only operators.
+    ///
+    /// For a single resource, prefer [`RequestGuard::operator_route`].
     pub fn for_operators(mut self) -> RequestGuard {
         self.is_for_operators = true;
         self
+    }
+
+    /// Wraps a resource in [`RequestGuard::for_operators`], and declares this to the guard of the server,
+    /// which would otherwise tell a viewer that it needs the role client. This replaces the name of the
+    /// resource.
+    pub fn operator_route(&self, resource: Resource) -> impl HttpServiceFactory + use<> {
+        resource.name(routes::OPERATORS).wrap(self.clone().for_operators())
+    }
+
+    /// Returns the response with which this guard would reject a request, or `None` if it accepts it. A
+    /// handler calls this if the role depends on the request body.
+    pub fn refusal(&self, request: &HttpRequest) -> Option<HttpResponse> {
+        let (kind, reason) = self.check(request, self.token_of(request).0).err()?;
+        Some(rejection(request.path(), kind, reason))
     }
 
     /// Accepts these tokens from callers without a certificate. Without TLS, each caller then needs a token,
@@ -112,29 +133,34 @@ impl RequestGuard {
         self
     }
 
-    /// Returns what the token of a request proves, or `None` if this node has no tokens.
-    fn token_of(&self, request: &ServiceRequest) -> Option<Token> {
-        // Another guard may have checked it already.
-        let known = request.extensions().get::<Token>().copied();
-        known.or_else(|| {
-            let token = self.tokens.as_ref()?.check(request.head());
-            request.extensions_mut().insert(token);
-            Some(token)
-        })
+    /// Returns what the token of a request proves, or `None` if this node has no tokens. Only the first guard
+    /// of a request gets the grant, and only if the token gives the caller more than its certificate.
+    fn token_of(&self, request: &HttpRequest) -> (Option<Token>, Option<Grant>) {
+        let known: Option<Token> = request.extensions().get::<Token>().copied();
+        let (None, Some(tokens)) = (known, &self.tokens) else { return (known, None) };
+        let (token, grant) = tokens.check(request.head());
+        request.extensions_mut().insert(token);
+        let certified: Option<CallerRole> = request.conn_data::<Caller>().and_then(Caller::role);
+        (Some(token), grant.filter(|grant| Some(grant.role) > certified))
     }
 
     /// Returns an error if a request must not reach the application.
-    fn check(&self, request: &ServiceRequest, token: Option<Token>) -> Result<(), (ErrorKind, String)> {
+    fn check(&self, request: &HttpRequest, token: Option<Token>) -> Result<(), (ErrorKind, String)> {
         let caller = request.conn_data::<Caller>();
         let must_identify = caller.is_some() || token.is_some();
         let checked = self.addresses.check(request.head(), must_identify);
         checked.map_err(|refusal| (ErrorKind::Forbidden, refusal))?;
-        let needed =
-            if self.is_for_operators { Some(CallerRole::Operator) } else { role_for(request.head()) };
-        match needed {
-            Some(needed) if must_identify => authorize(needed, caller, token),
-            _ => Ok(()),
+        if !must_identify {
+            return Ok(());
         }
+        if self.is_for_operators {
+            return authorize(CallerRole::Operator, caller, token);
+        }
+        let Some(needed) = role_for(request.head()) else { return Ok(()) };
+        // Only a rejected request pays for the search of its route. A route for operators has its own guard.
+        authorize(needed, caller, token).or_else(|_| {
+            routes::declared_role(request, needed).map_or(Ok(()), |needed| authorize(needed, caller, token))
+        })
     }
 
     /// Sets the timeout for receiving a request body. Default: 10 s.
@@ -188,11 +214,16 @@ where
         // The endpoint itself rejects requests from web pages. Other nodes may use any host name for this
         // node.
         if [LINK_PATH, REQUEST_PATH].contains(&request.path()) {
+            // Only the endpoint authenticates these requests, so a wildcard route must not receive them.
+            if !routes::has_own_route(request.request()) {
+                let answer = HttpResponse::NotFound().body(close_after((), request.take_payload()));
+                return Box::pin(ready(Ok(request.into_response(answer).map_into_right_body())));
+            }
             let answer = self.service.call(request);
             return Box::pin(async { Ok(answer.await?.map_into_left_body()) });
         }
-        let token = self.guard.token_of(&request);
-        if let Err((kind, refusal)) = self.guard.check(&request, token) {
+        let (token, grant) = self.guard.token_of(request.request());
+        if let Err((kind, refusal)) = self.guard.check(request.request(), token) {
             let body = request.take_payload();
             let answer = rejection(request.path(), kind, refusal);
             let answer = answer.map_body(|_, answer| EitherBody::right(close_after(answer, body)));
@@ -203,15 +234,23 @@ where
                 Ok(request.into_response(answer))
             });
         }
+        if let Some(grant) = &grant {
+            revocation::guard_body(&mut request, grant);
+        }
         let body = Body::guard(&mut request, self.guard.body_timeout, &self.guard.budget);
+        let revocable = grant.map(|grant| (grant, body.clone()));
         let answer = self.service.call(request);
-        Box::pin(async {
+        let answer = async {
             let answer = answer.await?;
             Ok(match body {
                 Some(body) => Body::finish(body, answer),
                 None => answer.map_into_left_body(),
             })
-        })
+        };
+        match revocable {
+            Some((grant, body)) => Box::pin(revocation::guard_response(answer, body, grant)),
+            None => Box::pin(answer),
+        }
     }
 }
 

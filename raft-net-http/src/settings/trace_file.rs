@@ -3,6 +3,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, BufWriter, Write},
+    os::unix::fs::OpenOptionsExt,
     path::Path,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -15,7 +16,7 @@ const FLUSH_EVERY: Duration = Duration::from_secs(1);
 /// Creates a trace that appends to `file`. If the process is killed, up to a second of the trace is lost. If
 /// writing to the file fails, the trace ends, and the node continues without it.
 pub(super) fn open(file: &Path) -> io::Result<Trace> {
-    let opened = OpenOptions::new().create(true).append(true).open(file)?;
+    let opened = OpenOptions::new().create(true).append(true).mode(0o600).open(file)?;
     let mut appended = Some(Appended { writer: BufWriter::new(opened), flushed: None });
     if let Some(appended) = &mut appended {
         // The last line of an earlier run may be incomplete.

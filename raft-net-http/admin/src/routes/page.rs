@@ -2,6 +2,7 @@
 //! `GET /raft/v1/events`, and its buttons use the routes for operators.
 
 use actix_web::{HttpResponse, web};
+use raft_net_http::guard::for_everyone;
 
 const HTML: &str = "text/html; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
@@ -30,7 +31,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       require-trusted-types-for 'script'; trusted-types 'none'";
 
 pub(crate) fn routes(config: &mut web::ServiceConfig) {
-    config.service(web::redirect("/raft", "/raft/"));
+    config.service(for_everyone(web::resource("/raft").to(async || web::Redirect::to("/raft/"))));
     for (path, content_type, text) in FILES {
         let answer = move || async move {
             HttpResponse::Ok()
@@ -42,7 +43,7 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
                 .insert_header(("cache-control", "no-cache"))
                 .body(text)
         };
-        config.route(path, web::get().to(answer));
+        config.service(for_everyone(web::resource(path).get(answer)));
     }
 }
 

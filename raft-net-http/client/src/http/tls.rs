@@ -1,11 +1,11 @@
 //! The certificates of an [`HttpClient`](super::HttpClient).
 
-use std::{fs, path::Path};
+use std::path::Path;
 
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
-use crate::certificates::{Certificates, ClientCertificates, CredentialError, KEY_FILE, at};
+use crate::certificates::{Certificates, ClientCertificates, CredentialError, at};
 
 /// Returns the configuration of a client with the certificates in this folder.
 pub(super) fn config(folder: &Path) -> Result<TlsConfig, CredentialError> {
@@ -16,8 +16,7 @@ pub(super) fn config(folder: &Path) -> Result<TlsConfig, CredentialError> {
     };
     let own = match own {
         Some(own) => {
-            let file = folder.join(KEY_FILE);
-            let key = PrivateKey::from_pem(&fs::read(&file).map_err(at(&file))?).map_err(at(&file))?;
+            let key: PrivateKey<'static> = convert_key(&own.key).map_err(at(folder))?;
             Some(ClientCert::new_with_certs(&convert(&own.chain), key))
         }
         None => None,
@@ -27,4 +26,15 @@ pub(super) fn config(folder: &Path) -> Result<TlsConfig, CredentialError> {
         .client_cert(own)
         .unversioned_rustls_crypto_provider(Certificates::provider())
         .build())
+}
+
+fn convert_key(key: &PrivateKeyDer<'_>) -> Result<PrivateKey<'static>, ureq::Error> {
+    let label: &str = match key {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        _ => "PRIVATE KEY",
+    };
+    // ureq does not export `KeyKind`, so only its PEM parser can produce a value of that type.
+    let block: String = format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
+    Ok(PrivateKey::from_der(PrivateKey::from_pem(block.as_bytes())?.kind(), key.secret_der()).to_owned())
 }

@@ -4,7 +4,7 @@ use std::{
     ffi::OsString,
     fs::OpenOptions,
     io,
-    os::unix::process::CommandExt,
+    os::unix::{fs::OpenOptionsExt, process::CommandExt},
     process::{self, Command, ExitStatus, Stdio},
     thread,
     time::{Duration, Instant},
@@ -142,7 +142,7 @@ fn spawn(plan: &Plan, node: u16) -> io::Result<process::Child> {
         command.env("RAFT_TRACE", directory.join("trace"));
     }
     if !plan.logs {
-        let log = OpenOptions::new().create(true).append(true).open(directory.join("log.txt"))?;
+        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(directory.join("log.txt"))?;
         command.stdout(log.try_clone()?).stderr(log);
     }
     command.spawn()

@@ -6,6 +6,8 @@
 //! | `cert.pem` | The certificate of the holder |
 //! | `key.pem` | Its private key |
 //!
+//! If a file is missing, its name in a Kubernetes TLS secret counts: `ca.crt`, `tls.crt` or `tls.key`.
+//!
 //! A certificate says who its holder is with a DNS name. Node 1 of cluster 7 has the name
 //! `node-1.cluster-7.raft.internal`, and an operator has the name `operator.cluster-7.raft.internal`. Nothing
 //! ever looks up these names.
@@ -16,13 +18,15 @@
 mod authority;
 #[cfg(feature = "certificates")]
 mod files;
+#[cfg(feature = "certificates")]
+mod pem;
 
 use std::{fmt, str::FromStr};
 
 use raft_actor::types::{ClusterId, NodeId};
 
 #[cfg(feature = "generate")]
-pub use self::authority::{create, create_for};
+pub use self::authority::{authority_expiry, create, create_for};
 #[cfg(feature = "certificates")]
 pub use self::files::{Certificates, ClientCertificates};
 
@@ -89,7 +93,6 @@ pub struct CredentialError {
 }
 
 /// Returns a function that adds a path to an error.
-#[cfg(feature = "certificates")]
 #[doc(hidden)]
 pub fn at<E: fmt::Display>(path: &std::path::Path) -> impl Fn(E) -> CredentialError {
     move |error| CredentialError { file: path.display().to_string(), reason: error.to_string() }

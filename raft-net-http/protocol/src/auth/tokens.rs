@@ -9,13 +9,19 @@
 //!
 //! The line contains the role of the caller, and the SHA-256 hash of the token. A comment begins with `#`.
 
+use std::{fs, path::Path};
+
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use crate::certificates::CallerRole;
+use super::text::decode;
+use crate::certificates::{CallerRole, CredentialError, at};
+
+/// How many digits of a hash identify a token in a line that is cut off.
+const PREFIX_DIGITS: usize = 16;
 
 /// The tokens in the file of a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownTokens(Vec<(CallerRole, String)>);
 
 impl KnownTokens {
@@ -25,23 +31,34 @@ impl KnownTokens {
     ///
     /// A line is not valid. The text says which one.
     pub fn parse(text: &str) -> Result<KnownTokens, String> {
-        let mut known = Vec::new();
-        for (number, line) in (1..).zip(text.lines()) {
-            let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
-            match words[..] {
-                [] => {}
-                [role, hash] if hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
-                    let role = role.parse().map_err(|error| format!("line {number}: {error}"))?;
-                    known.push((role, hash.to_ascii_lowercase()));
-                }
-                _ => {
-                    return Err(format!(
-                        "line {number} is not valid; use the line that `raftctl token new` prints"
-                    ));
+        let (known, error) = KnownTokens::default().updated(text.as_bytes());
+        error.map_or(Ok(known), Err)
+    }
+
+    /// Returns the tokens after the file has changed to this content, and the error of its first invalid
+    /// line. Only valid lines count, so a mistake in one line does not undo the deletion of another.
+    ///
+    /// If the file ends in the middle of a known line, as after a torn write, that token stays valid.
+    pub fn updated(&self, file: &[u8]) -> (KnownTokens, Option<String>) {
+        let text: String = decode(file);
+        let mut known: Vec<(CallerRole, String)> = Vec::new();
+        let mut first_error: Option<String> = None;
+        for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+            match parse_line(number, line) {
+                Ok(token) => known.extend(token),
+                Err(error) => {
+                    first_error.get_or_insert(error);
+                    known.extend(self.cut_off(line).cloned());
                 }
             }
         }
-        Ok(KnownTokens(known))
+        (KnownTokens(known), first_error)
+    }
+
+    /// Returns the token whose line begins with this text.
+    fn cut_off(&self, text: &str) -> Option<&(CallerRole, String)> {
+        let (name, digits) = text.split_once(' ').filter(|(_, digits)| digits.len() >= PREFIX_DIGITS)?;
+        self.0.iter().find(|(role, hash)| name.parse() == Ok(*role) && hash.starts_with(digits))
     }
 
     /// Returns the role of the caller with this token, or `None` if the token is unknown.
@@ -52,6 +69,33 @@ impl KnownTokens {
             .filter(|(_, known)| known.as_bytes().ct_eq(hash.as_bytes()).into())
             .map(|(role, _)| *role)
             .max()
+    }
+}
+
+fn parse_line(number: usize, line: &str) -> Result<Option<(CallerRole, String)>, String> {
+    let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
+    match words[..] {
+        [] => Ok(None),
+        [role, hash] if hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+            let role: CallerRole = role.parse().map_err(|error| format!("line {number}: {error}"))?;
+            Ok(Some((role, hash.to_ascii_lowercase())))
+        }
+        _ => Err(format!("line {number} is not valid; use the line that `raftctl token new` prints")),
+    }
+}
+
+/// Reads the token of a caller from a file in UTF-8 or UTF-16.
+///
+/// # Errors
+///
+/// The file can't be read, or it does not contain exactly one token.
+pub fn read(file: &Path) -> Result<String, CredentialError> {
+    let text: String = decode(&fs::read(file).map_err(at(file))?);
+    match text.trim() {
+        token if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Ok(token.to_owned())
+        }
+        _ => Err(at(file)("the file must contain only the token that `raftctl token new` has printed")),
     }
 }
 

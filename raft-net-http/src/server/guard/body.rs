@@ -13,7 +13,7 @@ use std::{
 
 use actix_web::{
     HttpMessage, HttpResponse,
-    body::{EitherBody, MessageBody},
+    body::{BodySize, EitherBody, MessageBody},
     dev::{Payload, ServiceRequest, ServiceResponse},
     error::PayloadError,
     http::StatusCode,
@@ -68,6 +68,8 @@ pub(super) struct Body {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Unfinished,
+    /// The application has accepted the request as a stream, so the limits no longer apply.
+    Streaming,
     Finished,
     TimedOut,
     OverBudget,
@@ -97,7 +99,7 @@ impl Body {
             let piece = reader.next().await?;
             Some((piece, reader))
         });
-        request.set_payload(Payload::Stream { payload: Box::pin(pieces) });
+        request.set_payload(Payload::Stream { payload: Box::pin(pieces.fuse()) });
         Some(body)
     }
 
@@ -109,7 +111,13 @@ impl Body {
         let Body { state, timeout, .. } = *body.borrow();
         let (status, reason) = match state {
             State::Finished => return answer.map_into_left_body(),
-            State::Unfinished => {
+            State::Unfinished | State::Streaming => {
+                // The response decides, because every client can claim an upgrade in its request.
+                if is_stream(&answer) {
+                    let mut body = body.borrow_mut();
+                    body.state = State::Streaming;
+                    body.release();
+                }
                 return answer.map_body(|_, answer| EitherBody::right(close_after(answer, body)));
             }
             State::TimedOut => (
@@ -136,6 +144,9 @@ impl Body {
             self.release();
             return piece;
         };
+        if self.state == State::Streaming {
+            return piece;
+        }
         self.received += bytes.len();
         let due = self.received.saturating_sub(FREE_BYTES) - self.charged;
         if !self.budget.reserve(due) {
@@ -156,17 +167,30 @@ impl Body {
     }
 }
 
+/// Returns whether a response accepts a WebSocket, or is a successful one of unknown length.
+fn is_stream(response: &ServiceResponse<impl MessageBody>) -> bool {
+    response.status() == StatusCode::SWITCHING_PROTOCOLS
+        || response.status().is_success() && response.response().body().size() == BodySize::Stream
+}
+
 /// The body as the application reads it. When the application drops it, its bytes no longer count.
 struct Reader(Rc<RefCell<Body>>);
 
 impl Reader {
     async fn next(&self) -> Option<Result<Bytes, PayloadError>> {
         let deadline = self.0.borrow().deadline;
-        let piece = poll_fn(|task| self.0.borrow_mut().payload.poll_next_unpin(task));
-        match timeout_at(deadline, piece).await {
-            Ok(piece) => self.0.borrow_mut().receive(piece),
-            Err(_) => self.0.borrow_mut().fail(State::TimedOut),
+        let is_streaming = || self.0.borrow().state == State::Streaming;
+        let mut next = poll_fn(|task| self.0.borrow_mut().payload.poll_next_unpin(task));
+        // The response can begin while this waits.
+        if !is_streaming() {
+            match timeout_at(deadline, &mut next).await {
+                Ok(piece) => return self.0.borrow_mut().receive(piece),
+                Err(_) if is_streaming() => {}
+                Err(_) => return self.0.borrow_mut().fail(State::TimedOut),
+            }
         }
+        let piece: Option<Result<Bytes, PayloadError>> = next.await;
+        self.0.borrow_mut().receive(piece)
     }
 }
 

@@ -13,10 +13,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
 };
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tempfile::NamedTempFile;
 
-use super::{AUTHORITY_FILE, CERTIFICATE_FILE, CallerRole, CredentialError, KEY_FILE, at, node_name};
+use super::{AUTHORITY_FILE, CERTIFICATE_FILE, CallerRole, CredentialError, KEY_FILE, at, node_name, pem};
 
 /// How long a certificate is valid by default. Ten years, because a cluster stops when its certificates
 /// expire.
@@ -36,7 +36,7 @@ const LOCAL_ADDRESSES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 ///
 /// # Errors
 ///
-/// A file can't be read or written, or a host name is not valid.
+/// A file can't be read or written, a host name is not valid, or the CA has expired.
 pub fn create(
     folder: &Path,
     cluster: ClusterId,
@@ -46,6 +46,7 @@ pub fn create(
 }
 
 /// Does the same as [`create`], but the certificates expire after this time. The default is ten years.
+/// They never outlive their CA; see [`authority_expiry`].
 ///
 /// # Errors
 ///
@@ -77,32 +78,61 @@ pub fn create_for(
     Ok(folders)
 }
 
+/// Returns when the CA expires that [`create`] has written into this folder.
+///
+/// # Errors
+///
+/// The certificate of the CA can't be read.
+pub fn authority_expiry(folder: &Path) -> Result<SystemTime, CredentialError> {
+    let file: PathBuf = folder.join("authority").join(AUTHORITY_FILE);
+    expiry(&fs::read(&file).map_err(at(&file))?).map_err(at(&file))
+}
+
+fn expiry(file: &[u8]) -> Result<SystemTime, String> {
+    let certificates: Vec<CertificateDer<'static>> = pem::certificates(file)?;
+    let (_, parsed) =
+        x509_parser::parse_x509_certificate(&certificates[0]).map_err(|error| error.to_string())?;
+    Ok(parsed.validity().not_after.to_datetime().into())
+}
+
 /// Signs certificates.
 struct Authority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
-    /// How long the certificates of the holders are valid.
-    valid_for: Duration,
+    /// When the certificates of the holders expire.
+    not_after: SystemTime,
 }
 
 impl Authority {
     fn open_or_create(folder: &Path, valid_for: Duration) -> Result<Authority, CredentialError> {
         let (certificate_file, key_file) = (folder.join(AUTHORITY_FILE), folder.join(KEY_FILE));
-        let certificate = match fs::read_to_string(&certificate_file) {
-            Ok(certificate) => certificate,
+        let certificate = match fs::read(&certificate_file) {
+            Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let key = KeyPair::generate().map_err(at(&key_file))?;
                 let certificate =
                     authority_parameters(&key).self_signed(&key).map_err(at(&certificate_file))?.pem();
                 write(&key_file, &key.serialize_pem())?;
                 write(&certificate_file, &certificate)?;
-                certificate
+                certificate.into_bytes()
             }
             Err(error) => return Err(at(&certificate_file)(error)),
         };
-        let key = fs::read_to_string(&key_file).map_err(at(&key_file))?;
-        let key = KeyPair::from_pem(&key).map_err(at(&key_file))?;
-        Ok(Authority { certificate, issuer: Issuer::new(authority_parameters(&key), key), valid_for })
+        let (now, end): (SystemTime, SystemTime) =
+            (SystemTime::now(), expiry(&certificate).map_err(at(&certificate_file))?);
+        let left: Duration = end.duration_since(now).map_err(|_| {
+            at(&certificate_file)(
+                "the CA has expired; create certificates in a new directory, and rotate the CA",
+            )
+        })?;
+        let key: Vec<u8> = fs::read(&key_file).map_err(at(&key_file))?;
+        let key: PrivateKeyDer<'static> = pem::key(&key).map_err(at(&key_file))?;
+        let key: KeyPair = KeyPair::try_from(&key).map_err(at(&key_file))?;
+        Ok(Authority {
+            certificate: pem::normalize(&certificate),
+            issuer: Issuer::new(authority_parameters(&key), key),
+            not_after: now + valid_for.min(left),
+        })
     }
 
     /// Writes the folder of one holder, and returns its path.
@@ -116,7 +146,7 @@ impl Authority {
         let folder = folder.join(holder);
         let (certificate_file, key_file) = (folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE));
         let mut parameters = CertificateParams::new(names).map_err(at(&certificate_file))?;
-        set_dates_and_name(&mut parameters, self.valid_for, holder);
+        set_dates_and_name(&mut parameters, self.not_after, holder);
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = purposes.to_vec();
         parameters.use_authority_key_identifier_extension = true;
@@ -134,16 +164,19 @@ fn authority_parameters(key: &KeyPair) -> CertificateParams {
     // Each authority needs its own name. Otherwise, a certificate that another one has signed looks damaged.
     let id =
         parameters.key_identifier(key).iter().take(4).fold(0, |id: u32, byte| id << 8 | u32::from(*byte));
-    set_dates_and_name(&mut parameters, VALID_FOR, &format!("raft-actor authority {id:08x}"));
+    set_dates_and_name(
+        &mut parameters,
+        SystemTime::now() + VALID_FOR,
+        &format!("raft-actor authority {id:08x}"),
+    );
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     parameters
 }
 
-fn set_dates_and_name(parameters: &mut CertificateParams, valid_for: Duration, holder: &str) {
-    let now = SystemTime::now();
-    parameters.not_before = (now - VALID_BEFORE).into();
-    parameters.not_after = (now + valid_for).into();
+fn set_dates_and_name(parameters: &mut CertificateParams, not_after: SystemTime, holder: &str) {
+    parameters.not_before = (SystemTime::now() - VALID_BEFORE).into();
+    parameters.not_after = not_after.into();
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, holder);
 }

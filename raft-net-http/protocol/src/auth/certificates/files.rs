@@ -1,15 +1,27 @@
 //! Reads the folder of a holder.
 
-use std::{path::Path, sync::Arc};
-
-use rustls::{
-    ClientConfig, ConfigBuilder, RootCertStore,
-    client::{Resumption, WantsClientCert},
-    crypto::{CryptoProvider, aws_lc_rs},
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use super::{AUTHORITY_FILE, CERTIFICATE_FILE, CredentialError, KEY_FILE, at};
+use rustls::{
+    ClientConfig, ConfigBuilder, RootCertStore, SupportedProtocolVersion,
+    client::{Resumption, WantsClientCert},
+    crypto::{CryptoProvider, aws_lc_rs},
+    pki_types::{CertificateDer, PrivateKeyDer},
+    version::{TLS12, TLS13},
+};
+
+use super::{AUTHORITY_FILE, CERTIFICATE_FILE, CredentialError, KEY_FILE, at, pem};
+
+/// The name of a file, and its name in a Kubernetes TLS secret.
+type FileNames = [&'static str; 2];
+
+const AUTHORITY: FileNames = [AUTHORITY_FILE, "ca.crt"];
+const CERTIFICATE: FileNames = [CERTIFICATE_FILE, "tls.crt"];
+const KEY: FileNames = [KEY_FILE, "tls.key"];
 
 /// The certificates of one holder.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,14 +41,43 @@ impl Certificates {
     ///
     /// A file can't be read, or the files do not fit together.
     pub fn read(folder: &Path) -> Result<Certificates, CredentialError> {
-        let key = folder.join(KEY_FILE);
-        let certificates = Certificates {
-            authorities: read(folder, AUTHORITY_FILE)?,
-            chain: read(folder, CERTIFICATE_FILE)?,
-            key: PrivateKeyDer::from_pem_file(&key).map_err(at(&key))?,
+        let read_all = || -> Result<[File; 3], CredentialError> {
+            Ok([File::read(folder, AUTHORITY)?, File::read(folder, CERTIFICATE)?, File::read(folder, KEY)?])
         };
-        certificates.client_config().map_err(at(folder))?;
-        Ok(certificates)
+        // Kubernetes replaces all files at once, which can happen between two of these reads.
+        let first: Result<[File; 3], CredentialError> = read_all();
+        let [authority, certificate, key] = if first == read_all() { first? } else { read_all()? };
+        let certificates: Certificates = Certificates {
+            authorities: authority.authorities()?,
+            chain: pem::certificates(&certificate.bytes).map_err(at(&certificate.path))?,
+            key: pem::key(&key.bytes).map_err(at(&key.path))?,
+        };
+        if let Err(error) =
+            Certificates::provider().key_provider.load_private_key(certificates.key.clone_key())
+        {
+            let supported: &str = "RSA with at least 2048 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
+            return Err(at(&key.path)(format!("the key can't be used ({error}); it must be {supported}")));
+        }
+        match certificates.client_config() {
+            Ok(_) => Ok(certificates),
+            Err(rustls::Error::InconsistentKeys(_)) => Err(at(&key.path)(format!(
+                "the key does not belong to the first certificate in {}",
+                certificate.path.display()
+            ))),
+            Err(error) => Err(at(&certificate.path)(error)),
+        }
+    }
+
+    /// Returns the file in a folder that has the certificate of the holder.
+    #[doc(hidden)]
+    pub fn certificate_file(folder: &Path) -> PathBuf {
+        find(folder, CERTIFICATE).unwrap_or_else(|| folder.join(CERTIFICATE_FILE))
+    }
+
+    /// Returns the TLS versions. The defaults of rustls depend on the features that other crates enable.
+    #[doc(hidden)]
+    pub fn versions() -> [&'static SupportedProtocolVersion; 2] {
+        [&TLS13, &TLS12]
     }
 
     /// Returns the implementation of the cryptography. Pass it to every configuration, because rustls would
@@ -70,14 +111,33 @@ impl Certificates {
     }
 }
 
-/// Reads all certificates in a file.
-fn read(folder: &Path, file: &str) -> Result<Vec<CertificateDer<'static>>, CredentialError> {
-    let path = folder.join(file);
-    let read = CertificateDer::pem_file_iter(&path).and_then(Iterator::collect);
-    read.map_err(at(&path)).and_then(|certificates: Vec<_>| match certificates.is_empty() {
-        true => Err(at(&path)("the file contains no certificate")),
-        false => Ok(certificates),
-    })
+#[derive(PartialEq)]
+struct File {
+    path: PathBuf,
+    bytes: Vec<u8>,
+}
+
+impl File {
+    fn read(folder: &Path, names: FileNames) -> Result<File, CredentialError> {
+        let path: PathBuf = find(folder, names).unwrap_or_else(|| folder.join(names[0]));
+        match fs::read(&path) {
+            Ok(bytes) => Ok(File { path, bytes }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(at(&path)(format!("{error}; the directory needs {} or {}", names[0], names[1])))
+            }
+            Err(error) => Err(at(&path)(error)),
+        }
+    }
+
+    fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, CredentialError> {
+        let found: Vec<CertificateDer<'static>> = pem::certificates(&self.bytes).map_err(at(&self.path))?;
+        roots(&found).map_err(at(&self.path))?;
+        Ok(found)
+    }
+}
+
+fn find(folder: &Path, names: FileNames) -> Option<PathBuf> {
+    names.into_iter().map(|name| folder.join(name)).find(|path| path.exists())
 }
 
 fn roots(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, rustls::Error> {
@@ -90,7 +150,7 @@ fn trusting(
     authorities: &[CertificateDer<'static>],
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {
     let builder = ClientConfig::builder_with_provider(Certificates::provider());
-    Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots(authorities)?))
+    Ok(builder.with_protocol_versions(&Certificates::versions())?.with_root_certificates(roots(authorities)?))
 }
 
 /// The certificates of a client. It may have none of its own, and only know the authorities of the nodes.
@@ -104,12 +164,14 @@ pub struct ClientCertificates {
 impl ClientCertificates {
     /// Reads the files of a folder. If it contains only `ca.pem`, the client has no certificate of its own.
     pub fn read(folder: &Path) -> Result<ClientCertificates, CredentialError> {
-        let authorities = read(folder, AUTHORITY_FILE)?;
-        let has_own = [CERTIFICATE_FILE, KEY_FILE].iter().any(|file| folder.join(file).exists());
-        let own = has_own.then(|| Certificates::read(folder)).transpose()?;
-        let certificates = ClientCertificates { authorities, own };
-        certificates.config().map_err(at(folder))?;
-        Ok(certificates)
+        if [CERTIFICATE, KEY].into_iter().all(|names| find(folder, names).is_none()) {
+            return Ok(ClientCertificates {
+                authorities: File::read(folder, AUTHORITY)?.authorities()?,
+                own: None,
+            });
+        }
+        let own: Certificates = Certificates::read(folder)?;
+        Ok(ClientCertificates { authorities: own.authorities.clone(), own: Some(own) })
     }
 
     pub fn config(&self) -> Result<ClientConfig, rustls::Error> {
