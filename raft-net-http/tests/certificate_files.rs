@@ -126,19 +126,20 @@ fn a_bundle_can_be_joined_from_files_with_different_encodings() {
 fn a_key_from_openssl_ecparam_works() {
     let authority = Authority::new();
     let [ca, certificate, key] = authority.issue("client.cluster-77.raft.internal");
-    // SEC1 has a version, the secret, the curve P-256, and the public key.
+    // SEC1 has a version, the secret, the curve P-384, and the public key.
     let key = KeyPair::from_pem(&key).unwrap();
+    assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P384_SHA384);
     let sec1 = BASE64_STANDARD.encode(
         [
-            b"\x30\x77\x02\x01\x01\x04\x20",
-            &key.serialized_der()[36..68],
-            b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\xa1\x44\x03\x42\x00",
+            b"\x30\x81\xa4\x02\x01\x01\x04\x30",
+            &key.serialized_der()[35..83],
+            b"\xa0\x07\x06\x05\x2b\x81\x04\x00\x22\xa1\x64\x03\x62\x00",
             key.public_key_raw(),
         ]
         .concat(),
     );
     let key = format!(
-        "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n\
+        "-----BEGIN EC PARAMETERS-----\nBgUrgQQAIg==\n-----END EC PARAMETERS-----\n\
          -----BEGIN EC PRIVATE KEY-----\n{sec1}\n-----END EC PRIVATE KEY-----\n"
     );
     assert_eq!(get(&serve(&authority), directory(&[ca, certificate, key]).path()), Ok(7));
