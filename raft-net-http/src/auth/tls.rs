@@ -338,7 +338,7 @@ fn describe(error: &rustls::Error) -> String {
         rustls::Error::InvalidCertificate(Invalid::InvalidPurposeContext { required, .. }) => {
             let is_client: bool = matches!(required, ExtendedKeyPurpose::ClientAuth);
             format!(
-                "the certificate lacks the extended key usage {}; a node needs both serverAuth and clientAuth",
+                "the certificate lacks the extended key usage {}; a node needs serverAuth and clientAuth",
                 if is_client { "clientAuth" } else { "serverAuth" }
             )
         }
