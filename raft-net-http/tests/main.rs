@@ -1,6 +1,7 @@
 //! The integration tests of raft-net-http, in one binary. They use real connections.
 
 mod api;
+mod certificate_files;
 mod endpoint;
 mod fuzz;
 mod groups;
@@ -13,6 +14,7 @@ mod sessions;
 mod setting_forms;
 mod settings;
 mod shutdown;
+mod streams;
 mod suite;
 mod support;
 mod tls;
