@@ -1,13 +1,16 @@
 //! The files of several Raft groups, in one directory per group.
 
-use std::{fs, io, path::PathBuf};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use raft_actor::{
     storage::{GroupStorage, StorageError, Storages},
     types::GroupId,
 };
 
-use crate::{FileLog, FileSnapshots, Identity, Options, error::io_error};
+use crate::{FileLog, FileSnapshots, Identity, Options, error::io_error, layout::is_foreign};
 
 /// Stores each group in a directory of its own. Group 7 has its log in `group7/raft`, and its snapshots in
 /// `group7/snapshots`.
@@ -44,9 +47,26 @@ impl GroupStorage for FileGroupStorage {
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         let folder = self.folder_of(group);
-        match fs::remove_dir_all(&folder) {
+        match remove_own(&folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result.map_err(io_error("delete", &folder)),
         }
+    }
+}
+
+/// Deletes a file or a directory, except for foreign entries, their parents, and mount points.
+fn remove_own(path: &Path) -> io::Result<()> {
+    if !fs::symlink_metadata(path)?.is_dir() {
+        return fs::remove_file(path);
+    }
+    for entry in fs::read_dir(path)? {
+        let entry: fs::DirEntry = entry?;
+        if !is_foreign(&entry.file_name().to_string_lossy()) {
+            remove_own(&entry.path())?;
+        }
+    }
+    match fs::remove_dir(path).map_err(|error| (error.kind(), error)) {
+        Ok(()) | Err((io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::ResourceBusy, _)) => Ok(()),
+        Err((_, error)) => Err(error),
     }
 }

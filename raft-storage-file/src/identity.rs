@@ -12,7 +12,7 @@ use crate::{
     disk::{Disk, DiskFile, RealDisk},
     encoding::{crc32c, is_zero, u32_at, u64_at, u128_at},
     error::{ADVICE, corrupt, io_error, unknown_format},
-    layout::{FORMAT_MAJOR, FORMAT_MINOR, Layout},
+    layout::{FORMAT_MAJOR, FORMAT_MINOR, Layout, is_foreign},
 };
 
 const MAGIC: u32 = 0x544d_5246;
@@ -197,12 +197,15 @@ fn decode(bytes: &[u8]) -> Option<Meta> {
 }
 
 /// Rejects a directory that has no META but contains other files. Leftovers of an interrupted first start are
-/// allowed.
+/// allowed, and so are [foreign](is_foreign) entries.
 fn check_unowned_folder(folder: &Path, names: &[String]) -> Result<(), StorageError> {
     if names.iter().any(|name| name == "HARDSTATE") {
         return Err(corrupt(&folder.join("META"), 0, format!("the file is missing; {ADVICE}")));
     }
-    match names.iter().find(|name| !["LOCK", "META.tmp", "SET-ASIDE"].contains(&name.as_str())) {
+    match names
+        .iter()
+        .find(|name| !is_foreign(name) && !["LOCK", "META.tmp", "SET-ASIDE"].contains(&name.as_str()))
+    {
         None => Ok(()),
         Some(name) => Err(StorageError::Refused(format!(
             "the directory {} is not empty (it contains {name}), but has no META; for a new node, use an \

@@ -104,6 +104,12 @@ impl LogName {
     }
 }
 
+/// Returns whether a name in a directory belongs to the file system or to another tool: `lost+found`, or a
+/// hidden name such as `.snapshot`, `.nfs0001` or `.gitkeep`. This crate never reads or deletes such entries.
+pub fn is_foreign(name: &str) -> bool {
+    name == "lost+found" || name.starts_with('.')
+}
+
 /// Rounds `bytes` up to whole blocks.
 pub(crate) fn whole_blocks(bytes: u64) -> u64 {
     bytes.next_multiple_of(BLOCK_BYTES)

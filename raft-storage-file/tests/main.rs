@@ -4,6 +4,7 @@ mod crash;
 mod damage;
 mod deleted_files;
 mod disk_errors;
+mod foreign_files;
 mod format;
 mod fuzz;
 mod identity;

@@ -12,7 +12,7 @@ mod view;
 use std::{
     ffi::OsString,
     fs, io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -119,6 +119,22 @@ impl Plan {
     }
 }
 
+/// Deletes a file or a directory. Any directory may be a mount point, which stays with its `lost+found`.
+fn delete(path: &Path) -> io::Result<()> {
+    if !fs::symlink_metadata(path)?.is_dir() {
+        return fs::remove_file(path);
+    }
+    for entry in fs::read_dir(path)? {
+        let entry: fs::DirEntry = entry?;
+        if entry.file_name() != "lost+found" {
+            delete(&entry.path())?;
+        }
+    }
+    // A directory that remains has no data.
+    let _ = fs::remove_dir(path);
+    Ok(())
+}
+
 /// Runs the nodes until this process receives a signal to stop.
 ///
 /// # Errors
@@ -131,7 +147,7 @@ pub fn run(plan: &Plan) -> Result<(), Failure> {
     for node in 1..=plan.nodes {
         let directory = plan.directory(node);
         if plan.fresh && directory.exists() {
-            fs::remove_dir_all(&directory).map_err(refused)?;
+            delete(&directory).map_err(refused)?;
         }
         fs::create_dir_all(&directory).map_err(refused)?;
         children.push(Child::start(plan, node).map_err(|error| {

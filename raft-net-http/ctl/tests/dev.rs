@@ -73,3 +73,15 @@ fn a_program_that_does_not_exist_is_an_error() {
     let mut supervisor = Supervisor::start(&["--", "/nonexistent"]);
     assert_eq!(supervisor.process.wait().expect("the process ends").code(), Some(1));
 }
+
+#[test]
+fn a_fresh_start_deletes_everything_but_lost_and_found() {
+    let data = tempfile::tempdir().unwrap();
+    let log = data.path().join("node1/raft");
+    std::fs::create_dir_all(log.join("lost+found")).unwrap();
+    std::fs::write(log.join("META"), "old").unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftctl"));
+    command.args(["dev", "--nodes", "1", "--fresh", "--no-restart", "--data"]).arg(data.path());
+    command.args(["--port", &crate::ports::reserve().port().to_string(), "--", "true"]).output().unwrap();
+    assert!(log.join("lost+found").exists() && !log.join("META").exists());
+}

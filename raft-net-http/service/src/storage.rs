@@ -7,7 +7,7 @@ use std::{
 };
 
 use raft_net_http::Settings;
-use raft_storage_file::{FileLog, FileSnapshots, Identity};
+use raft_storage_file::{FileLog, FileSnapshots, Identity, layout::is_foreign};
 
 /// Opens the log in the directory `raft`.
 ///
@@ -15,7 +15,8 @@ use raft_storage_file::{FileLog, FileSnapshots, Identity};
 /// otherwise start empty, and could form a second cluster.
 pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
     let directory: PathBuf = settings.data.join("raft");
-    let is_new: bool = entries(&directory).all(|path| path.ends_with("lost+found"));
+    let is_new: bool =
+        entries(&directory).all(|path| is_foreign(&path.file_name().unwrap_or_default().to_string_lossy()));
     if is_new
         && !settings.join
         && let Some(other) = find_log(settings)
@@ -33,7 +34,9 @@ pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
 
 /// Looks for a log of this node in the data directory, its subdirectories, and the directories of groups.
 fn find_log(settings: &Settings) -> Option<PathBuf> {
-    let below = entries(&settings.data).filter(|path| !path.ends_with("snapshots"));
+    // An earlier program may have kept its log in a hidden directory.
+    let below =
+        entries(&settings.data).filter(|path| !path.ends_with("snapshots") && !path.ends_with("lost+found"));
     let mut places = below.flat_map(|path| [path.join("raft"), path]).chain([settings.data.clone()]);
     places.find(|path| match Identity::of_folder(path) {
         Ok(owner) => owner.is_some_and(|owner| owner.node_id == settings.node_id),

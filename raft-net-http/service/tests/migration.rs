@@ -119,14 +119,15 @@ async fn continue_with_old_data<const HAS_SNAPSHOT: bool>() {
 
 #[tokio::test]
 async fn a_service_does_not_start_empty_next_to_a_log_in_another_directory() {
-    for name in ["", "log", "wal", "group0/raft"] {
+    for name in ["", "log", "wal", "group0/raft", ".log"] {
         let directory = tempfile::tempdir().unwrap();
         let settings = settings(directory.path(), &[]);
         let (old, new) = (settings.data.join(name), settings.data.join("raft"));
         let session = write_old_data(&settings, &old).await;
         // An empty directory, such as a mount point, is no log.
         if name == "wal" {
-            fs::create_dir(&new).unwrap();
+            fs::create_dir_all(new.join("lost+found")).unwrap();
+            fs::write(new.join(".gitkeep"), "").unwrap();
         }
         let start =
             async || Service::builder(Seats::<true>::default()).settings(settings.clone()).start().await;

@@ -31,7 +31,7 @@ use crate::{
     encoding::is_zero,
     error::{ADVICE, corrupt, io_error, unreadable},
     identity::{Identity, Meta, check_set_aside},
-    layout::{BLOCK_BYTES, Layout, LogName, SECTOR_BYTES},
+    layout::{BLOCK_BYTES, Layout, LogName, SECTOR_BYTES, is_foreign},
 };
 
 /// How much to read at once when looking for data after the last valid frame.
@@ -130,7 +130,8 @@ fn create(folder: &LogFolder, mut meta: Meta) -> Result<(), StorageError> {
     let (disk, layout) = (&*folder.disk, &folder.layout);
     meta.write(disk, layout)?;
     disk.create_folder(&layout.log()).map_err(io_error("create directory", &layout.log()))?;
-    for name in disk.list(&layout.log()).map_err(io_error("list", &layout.log()))? {
+    let names: Vec<String> = disk.list(&layout.log()).map_err(io_error("list", &layout.log()))?;
+    for name in names.iter().filter(|name| !is_foreign(name)) {
         let path = layout.log().join(name);
         disk.remove(&path).map_err(io_error("remove", &path))?;
     }
@@ -159,6 +160,7 @@ fn open_segments(folder: &LogFolder) -> Result<VecDeque<Segment>, StorageError> 
         match LogName::parse(&name) {
             LogName::Segment { first, id } => names.push((id, first, path)),
             LogName::Spare | LogName::PutAside => {}
+            LogName::Unknown if is_foreign(&name) => {}
             LogName::Unknown => {
                 tracing::warn!(
                     target: "raft_storage_file::recovery",

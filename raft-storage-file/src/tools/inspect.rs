@@ -22,7 +22,7 @@ use crate::{
     encoding::is_zero,
     error::{io_error, unreadable},
     identity::{Identity, Meta},
-    layout::{BLOCK_BYTES, Layout, LogName},
+    layout::{BLOCK_BYTES, Layout, LogName, is_foreign},
     log::{
         frame::{EntryError, FrameHeader, HEADER_BYTES, Kind, decode_entries},
         recovery::{LockedLog, LogEnd},
@@ -81,7 +81,7 @@ impl DataFolder {
         let names = disk.list(folder).map_err(io_error("list", folder))?;
         found.add(folder, &names);
         if found.logs.is_empty() {
-            for name in names {
+            for name in names.iter().filter(|name| !is_foreign(name)) {
                 let below = folder.join(name);
                 // A path that cannot be listed is a file.
                 if let Ok(names) = disk.list(&below) {
@@ -103,7 +103,8 @@ impl DataFolder {
         if names.iter().any(|name| ["META", "HARDSTATE", "SET-ASIDE"].contains(&name.as_str())) {
             self.logs.push(folder.to_owned());
         }
-        let snapshots = names.iter().filter(|name| name.ends_with(".snap") || name.ends_with(".part"));
+        let own = names.iter().filter(|name| !is_foreign(name));
+        let snapshots = own.filter(|name| name.ends_with(".snap") || name.ends_with(".part"));
         self.snapshots.extend(snapshots.map(|name| folder.join(name)));
     }
 }
