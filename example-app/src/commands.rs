@@ -78,7 +78,7 @@ fn current_commands() -> Command {
         .arg_required_else_help(true)
         .subcommand(with_settings(Command::new("serve").about("Run one node")).after_help(
             "Exit codes: 0 after a clean shutdown, 1 if the node could not start, 70 after a fatal error, 75 \
-                 if the shutdown timed out",
+                 if the port is in use or the shutdown timed out",
         ))
         .subcommand(dev::command(
             Command::new("cluster")
@@ -181,6 +181,7 @@ fn run_serve(
     flags: &ArgMatches,
     serve: impl AsyncFnOnce(&Settings) -> Result<ExitCode, Box<dyn Error>>,
 ) -> ExitCode {
+    raft_net_http::run::catch_sighup();
     let settings = match load(flags) {
         Ok(settings) => settings,
         Err(code) => return code,
@@ -240,7 +241,7 @@ pub(crate) fn client_for<'a>(
 }
 
 pub(crate) fn refuse(error: impl Display) -> ExitCode {
-    eprintln!("{error}");
+    logs::print_error(error);
     ExitCode::from(EXIT_REFUSED)
 }
 

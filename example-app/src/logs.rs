@@ -1,8 +1,12 @@
 //! Logs one line per event to standard error, with the time and the id of the node.
 
-use std::{fmt, io::IsTerminal};
+use std::{
+    fmt,
+    io::{IsTerminal, Write},
+};
 
 use raft_actor::types::NodeId;
+use raft_net_http::LogWriter;
 use tracing_subscriber::{
     EnvFilter,
     fmt::{
@@ -28,7 +32,16 @@ pub fn start(node: NodeId, filter: &str) {
         .with_env_filter(EnvFilter::new(filter))
         .with_timer(Stamp(node))
         .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr);
+        .with_writer(LogWriter::stderr);
     // An error means that logging has already started.
-    let _ = lines.try_init();
+    if lines.try_init().is_ok() {
+        // This covers a panic before the first line.
+        LogWriter::stderr();
+    }
+}
+
+/// Unlike `eprintln!`, this neither panics nor hangs if the reader of standard error has stopped.
+pub(crate) fn print_error(message: impl fmt::Display) {
+    let _ = LogWriter::stderr().write_all(format!("{message}\n").as_bytes());
+    LogWriter::drain();
 }

@@ -27,8 +27,12 @@ mod ports;
 mod restarts;
 mod second_cluster;
 mod sharded;
+#[cfg(target_os = "linux")]
+mod shim;
 mod snapshots;
 mod stored_data;
+#[cfg(target_os = "linux")]
+mod surroundings;
 mod witness;
 
 /// The program under test.

@@ -2,7 +2,7 @@
 
 use std::{
     io::{Read, Write},
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     process::{Command, Stdio},
     time::Duration,
 };
@@ -52,20 +52,22 @@ fn a_data_directory_in_use_or_of_another_node_is_rejected() {
 #[test]
 fn a_node_without_certificates_listens_only_on_its_own_machine() {
     let cluster = Cluster::new(PROGRAM, 1);
-    let start = |insecure| {
+    let busy = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let busy = busy.local_addr().expect("the listener has an address").to_string();
+    let start = |insecure, code| {
         let mut command = cluster.command(1);
-        // The second address is not an address of this machine, so the node can't start in either case.
-        command.args(["--address", "0.0.0.0:0", "--peer-address", "192.0.2.1:1", "--insecure", insecure]);
+        // The second address is in use, so the node can't start in either case.
+        command.args(["--address", "0.0.0.0:0", "--peer-address", &busy, "--insecure", insecure]);
         let output = command.stdin(Stdio::null()).output().expect("the program exits");
-        assert_eq!(output.status.code(), Some(1));
+        assert_eq!(output.status.code(), Some(code));
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
-    let error = start("false");
+    let error = start("false", 1);
     assert!(
         error.contains("other machines can reach 0.0.0.0:0, but this node has no certificate"),
         "{error}"
     );
-    assert!(start("true").contains("cannot listen on 192.0.2.1:1"));
+    assert!(start("true", 75).contains(&format!("cannot listen on {busy}")));
 }
 
 #[test]

@@ -15,6 +15,7 @@
 //! * [`guard`] and [`connections`] protect the routes of the application: against requests from web pages,
 //!   endless request bodies, and clients that use up memory or file descriptors.
 //! * [`run()`] starts the HTTP servers of a node, and stops everything in the right order.
+//! * [`LogWriter`] keeps the reader of the log from blocking a node.
 //! * With the feature `tls`, [`Tls`] encrypts all connections, and identifies nodes and clients.
 //! * [`Tokens`] identify clients without a certificate.
 //! * With the feature `settings`, the module `settings` reads the settings of a node.
@@ -36,6 +37,7 @@ pub mod wire;
 
 pub use api::{Api, ShardApi};
 pub use auth::{tls::Tls, tokens::Tokens};
+pub use common::log_writer::LogWriter;
 #[doc(hidden)]
 pub use nodes::Nodes;
 pub use peer::{

@@ -110,6 +110,7 @@ impl Settings {
     /// Reads the settings of this process, for programs without settings or commands of their own. Prints the
     /// help text if the command line asks for it. If there are problems, prints them all, and exits.
     pub fn of_this_process() -> Settings {
+        crate::run::catch_sighup();
         let command = command_with_settings(clap::Command::new("node"), DEFINITIONS);
         let matches = command.try_get_matches().unwrap_or_else(|error| {
             // clap reports `--help` as an error, but it is a success.
@@ -205,6 +206,7 @@ impl Settings {
         &self,
         mut builder: NodeBuilder<S>,
     ) -> Result<NodeBuilder<S>, Box<dyn Error>> {
+        crate::run::catch_sighup();
         let group = builder.id_in_groups();
         let own_file = |file: &PathBuf| match group {
             Some(group) => file.with_added_extension(group.to_string()),
@@ -272,6 +274,7 @@ impl Settings {
     /// Prepares several Raft groups, which run on the threads of `runtime`. Pass the builder of each group to
     /// [`Settings::configure`].
     pub fn groups(&self, runtime: impl Runtime) -> Groups {
+        crate::run::catch_sighup();
         Groups::new(self.node_id, self.addresses(), self.transport(), runtime)
     }
 

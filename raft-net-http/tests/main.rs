@@ -6,6 +6,7 @@ mod fuzz;
 mod groups;
 mod guard;
 mod ports;
+mod process;
 mod requests;
 mod serde_types;
 mod sessions;

@@ -2,6 +2,8 @@
 
 use raft_net_http::settings::{Definition, SettingsError, Sources, Values};
 
+use crate::logs::print_error;
+
 /// The old and the current name of each renamed setting.
 const RENAMED: [(&str, &str); 5] = [
     ("cache_bytes_max", "log_cache_bytes_max"),
@@ -50,15 +52,17 @@ pub(crate) fn describe(sources: &Sources, current: &[Definition]) -> Result<Stri
 pub(crate) fn warn(sources: &Sources) {
     for (old, new) in RENAMED.into_iter().filter(|(old, _)| lookup(sources, old).is_some()) {
         match effective_value(sources, old, new) {
-            Some(_) => eprintln!("warning: the setting {old} is a deprecated name; use {new}"),
-            None => eprintln!("warning: the setting {old} has no effect, because {new} overrides it"),
+            Some(_) => print_error(format!("warning: the setting {old} is a deprecated name; use {new}")),
+            None => {
+                print_error(format!("warning: the setting {old} has no effect, because {new} overrides it"))
+            }
         }
     }
     if lookup(sources, IGNORED).is_some() {
-        eprintln!(
+        print_error(format!(
             "warning: the setting {IGNORED} has no effect, because the leader compacts as soon as the store \
              has twice auto_compaction_retention revisions; remove the setting"
-        );
+        ));
     }
 }
 

@@ -164,9 +164,14 @@ impl Cluster {
 
     /// Starts a node that is not running.
     pub(crate) fn start(&mut self, node: usize) {
-        assert!(self.processes[node - 1].is_none(), "node {node} is not running yet");
         let log = self.directory.path().join(format!("node{node}.log"));
         let log = File::options().create(true).append(true).open(log).expect("the log file can be opened");
+        self.start_with_log(node, log);
+    }
+
+    /// Does the same with this standard error.
+    pub(crate) fn start_with_log(&mut self, node: usize, log: impl Into<Stdio>) {
+        assert!(self.processes[node - 1].is_none(), "node {node} is not running yet");
         let process = self.command(node).stderr(log).spawn().expect("the program can start");
         self.processes[node - 1] = Some(process);
     }

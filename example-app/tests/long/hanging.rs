@@ -1,19 +1,18 @@
-//! Real processes that hang: on a disk whose flushes are delayed by strace, and on a full pipe that no
-//! process reads.
+//! Real processes that hang: on a disk whose flushes are delayed by strace, and in the thread of their
+//! actors.
 
-use std::{fs::OpenOptions, process::Command, time::Duration};
-
-use serde_json::json;
+use std::{process::Command, time::Duration};
 
 use super::{
     PROGRAM,
     harness::{
-        Cluster, agent,
+        Cluster,
         torture::{can_trace, strace},
         wait_until,
     },
     membership::run,
 };
+use crate::shim::Shim;
 
 /// Delays all flushes from the 60th on. By then, the node has started and joined the cluster.
 const HANG: &str = "fdatasync,fsync:delay_enter=600000000:when=60+";
@@ -57,24 +56,14 @@ fn a_leader_whose_disk_does_not_respond_is_replaced() {
     assert_eq!(cluster.get(1, "without node 1").as_deref(), Some("yes"));
 }
 
-/// Starts a node that writes its trace to a pipe that no process reads. The full pipe blocks the node's
-/// actors.
+/// Starts a node, and blocks its actors.
 fn blocked_node(shutdown_timeout_ms: &str) -> Cluster {
     let mut cluster = Cluster::new(PROGRAM, 1);
-    let made = Command::new("mkfifo").arg(cluster.trace(1)).status().expect("mkfifo is installed");
-    assert!(made.success());
-    // Keep the pipe open for reading, because the node cannot open its end otherwise.
-    let held =
-        OpenOptions::new().read(true).write(true).open(cluster.trace(1)).expect("the pipe can be opened");
-    std::mem::forget(held);
-    cluster.traced = true;
+    let shim = Shim::install(&mut cluster, 1);
     cluster.flags = ["--shutdown-timeout-ms", shutdown_timeout_ms].map(str::to_owned).to_vec();
     cluster.start(1);
     cluster.wait_for_leader(PATIENCE);
-    let (agent, put) = (agent(Duration::from_secs(2)), format!("http://{}/v3/kv/put", cluster.address(1)));
-    wait_until(PATIENCE, "the node to be blocked", || {
-        agent.post(&put).send_json(json!({ "key": "a2V5", "value": "dmFsdWU=" })).is_err()
-    });
+    shim.block_actors(&cluster);
     cluster
 }
 

@@ -13,7 +13,7 @@ use raft_actor::{
 };
 use raft_net_http::{
     Settings, cannot_start,
-    run::{EXIT_FAILED, EXIT_REFUSED},
+    run::{EXIT_FAILED, EXIT_PORT_BUSY, EXIT_REFUSED},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -63,7 +63,8 @@ impl<M: BatchStateMachine> CustomService<M> {
 
 /// Ends the process. An `ExitCode` does not reveal its number.
 fn exit(code: ExitCode) -> ! {
-    let number: Option<u8> = [0, EXIT_FAILED].into_iter().find(|number| ExitCode::from(*number) == code);
+    let number: Option<u8> =
+        [0, EXIT_FAILED, EXIT_PORT_BUSY].into_iter().find(|number| ExitCode::from(*number) == code);
     process::exit(number.unwrap_or(EXIT_REFUSED).into())
 }
 

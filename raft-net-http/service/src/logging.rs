@@ -5,6 +5,7 @@ use std::{
     io::{IsTerminal, stderr},
 };
 
+use raft_net_http::LogWriter;
 use tracing_subscriber::EnvFilter;
 
 /// The HTTP server would log several lines per worker thread.
@@ -17,7 +18,10 @@ pub(crate) fn start() {
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(format!("{DEFAULT_FILTER},{directives}")))
         .with_ansi(stderr().is_terminal())
-        .with_writer(stderr);
+        .with_writer(LogWriter::stderr);
     // An error means that there is a subscriber already.
-    let _ = subscriber.try_init();
+    if subscriber.try_init().is_ok() {
+        // This covers a panic before the first line.
+        LogWriter::stderr();
+    }
 }

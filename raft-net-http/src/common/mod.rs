@@ -2,5 +2,9 @@
 
 pub(crate) mod close_after;
 pub(crate) mod failure;
+pub(crate) mod file_budget;
+pub(crate) mod line_queue;
 pub(crate) mod log_limit;
+pub(crate) mod log_writer;
+pub(crate) mod resolver;
 pub(crate) mod stream;

@@ -4,22 +4,37 @@
 //!
 //! Raft itself needs no requests. With them, one node collects the status of the whole cluster.
 
+use std::{sync::LazyLock, time::Duration};
+
 use futures_util::StreamExt;
 use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
-use tokio::sync::mpsc;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit, mpsc},
+    time::timeout,
+};
 use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
 use crate::{
     Endpoint, HttpTransport,
-    common::stream::Connection,
+    common::{
+        file_budget::FileBudget,
+        stream::{Connection, unreachable},
+    },
     peer::handshake::{REQUEST_HEADER, REQUEST_PATH},
 };
 
 /// The maximum size of one answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
+
+/// Limits the open requests of this process, because each takes a file descriptor.
+static OPEN: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(FileBudget::of_this_process().peer_requests()));
+
+/// How long a request waits at that limit.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Endpoint {
     /// Returns the cluster that this endpoint belongs to.
@@ -46,25 +61,32 @@ impl Endpoint {
         address: &str,
         request: &str,
     ) -> Result<Answers, TransportError> {
+        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, OPEN.acquire()).await else {
+            let reason: &str = "this node has too many open requests to other nodes; retry later";
+            return Err(unreachable(peer, address, reason.into()));
+        };
         let mut transport = HttpTransport::new(self.cluster, self.node);
         if let Some(tls) = self.tls.get() {
             transport = transport.with_tls(tls.clone());
         }
         let opened =
             transport.open(peer, address, REQUEST_PATH, (REQUEST_HEADER, request), ANSWER_BYTES_MAX).await;
-        opened.map(|(socket, _)| Answers(socket))
+        opened.map(|(socket, _)| Answers { socket, _permit: permit })
     }
 }
 
 /// The answers to a request, in the order in which the other node has sent them.
 #[doc(alias = "Responses")]
-pub struct Answers(WebSocketStream<Box<dyn Connection>>);
+pub struct Answers {
+    socket: WebSocketStream<Box<dyn Connection>>,
+    _permit: SemaphorePermit<'static>,
+}
 
 impl Answers {
     /// Returns the next answer, or `None` if the connection has ended.
     pub async fn next(&mut self) -> Option<String> {
         loop {
-            match self.0.next().await? {
+            match self.socket.next().await? {
                 Ok(Message::Text(answer)) => return Some(answer.as_str().to_owned()),
                 Ok(Message::Close(_)) | Err(_) => return None,
                 Ok(_) => {}

@@ -12,6 +12,7 @@
 use std::{
     future::{Future, poll_fn},
     io,
+    net::SocketAddr,
     pin::pin,
     sync::{
         Arc,
@@ -46,7 +47,10 @@ use tokio_tungstenite::{
 
 use crate::{
     auth::tls::Tls,
-    common::stream::{Connection, CountingStream, Source, unreachable},
+    common::{
+        resolver,
+        stream::{Connection, CountingStream, Source, unreachable},
+    },
     peer::handshake::{
         CHANNEL_HEADER, CLUSTER_HEADER, Channel, FROM_HEADER, LINK_PATH, PROCESS_HEADER, Process, TO_HEADER,
         VERSION_HEADER,
@@ -72,6 +76,9 @@ const REASON_CHARS_MAX: usize = 400;
 /// actix.
 ///
 /// Addresses have the form `host:port`. Each link is one connection, with Nagle's algorithm off.
+///
+/// Each attempt to connect looks up the host, and tries all its addresses. If the lookup is slow or fails,
+/// the attempt uses the previous result.
 #[derive(Clone, Debug)]
 pub struct HttpTransport {
     cluster: ClusterId,
@@ -109,7 +116,8 @@ impl HttpTransport {
         self
     }
 
-    /// Sets the timeout for opening a link, which includes the DNS lookup and the handshake. Default: 2 s.
+    /// Sets the timeout for opening a link. It applies to each address of the host, and includes the
+    /// handshake, but not the DNS lookup. Default: 2 s.
     pub fn with_connect_timeout(mut self, timeout: Duration) -> HttpTransport {
         self.connect_timeout = timeout;
         self
@@ -122,25 +130,9 @@ impl HttpTransport {
         self
     }
 
-    /// Opens a WebSocket to another node within the connect timeout. `header` says what it is for. Also
-    /// returns a counter of the bytes that the connection has accepted.
+    /// Opens a WebSocket to another node. `header` says what it is for. Also returns a counter of the
+    /// bytes that the connection has accepted.
     pub(crate) async fn open(
-        &self,
-        peer: NodeId,
-        address: &str,
-        path: &'static str,
-        header: (&'static str, &str),
-        message_bytes_max: usize,
-    ) -> Result<Socket, TransportError> {
-        let opened = self.open_socket(peer, address, path, header, message_bytes_max);
-        timeout(self.connect_timeout, opened).await.unwrap_or_else(|_| {
-            let source = format!("no connection within {:?}", self.connect_timeout);
-            Err(unreachable(peer, address, source.into()))
-        })
-    }
-
-    /// Opens a WebSocket, and checks that the right node has responded.
-    async fn open_socket(
         &self,
         peer: NodeId,
         address: &str,
@@ -152,14 +144,50 @@ impl HttpTransport {
         let uri: Uri = format!("ws://{address}{path}").parse().map_err(|error| {
             unreachable(format!("the address must have the form host:port ({error})").into())
         })?;
-        let stream = TcpStream::connect(address).await.map_err(|error| match error.kind() {
-            io::ErrorKind::ConnectionRefused => {
-                TransportError::NotListening { peer, address: address.to_owned() }
+        let candidates: Vec<SocketAddr> =
+            resolver::resolve(address).await.map_err(|error| unreachable(error.into()))?;
+        // The error with the highest rank explains the most. `NotListening` claims that the peer has exited,
+        // so it must not hide an address at which the peer may run.
+        let mut failure: (u8, TransportError) = (0, unreachable("the host has no address".into()));
+        for candidate in candidates {
+            let attempt = async {
+                let stream: TcpStream =
+                    TcpStream::connect(candidate).await.map_err(|error| match error.kind() {
+                        io::ErrorKind::ConnectionRefused => {
+                            (1, TransportError::NotListening { peer, address: address.to_owned() })
+                        }
+                        _ => (0, unreachable(error.into())),
+                    })?;
+                let opened = self.open_socket(peer, address, stream, &uri, header, message_bytes_max);
+                opened.await.map_err(|error| (3, error))
+            };
+            let late =
+                |_| Err((2, unreachable(format!("no connection within {:?}", self.connect_timeout).into())));
+            match timeout(self.connect_timeout, attempt).await.unwrap_or_else(late) {
+                Ok(socket) => {
+                    resolver::prefer(address, candidate);
+                    return Ok(socket);
+                }
+                Err(other) if other.0 >= failure.0 => failure = other,
+                Err(_) => {}
             }
-            _ => unreachable(error.into()),
-        })?;
+        }
+        Err(failure.1)
+    }
+
+    /// Opens a WebSocket, and checks that the right node has responded.
+    async fn open_socket(
+        &self,
+        peer: NodeId,
+        address: &str,
+        stream: TcpStream,
+        uri: &Uri,
+        header: (&'static str, &str),
+        message_bytes_max: usize,
+    ) -> Result<Socket, TransportError> {
+        let unreachable = |source: Source| unreachable(peer, address, source);
         stream.set_nodelay(true).map_err(|error| unreachable(error.into()))?;
-        let handshake = ClientRequestBuilder::new(uri)
+        let handshake = ClientRequestBuilder::new(uri.clone())
             .with_header(CLUSTER_HEADER, self.cluster.to_string())
             .with_header(FROM_HEADER, self.node.to_string())
             .with_header(TO_HEADER, peer.to_string())
@@ -178,7 +206,7 @@ impl HttpTransport {
         let (socket, response) = match client_async_with_config(handshake, stream, Some(config)).await {
             Ok(opened) => opened,
             Err(tungstenite::Error::Http(response)) => {
-                let reason = reason(path, &response);
+                let reason = reason(uri.path(), &response);
                 return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
             }
             Err(tungstenite::Error::Protocol(ProtocolError::HttparseError(_))) if self.tls.is_none() => {

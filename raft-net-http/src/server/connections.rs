@@ -1,6 +1,9 @@
 //! Limits for client connections. Without them, clients could use up the file descriptors and the memory that
 //! a node needs for its log.
 //!
+//! [`run()`](crate::run()) also keeps connections free for peers and probes. With a server of your own, give
+//! the peers their own port instead.
+//!
 //! ```no_run
 //! # use actix_web::{App, HttpServer};
 //! use raft_net_http::connections;

@@ -1,9 +1,16 @@
 //! The exit codes of the process, and its messages about starting and stopping.
 
-use std::{error::Error, process::ExitCode};
+use std::{
+    error::Error,
+    io::{self, Write},
+    iter,
+    process::ExitCode,
+};
 
 use raft_actor::{error::StartError, storage::StorageError};
 use tracing::level_filters::LevelFilter;
+
+use crate::LogWriter;
 
 const LOG_TARGET: &str = "raft_net_http::run";
 
@@ -14,12 +21,20 @@ pub const EXIT_REFUSED: u8 = 1;
 pub const EXIT_FAILED: u8 = 70;
 /// The exit code if the node did not shut down in time, or if the process received a second signal.
 pub const EXIT_FORCED: u8 = 75;
+/// The exit code if the port of the node is in use. As after [`EXIT_FORCED`], start the process again.
+pub const EXIT_PORT_BUSY: u8 = 75;
 
 /// Reports why a node could not start, and returns the exit code for the process: [`EXIT_FAILED`] for a
-/// failing disk or a corrupt file, and [`EXIT_REFUSED`] for everything else.
+/// failing disk or a corrupt file, [`EXIT_PORT_BUSY`] for a port in use, and [`EXIT_REFUSED`] for
+/// everything else.
 pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     let error = error.into();
     report_error(&format!("cannot start: {error}"));
+    LogWriter::drain();
+    let mut causes = iter::successors(Some(&*error), |&cause| cause.source());
+    if causes.any(|cause| cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::AddrInUse)) {
+        return ExitCode::from(EXIT_PORT_BUSY);
+    }
     let storage = match error.downcast_ref() {
         Some(StartError::Storage(storage)) => Some(storage),
         _ => error.downcast_ref(),
@@ -32,14 +47,26 @@ pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
 
 pub(super) fn report(message: &str) {
     match LevelFilter::current() {
-        LevelFilter::OFF => eprintln!("{message}"),
+        LevelFilter::OFF => print(message),
         _ => tracing::info!(target: LOG_TARGET, "{message}"),
+    }
+}
+
+pub(super) fn report_warning(message: &str) {
+    match LevelFilter::current() {
+        LevelFilter::OFF => print(message),
+        _ => tracing::warn!(target: LOG_TARGET, "{message}"),
     }
 }
 
 pub(super) fn report_error(message: &str) {
     match LevelFilter::current() {
-        LevelFilter::OFF => eprintln!("{message}"),
+        LevelFilter::OFF => print(message),
         _ => tracing::error!(target: LOG_TARGET, "{message}"),
     }
+}
+
+fn print(message: &str) {
+    // This writer never fails.
+    let _ = LogWriter::stderr().write_all(format!("{message}\n").as_bytes());
 }

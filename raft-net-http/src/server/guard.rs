@@ -112,6 +112,10 @@ impl RequestGuard {
         self
     }
 
+    pub(super) fn tokens(&self) -> Option<Tokens> {
+        self.tokens.clone()
+    }
+
     /// Returns what the token of a request proves, or `None` if this node has no tokens.
     fn token_of(&self, request: &ServiceRequest) -> Option<Token> {
         // Another guard may have checked it already.

@@ -1,16 +1,23 @@
 //! Binds the addresses of a node, and starts its HTTP servers.
 
-use std::{io, net::TcpListener, path::PathBuf};
+use std::{io, net::TcpListener, path::PathBuf, sync::Arc};
 
 use actix_web::{
     App, HttpServer,
     body::MessageBody,
     dev::{Server, ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse},
+    rt::net::TcpStream,
     web,
 };
 
-use super::{connections, exit::report};
-use crate::{Endpoint, RequestGuard, Tls, nodes::Served};
+use super::{
+    admission::{Admission, admit},
+    bind::{ListenError, bind},
+    connections,
+    exit::report,
+    hangup::Credentials,
+};
+use crate::{Endpoint, RequestGuard, Tls, common::file_budget::FileBudget, nodes::Served};
 
 /// The addresses and the limits of the HTTP servers that [`run()`](crate::run()) starts.
 #[derive(Clone)]
@@ -86,6 +93,10 @@ impl Listen {
         self.guard = guard;
         self
     }
+
+    pub(super) fn reload_on_sighup(&self) -> Arc<Credentials> {
+        Credentials::reload_on_sighup(self.tls.clone(), self.guard.tokens())
+    }
 }
 
 impl From<&str> for Listen {
@@ -100,24 +111,8 @@ impl From<String> for Listen {
     }
 }
 
-/// Why [`run()`](crate::run()) could not start the servers.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ListenError {
-    #[error(
-        "cannot listen on {address}: {source}; stop the program that uses the port, or choose another address"
-    )]
-    Address { address: String, source: io::Error },
-    #[error(
-        "other machines can reach {address}, but this node has no certificate, so everyone there could read \
-         and change all data; set `certs`, listen on 127.0.0.1, or set `insecure` if you trust the network"
-    )]
-    Insecure { address: String },
-    #[error("cannot receive signals: {0}")]
-    Signals(#[source] io::Error),
-}
-
 /// Starts the server for clients and for the other nodes, or two servers if nodes have a separate address.
-pub(super) fn start_servers(
+pub(super) async fn start_servers(
     node: &impl Served,
     endpoint: &Endpoint,
     listen: Listen,
@@ -130,23 +125,34 @@ pub(super) fn start_servers(
     if let Some(data) = &listen.data {
         endpoint.data.get_or_init(|| data.clone());
     }
+    let is_loopback_only: bool = listen.tls.is_none() && !listen.is_insecure;
+    let for_clients: TcpListener = bind(&listen.address, is_loopback_only).await?;
+    let for_peers: Option<TcpListener> = match &listen.peer_address {
+        Some(address) => Some(bind(address, is_loopback_only).await?),
+        None => None,
+    };
     // Once the node knows the members, only they can connect.
     let member = node.clone();
     let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
     let (guard, body_bytes_max) = (listen.guard.clone(), listen.body_bytes_max);
     let app = move |for_clients: bool, for_nodes: bool| {
-        let app = App::new().wrap(guard.clone()).app_data(web::PayloadConfig::new(body_bytes_max));
+        let app =
+            App::new().wrap(guard.clone()).wrap_fn(admit).app_data(web::PayloadConfig::new(body_bytes_max));
         let app = if for_nodes { app.configure(endpoint.routes()) } else { app };
         if for_clients { app.configure(|config| routes(config)) } else { app }
     };
 
     let (address, workers, is_shared) = (&listen.address, listen.workers, listen.peer_address.is_none());
+    let budget: FileBudget = FileBudget::of_this_process();
+    let clients_max: usize = budget.client_connections(if is_shared { 1 } else { 2 });
+    let failed = |address: &str, source| ListenError::Address { address: address.to_owned(), source };
     let clients_app = app.clone();
-    let connections_max = connections::max_per_worker(workers);
-    let mut servers =
-        vec![start_server(&listen, address, workers, connections_max, move || clients_app(true, is_shared))?];
-    if let Some(address) = &listen.peer_address {
-        servers.push(start_server(&listen, address, 1, connections::PEERS_MAX, move || app(false, true))?);
+    let server =
+        start_server(&listen, for_clients, workers, clients_max, move || clients_app(true, is_shared));
+    let mut servers: Vec<Server> = vec![server.map_err(|error| failed(address, error))?];
+    if let Some((listener, address)) = for_peers.zip(listen.peer_address.as_ref()) {
+        let server = start_server(&listen, listener, 1, 0, move || app(false, true));
+        servers.push(server.map_err(|error| failed(address, error))?);
     }
     let handles = servers.iter().map(Server::handle).collect();
     for server in servers {
@@ -161,11 +167,11 @@ pub(super) fn start_servers(
 /// Starts one server, with or without TLS.
 fn start_server<T, B>(
     listen: &Listen,
-    address: &str,
+    listener: TcpListener,
     workers: usize,
-    connections_max: usize,
+    clients_max: usize,
     app: impl Fn() -> App<T> + Clone + Send + 'static,
-) -> Result<Server, ListenError>
+) -> io::Result<Server>
 where
     T: ServiceFactory<
             ServiceRequest,
@@ -176,19 +182,24 @@ where
         > + 'static,
     B: MessageBody + 'static,
 {
-    let failed = |source| ListenError::Address { address: address.to_owned(), source };
-    let listener = TcpListener::bind(address).map_err(failed)?;
-    let is_local = listener.local_addr().map_err(failed)?.ip().to_canonical().is_loopback();
-    if listen.tls.is_none() && !is_local && !listen.is_insecure {
-        return Err(ListenError::Insecure { address: address.to_owned() });
-    }
-    // The standard library lets only a few new connections wait.
-    rustix::net::listen(&listener, 4096).map_err(|error| failed(error.into()))?;
+    let spare: usize = FileBudget::of_this_process().spare_connections();
+    // actix stops accepting at a limit per worker. Its rounding must not cost spare connections.
+    let connections_max: usize = ((clients_max + spare) / workers.max(1)).max(spare / workers.max(1) + 1);
+    let clients_max: usize = (connections_max * workers).saturating_sub(spare).min(clients_max);
+    let admission: Arc<Admission> = Admission::new(clients_max, spare);
+    #[cfg(feature = "tls")]
     if let Some(tls) = &listen.tls {
-        return tls.serve(listener, workers, connections_max, app).map_err(failed);
+        return tls.serve_with(listener, workers, connections_max, Some(admission), app);
     }
+    #[cfg(not(feature = "tls"))]
+    let _ = listen;
     let server = HttpServer::new(app)
-        .on_connect(connections::close_when_stalled)
+        .on_connect(move |connection, data| {
+            connections::close_when_stalled(connection, data);
+            if let Some(stream) = connection.downcast_ref::<TcpStream>() {
+                data.insert(admission.enter(stream));
+            }
+        })
         .max_connections(connections_max)
         .workers(workers)
         .tcp_nodelay(true)
@@ -196,5 +207,5 @@ where
         .h1_allow_half_closed(false)
         .disable_signals()
         .shutdown_timeout(2);
-    Ok(server.listen(listener).map_err(failed)?.run())
+    Ok(server.listen(listener)?.run())
 }

@@ -1,8 +1,11 @@
 //! The HTTP servers of a process: their listeners, their limits and their shutdown.
 
+mod admission;
+mod bind;
 pub mod connections;
 mod exit;
 pub mod guard;
+mod hangup;
 mod listen;
 pub(crate) mod resources;
 pub mod run;

@@ -1,34 +1,43 @@
 //! Runs a node and its HTTP servers until the process is asked to stop, or until the node fails.
 
-use std::{process::ExitCode, time::Duration};
+use std::{future::pending, process::ExitCode, time::Duration};
 
 use actix_web::{dev::ServerHandle, web};
 use raft_actor::node::ShutdownOutcome;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::{
+    bind::ListenError,
+    exit::{report, report_error},
+    listen::start_servers,
+    signals::StopSignals,
+};
 pub use super::{
-    exit::{EXIT_FAILED, EXIT_FORCED, EXIT_REFUSED, cannot_start},
+    exit::{EXIT_FAILED, EXIT_FORCED, EXIT_PORT_BUSY, EXIT_REFUSED, cannot_start},
+    hangup::catch_sighup,
     listen::Listen,
     signals::EXIT_WITH_PARENT,
 };
-use super::{
-    exit::{report, report_error},
-    listen::{ListenError, start_servers},
-    signals::StopSignals,
-};
-use crate::Endpoint;
 pub use crate::nodes::Served;
+use crate::{Endpoint, LogWriter};
 
 /// How long the HTTP servers wait for open requests during a shutdown.
 const SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the servers get to stop accepting. actix does not confirm it.
+const PAUSE_DELAY: Duration = Duration::from_millis(20);
+
 /// Serves a node over HTTP until the process receives SIGINT or SIGTERM, or until the node fails. Returns the
-/// exit code for the process: 0 after a clean shutdown, [`EXIT_REFUSED`] or [`EXIT_FAILED`].
+/// exit code for the process: 0 after a clean shutdown, [`EXIT_REFUSED`], [`EXIT_PORT_BUSY`] or
+/// [`EXIT_FAILED`]. SIGHUP reloads the certificates and the tokens.
+///
+/// If the name of an address does not resolve, or no network interface has the address, this function waits.
 ///
 /// `routes` adds the routes of the application. The routes for other nodes and a [`RequestGuard`] are added
-/// automatically, and the limits in [`connections`] apply.
+/// automatically, and the limits in [`connections`] apply. Beyond them, clients get status 503, but peers and
+/// probes still connect.
 ///
-/// On a signal, the node completes the requests in progress, transfers leadership, and closes its files. Only
+/// To stop, the node completes the requests in progress, transfers leadership, and closes its files. Only
 /// then do the servers stop. If this takes too long, or after a second signal, the process exits at once,
 /// with [`EXIT_FORCED`]. No acknowledged write is lost.
 ///
@@ -45,25 +54,39 @@ pub async fn run(
     listen: impl Into<Listen>,
     routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
 ) -> ExitCode {
-    let started = async {
-        let signals = StopSignals::new().map_err(ListenError::Signals)?;
-        Ok::<_, ListenError>((signals, start_servers(node, endpoint, listen.into(), routes)?))
-    };
-    let (mut signals, servers) = match started.await {
-        Ok(started) => started,
+    let listen: Listen = listen.into();
+    let _credentials = listen.reload_on_sighup();
+    let code: ExitCode = match serve(node, start_servers(node, endpoint, listen, routes)).await {
+        Ok(code) => code,
         Err(error) => {
             node.shutdown().await;
-            return cannot_start(error);
+            cannot_start(error)
         }
+    };
+    LogWriter::drain();
+    code
+}
+
+/// Starts the servers, and runs them until the node stops. A signal also ends the wait for an address.
+async fn serve(
+    node: &impl Served,
+    start: impl Future<Output = Result<Vec<ServerHandle>, ListenError>>,
+) -> Result<ExitCode, ListenError> {
+    let mut signals: StopSignals = StopSignals::new().map_err(ListenError::Signals)?;
+    let mut servers: Vec<ServerHandle> = Vec::new();
+    let serving = async {
+        servers = start.await?;
+        pending::<Result<ExitCode, ListenError>>().await
     };
     tokio::select! {
         biased;
+        failed = serving => return failed,
         reason = node.stopped() => {
             let reason = reason.unwrap_or_else(|| "the program has shut it down".to_owned());
             report_error(&format!(
                 "stopped after an error: {reason}. Solve the problem, then start the node again"
             ));
-            return ExitCode::from(EXIT_FAILED);
+            return Ok(ExitCode::from(EXIT_FAILED));
         }
         signal = signals.next() => report(&format!("{signal}: shutting down")),
     }
@@ -75,7 +98,7 @@ pub async fn run(
             ShutdownOutcome::TimedOut { reason: format!("{signal} again: exiting without waiting") }
         }
     };
-    match outcome {
+    Ok(match outcome {
         ShutdownOutcome::Clean => {
             report("stopped");
             ExitCode::SUCCESS
@@ -88,9 +111,10 @@ pub async fn run(
             report_error(&format!("the shutdown did not finish: {outcome:?}"));
             // Exit without cleaning up, because a part of the process may hang forever. All acknowledged
             // writes are already on disk.
+            LogWriter::drain();
             std::process::exit(EXIT_FORCED.into());
         }
-    }
+    })
 }
 
 /// Shuts down the node, and then the servers. Until then, the servers answer the requests in progress.
@@ -100,6 +124,11 @@ async fn shut_down(node: &impl Served, servers: &[ServerHandle]) -> ShutdownOutc
         return outcome;
     }
     let stopped = async {
+        // actix stops its workers and its acceptor at once, and logs an error for a connection in between.
+        for server in servers {
+            server.pause().await;
+        }
+        sleep(PAUSE_DELAY).await;
         for server in servers {
             server.stop(true).await;
         }

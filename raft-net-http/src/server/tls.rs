@@ -1,6 +1,6 @@
 //! An HTTP server with TLS. The one of actix-web would also offer HTTP/2, which links can't use.
 
-use std::{io, net::TcpListener, time::Duration};
+use std::{cell::Cell, io, net::TcpListener, rc::Rc, sync::Arc, time::Duration};
 
 use actix_http::HttpService;
 use actix_service::{IntoServiceFactory, ServiceFactoryExt, map_config};
@@ -12,11 +12,14 @@ use actix_web::{
 };
 use tokio_rustls::server::TlsStream;
 
-use super::connections::close_when_stalled;
+use super::{
+    admission::{Admission, Ticket},
+    connections::close_when_stalled,
+};
 use crate::auth::tls::Tls;
 
 impl Tls {
-    /// Starts a server that accepts only connections with TLS. [`run()`](crate::run()) uses this. Pass the
+    /// Starts a server that accepts only connections with TLS, like [`run()`](crate::run()). Pass the
     /// same value to [`Endpoint::use_tls`](crate::Endpoint::use_tls). All routes of the application need a
     /// [`RequestGuard`](crate::RequestGuard), which checks the certificates of the callers.
     ///
@@ -40,6 +43,27 @@ impl Tls {
             > + 'static,
         B: MessageBody + 'static,
     {
+        self.serve_with(listener, workers, connections_max, None, app)
+    }
+
+    pub(super) fn serve_with<T, B>(
+        &self,
+        listener: TcpListener,
+        workers: usize,
+        connections_max: usize,
+        admission: Option<Arc<Admission>>,
+        app: impl Fn() -> App<T> + Clone + Send + 'static,
+    ) -> io::Result<Server>
+    where
+        T: ServiceFactory<
+                ServiceRequest,
+                Config = (),
+                Response = ServiceResponse<B>,
+                Error = Error,
+                InitError = (),
+            > + 'static,
+        B: MessageBody + 'static,
+    {
         let tls = self.clone();
         let server = Server::build()
             .workers(workers)
@@ -48,21 +72,31 @@ impl Tls {
             .shutdown_timeout(2);
         let server = server.listen("https", listener, move || {
             let (accepting, identifying) = (tls.clone(), tls.clone());
+            // A connection needs its ticket before the handshake. `and_then` calls the HTTP service in the
+            // poll that ends the handshake, so no other connection can take the ticket from this cell.
+            let handed: Rc<Cell<Option<Ticket>>> = Rc::default();
+            let (admission, received) = (admission.clone(), handed.clone());
             let app = app().into_factory().map_err(|error: Error| error.error_response());
             let http = HttpService::build()
                 .client_disconnect_timeout(Duration::from_secs(1))
                 .h1_allow_half_closed(false)
                 .on_connect_ext(move |stream: &TlsStream<TcpStream>, data: &mut Extensions| {
                     data.insert(identifying.caller(stream));
+                    if let Some(ticket) = received.take() {
+                        data.insert(ticket);
+                    }
                 })
                 .h1(map_config(app, |()| AppConfig::default()));
             let accept = fn_service(move |stream: TcpStream| {
-                let tls = accepting.clone();
+                let (tls, handed) = (accepting.clone(), handed.clone());
+                let ticket: Option<Ticket> = admission.as_ref().map(|admission| admission.enter(&stream));
                 async move {
                     close_when_stalled(&stream, &mut Extensions::new());
                     // Replies to pings must not be delayed.
                     let (address, _) = (stream.peer_addr().ok(), stream.set_nodelay(true));
-                    tls.accept(stream).await.map(|stream| (stream, address))
+                    let stream: TlsStream<TcpStream> = tls.accept(stream).await?;
+                    handed.set(ticket);
+                    Ok::<_, ()>((stream, address))
                 }
             });
             accept.and_then(http.map_err(|_| ()))

@@ -3,48 +3,74 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, BufWriter, Write},
-    path::Path,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use raft_actor::trace::Trace;
 
-/// How often the buffered steps are written to the file while the node is active.
-const FLUSH_EVERY: Duration = Duration::from_secs(1);
+use crate::common::line_queue::LineQueue;
 
-/// Creates a trace that appends to `file`. If the process is killed, up to a second of the trace is lost. If
-/// writing to the file fails, the trace ends, and the node continues without it.
+/// How far the file may fall behind the node.
+const QUEUE_BYTES_MAX: usize = 16 << 20;
+
+/// Creates a trace that appends to `file` on a thread of its own. A step depends on the earlier ones, so the
+/// trace has no gaps: if the file fails or falls behind, the trace ends, and the node continues without it.
 pub(super) fn open(file: &Path) -> io::Result<Trace> {
-    let opened = OpenOptions::new().create(true).append(true).open(file)?;
-    let mut appended = Some(Appended { writer: BufWriter::new(opened), flushed: None });
-    if let Some(appended) = &mut appended {
-        // The last line of an earlier run may be incomplete.
-        appended.writer.write_all(b"\n")?;
-    }
-    let path = file.to_owned();
-    let trace = Trace::new(move |line| {
-        if let Some(Err(error)) = appended.as_mut().map(|appended| appended.write(line)) {
-            tracing::error!(file = %path.display(), %error, "the trace ends here");
-            appended = None;
+    let opened: File = OpenOptions::new().create(true).append(true).open(file)?;
+    let shared = Arc::new(Shared { path: file.to_owned(), queue: LineQueue::new(QUEUE_BYTES_MAX) });
+    let sink: Sink = Sink(shared.clone());
+    // The last line of an earlier run may be incomplete.
+    sink.push("");
+    thread::Builder::new().name("trace writer".to_owned()).spawn(move || {
+        if let Err(error) = shared.write_lines(opened) {
+            shared.end(&error.to_string());
         }
-    });
+    })?;
+    let trace: Trace = Trace::new(move |line| sink.push(line));
     Ok(trace.with_clock(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()))
 }
 
-struct Appended {
-    writer: BufWriter<File>,
-    /// `None` before the first line.
-    flushed: Option<Instant>,
+struct Shared {
+    path: PathBuf,
+    queue: LineQueue,
 }
 
-impl Appended {
-    fn write(&mut self, line: &str) -> io::Result<()> {
-        self.writer.write_all(line.as_bytes())?;
-        self.writer.write_all(b"\n")?;
-        if self.flushed.is_none_or(|flushed| flushed.elapsed() >= FLUSH_EVERY) {
-            self.writer.flush()?;
-            self.flushed = Some(Instant::now());
+impl Shared {
+    fn write_lines(&self, file: File) -> io::Result<()> {
+        let mut writer: BufWriter<File> = BufWriter::new(file);
+        while let Some(line) = self.queue.next().filter(|line| line.dropped_before == 0) {
+            writer.write_all(&line.text)?;
+            if self.queue.is_empty() {
+                writer.flush()?;
+            }
         }
-        Ok(())
+        writer.flush()
+    }
+
+    fn end(&self, error: &str) {
+        if self.queue.close() {
+            tracing::error!(file = %self.path.display(), %error, "the trace ends here");
+        }
+    }
+}
+
+/// The node's end of the queue.
+struct Sink(Arc<Shared>);
+
+impl Sink {
+    fn push(&self, line: &str) {
+        if !self.0.queue.push([line.as_bytes(), b"\n"].concat()) {
+            self.0.end("the file does not accept the steps fast enough");
+        }
+    }
+}
+
+impl Drop for Sink {
+    fn drop(&mut self) {
+        self.0.queue.flush();
+        self.0.queue.close();
     }
 }

@@ -8,12 +8,12 @@ use std::{error::Error, process::ExitCode};
 use actix_web::web;
 use raft_actor::{Node, Sessions};
 use raft_actor_admin::Admin;
-use raft_net_http::{Api, Endpoint, Settings, cannot_start, run};
+use raft_net_http::{Api, Endpoint, LogWriter, Settings, cannot_start, run};
 use raft_storage_file::{FileLog, FileSnapshots, Identity};
 
 #[actix_web::main]
 async fn main() -> ExitCode {
-    tracing_subscriber::fmt().with_ansi(false).init();
+    tracing_subscriber::fmt().with_ansi(false).with_writer(LogWriter::stderr).init();
     serve(&Settings::of_this_process()).await.unwrap_or_else(cannot_start)
 }
 

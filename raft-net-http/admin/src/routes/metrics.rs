@@ -21,7 +21,7 @@ use raft_actor::{
     status::{Cause, Health, PeerStatus, Status},
     types::{ClusterId, Role},
 };
-use raft_net_http::ResourceLevels;
+use raft_net_http::{LogWriter, ResourceLevels};
 
 use crate::state::shared::Shared;
 
@@ -349,6 +349,12 @@ pub const METRICS: &[Metric] = &[
     })
     .with_labels(&["peer"])
     .combined(Combined::Lowest),
+    Metric::counter(
+        "raft_log_lines_dropped_total",
+        "How many log lines were dropped because standard error did not accept them",
+        |_| one(LogWriter::dropped_lines()),
+    )
+    .combined(Combined::Shared),
 ];
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -152,7 +152,7 @@ fn describe(status: ExitStatus) -> End {
     let words = match status.code() {
         Some(0) => "stopped cleanly".to_owned(),
         Some(1) => "could not start; see its log".to_owned(),
-        Some(75) => "did not stop in time; see its log".to_owned(),
+        Some(75) => "found its port in use, or did not stop in time; see its log".to_owned(),
         Some(70) => "stopped after an error; see its log".to_owned(),
         _ => status.to_string(),
     };

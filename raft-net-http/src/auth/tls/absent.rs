@@ -1,8 +1,7 @@
 //! Replaces TLS in programs that are built without the feature `tls`.
 
-use std::{convert::Infallible, io, net::TcpListener, path::Path};
+use std::{convert::Infallible, path::Path};
 
-use actix_web::{App, dev::Server};
 use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
@@ -30,6 +29,10 @@ impl Tls {
         })
     }
 
+    pub(crate) fn reload(&self) -> Result<bool, CredentialError> {
+        match self.0 {}
+    }
+
     pub(crate) fn version(&self) -> u64 {
         match self.0 {}
     }
@@ -48,16 +51,6 @@ impl Tls {
         _: &str,
         _: CountingStream,
     ) -> Result<Box<dyn Connection>, TransportError> {
-        match self.0 {}
-    }
-
-    pub(crate) fn serve<T>(
-        &self,
-        _: TcpListener,
-        _: usize,
-        _: usize,
-        _: impl Fn() -> App<T>,
-    ) -> io::Result<Server> {
         match self.0 {}
     }
 }

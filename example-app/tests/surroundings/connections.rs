@@ -1,0 +1,129 @@
+//! Clients open more connections than a node has file descriptors.
+
+use std::{
+    fs::{self, File},
+    net::TcpStream,
+    path::PathBuf,
+    process::{Child, Command},
+};
+
+use super::{TIMEOUT, certificates, cluster};
+use crate::harness::{Cluster, wait_until};
+
+/// Two nodes, of which node 1 may open 200 files.
+struct Pair {
+    cluster: Cluster,
+    certificates: Option<PathBuf>,
+    peer_addresses: Option<[String; 2]>,
+    watches: Option<Child>,
+}
+
+impl Pair {
+    fn start(&mut self, node: usize) {
+        let flags = &mut self.cluster.flags;
+        if let Some(directory) = &self.certificates {
+            flags.push(format!("--certs={}/node-{node}", directory.display()));
+        }
+        if let Some(addresses) = &self.peer_addresses {
+            flags.push(format!("--members=1={},2={}", addresses[0], addresses[1]));
+            flags.push(format!("--peer-address={}", addresses[node - 1]));
+        }
+        self.cluster.start(node);
+    }
+
+    fn curl(&self, node: usize, path: &str) -> Command {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--noproxy", "*"]);
+        if let Some(client) = self.certificates.as_ref().map(|directory| directory.join("operator")) {
+            for (flag, file) in [("--cacert", "ca.pem"), ("--cert", "cert.pem"), ("--key", "key.pem")] {
+                curl.arg(flag).arg(client.join(file));
+            }
+        }
+        let scheme = if self.certificates.is_some() { "https" } else { "http" };
+        curl.arg(format!("{scheme}://{}{path}", self.cluster.address(node)));
+        curl
+    }
+
+    /// Repeats a request until the response contains `words`. It posts a key, unless it is a probe.
+    fn wait_for(&self, node: usize, path: &str, words: &str) {
+        let body: &[&str] = if path.starts_with("/v3/") { &["--data", r#"{"key":"YQ=="}"#] } else { &[] };
+        wait_until(TIMEOUT, &format!("{words:?} from {path} of node {node}"), || {
+            let output = self.curl(node, path).args(["--include", "--max-time", "10"]).args(body).output();
+            String::from_utf8_lossy(&output.unwrap().stdout).contains(words)
+        });
+    }
+
+    /// Opens watches on node 1 until it refuses one.
+    fn watch(&mut self) {
+        let responses = self.cluster.data(1).with_file_name("responses");
+        let mut curl = self.curl(1, "/v3/watch?[1-1000]");
+        curl.args(["--parallel", "--parallel-immediate", "--parallel-max", "100", "--no-buffer"]).args([
+            "--no-progress-meter",
+            "--data",
+            r#"{"create_request":{"key":"cXVpZXQ="}}"#,
+        ]);
+        self.watches = Some(curl.stdout(File::create(&responses).unwrap()).spawn().unwrap());
+        wait_until(TIMEOUT, "a refused watch", || {
+            fs::read_to_string(&responses).unwrap().contains("has reached its limit of")
+        });
+    }
+
+    fn end_watches(&mut self) {
+        if let Some(mut curl) = self.watches.take() {
+            curl.kill().and_then(|()| curl.wait()).unwrap();
+        }
+    }
+}
+
+impl Drop for Pair {
+    fn drop(&mut self) {
+        self.end_watches();
+    }
+}
+
+fn peers_and_probes_get_through(with_tls: bool, with_peer_port: bool) {
+    raft_net_http::connections::raise_open_files_limit();
+    let mut cluster = cluster(2);
+    cluster.under.insert(1, ["sh", "-c", "ulimit -n 200; exec \"$@\"", "sh"].map(str::to_owned).to_vec());
+    let certificates = with_tls.then(|| certificates(&cluster, "certs"));
+    let peer_addresses = with_peer_port.then(|| [(); 2].map(|()| crate::ports::reserve().to_string()));
+    let mut pair = Pair { cluster, certificates, peer_addresses, watches: None };
+    (1..=2).for_each(|node| pair.start(node));
+    pair.wait_for(1, "/v3/kv/put", "200 OK");
+
+    pair.watch();
+    pair.cluster.kill(2);
+    let ports =
+        [pair.cluster.address(1)].into_iter().chain(pair.peer_addresses.iter().map(|it| it[0].clone()));
+    let silent = |address: String| (0..250).map(move |_| TcpStream::connect(&address).unwrap());
+    let _silent: Vec<TcpStream> = ports.flat_map(silent).collect();
+    pair.start(2);
+    pair.wait_for(2, "/v3/kv/put", "200 OK");
+    for probe in ["/livez", "/readyz", "/metrics"] {
+        pair.wait_for(1, probe, "200 OK");
+    }
+
+    pair.end_watches();
+    pair.wait_for(1, "/v3/kv/put", "200 OK");
+    assert!(!pair.cluster.log(1).contains("Too many open files"), "{}", pair.cluster.log(1));
+}
+
+#[test]
+fn clients_cannot_block_a_shared_port() {
+    peers_and_probes_get_through(false, false);
+}
+
+#[test]
+fn clients_cannot_block_a_shared_port_with_tls() {
+    peers_and_probes_get_through(true, false);
+}
+
+#[test]
+fn clients_cannot_block_two_ports() {
+    peers_and_probes_get_through(false, true);
+}
+
+#[test]
+fn clients_cannot_block_two_ports_with_tls() {
+    peers_and_probes_get_through(true, true);
+}

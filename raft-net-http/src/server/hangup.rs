@@ -1,0 +1,98 @@
+//! SIGHUP reloads the credentials, and never ends the process.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak, mpsc},
+    thread,
+};
+
+use tokio::{
+    runtime::{Builder, Runtime},
+    signal::unix::{Signal, SignalKind, signal},
+};
+
+use crate::{Tls, Tokens};
+
+const LOG_TARGET: &str = "raft_net_http::run";
+
+static SERVED: Mutex<Vec<Weak<Credentials>>> = Mutex::new(Vec::new());
+
+/// The credentials of a node.
+pub(super) struct Credentials {
+    tls: Option<Tls>,
+    tokens: Option<Tokens>,
+}
+
+impl Credentials {
+    /// SIGHUP reloads these credentials until the result is dropped.
+    pub(super) fn reload_on_sighup(tls: Option<Tls>, tokens: Option<Tokens>) -> Arc<Credentials> {
+        catch_sighup();
+        let credentials: Arc<Credentials> = Arc::new(Credentials { tls, tokens });
+        let mut served: MutexGuard<'_, Vec<Weak<Credentials>>> = served();
+        served.retain(|other| other.strong_count() > 0);
+        served.push(Arc::downgrade(&credentials));
+        credentials
+    }
+
+    /// Returns whether there are any credentials.
+    fn reload(&self) -> bool {
+        let results = [
+            ("certificates", self.tls.as_ref().map(Tls::reload)),
+            ("tokens", self.tokens.as_ref().map(Tokens::reload)),
+        ];
+        for (what, result) in &results {
+            match result {
+                Some(Ok(true)) => tracing::info!(target: LOG_TARGET, "SIGHUP: uses new {what}"),
+                Some(Ok(false)) => tracing::info!(target: LOG_TARGET, "SIGHUP: the {what} have not changed"),
+                Some(Err(error)) => {
+                    tracing::warn!(target: LOG_TARGET, "SIGHUP: problem with the {what}: {error}")
+                }
+                None => {}
+            }
+        }
+        results.iter().any(|(_, result)| result.is_some())
+    }
+}
+
+/// Keeps SIGHUP from ending this process. The program's own handlers still receive the signal.
+///
+/// [`run()`](crate::run()) calls this, and `Settings` does before the node starts. Without `Settings`, call
+/// it at the beginning of `main`, so that it also covers a long recovery.
+pub fn catch_sighup() {
+    static CAUGHT: Once = Once::new();
+    CAUGHT.call_once(|| {
+        // The caller may have no runtime, or may block it while the storage opens.
+        let (sender, installed) = mpsc::channel::<io::Result<()>>();
+        let thread = thread::Builder::new().name("sighup".to_owned()).spawn(move || match install() {
+            Ok((runtime, mut hangups)) => {
+                drop(sender);
+                while runtime.block_on(hangups.recv()).is_some() {
+                    reload_all();
+                }
+            }
+            Err(error) => _ = sender.send(Err(error)),
+        });
+        if let Err(error) = thread.and_then(|_| installed.recv().unwrap_or(Ok(()))) {
+            tracing::warn!(target: LOG_TARGET, "cannot handle SIGHUP, so it ends the process: {error}");
+        }
+    });
+}
+
+/// tokio delivers a signal to all its listeners, and also calls the handler that was installed before.
+fn install() -> io::Result<(Runtime, Signal)> {
+    let runtime: Runtime = Builder::new_current_thread().enable_io().build()?;
+    let hangups: Signal = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+    Ok((runtime, hangups))
+}
+
+fn reload_all() {
+    let all: Vec<Arc<Credentials>> = served().iter().filter_map(Weak::upgrade).collect();
+    if all.iter().filter(|credentials| credentials.reload()).count() == 0 {
+        tracing::info!(target: LOG_TARGET, "SIGHUP: no certificates or tokens are in use");
+    }
+}
+
+fn served() -> MutexGuard<'static, Vec<Weak<Credentials>>> {
+    // Nothing panics while it holds this lock.
+    SERVED.lock().unwrap_or_else(PoisonError::into_inner)
+}
