@@ -96,7 +96,7 @@ fn current_commands() -> Command {
         .arg_required_else_help(true)
         .subcommand(with_settings(Command::new("serve").about("Run one node")).after_help(
             "Exit codes: 0 after a clean shutdown, 1 if the node could not start, 70 after a fatal error, 75 \
-                 if the shutdown timed out",
+                 if the port is in use or the shutdown timed out",
         ))
         .subcommand(dev::command(
             Command::new("cluster")
@@ -199,6 +199,7 @@ fn run_serve(
     flags: &ArgMatches,
     serve: impl AsyncFnOnce(&Settings) -> Result<ExitCode, Box<dyn Error>>,
 ) -> ExitCode {
+    raft_net_http::run::catch_sighup();
     let settings = match load(flags) {
         Ok(settings) => settings,
         Err(code) => return code,
@@ -281,8 +282,7 @@ pub(crate) fn client_for(nodes: Vec<String>, flags: &ArgMatches) -> Result<HttpC
 }
 
 pub(crate) fn refuse(error: impl Display) -> ExitCode {
-    // If standard error is closed, the exit code still shows the error.
-    let _ = writeln!(Printable::new(io::stderr()), "{error}");
+    logs::print_error(error);
     ExitCode::from(EXIT_REFUSED)
 }
 

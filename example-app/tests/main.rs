@@ -30,8 +30,12 @@ mod restarts;
 mod second_cluster;
 mod setting_forms;
 mod sharded;
+#[cfg(target_os = "linux")]
+mod shim;
 mod snapshots;
 mod stored_data;
+#[cfg(target_os = "linux")]
+mod surroundings;
 mod witness;
 
 /// The program under test.

@@ -123,6 +123,7 @@ impl Settings {
 
     /// Does the same as [`Settings::of_this_process`], but `--check-config` runs `check`.
     pub fn of_this_process_with(check: impl FnOnce(&Settings) -> Result<(), SettingsError>) -> Settings {
+        crate::run::catch_sighup();
         let only_check: Arg = Arg::new("check-config")
             .long("check-config")
             .action(ArgAction::SetTrue)
@@ -234,6 +235,7 @@ impl Settings {
         &self,
         mut builder: NodeBuilder<S>,
     ) -> Result<NodeBuilder<S>, Box<dyn Error>> {
+        crate::run::catch_sighup();
         let group = builder.id_in_groups();
         let own_file = |file: &PathBuf| match group {
             Some(group) => file.with_added_extension(group.to_string()),
@@ -308,6 +310,7 @@ impl Settings {
     /// Prepares several Raft groups, which run on the threads of `runtime`. Pass the builder of each group to
     /// [`Settings::configure`].
     pub fn groups(&self, runtime: impl Runtime) -> Groups {
+        crate::run::catch_sighup();
         Groups::new(self.node_id, self.addresses(), self.transport(), runtime)
     }
 

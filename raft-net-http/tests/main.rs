@@ -8,6 +8,7 @@ mod groups;
 mod guard;
 mod parsers;
 mod ports;
+mod process;
 mod requests;
 mod serde_types;
 mod sessions;

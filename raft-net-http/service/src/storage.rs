@@ -7,7 +7,7 @@ use std::{
 };
 
 use raft_net_http::{Settings, settings::SettingsError};
-use raft_storage_file::{FileLog, FileSnapshots, Identity};
+use raft_storage_file::{FileLog, FileSnapshots, Identity, layout::is_foreign};
 
 /// Runs the checks of `--check-config`: those of every node, and those of [`open_log`].
 pub(crate) fn check(settings: &Settings) -> Result<(), SettingsError> {
@@ -28,7 +28,8 @@ pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
 /// start empty, and could form a second cluster.
 fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
     let directory: PathBuf = settings.data.join("raft");
-    let is_new: bool = entries(&directory).all(|path| path.ends_with("lost+found"));
+    let is_new: bool =
+        entries(&directory).all(|path| is_foreign(&path.file_name().unwrap_or_default().to_string_lossy()));
     if is_new && let Some(other) = find_log(settings) {
         return Err(format!(
             "{} contains a log, but this program keeps its log in {}; move the log there if the earlier \
@@ -43,9 +44,10 @@ fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
 
 /// Looks for a log of this node in the data directory, its subdirectories, and the directories of groups.
 fn find_log(settings: &Settings) -> Option<PathBuf> {
-    let is_set_aside =
-        |path: &Path| path.file_name().is_some_and(|it| it.to_string_lossy().contains(".set-aside-"));
-    let below = entries(&settings.data).filter(|path| !path.ends_with("snapshots") && !is_set_aside(path));
+    // An earlier program may have kept its log in a hidden directory.
+    let is_other = |name: &str| ["snapshots", "lost+found"].contains(&name) || name.contains(".set-aside-");
+    let below = entries(&settings.data)
+        .filter(|path| !is_other(&path.file_name().unwrap_or_default().to_string_lossy()));
     let mut places = below.flat_map(|path| [path.join("raft"), path]).chain([settings.data.clone()]);
     places.find(|path| match Identity::of_folder(path) {
         Ok(owner) => owner.is_some_and(|owner| owner.node_id == settings.node_id),

@@ -133,6 +133,10 @@ impl RequestGuard {
         self
     }
 
+    pub(super) fn tokens(&self) -> Option<Tokens> {
+        self.tokens.clone()
+    }
+
     /// Returns what the token of a request proves, or `None` if this node has no tokens. Only the first guard
     /// of a request gets the grant, and only if the token gives the caller more than its certificate.
     fn token_of(&self, request: &HttpRequest) -> (Option<Token>, Option<Grant>) {

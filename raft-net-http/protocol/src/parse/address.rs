@@ -31,7 +31,9 @@ impl Address {
     /// The host or the port is invalid or missing, or the URL has another scheme, a user, a path or a query.
     pub fn parse(text: &str) -> Result<Address, ParseError> {
         let address: Result<Address, &str> = split(text).and_then(|address| match address.port {
-            _ if address.proxy.iter().any(|part| !part.is_empty()) => Err("it must not have a path or a user"),
+            _ if address.proxy.iter().any(|part| !part.is_empty()) => {
+                Err("it must not have a path or a user")
+            }
             Some(_) => Ok(address),
             None => Err("the port is missing"),
         });
