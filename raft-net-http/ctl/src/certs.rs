@@ -12,10 +12,12 @@ use std::{
 use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource, value_parser};
 use raft_actor::types::{ClusterId, NodeId};
 use raft_actor_client::{Address, certificates, parse_integer};
+use serde_json::json;
 
 use crate::{
     Failure,
     flags::{list, path},
+    status::print_json,
 };
 
 pub(crate) fn command() -> Command {
@@ -40,7 +42,7 @@ pub(crate) fn command() -> Command {
         )
 }
 
-pub(crate) fn create(flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) fn create(flags: &ArgMatches, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
     let Some((_, flags)) = flags.subcommand() else { return Ok(()) };
     let cluster = ClusterId(flags.get_one::<u64>("cluster").copied().unwrap_or_default());
     let mut nodes: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
@@ -62,7 +64,13 @@ pub(crate) fn create(flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Fail
         failure if contents(&folder) == before => failure,
         failure => failure.after("some certificates were already written"),
     });
-    for folder in created? {
+    let (created, authority): (Vec<PathBuf>, PathBuf) = (created?, folder.join("authority"));
+    if json {
+        let text = |path: &PathBuf| path.display().to_string();
+        let directories: Vec<String> = created.iter().map(text).collect();
+        return print_json(&json!({ "directories": directories, "authority": text(&authority) }), out);
+    }
+    for folder in created {
         writeln!(out, "{}", folder.display())?;
     }
     if flags.value_source("days") == Some(ValueSource::CommandLine)
@@ -73,7 +81,6 @@ pub(crate) fn create(flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Fail
             writeln!(out, "The CA expires in {days} days, so the certificates expire then, too.")?;
         }
     }
-    let authority = folder.join("authority");
     writeln!(out, "Keep {} in a safe place. It can create more certificates.", authority.display())?;
     Ok(())
 }

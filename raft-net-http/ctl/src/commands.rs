@@ -43,7 +43,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
 fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result<(), Failure> {
     let json = flags.get_flag("json");
     match command {
-        "certs" => return certs::create(flags, out),
+        "certs" => return certs::create(flags, json, out),
         "token" => return tokens::create(flags, json, out),
         "dev" => {
             let program = flags.get_many::<OsString>("program").into_iter().flatten().cloned();

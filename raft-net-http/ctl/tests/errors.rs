@@ -109,6 +109,16 @@ fn certs_new_says_when_the_ca_shortens_the_validity() {
 }
 
 #[test]
+fn certs_new_prints_json() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().to_str().unwrap();
+    let output = run("", &["--json", "certs", "new", path, "--cluster", "1", "--node", "1=a"]).unwrap();
+    let output: serde_json::Value = serde_json::from_str(&output).unwrap();
+    assert_eq!(output["directories"][0], format!("{path}/node-1"));
+    assert_eq!(output["authority"], format!("{path}/authority"));
+}
+
+#[test]
 fn a_file_that_is_not_a_trace_is_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let file = directory.path().join("one.trace");

@@ -2,5 +2,4 @@
 
 #[doc(alias("TLS", "mTLS", "CA"))]
 pub mod certificates;
-mod text;
 pub mod tokens;

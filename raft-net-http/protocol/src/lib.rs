@@ -36,6 +36,8 @@ pub use describe::{
 };
 pub use error::ApiError;
 pub use outcome::Outcome;
+#[doc(hidden)]
+pub use parse::text::decode_text;
 pub use parse::{
     ParseError,
     address::Address,

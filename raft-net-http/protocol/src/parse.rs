@@ -4,6 +4,7 @@
 pub(crate) mod address;
 pub(crate) mod path;
 pub(crate) mod quantity;
+pub(crate) mod text;
 pub(crate) mod words;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';

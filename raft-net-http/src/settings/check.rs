@@ -24,7 +24,8 @@ impl Settings {
     ///
     /// The error lists every problem.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let is_new: bool = entries(&self.data).all(|name| name.ends_with("lost+found"));
+        let is_foreign = |name: &str| name == "lost+found" || name.starts_with('.');
+        let is_new: bool = entries(&self.data).all(|name| is_foreign(&name.to_string_lossy()));
         let results: [(&str, Result<(), String>); 7] = [
             ("address", self.check_exposure(&self.address)),
             ("peer_address", self.peer_address.as_deref().map_or(Ok(()), |it| self.check_exposure(it))),

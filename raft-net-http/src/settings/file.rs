@@ -7,7 +7,7 @@ use std::{
 };
 
 use config::{FileFormat, Format, Value, ValueKind};
-use raft_actor_protocol::parse_path;
+use raft_actor_protocol::{decode_text, parse_path};
 
 /// Returns the values in the file, or a sentence that says why it can't be read.
 pub(super) fn read(path: &Path) -> Result<HashMap<String, Value>, String> {
@@ -29,22 +29,13 @@ pub(super) fn read(path: &Path) -> Result<HashMap<String, Value>, String> {
     Ok(values)
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it. Invalid bytes become U+FFFD,
-/// which is harmless in a comment, and is refused in a value.
+/// Invalid bytes become U+FFFD, which is harmless in a comment, and is refused in a value.
 fn read_text(path: &Path) -> io::Result<String> {
     // A program may read its settings several times, and a pipe would be empty from the second time on.
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<u16>>())
-    };
-    let text: String = match &fs::read(path)?[..] {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        bytes => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(decode_text(&fs::read(path)?))
 }
 
 /// Returns the spelling of a value such as `100.000`. TOML reads it as 100, but many people mean 100000.

@@ -14,8 +14,8 @@ use std::{fs, path::Path};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use super::text::decode;
 use crate::certificates::{CallerRole, CredentialError, at};
+use crate::decode_text;
 
 /// How many digits of a hash identify a token in a line that is cut off.
 const PREFIX_DIGITS: usize = 16;
@@ -40,7 +40,7 @@ impl KnownTokens {
     ///
     /// If the file ends in the middle of a known line, as after a torn write, that token stays valid.
     pub fn updated(&self, file: &[u8]) -> (KnownTokens, Option<String>) {
-        let text: String = decode(file);
+        let text: String = decode_text(file);
         let mut known: Vec<(CallerRole, String)> = Vec::new();
         let mut first_error: Option<String> = None;
         for (number, line) in (1..).zip(text.split_inclusive('\n')) {
@@ -90,7 +90,7 @@ fn parse_line(number: usize, line: &str) -> Result<Option<(CallerRole, String)>,
 ///
 /// The file can't be read, or it does not contain exactly one token.
 pub fn read(file: &Path) -> Result<String, CredentialError> {
-    let text: String = decode(&fs::read(file).map_err(at(file))?);
+    let text: String = decode_text(&fs::read(file).map_err(at(file))?);
     match text.trim() {
         token if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Ok(token.to_owned())

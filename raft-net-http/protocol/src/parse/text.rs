@@ -2,7 +2,7 @@
 
 /// Decodes UTF-8 or UTF-16, without byte order marks, and with `\n` as the line break. Invalid bytes, as in a
 /// Latin-1 comment, become U+FFFD.
-pub(super) fn decode(bytes: &[u8]) -> String {
+pub fn decode_text(bytes: &[u8]) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
         String::from_utf16_lossy(&units)
