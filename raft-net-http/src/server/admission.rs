@@ -155,7 +155,7 @@ impl State {
 }
 
 impl Ticket {
-    /// Moves a spare connection to the place for its request, and returns it. Returns `None` if there is none.
+    /// Moves a spare connection to the place for its request. Returns that place, if there is one.
     fn place_for(&self, path: &str) -> Option<Place> {
         if self.place.get() == Place::Client {
             return Some(Place::Client);
