@@ -5,20 +5,23 @@ mod encodings;
 mod first_layout;
 mod later_versions;
 mod machines;
+mod orders;
 mod programs;
+mod service;
 mod unknown;
 
 use std::{collections::BTreeMap, path::Path};
 
 use crc_fast::CrcAlgorithm;
 
-const CHECKSUMS: [(&str, u32); 6] = [
+const CHECKSUMS: [(&str, u32); 7] = [
     ("first-cluster", 0x4bc6_4448),
     ("first-store", 0xc90e_13e3),
     ("later-versions", 0x02ab_301f),
     ("second-database", 0xdf4e_15a9),
     ("second-shards", 0x458d_1cbe),
     ("second-store", 0xb829_83e3),
+    ("service", 0x624a_c593),
 ];
 
 /// The content of each path.
