@@ -1,6 +1,9 @@
 //! One build reads what a build with other fields has written.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::atomic::{AtomicUsize, Ordering},
+};
 
 use raft_actor::Encoding::MessagePack;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -316,6 +319,8 @@ fn a_field_of_one_variant_does_not_excuse_an_unknown_field_of_another() {
         assert_eq!(as_snapshot::<Vec<Step>>(&steps), Ok(()));
         steps.push(Later::Delete { limit: 0 });
         assert_eq!(as_snapshot::<Vec<Step>>(&steps), lacks("limit"));
+        let by_number = BTreeMap::from_iter(steps.into_iter().enumerate());
+        assert_eq!(as_snapshot::<BTreeMap<usize, Step>>(&by_number), lacks("limit"));
     }
 }
 
@@ -382,6 +387,30 @@ fn a_new_build_can_rename_convert_and_skip_in_one_release() {
     assert_eq!(as_snapshot::<Board>(&json!({ "tickets": tickets })), Ok(()));
     tickets["t499"]["timeout"]["jitter"] = json!(1);
     assert_eq!(as_snapshot::<Board>(&json!({ "tickets": tickets })), lacks("jitter"));
+}
+
+#[test]
+fn a_rename_neither_loses_nor_tries_the_values_inside() {
+    static DECODED: AtomicUsize = AtomicUsize::new(0);
+    fn counted<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Value, D::Error> {
+        DECODED.fetch_add(1, Ordering::Relaxed);
+        Value::deserialize(input)
+    }
+    /// serde writes this tag, but ignores it when it reads.
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    struct Event {
+        #[serde(deserialize_with = "counted")]
+        document: Value,
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    struct State {
+        #[serde(alias = "events")]
+        history: Vec<Event>,
+    }
+    let event = json!({ "type": "Event", "document": Vec::from_iter(0..200) });
+    assert_eq!(as_snapshot::<State>(&json!({ "events": [event] })), Ok(()));
+    assert!(DECODED.load(Ordering::Relaxed) < 5);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Finds a field that this build ignores.
 //!
 //! serde buffers the fields of tagged enums and of `flatten`, and drops unknown ones silently. So the decoded
-//! value is encoded again, and every value that does not come back in its place is a suspect. Aliases, skipped
+//! value is encoded again, and every value that does not come back under its name is a suspect. Aliases, skipped
 //! fields and conversions have suspects, too. A suspect is ignored if nonsense in its place changes nothing.
 
 use std::{
@@ -79,7 +79,7 @@ fn value_id(place: Place<'_>, tokens: Tokens<'_>) -> u64 {
         Token::Map(_) => Token::Map(0),
         token => token,
     });
-    hash((place.path, token))
+    hash((place.name, token))
 }
 
 fn count(surplus: &mut Surplus, walk: &Walk<'_>, bytes: &[u8], amount: i64) -> Result<(), Error> {
@@ -117,7 +117,7 @@ fn find_suspects<'a>(
         (Item::Value(tokens), Some(name))
             if rounds[0].len() < TRIALS_MAX && surplus(value_id(place, tokens)) > 0 =>
         {
-            let (alike, id) = (chosen.entry(place.shape).or_default(), hash((place.path, place.tags)));
+            let (alike, id) = (chosen.entry(place.shape).or_default(), hash((name, place.tag)));
             if alike.len() < TRIALS_PER_SHAPE && !alike.contains(&id) {
                 rounds[alike.len()].push((name, tokens));
                 alike.push(id);

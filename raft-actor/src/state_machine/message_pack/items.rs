@@ -54,8 +54,8 @@ pub(super) struct Place<'a> {
     pub(super) path: u64,
     /// The same without [`Walk::data_keys`], so it is equal for all entries of a collection.
     pub(super) shape: u64,
-    /// The hash of the first text in each enclosing map, which is the tag if the map is an enum.
-    pub(super) tags: u64,
+    /// The first value of the innermost map that begins with a text. If the map is an enum, this is its tag.
+    pub(super) tag: &'a str,
 }
 
 pub(super) enum Item<'a> {
@@ -98,7 +98,7 @@ impl Walk<'_> {
             Token::Map(count @ 1..) => {
                 let mut first: Tokens<'a> = *tokens;
                 if let (Ok(Token::Str(_)), Ok(Token::Str(tag))) = (first.next(), first.next()) {
-                    place.tags = hash((place.tags, tag));
+                    place.tag = tag;
                 }
                 (0..count).try_for_each(|_| self.entry(tokens, place, depth + 1, visit))
             }
