@@ -3,12 +3,17 @@
 #[path = "../../raft-actor/tests/serde_types/shapes.rs"]
 mod shapes;
 
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
 use raft_actor::{ClientConfig, Node, Position, Queries, SerdeMachine, Sessions, StateMachine};
 use raft_actor_client::connect;
 use raft_actor_testkit::memory::MemoryLog;
-use raft_net_http::{Api, Endpoint, HttpTransport};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use raft_net_http::{Api, Endpoint, HttpTransport, api::from_json};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use self::shapes::{Shelf, shapes};
@@ -71,6 +76,7 @@ enum Step {
     Delete {
         prefix: String,
     },
+    Clear {},
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -134,4 +140,50 @@ async fn a_json_request_with_an_unknown_field_is_refused() {
     };
     spawn_blocking(requests).await.unwrap();
     node.shutdown().await;
+}
+
+/// Returns the error for a body, which must be valid apart from an unknown field.
+fn refusal<T: Serialize + DeserializeOwned>(body: &str) -> Option<String> {
+    serde_json::from_str::<T>(body).unwrap();
+    from_json::<T>(body.as_bytes()).err().map(|failure| failure.to_string())
+}
+
+#[test]
+fn no_ordinary_type_hides_an_unknown_json_field_or_makes_one_up() {
+    fn hex<'de, D: serde::Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+        <&str>::deserialize(input).map(str::to_lowercase)
+    }
+    fn unique() -> usize {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        NEXT.fetch_add(1, Ordering::Relaxed)
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Page {
+        limit: u32,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Search {
+        #[serde(flatten)]
+        page: Option<Page>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Order {
+        #[serde(default = "unique")]
+        number: usize,
+        #[serde(deserialize_with = "hex")]
+        id: String,
+        amount: u128,
+        items: BTreeMap<String, Step>,
+        #[serde(alias = "search")]
+        query: Search,
+    }
+    let items =
+        Value::from_iter((0..100).map(|key| (key.to_string(), json!({"type": "Scan", "all": false}))));
+    let start = format!(
+        r#" {{ "id" : "FF", "amount": 20000000000000000000, "items": {items:#}, "search": {{"limit": 5}}"#
+    );
+    assert_eq!(refusal::<Order>(&format!("{start}}}")), None);
+    assert!(refusal::<Order>(&format!(r#"{start}, "own\u0065r": 7}}"#)).unwrap().contains("/owner"));
+    let steps = r#"[{"type":"Scan","all":false}, {"type":"Clear","all":true}]"#;
+    assert!(refusal::<Vec<Step>>(steps).unwrap().contains("/1/all"));
 }

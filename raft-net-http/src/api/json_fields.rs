@@ -1,76 +1,152 @@
 //! Finds a field of a JSON request that this build would ignore.
+//!
+//! serde drops unknown fields of tagged enums and of `flatten` silently. So the candidates are the fields
+//! that are missing when the value is encoded again. That includes aliases and skipped fields, but the type
+//! refuses, keeps or otherwise notices nonsense in one of those.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash, Hasher},
+    ops::Range,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde::{
+    Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
+use serde_json::{Deserializer, Map, Value};
 
 /// Each candidate costs one more decoding of the request.
 const CANDIDATES_MAX: usize = 64;
 
-/// Part of a value that only a field of any type accepts.
-const PROBE: &str = "raft-probe-5f1c9d";
+/// The entries of a collection are mostly alike, so a few of them stand for all.
+const ALIKE_MAX: usize = 8;
 
-/// Returns the JSON pointer of a field that has a value in `body`, but no effect on `decoded`.
-///
-/// serde drops unknown fields of tagged enums and of `flatten` silently. So the candidates are the fields
-/// that are missing when the value is encoded again. That includes aliases and skipped fields, but the type
-/// either refuses or keeps a nonsensical value in one of those.
-pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decoded: &T) -> Option<String> {
-    let input: Value = serde_json::from_slice(body).ok()?;
-    let again: Value = serde_json::to_value(decoded).ok()?;
-    let mut candidates: Candidates<'_> = Candidates::default();
-    candidates.find(&input, &again);
-    candidates.pointers.into_iter().flatten().find(|pointer| {
-        let mut changed: Value = input.clone();
-        let Some(field) = changed.pointer_mut(pointer) else { return false };
-        *field = json!([{ PROBE: [-0.5] }, PROBE]);
-        let again = T::deserialize(changed).and_then(|changed| serde_json::to_string(&changed));
-        again.is_ok_and(|again| !again.contains(PROBE))
-    })
+/// Only a field of any type accepts this value. It then keeps [`TRACE`].
+const NONSENSE: &[u8] = br#"[{"raft-probe-5f1c9d":[-0.5]},"raft-probe-5f1c9d"]"#;
+const TRACE: &str = "raft-probe-5f1c9d";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Step<'a> {
+    Name(&'a str),
+    Index(usize),
 }
 
-/// The fields that are missing in the encoded value. Equal fields in the items of a list count once.
+/// Returns the JSON pointer of a field that has a value in `body`, but no effect on `decoded`.
+pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decoded: &T) -> Option<String> {
+    let input: Value = serde_json::from_slice(body).ok()?;
+    // `to_value` fails for an integer of more than 64 bits.
+    let again: Value = serde_json::from_slice(&serde_json::to_vec(decoded).ok()?).ok()?;
+    let mut candidates: Candidates<'_> = Candidates::default();
+    candidates.find(&input, &again);
+    let is_ignored = |path: &Vec<Step<'_>>| -> Option<bool> {
+        // The rest of the text stays as it is, because a `Value` can't represent all of it.
+        let Range { start, end } = locate(body, path)?;
+        let changed: Vec<u8> = [&body[..start], NONSENSE, &body[end..]].concat();
+        let decode = AssertUnwindSafe(|| serde_json::to_string(&serde_json::from_slice::<T>(&changed)?));
+        let result: String = catch_unwind(decode).ok()?.ok()?;
+        // A random default can change the result, but does not shrink it.
+        Some(!result.contains(TRACE) && size(&serde_json::from_str(&result).ok()?) >= size(&again))
+    };
+    let mut paths =
+        candidates.found.into_iter().flat_map(|by_rank| by_rank.into_values().flatten().take(CANDIDATES_MAX));
+    let pointer = |step: Step<'_>| match step {
+        Step::Name(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
+        Step::Index(index) => format!("/{index}"),
+    };
+    Some(paths.find(|path| is_ignored(path) == Some(true))?.into_iter().map(pointer).collect())
+}
+
+/// Counts the values that are not null.
+fn size(value: &Value) -> usize {
+    match value {
+        Value::Null => 0,
+        Value::Array(items) => 1 + items.iter().map(size).sum::<usize>(),
+        Value::Object(fields) => 1 + fields.values().map(size).sum::<usize>(),
+        _ => 1,
+    }
+}
+
+/// Returns where a value is in valid JSON.
+fn locate(json: &[u8], path: &[Step<'_>]) -> Option<Range<usize>> {
+    fn next<T: DeserializeOwned>(json: &[u8], start: usize) -> Option<(T, usize)> {
+        let mut values = Deserializer::from_slice(json.get(start..)?).into_iter::<T>();
+        Some((values.next()?.ok()?, start + values.byte_offset()))
+    }
+    // Skips a bracket, a colon or a comma.
+    let after_sign = |at: usize| Some(json.len() - json.get(at..)?.trim_ascii_start().len() + 1);
+    let mut at: usize = 0;
+    for step in path {
+        for index in 0.. {
+            at = after_sign(at)?;
+            if let Step::Name(wanted) = step {
+                let (name, end): (String, usize) = next(json, at)?;
+                at = after_sign(end)?;
+                if name == *wanted {
+                    break;
+                }
+            } else if *step == Step::Index(index) {
+                break;
+            }
+            at = next::<IgnoredAny>(json, at)?.1;
+        }
+    }
+    Some(at..next::<IgnoredAny>(json, at)?.1)
+}
+
+/// The fields that are missing in the encoded value.
 #[derive(Default)]
 struct Candidates<'a> {
-    /// The steps to the current value. Only a step into an object has a name.
-    path: Vec<(Option<&'a str>, usize)>,
-    /// The names that lead to each candidate, and the names next to it, which tell variants apart.
-    seen: BTreeSet<(Vec<&'a str>, Vec<&'a str>)>,
-    /// JSON pointers. The second list has the fields inside missing ones, which can be a large map.
-    pointers: [Vec<String>; 2],
+    /// The steps to the current value.
+    path: Vec<Step<'a>>,
+    /// For each depth and name, the objects that have a candidate. See [`variant_of`].
+    variants: BTreeMap<(usize, &'a str), Vec<[u64; 2]>>,
+    /// The paths by their position in `variants`, so that the first of every name is tried before the second
+    /// of any. The second map has the fields inside missing ones, which can be all keys of a collection.
+    found: [BTreeMap<usize, Vec<Vec<Step<'a>>>>; 2],
 }
 
 impl<'a> Candidates<'a> {
     /// `again` is null if `input` is missing, too.
-    fn find(&mut self, input: &'a Value, again: &'a Value) {
+    fn find(&mut self, input: &'a Value, again: &Value) {
         for (index, item) in input.as_array().into_iter().flatten().enumerate() {
-            self.path.push((None, index));
+            self.path.push(Step::Index(index));
             self.find(item, &again[index]);
             self.path.pop();
         }
-        for (name, field) in input.as_object().into_iter().flatten().filter(|(_, field)| !field.is_null()) {
-            self.path.push((Some(name), 0));
+        let Some(fields) = input.as_object() else { return };
+        let mut variant: Option<[u64; 2]> = None;
+        for (name, field) in fields.iter().filter(|(_, field)| !field.is_null()) {
+            self.path.push(Step::Name(name));
             if again.get(name).is_none() {
-                self.add(again);
+                self.add(name, *variant.get_or_insert_with(|| variant_of(fields)), again.is_object());
             }
             self.find(field, &again[name]);
             self.path.pop();
         }
     }
 
-    fn add(&mut self, again: &'a Value) {
-        let pointers: &mut Vec<String> = &mut self.pointers[usize::from(!again.is_object())];
-        let names = self.path.iter().filter_map(|(name, _)| *name);
-        let others = again.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
-        if pointers.len() < CANDIDATES_MAX
-            && self.seen.insert((names.collect(), others.take(CANDIDATES_MAX).collect()))
-        {
-            let step = |(name, index): &(Option<&str>, usize)| match name {
-                Some(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
-                None => format!("/{index}"),
-            };
-            pointers.push(self.path.iter().map(step).collect());
+    fn add(&mut self, name: &'a str, variant: [u64; 2], has_parent: bool) {
+        let known: &mut Vec<[u64; 2]> = self.variants.entry((self.path.len(), name)).or_default();
+        let has_new_names: bool = known.iter().all(|other| other[0] != variant[0]);
+        if known.contains(&variant) || known.len() >= if has_new_names { CANDIDATES_MAX } else { ALIKE_MAX } {
+            return;
         }
+        let paths: &mut Vec<_> = self.found[usize::from(!has_parent)].entry(known.len()).or_default();
+        if paths.len() < CANDIDATES_MAX {
+            paths.push(self.path.clone());
+        }
+        known.push(variant);
     }
+}
+
+/// Returns the hashes of an object's names and of its texts, which tell the variants of an enum apart.
+fn variant_of(fields: &Map<String, Value>) -> [u64; 2] {
+    let (mut names, mut texts): (DefaultHasher, DefaultHasher) = Default::default();
+    for (name, value) in fields {
+        name.hash(&mut names);
+        value.as_str().hash(&mut texts);
+    }
+    [names.finish(), texts.finish()]
 }
