@@ -47,11 +47,12 @@ impl GroupStorage for FileGroupStorage {
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         let folder = self.folder_of(group);
-        match remove_own(&folder) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result.map_err(io_error("delete", &folder)),
-        }
+        unless_missing(remove_own(&folder)).map_err(io_error("delete", &folder))
     }
+}
+
+fn unless_missing(removed: io::Result<()>) -> io::Result<()> {
+    removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Deletes a file or a directory, except for foreign entries, their parents, and mount points.
@@ -62,7 +63,7 @@ fn remove_own(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry: fs::DirEntry = entry?;
         if !is_foreign(&entry.file_name().to_string_lossy()) {
-            remove_own(&entry.path())?;
+            unless_missing(remove_own(&entry.path()))?;
         }
     }
     match fs::remove_dir(path).map_err(|error| (error.kind(), error)) {

@@ -55,6 +55,14 @@ fn the_log_the_snapshots_and_the_tool_ignore_foreign_entries() {
 }
 
 #[test]
+fn the_tool_finds_a_log_in_a_hidden_directory() {
+    let data = tempfile::tempdir().unwrap();
+    block_on(FileLog::open(data.path().join(".log"), IDENTITY).unwrap().recover()).unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    assert_eq!(inspect(&disk, data.path()).unwrap().verdict(), Verdict::Valid);
+}
+
+#[test]
 fn a_foreign_entry_does_not_hide_other_files() {
     let log = tempfile::tempdir().unwrap();
     fs::write(log.path().join("notes.txt"), "").unwrap();

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     io::{self, Write},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
@@ -31,6 +32,7 @@ fn main() -> ExitCode {
     let matches = command_line().get_matches();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let mut out = io::stdout().lock();
+    matches.subcommand().inspect(|(_, flags)| warn_about_other_owner(flags));
     let done = match matches.subcommand() {
         Some(("list", flags)) => list(&disk, flags, &mut out),
         Some(("verify", flags)) => verify(&disk, flags, &mut out),
@@ -48,6 +50,18 @@ fn main() -> ExitCode {
         Err(Failed::Output(error)) => report_error(&error),
         Err(Failed::Storage(error)) => report_error(&error),
         Err(Failed::Recovery(error)) => report_error(&error),
+    }
+}
+
+/// New files are private, so the node can't open those that another user has created.
+fn warn_about_other_owner(flags: &ArgMatches) {
+    let writes: bool = ["yes", CONSENT].iter().any(|flag| matches!(flags.try_get_one(flag), Ok(Some(true))));
+    if let (true, Ok(Some(directory))) = (writes, flags.try_get_one::<PathBuf>("directory"))
+        && let Ok(owner) = directory.metadata().map(|metadata| metadata.uid())
+        && ![0, rustix::process::geteuid().as_raw()].contains(&owner)
+    {
+        let advice: String = format!("afterwards, run `chown -R {owner}` on it, or the node can't start");
+        let _ = writeln!(io::stderr(), "raft-storage: the directory belongs to another user; {advice}");
     }
 }
 

@@ -80,8 +80,12 @@ impl DataFolder {
         let mut found = DataFolder::default();
         let names = disk.list(folder).map_err(io_error("list", folder))?;
         found.add(folder, &names);
-        if found.logs.is_empty() {
-            for name in names.iter().filter(|name| !is_foreign(name)) {
+        // A program can keep its log in a hidden directory, so those are the last resort.
+        for is_hidden in [false, true] {
+            if !found.logs.is_empty() {
+                break;
+            }
+            for name in names.iter().filter(|name| is_foreign(name) == is_hidden && *name != "lost+found") {
                 let below = folder.join(name);
                 // A path that cannot be listed is a file.
                 if let Ok(names) = disk.list(&below) {
