@@ -238,7 +238,7 @@ fn run_cluster(flags: &ArgMatches, arguments: &[&str]) -> ExitCode {
 fn run_client(command: &str, flags: &ArgMatches) -> ExitCode {
     match client_for(nodes(flags), flags) {
         Ok(client) => finish(flags, ask(&client, command, flags).map_err(Box::from)),
-        Err(error) => finish(flags, Err(error.into())),
+        Err(error) => finish(flags, Err(error)),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    io::{Read, Write},
     net::TcpStream,
     path::PathBuf,
     process::{Child, Command},
@@ -106,6 +107,29 @@ fn peers_and_probes_get_through(with_tls: bool, with_peer_port: bool) {
     pair.end_watches();
     pair.wait_for(1, "/v3/kv/put", "200 OK");
     assert!(!pair.cluster.log(1).contains("Too many open files"), "{}", pair.cluster.log(1));
+}
+
+#[test]
+fn listeners_for_events_do_not_crowd_out_the_health_check() {
+    let mut cluster = cluster(2);
+    cluster.under.insert(1, ["sh", "-c", "ulimit -n 200; exec \"$@\"", "sh"].map(str::to_owned).to_vec());
+    let peer_addresses = Some([(); 2].map(|()| crate::ports::reserve().to_string()));
+    let mut pair = Pair { cluster, certificates: None, peer_addresses, watches: None };
+    (1..=2).for_each(|node| pair.start(node));
+    pair.wait_for(1, "/v3/kv/put", "200 OK");
+
+    // Each listener makes its node open a stream to the other one.
+    let listen = |node: usize| {
+        let mut stream = TcpStream::connect(pair.cluster.address(node)).unwrap();
+        stream.write_all(b"GET /raft/v1/events?status=false HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+        stream.read_exact(&mut [0]).unwrap();
+        stream
+    };
+    let _listeners: Vec<TcpStream> = (0..60).map(|number| listen(1 + number % 2)).collect();
+    wait_until(TIMEOUT, "a refused stream", || pair.cluster.log(1).contains("too many requests"));
+    for node in 1..=2 {
+        pair.wait_for(node, "/raft/v1/cluster", r#""is_healthy":true"#);
+    }
 }
 
 #[test]

@@ -45,6 +45,13 @@ pub(crate) enum Question {
 }
 
 impl Question {
+    fn is_stream(&self) -> bool {
+        match self {
+            Question::About(_, question) => question.is_stream(),
+            question => matches!(question, Question::Events(_)),
+        }
+    }
+
     pub(crate) fn about(self, group: Option<GroupId>) -> Question {
         match group {
             Some(group) => Question::About(group, Box::new(self)),
@@ -71,13 +78,15 @@ pub(crate) async fn open(
     address: &str,
     question: Question,
 ) -> Result<Answers, TransportError> {
-    let question = json(&question);
-    let opened = shared.endpoint.request(peer, address, &question).await;
+    let (is_stream, question): (bool, String) = (question.is_stream(), json(&question));
+    let send = async |address: &str| match is_stream {
+        true => shared.endpoint.request_stream(peer, address, &question).await,
+        false => shared.endpoint.request(peer, address, &question).await,
+    };
+    let opened = send(address).await;
     // The groups of a process can have another address for a node than their member lists.
     match shared.process.groups().and_then(|groups| groups.addresses().remove(&peer)) {
-        Some(other) if opened.is_err() && other != address => {
-            shared.endpoint.request(peer, &other, &question).await.or(opened)
-        }
+        Some(other) if opened.is_err() && other != address => send(&other).await.or(opened),
         _ => opened,
     }
 }

@@ -20,8 +20,8 @@ use tokio::{
 /// If a lookup takes longer, callers continue with the previous result.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// How long a caller waits without a previous result. The lookup itself continues.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a caller waits without a previous result. The lookup continues, and serves the next attempt.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many names to remember.
 const HOSTS_MAX: usize = 1024;
@@ -58,7 +58,7 @@ pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     if host.addresses.is_empty() {
         return Err(io::Error::other(match &host.error {
             Some(error) if has_ended => format!("cannot resolve {name}: {error}"),
-            _ => format!("cannot resolve {name}: no result within {LOOKUP_TIMEOUT:?}"),
+            _ => format!("cannot resolve {name}: the DNS lookup is slow"),
         }));
     }
     let mut addresses: Vec<SocketAddr> = host.addresses.clone();

@@ -27,6 +27,9 @@ pub const REQUEST_PATH: &str = "/raft/v1/request";
 /// The text of a request to [`REQUEST_PATH`].
 pub const REQUEST_HEADER: &str = "raft-request";
 
+/// Marks a request to [`REQUEST_PATH`] that stays open.
+pub(crate) const STREAM_HEADER: &str = "raft-stream";
+
 /// The cluster of the sender, as a decimal number.
 pub const CLUSTER_HEADER: &str = "raft-cluster-id";
 

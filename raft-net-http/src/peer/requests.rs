@@ -23,18 +23,24 @@ use crate::{
         file_budget::FileBudget,
         stream::{Connection, unreachable},
     },
-    peer::handshake::{REQUEST_HEADER, REQUEST_PATH},
+    peer::handshake::{REQUEST_HEADER, REQUEST_PATH, STREAM_HEADER},
 };
 
 /// The maximum size of one answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// Limits the open requests of this process, because each takes a file descriptor.
-static OPEN: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(FileBudget::of_this_process().peer_requests()));
+static OPEN: LazyLock<Semaphore> = LazyLock::new(half_of_the_budget);
 
-/// How long a request waits at that limit.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for streams, which would otherwise crowd out the health checks.
+static STREAMS: LazyLock<Semaphore> = LazyLock::new(half_of_the_budget);
+
+/// How long a request waits at its limit. A health check must get this cause before it blames the other node.
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
+
+fn half_of_the_budget() -> Semaphore {
+    Semaphore::new(FileBudget::of_this_process().peer_requests() / 2)
+}
 
 impl Endpoint {
     /// Returns the cluster that this endpoint belongs to.
@@ -61,7 +67,33 @@ impl Endpoint {
         address: &str,
         request: &str,
     ) -> Result<Answers, TransportError> {
-        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, OPEN.acquire()).await else {
+        self.send_request(peer, address, &[(REQUEST_HEADER, request)], &OPEN).await
+    }
+
+    /// Does the same as [`Endpoint::request`] for answers that keep coming. Both nodes limit such streams
+    /// separately, so that they can't crowd out other requests.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Endpoint::request`].
+    pub async fn request_stream(
+        &self,
+        peer: NodeId,
+        address: &str,
+        request: &str,
+    ) -> Result<Answers, TransportError> {
+        self.send_request(peer, address, &[(REQUEST_HEADER, request), (STREAM_HEADER, "true")], &STREAMS)
+            .await
+    }
+
+    async fn send_request(
+        &self,
+        peer: NodeId,
+        address: &str,
+        headers: &[(&'static str, &str)],
+        limit: &'static Semaphore,
+    ) -> Result<Answers, TransportError> {
+        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, limit.acquire()).await else {
             let reason: &str = "this node has too many open requests to other nodes; retry later";
             return Err(unreachable(peer, address, reason.into()));
         };
@@ -69,8 +101,7 @@ impl Endpoint {
         if let Some(tls) = self.tls.get() {
             transport = transport.with_tls(tls.clone());
         }
-        let opened =
-            transport.open(peer, address, REQUEST_PATH, (REQUEST_HEADER, request), ANSWER_BYTES_MAX).await;
+        let opened = transport.open(peer, address, REQUEST_PATH, headers, ANSWER_BYTES_MAX).await;
         opened.map(|(socket, _)| Answers { socket, _permit: permit })
     }
 }

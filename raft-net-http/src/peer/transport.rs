@@ -130,14 +130,14 @@ impl HttpTransport {
         self
     }
 
-    /// Opens a WebSocket to another node. `header` says what it is for. Also returns a counter of the
+    /// Opens a WebSocket to another node. `headers` say what it is for. Also returns a counter of the
     /// bytes that the connection has accepted.
     pub(crate) async fn open(
         &self,
         peer: NodeId,
         address: &str,
         path: &'static str,
-        header: (&'static str, &str),
+        headers: &[(&'static str, &str)],
         message_bytes_max: usize,
     ) -> Result<Socket, TransportError> {
         let unreachable = |source: Source| unreachable(peer, address, source);
@@ -158,7 +158,7 @@ impl HttpTransport {
                         }
                         _ => (0, unreachable(error.into())),
                     })?;
-                let opened = self.open_socket(peer, address, stream, &uri, header, message_bytes_max);
+                let opened = self.open_socket(peer, address, stream, &uri, headers, message_bytes_max);
                 opened.await.map_err(|error| (3, error))
             };
             let late =
@@ -182,7 +182,7 @@ impl HttpTransport {
         address: &str,
         stream: TcpStream,
         uri: &Uri,
-        header: (&'static str, &str),
+        headers: &[(&'static str, &str)],
         message_bytes_max: usize,
     ) -> Result<Socket, TransportError> {
         let unreachable = |source: Source| unreachable(peer, address, source);
@@ -192,8 +192,9 @@ impl HttpTransport {
             .with_header(FROM_HEADER, self.node.to_string())
             .with_header(TO_HEADER, peer.to_string())
             .with_header(PROCESS_HEADER, self.process.header())
-            .with_header(VERSION_HEADER, VERSION.to_string())
-            .with_header(header.0, header.1);
+            .with_header(VERSION_HEADER, VERSION.to_string());
+        let handshake: ClientRequestBuilder =
+            headers.iter().fold(handshake, |handshake, (name, value)| handshake.with_header(*name, *value));
         let config = WebSocketConfig::default()
             .read_buffer_size(4 << 10)
             .max_message_size(Some(message_bytes_max))
@@ -341,7 +342,7 @@ impl HttpLink {
     ) -> Result<HttpLink, TransportError> {
         let tls_version = transport.tls.as_ref().map(Tls::version);
         let (socket, written) = transport
-            .open(peer, address, LINK_PATH, (CHANNEL_HEADER, channel.header()), CONTROL_BYTES_MAX)
+            .open(peer, address, LINK_PATH, &[(CHANNEL_HEADER, channel.header())], CONTROL_BYTES_MAX)
             .await?;
         Ok(HttpLink {
             transport: transport.clone(),

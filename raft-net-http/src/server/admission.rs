@@ -3,6 +3,8 @@
 //! Only its request shows who has opened a connection, so the server never stops accepting. Once all client
 //! slots are taken, a new connection is a *spare* one. Peers and probes may use it. A client gets status 503,
 //! and the connection is closed. If spare connections without a request pile up, the oldest ones are closed.
+//!
+//! Clients can cause requests between nodes, and some of those last. So each [`Purpose`] has its own limit.
 
 use std::{
     cell::Cell,
@@ -29,17 +31,23 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     common::{close_after::close_after, failure::Failure},
-    peer::handshake::{LINK_PATH, REQUEST_PATH},
+    peer::handshake::{LINK_PATH, REQUEST_PATH, STREAM_HEADER},
 };
 
 const LOG_TARGET: &str = "raft_net_http::connections";
 
+/// The routes of orchestrators and load balancers.
+const PROBES: [&str; 2] = ["/livez", "/readyz"];
+
 /// The routes that show whether and why a node is overloaded. Their responses are short.
-const PROBES: [&str; 7] =
-    ["/livez", "/readyz", "/health", "/metrics", "/raft/v1/status", "/raft/v1/cluster", "/raft/v1/groups"];
+const REPORTS: [&str; 5] = ["/health", "/metrics", "/raft/v1/status", "/raft/v1/cluster", "/raft/v1/groups"];
 
 /// How long a spare connection stays open in any case, so that its worker can read the request.
 const GRACE_PERIOD: Duration = Duration::from_millis(20);
+
+/// The same once a TLS handshake has begun, which takes several round trips.
+#[cfg(feature = "tls")]
+const HANDSHAKE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// How often to log that the node refuses clients.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -54,9 +62,10 @@ pub(crate) struct Admission {
 #[derive(Default)]
 struct State {
     clients: usize,
-    /// The spare connections that serve a probe or a request of a peer.
-    requests: usize,
-    /// The spare connections that may be closed, oldest first. Each has a copy of its socket for that.
+    /// The spare connections that serve a request, for each [`Purpose`].
+    requests: [usize; 3],
+    /// The spare connections without a request, oldest first. Each has the end of its grace period, and a copy
+    /// of its socket to close it.
     waiting: BTreeMap<u64, (Instant, OwnedFd)>,
     next_number: u64,
     warned: Option<Instant>,
@@ -72,9 +81,18 @@ pub(crate) struct Ticket {
 enum Place {
     Client,
     Waiting(u64),
-    Request,
+    Request(Purpose),
     /// The endpoint limits the number of links.
     Link,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Probe,
+    /// A report, or a request of a peer that has few answers.
+    Short,
+    /// A request of a peer that stays open, such as one for events.
+    Stream,
 }
 
 impl Admission {
@@ -95,32 +113,36 @@ impl Admission {
         state.next_number += 1;
         // Without a copy, the connection stays open until the server's timeout for the request.
         if let Ok(socket) = stream.as_fd().try_clone_to_owned() {
-            state.waiting.insert(number, (Instant::now(), socket));
+            state.waiting.insert(number, (Instant::now() + GRACE_PERIOD, socket));
         }
-        if state.waiting.len() > self.waiting_max() {
-            let admission: Arc<Admission> = self.clone();
-            tokio::spawn(async move {
-                sleep(GRACE_PERIOD).await;
-                admission.close_oldest();
-            });
-        }
+        self.close_surplus_after(GRACE_PERIOD, &state);
         ticket(Place::Waiting(number))
     }
 
-    /// Waiting connections get a quarter of the spare ones, and requests get half. The rest is for links.
+    /// Waiting connections get a quarter of the spare ones.
     fn waiting_max(&self) -> usize {
         self.spare_max / 4
     }
 
-    fn close_oldest(&self) {
-        let mut state: MutexGuard<'_, State> = self.lock();
-        while state.waiting.len() > self.waiting_max()
-            && let Some(oldest) = state.waiting.first_entry()
-            && oldest.get().0.elapsed() >= GRACE_PERIOD
-        {
-            // An error means that the client has already closed the connection.
-            let _ = shutdown(oldest.remove().1, Shutdown::Both);
+    /// Requests get five eighths of the spare connections. The last eighth is for links.
+    fn requests_max(&self, purpose: Purpose) -> usize {
+        self.spare_max / if purpose == Purpose::Probe { 8 } else { 4 }
+    }
+
+    fn close_surplus_after(self: &Arc<Admission>, delay: Duration, state: &State) {
+        if state.waiting.len() <= self.waiting_max() {
+            return;
         }
+        let admission: Arc<Admission> = self.clone();
+        tokio::spawn(async move {
+            sleep(delay).await;
+            let (mut state, now): (MutexGuard<'_, State>, Instant) = (admission.lock(), Instant::now());
+            let surplus: usize = state.waiting.len().saturating_sub(admission.waiting_max());
+            for (_, (_, socket)) in state.waiting.extract_if(.., |_, (end, _)| *end <= now).take(surplus) {
+                // An error means that the client has already closed the connection.
+                let _ = shutdown(socket, Shutdown::Both);
+            }
+        });
     }
 
     fn refusal(&self) -> Failure {
@@ -148,30 +170,48 @@ impl State {
         match place {
             Place::Client => self.clients -= 1,
             Place::Waiting(number) => drop(self.waiting.remove(&number)),
-            Place::Request => self.requests -= 1,
+            Place::Request(purpose) => self.requests[purpose as usize] -= 1,
             Place::Link => {}
         }
     }
 }
 
 impl Ticket {
-    /// Moves a spare connection to the place for its request, and returns it. Returns `None` if there is none.
-    fn place_for(&self, path: &str) -> Option<Place> {
+    /// Waits for the first bytes of a TLS handshake, and then gives a spare connection time to complete it.
+    #[cfg(feature = "tls")]
+    pub(super) async fn await_handshake(&self, stream: &TcpStream) {
+        let Place::Waiting(number) = self.place.get() else { return };
+        if let Ok(Ok(1..)) = tokio::time::timeout(HANDSHAKE_GRACE_PERIOD, stream.peek(&mut [0])).await {
+            let mut state: MutexGuard<'_, State> = self.admission.lock();
+            state.waiting.entry(number).and_modify(|(end, _)| *end = Instant::now() + HANDSHAKE_GRACE_PERIOD);
+            self.admission.close_surplus_after(HANDSHAKE_GRACE_PERIOD, &state);
+        }
+    }
+
+    /// Moves a spare connection to the place for its request. Returns that place, if there is one.
+    fn place_for(&self, request: &ServiceRequest) -> Option<Place> {
         if self.place.get() == Place::Client {
             return Some(Place::Client);
         }
-        let Admission { clients_max, spare_max, .. } = *self.admission;
-        // The server for peers has no other routes, and responds to any other path at once.
-        let is_short: bool = path == REQUEST_PATH || PROBES.contains(&path) || clients_max == 0;
+        let (path, clients_max): (&str, usize) = (request.path(), self.admission.clients_max);
+        let purpose: Option<Purpose> = match path {
+            REQUEST_PATH if request.headers().contains_key(STREAM_HEADER) => Some(Purpose::Stream),
+            _ if PROBES.contains(&path) => Some(Purpose::Probe),
+            // The server for peers has no other routes, and responds to any other path at once.
+            _ => (path == REQUEST_PATH || REPORTS.contains(&path) || clients_max == 0)
+                .then_some(Purpose::Short),
+        };
         let mut state: MutexGuard<'_, State> = self.admission.lock();
         let place: Place = if state.clients < clients_max {
             state.clients += 1;
             Place::Client
         } else if path == LINK_PATH {
             Place::Link
-        } else if is_short && state.requests < spare_max / 2 {
-            state.requests += 1;
-            Place::Request
+        } else if let Some(purpose) = purpose
+            && state.requests[purpose as usize] < self.admission.requests_max(purpose)
+        {
+            state.requests[purpose as usize] += 1;
+            Place::Request(purpose)
         } else {
             return None;
         };
@@ -199,7 +239,7 @@ where
     B: 'static,
 {
     let Some(ticket) = request.conn_data::<Ticket>() else { return Either::Left(service.call(request)) };
-    let responding: LocalBoxFuture<'static, _> = match ticket.place_for(request.path()) {
+    let responding: LocalBoxFuture<'static, _> = match ticket.place_for(&request) {
         Some(Place::Client) => return Either::Left(service.call(request)),
         Some(_) => Box::pin(service.call(request)),
         None => {

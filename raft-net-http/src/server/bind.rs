@@ -3,11 +3,10 @@
 use std::{
     io::{self, ErrorKind},
     net::{SocketAddr, TcpListener},
-    pin::pin,
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::exit::report_warning;
 use crate::common::resolver::resolve;
@@ -16,9 +15,6 @@ const RETRY_EVERY: Duration = Duration::from_millis(250);
 
 /// How often to repeat the log line while the node waits.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
-
-/// A lookup that takes longer gets a log line.
-const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 
 /// Why [`run()`](crate::run()) could not start the servers.
 #[derive(Debug, thiserror::Error)]
@@ -54,15 +50,7 @@ pub(super) async fn bind(address: &str, is_loopback_only: bool) -> Result<TcpLis
         }
     };
     loop {
-        let mut lookup = pin!(resolve(address));
-        let resolved: io::Result<Vec<SocketAddr>> = match timeout(SLOW_LOOKUP, &mut lookup).await {
-            Ok(resolved) => resolved,
-            Err(_) => {
-                report("the DNS lookup is slow");
-                lookup.await
-            }
-        };
-        let reason: String = match resolved {
+        let reason: String = match resolve(address).await {
             Ok(candidates) if !candidates.iter().any(is_allowed) => return Err(insecure()),
             Ok(candidates) => match bind_first(&candidates) {
                 Ok(listener) if !is_allowed(&listener.local_addr().map_err(failed)?) => {

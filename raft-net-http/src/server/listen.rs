@@ -126,11 +126,12 @@ pub(super) async fn start_servers(
         endpoint.data.get_or_init(|| data.clone());
     }
     let is_loopback_only: bool = listen.tls.is_none() && !listen.is_insecure;
-    let for_clients: TcpListener = bind(&listen.address, is_loopback_only).await?;
+    // While the node waits for this address, clients must be refused, and try another node.
     let for_peers: Option<TcpListener> = match &listen.peer_address {
         Some(address) => Some(bind(address, is_loopback_only).await?),
         None => None,
     };
+    let for_clients: TcpListener = bind(&listen.address, is_loopback_only).await?;
     // Once the node knows the members, only they can connect.
     let member = node.clone();
     let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));

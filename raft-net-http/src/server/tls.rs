@@ -94,6 +94,9 @@ impl Tls {
                     close_when_stalled(&stream, &mut Extensions::new());
                     // Replies to pings must not be delayed.
                     let (address, _) = (stream.peer_addr().ok(), stream.set_nodelay(true));
+                    if let Some(ticket) = &ticket {
+                        ticket.await_handshake(&stream).await;
+                    }
                     let stream: TlsStream<TcpStream> = tls.accept(stream).await?;
                     handed.set(ticket);
                     Ok::<_, ()>((stream, address))
