@@ -14,11 +14,11 @@ use serde_json::Value;
 
 use crate::{Failure, SERVER_VARIABLE};
 
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 11;
 const CONNECTIONS: u64 = 64;
 const KEYS: u64 = 10_000;
 const WARM_UP: Duration = Duration::from_secs(1);
-const DURATION: Duration = Duration::from_secs(8);
+const DURATION: Duration = Duration::from_secs(4);
 
 /// Kills its process when it is dropped.
 struct Server(Child);
@@ -34,7 +34,10 @@ pub(crate) fn run(directory: &Path) -> Result<(), Failure> {
     println!("durable writes of 128 bytes per second, {CONNECTIONS} connections, three processes");
     let mut ratios: Vec<f64> = Vec::new();
     for round in 1..=ROUNDS {
-        let (composed, service) = (measure(directory, "composed")?, measure(directory, "service")?);
+        // The disk is still busy after a run, so each program goes first in every other round.
+        let first: Option<f64> = (round % 2 == 0).then(|| measure(directory, "service")).transpose()?;
+        let composed: f64 = measure(directory, "composed")?;
+        let service: f64 = first.map_or_else(|| measure(directory, "service"), Ok)?;
         println!(
             "round {round}: composed {composed:.0}, service {service:.0}, ratio {:.2}",
             service / composed
