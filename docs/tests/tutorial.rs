@@ -10,7 +10,8 @@ use crate::{
 fn the_program_of_the_readme_has_30_lines_with_snapshots_and_the_dashboard() {
     assert!(read("docs/examples/counter.rs").text.lines().count() <= 30);
     let program = std::env::var("README_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_counter").to_owned());
-    let more = "$ raftctl snapshot >taken && ls data/node1/snapshots | grep -c snap\n1\n\
+    // `raftctl dev` takes snapshots, too, so their number varies.
+    let more = "$ raftctl snapshot >taken && ls data/node1/snapshots | grep -om1 snap\nsnap\n\
                 $ curl -s localhost:7003/raft/ | grep -c '<html'\n1\n\
                 $ grep -o 'node 2 is ready' data/node2/log.txt\nnode 2 is ready\n";
     check_session(&program, &(session_of(&read("README.md").text) + more));
