@@ -142,7 +142,7 @@ fn a_longer_member_list_points_to_member_add() {
         cluster.nodes().skip(old).for_each(|node| cluster.start(node));
         cluster.nodes().skip(old).for_each(|node| drop(assert_refuses(&cluster, node)));
         write(&cluster, 1);
-        assert!(cluster.log(1).contains(&format!("raftctl member add 3 {}", cluster.address(3))));
+        cluster.wait_for_log(1, &format!("raftctl member add 3 {}", cluster.address(3)));
     }
 }
 

@@ -34,7 +34,7 @@ fn a_node_that_was_down_catches_up_with_a_snapshot() {
 
     cluster.start(down);
     cluster.wait_until_caught_up(down, TIMEOUT);
-    assert!(cluster.log(down).contains("snapshot received"), "{}", cluster.log(down));
+    cluster.wait_for_log(down, "snapshot received");
     let audit = cluster.audit(down, &record);
     assert_eq!((&audit.lost, &audit.twice), (&vec![], &vec![]));
     assert_eq!(cluster.get(down, "before").as_deref(), Some("value"));

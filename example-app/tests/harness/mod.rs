@@ -181,6 +181,12 @@ impl Cluster {
         std::fs::read_to_string(self.directory.path().join(format!("node{node}.log"))).unwrap_or_default()
     }
 
+    /// A running node writes its log on another thread, so a line can appear after its event.
+    pub(crate) fn wait_for_log(&self, node: usize, words: &str) {
+        let what = format!("the log line {words:?}");
+        wait_until(Duration::from_secs(60), &what, || self.log(node).contains(words));
+    }
+
     /// Kills all nodes, waits until all of them have exited, and starts them again.
     pub(crate) fn restart(&mut self) {
         for node in self.nodes() {

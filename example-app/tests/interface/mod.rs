@@ -95,6 +95,6 @@ fn roles_and_rejections_keep_their_log_targets() {
         (2, "raft_actor::actors::peers", "another node rejects this one"),
     ] {
         wait_until(Duration::from_secs(60), message, || cluster.log(node).contains(message));
-        assert!(cluster.log(node).contains(&format!(" {target}: {message}")), "{}", cluster.log(node));
+        cluster.wait_for_log(node, &format!(" {target}: {message}"));
     }
 }

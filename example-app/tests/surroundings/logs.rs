@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use super::{TIMEOUT, cluster, wait_for_line, wait_for_write};
+use super::{TIMEOUT, cluster, wait_for_write};
 use crate::harness::{Cluster, wait_until};
 
 fn dropped_lines(cluster: &Cluster) -> u64 {
@@ -83,6 +83,6 @@ fn a_trace_on_a_full_disk_ends_with_an_error() {
     let mut cluster = cluster(1);
     cluster.flags.push("--trace=/dev/full".to_owned());
     cluster.start(1);
-    wait_for_line(&cluster, 1, "the trace ends here");
+    cluster.wait_for_log(1, "the trace ends here");
     wait_for_write(&cluster, 1);
 }

@@ -32,10 +32,6 @@ fn wait_for_write(cluster: &Cluster, node: usize) {
     });
 }
 
-fn wait_for_line(cluster: &Cluster, node: usize, words: &str) {
-    wait_until(TIMEOUT, &format!("the log line {words:?}"), || cluster.log(node).contains(words));
-}
-
 /// Creates a CA and the certificates of nodes 1 and 2 in a new directory, and returns it.
 fn certificates(cluster: &Cluster, name: &str) -> PathBuf {
     let directory = cluster.data(1).with_file_name(name);

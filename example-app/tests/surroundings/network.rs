@@ -2,7 +2,7 @@
 
 use std::{fs, net::TcpListener};
 
-use super::{TIMEOUT, cluster, wait_for_line, wait_for_write};
+use super::{TIMEOUT, cluster, wait_for_write};
 use crate::{harness::Cluster, shim::Shim};
 
 /// Starts two nodes. Node 1 knows node 2 as `two.test`, and has these DNS records.
@@ -46,7 +46,7 @@ fn a_slow_name_server_prevents_neither_an_election_nor_a_reconnect_nor_a_shutdow
 #[test]
 fn a_node_follows_the_dns_records_of_a_peer_and_tries_each_address() {
     let (mut cluster, shim) = pair("");
-    wait_for_line(&cluster, 1, "cannot resolve two.test");
+    cluster.wait_for_log(1, "cannot resolve two.test");
     shim.set_names("two.test 127.0.0.2 0\ntwo.test 127.0.0.1 0");
     wait_for_write(&cluster, 1);
 
@@ -69,18 +69,18 @@ fn a_node_waits_for_its_own_name_and_address() {
     cluster.flags.push(format!("--address=own.test:{}", cluster.ports[0]));
     let shim = Shim::install(&mut cluster, 1);
     cluster.start(1);
-    wait_for_line(&cluster, 1, "cannot resolve own.test");
+    cluster.wait_for_log(1, "cannot resolve own.test");
     assert_eq!(cluster.signal(1, "TERM").code(), Some(0));
 
     shim.set_names("own.test 127.0.0.1 1000000");
     cluster.start(1);
-    wait_for_line(&cluster, 1, "the DNS lookup is slow");
+    cluster.wait_for_log(1, "the DNS lookup is slow");
     assert_eq!(cluster.signal(1, "TERM").code(), Some(0));
 
     shim.set_names("own.test 127.0.0.1 0");
     shim.remove_address();
     cluster.start(1);
-    wait_for_line(&cluster, 1, "no network interface has this address");
+    cluster.wait_for_log(1, "no network interface has this address");
     shim.assign_address();
     wait_for_write(&cluster, 1);
 }

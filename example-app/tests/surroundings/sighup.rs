@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use raft_actor_client::{certificates::CallerRole, tokens};
 
-use super::{TIMEOUT, certificates, cluster, wait_for_line, wait_for_write};
+use super::{TIMEOUT, certificates, cluster, wait_for_write};
 use crate::harness::wait_until;
 
 #[test]
@@ -23,7 +23,7 @@ fn sighup_ends_a_node_neither_while_it_starts_nor_later() {
     let _reader = fs::File::options().read(true).write(true).open(cluster.trace(1)).unwrap();
     wait_for_write(&cluster, 1);
     cluster.send_signal(1, "HUP");
-    wait_for_line(&cluster, 1, "SIGHUP: no certificates or tokens are in use");
+    cluster.wait_for_log(1, "SIGHUP: no certificates or tokens are in use");
     wait_for_write(&cluster, 1);
     assert_eq!(cluster.signal(1, "TERM").code(), Some(0));
 }
@@ -37,7 +37,7 @@ fn sighup_reloads_the_certificates_and_the_tokens() {
     cluster.flags.push(format!("--certs={}", old.join("node-1").display()));
     cluster.flags.push(format!("--tokens={}", old.join("tokens").display()));
     cluster.start(1);
-    wait_for_line(&cluster, 1, "is ready");
+    cluster.wait_for_log(1, "is ready");
 
     fs::write(old.join("tokens"), new_line).unwrap();
     fs::remove_dir_all(old.join("node-1")).unwrap();
