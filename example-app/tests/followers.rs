@@ -77,21 +77,21 @@ impl Follower {
         next(&mut self.open(path, body, TestRequest::post()).await.1).await.unwrap()
     }
 
-    /// Lets the follower acknowledge a put that it receives only later. Returns the revision.
+    /// Sends a put, which the follower receives from the leader only after the leader has applied it. Returns
+    /// the revision.
     async fn put_and_lag(&self) -> Value {
+        let leader = self.cluster.node(self.cluster.leader().await);
+        let before = leader.read(|it| it.machine().summary().revision).await.unwrap();
         self.lags.store(true, Ordering::SeqCst);
-        let put = self.post("/v3/kv/put", json!({ "key": "YQ==" })).await;
+        let catch_up = async {
+            let has_put =
+                move |it: &Sessions<Store>| (it.machine().summary().revision > before).then_some(());
+            leader.wait_for(has_put).await.unwrap();
+            self.lags.store(false, Ordering::SeqCst);
+        };
+        let (put, ()) = tokio::join!(self.post("/v3/kv/put", json!({ "key": "YQ==" })), catch_up);
         assert!(put["header"]["revision"].is_string(), "{put}");
-        self.catch_up_soon();
         put["header"]["revision"].clone()
-    }
-
-    fn catch_up_soon(&self) {
-        let lags = self.lags.clone();
-        rt::spawn(async move {
-            rt::time::sleep(Duration::from_millis(50)).await;
-            lags.store(false, Ordering::SeqCst);
-        });
     }
 }
 
@@ -120,11 +120,33 @@ async fn a_local_read_sees_the_writes_that_its_node_has_acknowledged() {
     assert!(hash["hash"].is_number(), "{hash}");
 
     // A compaction does not change the revision.
-    follower.lags.store(true, Ordering::SeqCst);
-    follower.catch_up_soon();
     follower.post("/v3/kv/compaction", revision.clone()).await;
     let hash = follower.post("/v3/maintenance/hashkv", json!({})).await;
     assert_eq!(hash["compact_revision"], revision["revision"], "{hash}");
+}
+
+#[actix_web::test]
+async fn a_follower_that_cannot_catch_up_acknowledges_nothing_and_serves_local_reads() {
+    let follower = Follower::start().await;
+    let revision = follower.put_and_lag().await;
+    follower.lags.store(true, Ordering::SeqCst);
+    let (put, compaction) = tokio::join!(
+        follower.post("/v3/kv/put", json!({ "key": "YQ==" })),
+        follower.post("/v3/kv/compaction", json!({ "revision": revision })),
+    );
+    for error in [put, compaction] {
+        assert_eq!(error["message"], "etcdserver: request timed out", "{error}");
+    }
+    for (path, body) in [
+        ("/v3/kv/range", json!({ "key": "YQ==", "serializable": true })),
+        ("/v3/maintenance/hashkv", json!({})),
+        ("/v3/watch", json!({ "create_request": { "key": "YQ==" } })),
+    ] {
+        let response = follower.post(path, body).await;
+        assert_eq!(response.get("result").unwrap_or(&response)["header"]["revision"], revision, "{path}");
+    }
+    let request = TestRequest::post().insert_header(("Raft-Consistency", "Local"));
+    assert_eq!(follower.open("/v3/kv/range", json!({ "key": "YQ==" }), request).await.0, 200);
 }
 
 #[actix_web::test]

@@ -1,10 +1,13 @@
 //! The routes under `/v3/kv/`: put, range, deleterange, txn and compaction.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use actix_web::{HttpRequest, rt, web};
 use raft_actor::{Consistency, Node, Sessions, sessions::SessionOutput};
-use raft_actor_client::requests::CONSISTENCY_HEADER;
+use raft_actor_client::{parse_consistency, requests::CONSISTENCY_HEADER};
 use raft_net_http::api::SessionHeaders;
 use tokio::{
     sync::{Mutex, Semaphore},
@@ -16,10 +19,11 @@ use super::{
     body::Body,
     error::ApiError,
     outgoing::Outgoing,
+    own_writes::OwnWrites,
     space::{Space, compact_before},
     watch::{self, Watches},
 };
-use crate::store::{Command, Compact, DeleteRange, Put, Range, Response, Scan, Store, Txn};
+use crate::store::{Command, Compact, DeleteRange, Put, Range, Reply, Response, Scan, Store, Txn};
 
 /// How many reads of many keys can run at the same time. Each can hold an answer of the maximum size.
 const LONG_READS_MAX: usize = 16;
@@ -32,6 +36,7 @@ pub struct Keys {
     pub(super) space: Space,
     pub(super) watches: Arc<Watches>,
     pub(super) outgoing: Outgoing,
+    own_writes: Arc<OwnWrites>,
     long_reads: Semaphore,
     /// Held during one step of a long read, so that only one such step runs at a time.
     step: Mutex<()>,
@@ -45,7 +50,7 @@ pub(super) async fn put(keys: web::Data<Keys>, http: HttpRequest, body: Body) ->
 pub(super) async fn range(keys: web::Data<Keys>, http: HttpRequest, body: Body) -> Answer {
     let range: Range = body.decode()?;
     range.check()?;
-    let consistency: Consistency = keys.prepare_read(&http, range.serializable).await?;
+    let consistency = consistency(&http, range.serializable)?;
     let response = keys.api.unless_rejected(keys.read(range, consistency)).await?;
     keys.answer_read(response).await
 }
@@ -60,7 +65,7 @@ pub(super) async fn txn(keys: web::Data<Keys>, http: HttpRequest, body: Body) ->
     if !txn.only_reads() {
         return keys.write(&http, Command::Txn(txn)).await;
     }
-    let consistency: Consistency = keys.prepare_read(&http, txn.is_serializable()).await?;
+    let consistency = consistency(&http, txn.is_serializable())?;
     let read = keys.node().read_with(consistency, move |store| store.machine().read_txn(&txn));
     let response = keys.api.unless_rejected(read).await?;
     keys.answer_read(response).await
@@ -83,11 +88,14 @@ impl Keys {
     pub fn new(api: web::Data<Api<Sessions<Store>>>, bytes_max: u64, revisions: u64) -> Keys {
         let watches = Arc::default();
         rt::spawn(watch::notify(api.node.clone(), Arc::clone(&watches)));
+        let own_writes: Arc<OwnWrites> = Arc::default();
+        rt::spawn(Arc::clone(&own_writes).follow(api.node.clone()));
         Keys {
             api,
             space: Space::new(bytes_max, revisions),
             watches,
             outgoing: Outgoing::default(),
+            own_writes,
             long_reads: Semaphore::new(LONG_READS_MAX),
             step: Mutex::new(()),
         }
@@ -105,14 +113,16 @@ impl Keys {
         let keeps_revision: bool = matches!(command, Command::Compact(_) | Command::Alarm(_));
         match self.api.unless_rejected(session.write(self.node(), command)).await? {
             SessionOutput::Output(Response { revision, result }) => {
-                self.api.own_writes.acknowledge(revision);
-                if keeps_revision {
-                    // A read can't wait for these rare writes by revision. They have succeeded, even if this
-                    // node can't catch up.
-                    let _ = self.api.barrier().await;
+                let reply: Reply = result?;
+                // A leader has the output from its own store. A follower's store can still lack the write.
+                if !self.api.leader.is_this_node.load(Ordering::Relaxed) {
+                    match keeps_revision {
+                        true => self.api.barrier().await.map_err(|_| ApiError::timed_out())?,
+                        false => self.own_writes.reach(revision).await?,
+                    }
                 }
                 self.outgoing
-                    .send_applied(self.api.header(revision), result?)
+                    .send_applied(self.api.header(revision), reply)
                     .await
                     .map_err(ApiError::maybe_done)
             }
@@ -120,15 +130,6 @@ impl Keys {
             // Cannot happen: the state machine returns an output of the matching kind for each command.
             _ => Err(ApiError::internal("the store returned no answer to a command")),
         }
-    }
-
-    /// Returns the consistency of a read, as soon as such a read includes this node's own writes.
-    async fn prepare_read(&self, http: &HttpRequest, serializable: bool) -> Result<Consistency, ApiError> {
-        let consistency: Consistency = consistency(http, serializable)?;
-        if matches!(consistency, Consistency::Local | Consistency::Within(_)) {
-            self.api.apply_own_writes().await?;
-        }
-        Ok(consistency)
     }
 
     /// Reads a range in steps, so that the node can do other work in between.
@@ -164,5 +165,5 @@ fn consistency(http: &HttpRequest, serializable: bool) -> Result<Consistency, Ap
     };
     let invalid =
         |advice| ApiError::invalid(format!("the header {CONSISTENCY_HEADER} is not valid: {advice}"));
-    value.to_str().unwrap_or_default().trim().parse().map_err(invalid)
+    parse_consistency(value.to_str().unwrap_or_default()).map_err(invalid)
 }

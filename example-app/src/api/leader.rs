@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -26,6 +26,8 @@ const LOST_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Leader {
     /// The current term. Clients leave a node whose term is lower than one that they have seen.
     pub(super) term: AtomicU64,
+    /// Whether this node is the leader.
+    pub(super) is_this_node: AtomicBool,
     /// Since when the node has known no leader.
     missing_since: watch::Sender<Option<Instant>>,
 }
@@ -35,18 +37,19 @@ impl Leader {
     pub(super) async fn follow<S: BatchStateMachine>(self: Arc<Leader>, node: Node<S>, mut events: Events) {
         while let Some(event) = events.next().await {
             match event.change {
-                EventKind::Current { status, .. } => self.update(status.term, status.leader),
-                EventKind::RoleChanged { term, leader, .. } => self.update(term, leader),
+                EventKind::Current { status, .. } => self.update(node.id(), status.term, status.leader),
+                EventKind::RoleChanged { term, leader, .. } => self.update(node.id(), term, leader),
                 EventKind::ElectionStarted { .. } | EventKind::Dropped { .. } => {
                     let status: Status = node.status().await;
-                    self.update(status.term, status.leader);
+                    self.update(node.id(), status.term, status.leader);
                 }
                 _ => {}
             }
         }
     }
 
-    fn update(&self, term: Term, leader: Option<NodeId>) {
+    fn update(&self, this_node: NodeId, term: Term, leader: Option<NodeId>) {
+        self.is_this_node.store(leader == Some(this_node), Ordering::Relaxed);
         self.term.fetch_max(term.0, Ordering::Relaxed);
         self.missing_since.send_modify(|since| {
             *since = leader.is_none().then(|| since.unwrap_or_else(Instant::now));

@@ -27,7 +27,6 @@ pub(super) async fn alarm(keys: web::Data<Keys>, http: HttpRequest, body: Body) 
 /// Returns a checksum of this node's data. Nodes that have compacted the same revision return the same one.
 pub(super) async fn hash(keys: web::Data<Keys>, body: Body) -> Answer {
     let Compact { revision } = body.decode()?;
-    keys.api.apply_own_writes().await?;
     let read = move |store: &Sessions<Store>| {
         let store = store.machine();
         store.hash(revision).map(|hash| (hash, store.summary()))

@@ -44,7 +44,7 @@ use raft_net_http::RequestGuard;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use self::{error::ApiError, leader::Leader, own_writes::OwnWrites, response::Header};
+use self::{error::ApiError, leader::Leader, response::Header};
 use crate::store::Summary;
 
 pub use self::{
@@ -76,7 +76,6 @@ pub struct Api<S: BatchStateMachine> {
     /// The guard of the routes that observe or control the cluster.
     pub(crate) guard: RequestGuard,
     leader: Arc<Leader>,
-    own_writes: OwnWrites,
     /// Whether the other nodes rejected this node at the last check.
     was_rejected: AtomicBool,
 }
@@ -102,7 +101,6 @@ impl<S: BatchStateMachine> Api<S> {
             scheme: "http",
             guard: RequestGuard::local(),
             leader,
-            own_writes: OwnWrites::default(),
             was_rejected: AtomicBool::new(false),
         }
     }

@@ -1,48 +1,64 @@
 //! Lets a local read see the writes that this node has acknowledged, as in etcd.
 //!
-//! A follower acknowledges a forwarded write when the leader has applied it, so its own store can still lack
-//! the write. Waiting for the store would slow down every such write. So a local read waits instead.
+//! A follower receives the output of a forwarded write when the leader has applied it, so its own store can
+//! still lack the write. The follower waits for its store before it responds. So reads never wait.
 
-use std::{
-    sync::atomic::{AtomicI64, Ordering},
-    time::Duration,
+use std::{sync::Arc, time::Duration};
+
+use raft_actor::{Node, ReadError, Sessions};
+use tokio::{
+    sync::{Notify, watch},
+    time::{sleep, timeout},
 };
 
-use raft_actor::BatchStateMachine;
-use tokio::time::timeout;
+use super::error::ApiError;
+use crate::store::Store;
 
-use super::{Api, error::ApiError};
-use crate::store::Summary;
-
-/// How long a read waits for the store. A node that has lost its leader may never catch up.
+/// How long a write waits for the store. A node that has lost its leader may never catch up.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The highest revisions that this node is known to have acknowledged, and to have applied.
+/// The pause before the next attempt if the node has too many waiting calls.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The revision of this node's store. All writes share one call of [`Node::wait_for`], because the node
+/// limits these calls, and each one slows it down.
 #[derive(Default)]
 pub(super) struct OwnWrites {
-    acknowledged: AtomicI64,
-    applied: AtomicI64,
+    /// Is up to date only while a write waits.
+    applied: watch::Sender<i64>,
+    is_awaited: Notify,
 }
 
 impl OwnWrites {
-    /// Call this before the client can learn the outcome of the write.
-    pub(super) fn acknowledge(&self, revision: i64) {
-        self.acknowledged.fetch_max(revision, Ordering::AcqRel);
+    /// Follows the store while writes wait for it, until the node stops.
+    pub(super) async fn follow(self: Arc<OwnWrites>, node: Node<Sessions<Store>>) {
+        loop {
+            if self.applied.receiver_count() == 0 {
+                self.is_awaited.notified().await;
+            }
+            let seen: i64 = *self.applied.borrow();
+            let newer = move |store: &Sessions<Store>| {
+                Some(store.machine().summary().revision).filter(|revision| *revision > seen)
+            };
+            match node.wait_for(newer).await {
+                Ok(revision) => _ = self.applied.send_replace(revision),
+                Err(ReadError::Overloaded) => sleep(RETRY_PAUSE).await,
+                Err(_) => break,
+            }
+        }
+        // A stopped node serves no reads, so no write has to wait.
+        self.applied.send_replace(i64::MAX);
     }
-}
 
-impl<S: BatchStateMachine> Api<S> {
-    /// Waits until the store has every revision that this node has acknowledged. This asks no other node.
-    pub(super) async fn apply_own_writes(&self) -> Result<(), ApiError> {
-        let goal: i64 = self.own_writes.acknowledged.load(Ordering::Acquire);
-        if self.own_writes.applied.load(Ordering::Acquire) >= goal {
+    /// Waits until the store has a revision. The error says that the write may have been applied.
+    pub(super) async fn reach(&self, revision: i64) -> Result<(), ApiError> {
+        if *self.applied.borrow() >= revision {
             return Ok(());
         }
-        let summary: fn(&S) -> Summary = self.summary;
-        let reached = move |store: &S| Some(summary(store).revision).filter(|revision| *revision >= goal);
-        let applied: i64 =
-            timeout(TIMEOUT, self.node.wait_for(reached)).await.map_err(|_| ApiError::timed_out())??;
-        self.own_writes.applied.fetch_max(applied, Ordering::AcqRel);
-        Ok(())
+        let mut applied: watch::Receiver<i64> = self.applied.subscribe();
+        self.is_awaited.notify_one();
+        // `wait_for` can't fail, because `self` owns the sender.
+        let reached = async { applied.wait_for(|applied| *applied >= revision).await.is_ok() };
+        timeout(TIMEOUT, reached).await.map(drop).map_err(|_| ApiError::timed_out())
     }
 }

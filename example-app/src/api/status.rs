@@ -1,7 +1,5 @@
 //! The routes that describe a node: its version, its health, its status and its metrics.
 
-use std::time::Duration;
-
 use actix_web::{HttpResponse, web};
 use prometheus_client::{
     encoding::prometheus_text,
@@ -11,13 +9,9 @@ use prometheus_client::{
 use raft_actor::{BatchStateMachine, error::ReadError};
 use serde::de::IgnoredAny;
 use serde_json::json;
-use tokio::time::timeout;
 
 use super::{API_VERSION, Answer, Api, Keys, body::Body, error::ApiError};
 use crate::store::AlarmKind;
-
-/// How long the status waits for the writes that this node has acknowledged.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn version() -> HttpResponse {
     HttpResponse::Ok().json(json!({ "etcdserver": API_VERSION, "etcdcluster": API_VERSION }))
@@ -48,8 +42,6 @@ pub(super) async fn health<S: BatchStateMachine>(
 
 pub(super) async fn status<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     body.decode::<IgnoredAny>()?;
-    // A node that can't catch up must still report its status.
-    let _ = timeout(CATCH_UP_TIMEOUT, api.apply_own_writes()).await;
     let status = api.node.status().await;
     // A rejected empty node serves no reads, but must still say why.
     let summary = api

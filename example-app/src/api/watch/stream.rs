@@ -183,7 +183,6 @@ impl WatchStream {
     }
 
     async fn request_progress(&mut self) -> Result<(), ApiError> {
-        self.keys.api.apply_own_writes().await?;
         let revision = self.keys.api.summary().await?.revision;
         if self.watches.is_empty() {
             self.report_progress(NO_WATCH, revision);
@@ -205,7 +204,6 @@ impl WatchStream {
     }
 
     async fn create(&mut self, create: Create) -> Result<(), ApiError> {
-        self.keys.api.apply_own_writes().await?;
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
         }
