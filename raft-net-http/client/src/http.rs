@@ -42,6 +42,7 @@ const LONG_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client for the nodes of one cluster. It works with every HTTP API whose errors are JSON objects with a
 /// field `message`. A redirect, or a body other than the expected JSON, counts as a missing response.
+/// Outside `/raft/v1/`, a body that is neither JSON nor HTML reads as `null`.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
     agent: Agent,
@@ -219,7 +220,7 @@ impl HttpClient {
     }
 
     /// Like [`HttpClient::get`], but returns the body as a stream without a timeout. While the stream is
-    /// silent, the client probes the node. If a probe gets no response, the read fails.
+    /// silent, the client probes the node. If the probes keep failing, the read fails.
     ///
     /// # Errors
     ///

@@ -50,6 +50,7 @@ pub(crate) fn proxies() -> Vec<String> {
     proxies.push(always("200 OK\r\ncontent-type: text/html", "<html>Please log in</html>"));
     proxies.push(always("200 OK\r\ncontent-type: application/json", r#"{"login":"required"}"#));
     proxies.push(always("200 OK\r\ncontent-type: text/plain", ""));
+    proxies.push(always("200 OK\r\ncontent-type: text/plain", "Please log in"));
     proxies
 }
 

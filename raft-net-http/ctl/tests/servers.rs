@@ -3,7 +3,11 @@
 use std::{
     io::{ErrorKind, Read, Write},
     net::TcpStream,
-    sync::{Mutex, mpsc},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread,
     time::Duration,
 };
@@ -59,6 +63,17 @@ async fn the_async_client_accepts_no_proxy_and_no_escape_codes() {
 fn a_route_of_the_application_may_return_nothing() {
     for head in ["200 OK", "204 No Content"] {
         HttpClient::new([always(head, "")], PATIENCE).write::<()>("/jobs", &1).unwrap();
+    }
+}
+
+#[test]
+fn a_route_of_the_application_may_return_text_but_no_html() {
+    let client = |head, body| HttpClient::new([always(head, body)], PATIENCE);
+    client("200 OK", "ok").get::<()>("/readyz").unwrap();
+    client("200 OK", "ok").write::<()>("/jobs", &1).unwrap();
+    client("200 OK", "ok").get::<()>("/raft/v1/status").unwrap_err();
+    for (head, body) in [("200 OK\r\ncontent-type: Text/HTML", "Log in"), ("200 OK", "\n<!DOCTYPE html>")] {
+        assert!(matches!(client(head, body).write::<()>("/jobs", &1), Err(ClientError::Unknown { .. })));
     }
 }
 
@@ -126,6 +141,24 @@ fn a_quiet_backup_continues_while_its_node_responds() {
         // Five probes take longer than the timeout.
         assert_eq!(probes.lock().unwrap().iter().take(5).count(), 5);
         stream.write_all(b", last").unwrap();
+    });
+    let backup = Operator::new([node], Duration::from_secs(3)).backup(false).unwrap();
+    assert_eq!(std::io::read_to_string(backup).unwrap(), "first, last");
+}
+
+#[test]
+fn a_backup_survives_a_failed_probe() {
+    let (probed, probes) = mpsc::channel();
+    let (probes, has_failed) = (Mutex::new(probes), AtomicBool::new(false));
+    let node = serve(move |request, stream| {
+        if !request.contains("/livez") {
+            send(stream, "200 OK", "first");
+            probes.lock().unwrap().recv().unwrap();
+            stream.write_all(b", last").unwrap();
+        } else if has_failed.swap(true, Ordering::SeqCst) {
+            send(stream, "200 OK", "");
+            let _ = probed.send(());
+        }
     });
     let backup = Operator::new([node], Duration::from_secs(3)).backup(false).unwrap();
     assert_eq!(std::io::read_to_string(backup).unwrap(), "first, last");

@@ -7,6 +7,7 @@ use raft_actor_protocol::{
     requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH},
 };
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use ureq::{
     Body,
     http::{Response, header::LOCATION},
@@ -51,11 +52,21 @@ pub(super) fn json<T: DeserializeOwned>(path: &str, mut response: Response<Body>
     if [WRITE_PATH, QUERY_PATH].contains(&path) && !response.headers().contains_key(FROM_HEADER) {
         return Err(unexpected(&format!("it lacks the header {FROM_HEADER}")));
     }
-    // An application's own route may have nothing to return.
-    let body: &[u8] = if body.is_empty() && !path.starts_with("/raft/v1/") { b"null" } else { &body };
-    serde_json::from_slice(body)
+    // An application's own route may return nothing, or a text such as `ok`.
+    let is_plain = || !path.starts_with("/raft/v1/") && !is_html(&response, &body);
+    serde_json::from_slice(&body)
+        .or_else(|error| if is_plain() { Ok(Value::Null) } else { Err(error) })
         .and_then(serde_json::from_value)
         .map_err(|error| unexpected(&format!("it is not the expected JSON: {error}")))
+}
+
+fn is_html(response: &Response<Body>, body: &[u8]) -> bool {
+    let body: &[u8] = body.trim_ascii_start();
+    let begins_with = |tag: &[u8]| body.get(..tag.len()).is_some_and(|it| it.eq_ignore_ascii_case(tag));
+    let mime_type: String = response.body().mime_type().unwrap_or_default().to_ascii_lowercase();
+    (mime_type.contains("html") && !body.is_empty())
+        || begins_with(b"<!doctype html")
+        || begins_with(b"<html")
 }
 
 pub(super) fn unexpected(cause: &str) -> Failure {

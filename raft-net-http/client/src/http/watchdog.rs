@@ -11,7 +11,7 @@ use std::{
         mpsc::{self, Receiver, RecvTimeoutError, Sender},
     },
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use ureq::{Agent, BodyReader};
@@ -84,19 +84,28 @@ impl State {
         let interval: Duration = timeout / 4;
         // Adding up intervals ignores the time for which this process was suspended.
         let (mut seen, mut silence): (u64, Duration) = (0, Duration::ZERO);
+        let mut failing_since: Option<Instant> = None;
         while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
             let waits: u64 = self.waits.load(Ordering::Relaxed);
             if waits != seen || waits.is_multiple_of(2) {
-                (seen, silence) = (waits, Duration::ZERO);
+                (seen, silence, failing_since) = (waits, Duration::ZERO, None);
                 continue;
             }
             silence += interval;
             if silence >= silence_max {
                 return Some(format!("the node has sent nothing for {silence_max:?}"));
             }
-            if let Err(error) = prober.get(url).config().timeout_global(Some(timeout)).build().call()
-                && self.waits.load(Ordering::Relaxed) == waits
-            {
+            let since: Instant = *failing_since.get_or_insert_with(Instant::now);
+            // Connecting includes the TLS handshake, which is slow on a busy node.
+            let Err(error) =
+                prober.get(url).config().timeout_global(Some(timeout)).timeout_connect(None).build().call()
+            else {
+                failing_since = None;
+                continue;
+            };
+            // A quick failure, such as that of a DNS lookup, says little about the node.
+            let has_lasted: bool = matches!(error, ureq::Error::Timeout(_)) || since.elapsed() >= timeout;
+            if has_lasted && self.waits.load(Ordering::Relaxed) == waits {
                 return Some(format!("the node has stopped responding ({error})"));
             }
         }
