@@ -52,6 +52,8 @@ spec:
   # budget. So delete each pod yourself, after `raftctl health` has succeeded.
   updateStrategy:
     type: OnDelete
+    # An existing StatefulSet can have a default here. Kubernetes rejects `OnDelete` unless `apply` removes it.
+    rollingUpdate: null
   selector:
     matchLabels:
       app: raft

@@ -19,6 +19,7 @@ fn assert_has(file: &str, parts: &[&str]) {
 fn kubernetes_stops_no_pod_for_an_update_or_a_slow_start() {
     let startup = "startupProbe: httpGet: { path: /livez, port: clients, scheme: HTTPS }";
     assert_has("kubernetes.yaml", &["updateStrategy: type: OnDelete", "maxUnavailable: 1", startup]);
+    assert_has("kubernetes.yaml", &["type: OnDelete rollingUpdate: null"]);
 }
 
 #[test]
