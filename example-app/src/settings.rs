@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use raft_actor_client::normalize_log_filter;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
-use raft_storage_file::Identity;
+use raft_storage_file::{FileLog, Identity};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 use crate::first_release;
@@ -77,8 +77,9 @@ impl Settings {
 
     /// Runs the checks of `serve` that have no side effects.
     pub(crate) fn check(&self) -> Result<(), SettingsError> {
+        let is_new: bool = FileLog::is_new(self.log_directory());
         let mut problems: Vec<String> =
-            self.node.check().err().map(|error| error.problems).unwrap_or_default();
+            self.node.check_one_group(is_new).err().map(|error| error.problems).unwrap_or_default();
         let identity: Identity = Identity { cluster_id: self.node.cluster_id, node_id: self.node.node_id };
         problems
             .extend(identity.check_folder(self.log_directory()).err().map(|error| format!("data: {error}")));

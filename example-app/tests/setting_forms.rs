@@ -80,6 +80,37 @@ fn check_config_refuses_with_the_words_of_serve() {
 }
 
 #[test]
+fn check_config_needs_the_backup_until_the_node_has_data() {
+    let mut cluster = Cluster::new(PROGRAM, 1);
+    let backup = cluster.data(1).with_file_name("store");
+    std::fs::write(backup.with_extension("20240101"), "").unwrap();
+    let with_backup =
+        |command, cluster: &Cluster| run(with_settings(command, cluster).arg("--restore").arg(&backup));
+    for command in ["check-config", "serve", "check-config"] {
+        let (code, error) = with_backup(command, &cluster);
+        assert!(code == Some(1) && error.contains("backup"), "{command}: {error}");
+    }
+    cluster.start(1);
+    cluster.wait_for_leader(Duration::from_secs(20));
+    assert_eq!(with_backup("check-config", &cluster), (Some(0), String::new()));
+}
+
+#[test]
+fn the_error_names_the_setting_that_opens_the_data_of_cluster_0() {
+    let mut cluster = Cluster::new(PROGRAM, 1);
+    cluster.flags = vec!["--cluster-id=0".to_owned()];
+    cluster.start(1);
+    cluster.wait_for_leader(Duration::from_secs(20));
+    assert_eq!(cluster.put(1, "a", "1").0, 200);
+    cluster.kill(1);
+    let (code, error) = run(with_settings("serve", &cluster).env("RAFT_CLUSTER_ID", ""));
+    assert!(code == Some(1) && error.contains("set `cluster_id = 0`"), "{error}");
+    cluster.start(1);
+    cluster.wait_for_leader(Duration::from_secs(20));
+    assert_eq!(cluster.get(1, "a").as_deref(), Some("1"));
+}
+
+#[test]
 fn only_the_variables_of_settings_must_be_text() {
     let (cluster, bytes) = (Cluster::new(PROGRAM, 1), OsStr::from_bytes(b"caf\xe9"));
     let mut command = with_settings("check-config", &cluster);

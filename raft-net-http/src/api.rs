@@ -270,7 +270,10 @@ fn check(request: &HttpRequest, ours: ClusterId, node: NodeId) -> Result<Format,
 }
 
 fn consistency(request: &HttpRequest) -> Result<Consistency, Failure> {
-    Ok(header(request.headers(), CONSISTENCY_HEADER).map_err(invalid)?.unwrap_or(Consistency::Linearizable))
+    let text: Option<String> = header(request.headers(), CONSISTENCY_HEADER).map_err(invalid)?;
+    text.as_deref()
+        .map_or(Ok(Consistency::Linearizable), raft_actor_protocol::parse_consistency)
+        .map_err(|error| invalid(format!("the header {CONSISTENCY_HEADER} is not valid: {error}")).into())
 }
 
 fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Failure> {

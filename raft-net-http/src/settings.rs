@@ -32,6 +32,7 @@
 mod check;
 mod definitions;
 mod file;
+mod ports;
 mod sources;
 mod trace_file;
 mod values;
@@ -161,16 +162,19 @@ impl Settings {
             values.allow_empty("members");
         }
         let (certs, tokens) = (values.path("certs"), values.path("tokens"));
+        let data: Option<PathBuf> = values.path("data");
         let before: usize = values.problems.len();
-        let members: BTreeMap<NodeId, String> = values.addresses("members");
+        // An existing cluster may run on one machine, where a wildcard address reaches the peers.
+        let is_new: bool = !data.as_deref().is_some_and(check::has_log);
+        let members: BTreeMap<NodeId, String> = values.addresses("members", is_new);
         // If a member could not be read, the checks below would only report that it is missing.
         let members: BTreeMap<NodeId, String> =
             if values.problems.len() == before { members } else { BTreeMap::new() };
         let mut settings = Settings {
             join,
-            cluster_id: ClusterId(values.number("cluster_id", 1)),
+            cluster_id: ClusterId(values.number("cluster_id", 0)),
             node_id: NodeId(values.number("node_id", 1)),
-            data: values.path("data").unwrap_or_default(),
+            data: data.unwrap_or_default(),
             address: values.address("address"),
             peer_address: Some(values.address("peer_address")).filter(|address| !address.is_empty()),
             restore: values.path("restore"),
@@ -178,7 +182,7 @@ impl Settings {
             witness: values.flag("witness"),
             witnesses: values.nodes("witnesses"),
             priorities: values.priorities("priorities"),
-            client_addresses: values.addresses("client_addresses"),
+            client_addresses: values.addresses("client_addresses", false),
             tls: None,
             tokens: None,
             insecure: values.flag("insecure"),
@@ -192,6 +196,11 @@ impl Settings {
             values.report(format!("members: this node ({node_id}) is missing"));
         }
         settings.check_roles(values);
+        if settings.peer_address.as_deref().is_some_and(|peers| ports::collide(&settings.address, peers)) {
+            values.report(
+                "peer_address: `address` already uses this port; choose another one, or remove the setting",
+            );
+        }
         if let Some(certs) = certs {
             let loaded = Tls::load(certs, settings.cluster_id, settings.node_id);
             settings.tls = loaded.map_err(|error| values.report(format!("certs: {error}"))).ok();

@@ -137,8 +137,13 @@ async fn commands_and_queries_can_be_sent_as_json() {
         assert_eq!(parts(&post(&server, "write", &headers, r#"{"Add":"other"}"#)), ("200", "2\n"));
     }
     assert_eq!(words(&node).await, ["one", "other"], "the repeated write was applied once");
-    let local = format!("{JSON}raft-consistency: local\r\n");
-    assert_eq!(parts(&post(&server, "query", &local, r#""ot""#)), ("200", "[\"other\"]\n"));
+    let query = |kind| post(&server, "query", &format!("{JSON}raft-consistency: {kind}\r\n"), r#""ot""#);
+    for kind in ["local", "Local", "within=500", "within=500ms", "Within = 1s"] {
+        assert_eq!(parts(&query(kind)), ("200", "[\"other\"]\n"), "{kind}");
+    }
+    for kind in ["near", "within=", "within=1MiB"] {
+        assert_eq!(parts(&query(kind)).0, "400", "{kind}");
+    }
     node.shutdown().await;
 }
 

@@ -47,7 +47,8 @@ fn a_duration_is_a_whole_multiple_of_its_unit() {
     refuses(parse, &[("1.5ms", "multiple of 1ms"), ("1.5", "decimal point"), ("-1s", "negative")]);
     refuses(parse, &[("1m30", "unit"), ("1 5s", "unit"), ("1MiB", "unit"), ("1s1s", "smaller")]);
     refuses(parse, &[("18446744073709551615s", "too large"), ("1s-1ms", "negative")]);
-    refuses(parse_duration, &[("60", "unit")]);
+    refuses(parse_duration, &[("60", "unit"), ("2.000ms", "thousands"), ("1.500s", "thousands")]);
+    assert_eq!(["0.500s", "1.125s", "1.50s"].map(parse), [500, 1125, 1500].map(Ok));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A setting means what was typed, in every source, or is refused with its name and the cause.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{fs, io::ErrorKind, net::TcpListener, path::PathBuf, time::Duration};
 
 use proptest::{prelude::*, sample::select, test_runner::RngSeed};
 use raft_actor::types::{ClusterId, NodeId};
@@ -41,6 +41,8 @@ fn usual_forms_mean_the_same_as_the_plain_one() {
         ("snapshot_bytes", "1.5GiB", "1610612736"),
         ("body_bytes_max", "8MB", "8000000"),
         ("scrub_bytes_per_second", "1 MiB/s", "1048576"),
+        ("snapshot_bytes_per_second", "64mib/s", "67108864"),
+        ("snapshot_bytes_per_second", "'1KI/S'", "1024"),
         ("clock_drift_percent_max", "5%", "5"),
         ("node_id", "1\n", "1"),
         ("join", "True\r", "true"),
@@ -82,8 +84,12 @@ fn a_wrong_value_is_one_problem_with_its_name_and_its_cause() {
         ("data = 'caf\u{fffd}'", "UTF-8"),
         ("address = 'https://a:1'", "certificates"),
         ("members = '1=https://a:1'", "certificates"),
-        ("members = '1=0.0.0.0:1'", "wildcard"),
-        ("members = '1=a:0'", "port 0"),
+        ("members = '1=0.0.0.0:1 2=b:1'", "wildcard"),
+        ("members = '1=a:0 2=b:1'", "port 0"),
+        ("peer_address = '127.0.0.1:7001'", "already uses this port"),
+        ("peer_address = '127.1:7001'", "already uses this port"),
+        ("snapshot_bytes_per_second = '1/s0'", "expected a number"),
+        ("heartbeat_interval_ms = '2.000ms'", "thousands"),
         ("members = '1=a:1 2=http://A:1'", "the same address"),
         ("members = { 1 = 'a:1', 01 = 'b:1' }", "named twice"),
         ("members = ','", "is not set"),
@@ -150,7 +156,6 @@ fn the_check_finds_what_would_stop_the_start_and_creates_nothing() {
     for (name, value, problem) in [
         ("address", "0.0.0.0:1", "address: other machines can reach 0.0.0.0:1"),
         ("peer_address", "[::]:1", "peer_address: other machines can reach"),
-        ("peer_address", "127.0.0.1:7001", "already uses this port"),
         ("data", &path("file/data"), "is not a directory"),
         ("trace", &path("missing/trace"), "trace: cannot use the directory"),
         ("restore", &path("file"), "restore: cannot restore"),
@@ -160,8 +165,42 @@ fn the_check_finds_what_would_stop_the_start_and_creates_nothing() {
         assert!(error.contains(problem), "{error}");
     }
     assert_eq!(check(&[("address", "0.0.0.0:1"), ("insecure", "true"), ("trace", &path("trace"))]), Ok(()));
-    assert_eq!(check(&[("data", &path("")), ("restore", &path("deleted"))]), Ok(()));
     assert_eq!(directory.path().read_dir().unwrap().count(), 1);
+
+    let (all, deleted) = (path(""), path("deleted"));
+    let restore = [("data", all.as_str()), ("restore", deleted.as_str())];
+    assert!(check(&restore).is_err(), "a stray file is no data");
+    fs::create_dir(path("snapshots")).unwrap();
+    fs::write(path("snapshots/1-1.snap"), "").unwrap();
+    assert_eq!(check(&restore), Ok(()));
+}
+
+#[test]
+fn a_wildcard_is_refused_only_among_the_members_of_a_new_cluster() {
+    let flags = [("members", "1=0.0.0.0:7001"), ("client_addresses", "1=0.0.0.0:7001,2=:::7001")];
+    let settings = load(SMALLEST, &[], &flags).unwrap();
+    assert_eq!(settings.members[&NodeId(1)], "0.0.0.0:7001");
+    assert_eq!(settings.client_addresses[&NodeId(2)], "[::]:7001");
+
+    let data = tempfile::tempdir().unwrap();
+    let flags = [("members", "1=0.0.0.0:1,2=0.0.0.0:2"), ("data", data.path().to_str().unwrap())];
+    fs::create_dir(data.path().join("raft")).unwrap();
+    assert!(load(SMALLEST, &[], &flags).unwrap_err().to_string().contains("wildcard"));
+    fs::write(data.path().join("raft/META"), "").unwrap();
+    assert_eq!(load(SMALLEST, &[], &flags).unwrap().members.len(), 2);
+}
+
+#[test]
+fn two_addresses_share_a_port_exactly_if_the_machine_allows_it() {
+    for (clients, peers) in [("[::]", "0.0.0.0"), ("127.0.0.1", "[::1]"), ("0.0.0.0", "localhost")] {
+        let first = TcpListener::bind(format!("{clients}:0"));
+        let port = first.as_ref().map_or(7001, |first| first.local_addr().unwrap().port());
+        let (clients, peers) = (format!("{clients}:{port}"), format!("{peers}:{port}"));
+        let collides =
+            first.is_ok() && TcpListener::bind(&peers).is_err_and(|it| it.kind() == ErrorKind::AddrInUse);
+        let loaded = load(SMALLEST, &[], &[("address", &clients), ("peer_address", &peers)]);
+        assert_eq!(loaded.is_err(), collides, "{clients} {peers}");
+    }
 }
 
 fn flags() -> impl Strategy<Value = Vec<(&'static str, String)>> {

@@ -134,9 +134,13 @@ impl Meta {
         if self.identity == wanted {
             return Ok(());
         }
+        let advice: String = match self.identity.node_id == wanted.node_id {
+            true => format!("to use this data, set `cluster_id = {}`; otherwise ", self.identity.cluster_id),
+            false => String::new(),
+        };
         Err(StorageError::Refused(format!(
             "the directory {} belongs to node {} of cluster {}, but node {} of cluster {} wants to open it; \
-             give each node its own directory",
+             {advice}give each node its own directory",
             folder.display(),
             self.identity.node_id,
             self.identity.cluster_id,

@@ -27,8 +27,8 @@ pub use operator::Operator;
 pub use raft_actor_protocol::printable;
 #[doc(inline)]
 pub use raft_actor_protocol::{
-    Address, ParseError, is_blank, is_variable_on, normalize_log_filter, parse_bool, parse_duration,
-    parse_duration_in, parse_integer, parse_list, parse_path, parse_size,
+    Address, ParseError, is_blank, is_variable_on, normalize_log_filter, parse_bool, parse_consistency,
+    parse_duration, parse_duration_in, parse_integer, parse_list, parse_path, parse_size,
 };
 #[doc(inline)]
 pub use raft_actor_protocol::{

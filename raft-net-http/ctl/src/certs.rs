@@ -9,9 +9,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource};
 use raft_actor::types::{ClusterId, NodeId};
-use raft_actor_client::{Address, certificates, parse_integer};
+use raft_actor_client::{Address, certificates, parse_duration_in, parse_integer};
 use serde_json::json;
 
 use crate::{
@@ -21,10 +21,10 @@ use crate::{
 };
 
 pub(crate) fn command() -> Command {
-    let cluster = Arg::new("cluster").long("cluster").value_name("ID").value_parser(value_parser!(u64));
+    let cluster = Arg::new("cluster").long("cluster").value_name("ID").value_parser(parse_integer);
     let node = Arg::new("node").long("node").value_name("ID=HOST").action(ArgAction::Append).required(true);
     let days = Arg::new("days").long("days").value_name("DAYS").default_value("3650");
-    let days = days.value_parser(value_parser!(u32).range(1..=36_500));
+    let days = days.value_parser(parse_days);
     let folder = Arg::new("folder").value_parser(path()).default_value("certs");
     Command::new("certs")
         .about("Create the certificates of a cluster")
@@ -40,6 +40,13 @@ pub(crate) fn command() -> Command {
                 .arg(days.help("How long the certificates are valid. The cluster stops when they expire"))
                 .arg(folder.help("Where to write the folders. If it has an authority, it is used again")),
         )
+}
+
+fn parse_days(text: &str) -> Result<u32, String> {
+    let days: u64 =
+        parse_duration_in(text, Duration::from_secs(86_400)).map_err(|error| error.to_string())?;
+    let days: Option<u32> = u32::try_from(days).ok().filter(|days| (1..=36_500).contains(days));
+    days.ok_or_else(|| "it must be from 1 to 36500 days".to_owned())
 }
 
 pub(crate) fn create(flags: &ArgMatches, json: bool, out: &mut dyn Write) -> Result<(), Failure> {

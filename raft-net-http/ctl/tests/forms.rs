@@ -47,7 +47,8 @@ fn certs_new_takes_the_list_of_members() {
     let home = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftctl"));
     command.env("HOME", home.path()).current_dir(home.path());
-    command.args(["certs", "new", "--cluster=1", "--node=1=https://db:1, 2=[::1]:2 3=::1", "~/certs"]);
+    command.args(["certs", "new", "--cluster=1_000", "--node=1=https://db:1, 2=[::1]:2 3=::1", "~/certs"]);
+    command.arg("--days=30d");
     assert!(command.output().unwrap().status.success());
     for node in 1..=3 {
         assert!(home.path().join(format!("certs/node-{node}")).is_dir());

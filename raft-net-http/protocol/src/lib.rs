@@ -44,7 +44,7 @@ pub use parse::{
     is_blank,
     path::parse_path,
     quantity::{parse_duration, parse_duration_in, parse_integer, parse_size},
-    words::{is_variable_on, normalize_log_filter, parse_bool, parse_list},
+    words::{is_variable_on, normalize_log_filter, parse_bool, parse_consistency, parse_list},
 };
 pub use reason::Reason;
 pub use status::NodeStatus;

@@ -11,7 +11,9 @@ use raft_storage_file::{FileLog, FileSnapshots, Identity, layout::is_foreign};
 
 /// Runs the checks of `--check-config`: those of every node, and those of [`open_log`].
 pub(crate) fn check(settings: &Settings) -> Result<(), SettingsError> {
-    let mut problems: Vec<String> = settings.check().err().map(|error| error.problems).unwrap_or_default();
+    let is_new: bool = FileLog::is_new(settings.data.join("raft"));
+    let mut problems: Vec<String> =
+        settings.check_one_group(is_new).err().map(|error| error.problems).unwrap_or_default();
     let checked: Result<(), Box<dyn Error>> =
         log_directory(settings).and_then(|directory| Ok(identity(settings).check_folder(directory)?));
     problems.extend(checked.err().map(|error| format!("data: {error}")));

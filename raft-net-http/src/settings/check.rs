@@ -10,32 +10,53 @@ use raft_actor::{
     backup::BackupReader,
     membership::{Membership, MembershipError},
 };
-use raft_actor_protocol::Address;
 use rustix::fs::{Access, access};
 
 use super::{Settings, SettingsError};
+
+/// The deepest files that identify data are `group7/raft/META` and `group7/snapshots/*.snap`.
+const DEPTH_MAX: usize = 3;
 
 impl Settings {
     /// Runs the checks of a node's start that have no side effects: who could reach the addresses, whether
     /// the paths are usable, and whether a new cluster can form. It binds no port and reads no log, so you
     /// can call it while the node runs. It blocks while it resolves the node's own host names.
     ///
+    /// This method does not know the storage of the program. So it checks `restore` and `members` until the
+    /// data directory has a snapshot, and accepts the backups of groups, `<restore>.<group>`.
+    /// [`Settings::check_one_group`] is more precise.
+    ///
     /// # Errors
     ///
     /// The error lists every problem.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let is_foreign = |name: &str| name == "lost+found" || name.starts_with('.');
-        let is_new: bool = entries(&self.data).all(|name| is_foreign(&name.to_string_lossy()));
-        let results: [(&str, Result<(), String>); 7] = [
+        let is_snapshot = |name: &Path| name.extension().is_some_and(|extension| extension == "snap");
+        self.check_start(!contains(&self.data, DEPTH_MAX, &is_snapshot), true)
+    }
+
+    /// Does the same as [`Settings::check`], for a program with one Raft group. `is_new` says that the node
+    /// has stored nothing yet, as `FileLog::is_new` does.
+    ///
+    /// # Errors
+    ///
+    /// The error lists every problem.
+    pub fn check_one_group(&self, is_new: bool) -> Result<(), SettingsError> {
+        self.check_start(is_new, false)
+    }
+
+    fn check_start(&self, is_new: bool, may_have_groups: bool) -> Result<(), SettingsError> {
+        let results: [(&str, Result<(), String>); 6] = [
             ("address", self.check_exposure(&self.address)),
             ("peer_address", self.peer_address.as_deref().map_or(Ok(()), |it| self.check_exposure(it))),
-            ("peer_address", self.check_ports()),
             ("data", check_data(&self.data)),
             ("trace", self.trace.as_deref().map_or(Ok(()), check_trace)),
             // A node with data needs neither the backup nor the initial members.
             (
                 "restore",
-                self.restore.as_deref().filter(|_| is_new).map_or(Ok(()), |it| self.check_backup(it)),
+                self.restore
+                    .as_deref()
+                    .filter(|_| is_new)
+                    .map_or(Ok(()), |it| self.check_backup(it, may_have_groups)),
             ),
             (
                 "members",
@@ -63,19 +84,7 @@ impl Settings {
         ))
     }
 
-    fn check_ports(&self) -> Result<(), String> {
-        let peers: Option<Address> = self.peer_address.as_deref().and_then(|it| Address::parse(it).ok());
-        let (Ok(clients), Some(peers)) = (Address::parse(&self.address), peers) else { return Ok(()) };
-        let is_same_family: bool = clients.host().contains(':') == peers.host().contains(':');
-        let has_wildcard: bool = is_same_family && (clients.is_wildcard() || peers.is_wildcard());
-        let overlaps: bool = clients.is_same(&peers) || (has_wildcard && clients.port() == peers.port());
-        if overlaps && peers.port() != Some(0) {
-            return Err("`address` already uses this port; choose another one, or remove the setting".into());
-        }
-        Ok(())
-    }
-
-    fn check_backup(&self, file: &Path) -> Result<(), String> {
+    fn check_backup(&self, file: &Path, may_have_groups: bool) -> Result<(), String> {
         if self.join {
             return Err("a node that joins a cluster receives its data from there; remove one of `restore` \
                         and `join`"
@@ -87,7 +96,7 @@ impl Settings {
             name.file_stem() == file.file_name() && group.is_some_and(|group| group.parse::<u32>().is_ok())
         };
         match BackupReader::open(file) {
-            Err(error) if !entries(parent(file)).any(is_of_group) => {
+            Err(error) if !(may_have_groups && entries(parent(file)).any(is_of_group)) => {
                 Err(format!("cannot restore the backup {}: {error}", file.display()))
             }
             _ => Ok(()),
@@ -104,6 +113,18 @@ impl Settings {
         }
         self.witnesses.iter().try_fold(members, |members, node| members.with_witness(*node)).map(drop)
     }
+}
+
+/// Returns whether a node has created a log in this data directory.
+pub(super) fn has_log(data: &Path) -> bool {
+    contains(data, DEPTH_MAX, &|name| name == Path::new("META"))
+}
+
+fn contains(directory: &Path, depth: usize, is_wanted: &dyn Fn(&Path) -> bool) -> bool {
+    // A repair keeps damaged data in such a directory.
+    let is_in_use = |name: &PathBuf| !name.to_string_lossy().contains(".set-aside-");
+    let mut names = entries(directory).filter(is_in_use);
+    names.any(|name| is_wanted(&name) || (depth > 1 && contains(&directory.join(name), depth - 1, is_wanted)))
 }
 
 /// The node creates the missing part of the path.

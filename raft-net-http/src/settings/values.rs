@@ -125,9 +125,7 @@ impl Values {
 
     fn at_least(&mut self, name: &str, least: u64, other: fn(&str) -> Result<u64, ParseError>) -> u64 {
         let number: Option<u64> = self.parse(name, |text| match time_unit(name) {
-            _ if has_word(name, "bytes") && name.ends_with("_per_second") => {
-                parse_size(&text.replacen("B/s", "B", 1))
-            }
+            _ if has_word(name, "bytes") && name.ends_with("_per_second") => parse_rate(text),
             _ if has_word(name, "bytes") => parse_size(text),
             _ if has_word(name, "percent") => {
                 parse_integer(text.trim_end().strip_suffix('%').unwrap_or(text))
@@ -193,13 +191,21 @@ impl Values {
         })
     }
 
-    pub(super) fn addresses(&mut self, name: &str) -> BTreeMap<NodeId, String> {
+    /// If `are_for_peers`, a list of several nodes must have addresses to which other machines can connect.
+    pub(super) fn addresses(&mut self, name: &str, are_for_peers: bool) -> BTreeMap<NodeId, String> {
         let has_certificates: bool = self.has_certificates;
         let addresses: BTreeMap<NodeId, Address> = self.by_node(name, |item| {
             let (id, text): (u64, &str) =
                 pair(item).ok_or(format!("{item:?} is not of the form id=host:port"))?;
-            Ok((id, Address::parse(text)?.with_certificates(has_certificates)?.for_member()?))
+            // The first parser requires a port. The second one adds the brackets that a URL needs.
+            Address::parse(text)?;
+            Ok((id, Address::parse_endpoint(text)?.with_certificates(has_certificates)?))
         });
+        for address in addresses.values().filter(|_| are_for_peers && addresses.len() > 1) {
+            if let Err(error) = address.clone().for_member() {
+                self.report(format!("{name}: {error}"));
+            }
+        }
         // Nodes may share an address for clients, such as that of a load balancer.
         for (node, address) in addresses.iter().filter(|_| name == "members") {
             if let Some((other, _)) = addresses.range(..*node).find(|(_, taken)| taken.is_same(address)) {
@@ -280,6 +286,15 @@ fn items(value: &Value) -> Converted<Vec<String>> {
 fn pair(item: &str) -> Option<(u64, &str)> {
     let (id, value): (&str, &str) = item.split_once('=')?;
     Some((parse_integer(id).ok()?, value))
+}
+
+/// Parses a size that can end with `/s`.
+fn parse_rate(text: &str) -> Result<u64, ParseError> {
+    match text.split_once("/s").or_else(|| text.split_once("/S")) {
+        // The rest can be a closing quote.
+        Some((size, rest)) if !rest.contains(char::is_alphanumeric) => parse_size(&format!("{size}{rest}")),
+        _ => parse_size(text),
+    }
 }
 
 fn has_word(name: &str, word: &str) -> bool {

@@ -29,12 +29,14 @@ use raft_actor::{
 use tokio::sync::oneshot;
 
 use self::log_scrub::LogScrubber;
-use super::{recovery::LockedLog, store::Store};
+use super::{hard_state::has_term, recovery::LockedLog, store::Store};
 use crate::{
     Options,
     disk::{Disk, RealDisk},
     error::io_error,
     identity::Identity,
+    identity::Meta,
+    layout::Layout,
 };
 
 /// The log, the term and the vote of one node, in a separate directory.
@@ -130,6 +132,14 @@ impl FileLog {
             Mode::Thread(thread) => thread.with_log(work).await,
             Mode::Simulated(log) => log.with_log(work).await,
         }
+    }
+
+    /// Returns whether no node has stored a term in this directory, even if a failed start has created the
+    /// files. Changes nothing, so the node may be running. An unreadable log counts as new.
+    pub fn is_new(folder: impl AsRef<Path>) -> bool {
+        let layout: Layout = Layout::of(folder.as_ref());
+        let Ok(Some(meta)) = Meta::read_from(&RealDisk, &layout.meta()) else { return true };
+        !RealDisk.open(&layout.hard_state()).is_ok_and(|file| has_term(&*file, meta.incarnation))
     }
 }
 

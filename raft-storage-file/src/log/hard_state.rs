@@ -143,6 +143,16 @@ impl HardStateFile {
     }
 }
 
+/// Returns whether any readable slot has a term or a vote. Changes nothing, so the node may be running.
+pub(crate) fn has_term(file: &dyn DiskFile, incarnation: u128) -> bool {
+    SLOT_OFFSETS.iter().enumerate().any(|(slot, offset)| {
+        let mut block: Vec<u8> = vec![0; SLOT_BYTES];
+        let record: Option<Record> =
+            file.read_at(*offset, &mut block).ok().and_then(|()| decode(&block, incarnation, slot));
+        record.is_some_and(|record| record.hard_state != HardState::default())
+    })
+}
+
 /// Returns the record with the higher number. Unreadable slots are `None`.
 fn newer(one: Option<Record>, other: Option<Record>) -> Option<Record> {
     [one, other].into_iter().flatten().max_by_key(|record| record.seq)

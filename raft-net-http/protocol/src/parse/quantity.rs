@@ -149,6 +149,10 @@ fn integer(text: &str) -> Result<u64, &'static str> {
 /// Returns the product of a decimal number and `factor`, or `None` if it is not whole.
 fn multiply(number: &str, factor: u128) -> Result<Option<u128>, &'static str> {
     let (whole, fraction): (&str, &str) = number.split_once('.').unwrap_or((number, ""));
+    // Depending on the country, `2.500` is two and a half, or 2500. A decimal fraction needs no last zero.
+    if fraction.len() == 3 && fraction.ends_with('0') && !whole.trim_start_matches('0').is_empty() {
+        return Err("the point could separate thousands; remove it, or the zeros at the end of the fraction");
+    }
     let fraction: &str = fraction.trim_end_matches('0');
     let product: u128 = digits(&format!("0{whole}{fraction}"))?.checked_mul(factor).ok_or(TOO_LARGE)?;
     let divisor: u128 = (fraction.chars().filter(char::is_ascii_digit))

@@ -1,8 +1,10 @@
-//! Lists, booleans and log filters.
+//! Lists, booleans, kinds of reads and log filters.
 
-use std::{env, ffi::OsString};
+use std::{env, ffi::OsString, time::Duration};
 
-use super::{ParseError, address::is_ipv6, is_blank, is_space, trim};
+use raft_actor::Consistency;
+
+use super::{ParseError, address::is_ipv6, is_blank, is_space, quantity::parse_duration_in, trim};
 
 /// Splits a list at commas, semicolons, white space and line breaks, and drops empty items. An item can be a
 /// pair such as `1 = db:7001`, which becomes `1=db:7001`. The quotes and brackets of an array are ignored.
@@ -33,6 +35,22 @@ pub fn parse_bool(text: &str) -> Result<bool, ParseError> {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
         _ => Err(ParseError::new(text, "a boolean", "write true or false")),
+    }
+}
+
+/// Parses `linearizable`, `lease`, `local`, or `within=` and a duration, in any letter case. A duration
+/// without a unit is in milliseconds.
+///
+/// # Errors
+///
+/// The text is none of these words, or the duration is invalid.
+pub fn parse_consistency(text: &str) -> Result<Consistency, ParseError> {
+    let plain: String = trim(text).to_ascii_lowercase();
+    match plain.split_once('=') {
+        Some((word, age)) if word.trim_end() == "within" => {
+            Ok(Consistency::Within(Duration::from_millis(parse_duration_in(age, Duration::from_millis(1))?)))
+        }
+        _ => plain.parse().map_err(|advice: &str| ParseError::new(text, "a kind of read", advice)),
     }
 }
 
