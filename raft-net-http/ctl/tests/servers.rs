@@ -122,7 +122,9 @@ fn a_long_request_fails_if_its_probe_fails() {
             scope.spawn(|| operator.backup(false).err()),
         ];
         for (number, error) in errors.map(|it| it.join().unwrap().unwrap()).into_iter().enumerate() {
-            assert!(error.to_string().contains("the node has stopped responding"), "{error}");
+            // The stream of events also has a limit for silence, which can expire first.
+            let is_silent = number == 2 && error.to_string().contains("the node has sent nothing");
+            assert!(is_silent || error.to_string().contains("the node has stopped responding"), "{error}");
             assert_eq!(matches!(error, ClientError::Unknown { .. }), number == 0, "{error}");
         }
     });

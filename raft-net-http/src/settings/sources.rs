@@ -172,7 +172,8 @@ fn toml_scalar(text: &str) -> String {
 }
 
 fn toml_string(text: &str) -> String {
-    TomlStringBuilder::new(text).as_basic().to_toml_value()
+    // The reader of files drops a byte order mark unless it is escaped.
+    TomlStringBuilder::new(text).as_basic().to_toml_value().replace('\u{feff}', "\\uFEFF")
 }
 
 /// Returns a TOML file that explains all settings and contains their defaults.

@@ -150,7 +150,8 @@ fn integer(text: &str) -> Result<u64, &'static str> {
 fn multiply(number: &str, factor: u128) -> Result<Option<u128>, &'static str> {
     let (whole, fraction): (&str, &str) = number.split_once('.').unwrap_or((number, ""));
     // Depending on the country, `2.500` is two and a half, or 2500. A decimal fraction needs no last zero.
-    if fraction.len() == 3 && fraction.ends_with('0') && !whole.trim_start_matches('0').is_empty() {
+    let is_grouped: bool = (1..=3).contains(&whole.len()) && !whole.starts_with('0') && fraction.len() == 3;
+    if is_grouped && fraction.ends_with('0') {
         return Err("the point could separate thousands; remove it, or the zeros at the end of the fraction");
     }
     let fraction: &str = fraction.trim_end_matches('0');
