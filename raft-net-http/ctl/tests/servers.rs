@@ -3,7 +3,11 @@
 use std::{
     io::{ErrorKind, Read, Write},
     net::TcpStream,
-    sync::{Mutex, mpsc},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread,
     time::Duration,
 };
@@ -63,6 +67,17 @@ fn a_route_of_the_application_may_return_nothing() {
 }
 
 #[test]
+fn a_route_of_the_application_may_return_text_but_no_html() {
+    let client = |head, body| HttpClient::new([always(head, body)], PATIENCE);
+    client("200 OK", "ok").get::<()>("/readyz").unwrap();
+    client("200 OK", "ok").write::<()>("/jobs", &1).unwrap();
+    client("200 OK", "ok").get::<()>("/raft/v1/status").unwrap_err();
+    for (head, body) in [("200 OK\r\ncontent-type: Text/HTML", "Log in"), ("200 OK", "\n<!DOCTYPE html>")] {
+        assert!(matches!(client(head, body).write::<()>("/jobs", &1), Err(ClientError::Unknown { .. })));
+    }
+}
+
+#[test]
 fn a_write_that_was_not_sent_goes_to_the_next_node() {
     // The label is too long for DNS, so the lookup fails without a query.
     let unknown = format!("{}.invalid:7001", "a".repeat(64));
@@ -107,7 +122,9 @@ fn a_long_request_fails_if_its_probe_fails() {
             scope.spawn(|| operator.backup(false).err()),
         ];
         for (number, error) in errors.map(|it| it.join().unwrap().unwrap()).into_iter().enumerate() {
-            assert!(error.to_string().contains("the node has stopped responding"), "{error}");
+            // The stream of events also has a limit for silence, which can expire first.
+            let is_silent = number == 2 && error.to_string().contains("the node has sent nothing");
+            assert!(is_silent || error.to_string().contains("the node has stopped responding"), "{error}");
             assert_eq!(matches!(error, ClientError::Unknown { .. }), number == 0, "{error}");
         }
     });
@@ -126,6 +143,24 @@ fn a_quiet_backup_continues_while_its_node_responds() {
         // Five probes take longer than the timeout.
         assert_eq!(probes.lock().unwrap().iter().take(5).count(), 5);
         stream.write_all(b", last").unwrap();
+    });
+    let backup = Operator::new([node], Duration::from_secs(3)).backup(false).unwrap();
+    assert_eq!(std::io::read_to_string(backup).unwrap(), "first, last");
+}
+
+#[test]
+fn a_backup_survives_a_failed_probe() {
+    let (probed, probes) = mpsc::channel();
+    let (probes, has_failed) = (Mutex::new(probes), AtomicBool::new(false));
+    let node = serve(move |request, stream| {
+        if !request.contains("/livez") {
+            send(stream, "200 OK", "first");
+            probes.lock().unwrap().recv().unwrap();
+            stream.write_all(b", last").unwrap();
+        } else if has_failed.swap(true, Ordering::SeqCst) {
+            send(stream, "200 OK", "");
+            let _ = probed.send(());
+        }
     });
     let backup = Operator::new([node], Duration::from_secs(3)).backup(false).unwrap();
     assert_eq!(std::io::read_to_string(backup).unwrap(), "first, last");
