@@ -126,9 +126,13 @@ pub(super) async fn start_servers(
         endpoint.data.get_or_init(|| data.clone());
     }
     let is_loopback_only: bool = listen.tls.is_none() && !listen.is_insecure;
-    // While the node waits for this address, clients must be refused, and try another node.
     let for_peers: Option<TcpListener> = match &listen.peer_address {
-        Some(address) => Some(bind(address, is_loopback_only).await?),
+        Some(address) => {
+            // A wrong address for clients is reported at once. But its port stays closed while the node waits
+            // for the other address, so that clients try another node.
+            drop(bind(&listen.address, is_loopback_only).await?);
+            Some(bind(address, is_loopback_only).await?)
+        }
         None => None,
     };
     let for_clients: TcpListener = bind(&listen.address, is_loopback_only).await?;
