@@ -37,7 +37,8 @@ const RESPONSIVE: Duration = Duration::from_millis(500);
 ///
 /// The groups also share the limits for writes and reads in progress, such as
 /// [`Config::pending_writes_max`](crate::config::Config::pending_writes_max). The first group that starts
-/// sets these limits.
+/// sets these limits. Half of each limit is divided equally among the groups, so that a group without a
+/// leader can't use up the room of the others.
 ///
 /// Clones refer to the same groups.
 ///

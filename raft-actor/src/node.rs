@@ -495,6 +495,11 @@ impl<S: BatchStateMachine> Node<S> {
         self.0.consensus.send(ToConsensus::Failed { reason });
     }
 
+    /// Tells the node which version of the application all groups of its cluster use.
+    pub(crate) fn set_cluster_version(&self, version: u32) {
+        self.0.consensus.send(ToConsensus::ClusterVersion(version));
+    }
+
     /// Waits until the node has stopped. Returns `None` after a clean [`Node::shutdown`], and otherwise the
     /// error that stopped the node.
     ///

@@ -30,6 +30,7 @@ mod data_group;
 #[cfg(test)]
 mod encodings;
 mod extension;
+mod forwarding;
 mod map;
 mod migration;
 mod node;
@@ -37,6 +38,9 @@ mod peers;
 mod replicas;
 mod routing;
 mod shard;
+mod transfer;
+mod unreadable;
+mod versions;
 
 use crc_fast::CrcAlgorithm;
 use serde::{Serialize, de::DeserializeOwned};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures_util::future::join;
+use futures_util::{FutureExt, future::join};
 use raft_actor::{
     Config, GroupId, Groups, Node, NodeBuilder, Position, StartError, StateMachine, WriteError,
     message::Envelope,
@@ -321,6 +321,25 @@ fn all_groups_share_the_limit_for_writes_in_progress() {
         let second = alone(&groups, 2, Sum::default()).config(config).start().await.unwrap();
         assert_eq!(join(first.write(1), second.write(1)).await, (Ok(1), Err(WriteError::Overloaded)));
         assert_eq!(second.write(1).await, Ok(1));
+    });
+}
+
+#[test]
+fn busy_groups_leave_each_other_group_a_share_of_the_limit() {
+    simulate(1, async |simulator| {
+        let groups = empty_process(&simulator).await;
+        let mut config = Config::default();
+        config.pending_writes_max = 80;
+        let mut nodes = Vec::new();
+        for group in 1..=4 {
+            nodes.push(alone(&groups, group, Sum::default()).config(config.clone()).start().await.unwrap());
+        }
+        let writes = nodes.iter().flat_map(|node| (0..80).map(|_| node.write(1)));
+        let mut writes: Vec<_> = writes.map(Box::pin).collect();
+        let refused: Vec<bool> = writes.iter_mut().map(|write| write.now_or_never().is_some()).collect();
+        let accepted = refused.chunks(80).map(|group| group.iter().filter(|it| !**it).count());
+        assert_eq!(Vec::from_iter(accepted), [50, 10, 10, 10]);
+        assert_eq!(nodes[3].meters().await.unwrap().writes_refused, 240);
     });
 }
 

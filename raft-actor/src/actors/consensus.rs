@@ -281,6 +281,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.events.subscribe(subscriber, status, unreachable, now, &self.raft);
             }
             ToConsensus::WatchLeadership(watcher) => self.leader_tasks.push(watcher),
+            ToConsensus::ClusterVersion(version) => self.raft.set_cluster_version(Some(version)),
             ToConsensus::Shutdown => self.begin_shutdown(now),
             ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),

@@ -72,6 +72,8 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
     Subscribe(Subscriber),
     /// Report here whether this node leads: see `Raft::leading_term`.
     WatchLeadership(Watch<Option<Term>>),
+    /// The version of the application that all groups of a sharded cluster use.
+    ClusterVersion(u32),
     /// Finish the writes in progress, transfer leadership, and stop the node.
     Shutdown,
 

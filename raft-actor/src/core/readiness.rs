@@ -8,7 +8,7 @@
 //! A release of the application can add commands. If a leader appended such a command too early, the members
 //! with the previous release could not apply it. So every member reports which version it can apply. Once all
 //! members except the witnesses can apply a version, the leader records it in the membership. All entries
-//! after that one may contain the new commands.
+//! after that one may contain the new commands. The groups of a sharded cluster also wait for each other.
 //!
 //! # Lost state
 //!
@@ -31,6 +31,11 @@ impl Raft {
     pub fn with_version(mut self, version: u32) -> Raft {
         self.version = version;
         self
+    }
+
+    /// Makes the group follow a version that is decided for several groups together.
+    pub(crate) fn set_cluster_version(&mut self, version: Option<u32>) {
+        self.cluster_version = version;
     }
 
     /// Use this if the log no longer contains the entries that the state machine needs next. Call this after
@@ -87,7 +92,9 @@ impl Raft {
         let version = match self.config.version_max {
             0 => self.version,
             // The limit can delay a new version, but has no effect on a version that is already in force.
-            limit => self.version.min(limit.max(self.membership().version())),
+            limit => self
+                .version
+                .min(limit.max(self.membership().version()).max(self.cluster_version.unwrap_or(0))),
         };
         if self.declines_leadership() {
             return Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) };
@@ -119,7 +126,14 @@ impl Raft {
             None => 0,
         };
         let full_members = membership.nodes().filter(|node| !membership.is_witness(*node));
-        let version = full_members.map(reported).min().unwrap_or_default();
+        let version: u32 = match self.cluster_version {
+            None => full_members.map(reported).min().unwrap_or_default(),
+            Some(decided) => {
+                // Every node has allowed that version, so a member that stays silent does not delay it.
+                let waits: bool = self.now.since(leadership.elected_at) < self.config.election_timeout_max;
+                full_members.map(reported).filter(|it| waits || *it > 0).fold(decided.min(own), u32::min)
+            }
+        };
         if version > membership.version() {
             self.append_membership(membership.clone().with_version(version));
         }

@@ -64,6 +64,8 @@ pub struct Raft {
     pub(super) identity: Identity,
     /// The newest version of the application's commands that the state machine can apply.
     pub(super) version: u32,
+    /// Set if the version is decided for several groups together. Contains the decision.
+    pub(super) cluster_version: Option<u32>,
     /// Whether the state machine needs a snapshot from the leader before it can apply entries.
     pub(super) has_lost_state: bool,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
@@ -369,6 +371,7 @@ impl Raft {
             peers: Peers::default(),
             identity,
             version: 1,
+            cluster_version: None,
             has_lost_state: false,
             skip: None,
             effects: Effects::new(),

@@ -32,7 +32,7 @@ use crate::{
     membership::{Membership, MembershipError},
     observer::Observer,
     runtime::{
-        Affinity, Permits, Runtime, SharedRuntime,
+        Affinity, Permits, Runtime, SharedRuntime, Shares,
         actor::{Actor, Exit, start},
         mailbox::Addr,
     },
@@ -101,6 +101,7 @@ pub struct NodeBuilder<S: BatchStateMachine> {
     witnesses: Vec<NodeId>,
     joins: bool,
     joins_if_empty: bool,
+    cluster_version: Option<u32>,
     config: Config,
     storage: Option<Box<dyn LogStorage>>,
     snapshots: Option<Arc<dyn SnapshotStorage>>,
@@ -123,6 +124,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             witnesses: Vec::new(),
             joins: false,
             joins_if_empty: false,
+            cluster_version: None,
             config: Config::default(),
             storage: None,
             snapshots: None,
@@ -252,6 +254,12 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         self
     }
 
+    /// Lets the group raise its version only as far as [`Node::set_cluster_version`] allows.
+    pub(crate) fn following_cluster_version(mut self) -> NodeBuilder<S> {
+        self.cluster_version = Some(1);
+        self
+    }
+
     /// Sets the id of the node's Raft group. Default: 0.
     pub fn group(mut self, group: GroupId) -> NodeBuilder<S> {
         self.group = group;
@@ -317,6 +325,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             raft = raft.with_snapshots(snapshot);
         }
         raft = raft.with_version(state_machine.version());
+        raft.set_cluster_version(self.cluster_version);
         if has_lost_state {
             raft = raft.with_lost_state();
             tracing::warn!(node = %id, "the state is lost or too new: this node needs a snapshot");
@@ -410,16 +419,20 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         Some(Restoration { file, membership, version: state_machine.version(), is_witness: S::IS_WITNESS })
     }
 
-    /// Returns the permits for writes and for reads. All groups of a process share them.
+    /// Returns the permits for writes and for reads. Each group of a process gets a share of them.
     fn permits(&self) -> (Permits, Permits) {
         let Config { pending_writes_max, pending_write_bytes_max, pending_reads_max, .. } = self.config;
-        let new = || {
-            (
-                Permits::new(pending_writes_max, pending_write_bytes_max),
-                Permits::new(pending_reads_max, u64::MAX),
-            )
+        let Some(groups) = &self.groups else {
+            let writes: Permits = Permits::new(pending_writes_max, pending_write_bytes_max);
+            return (writes, Permits::new(pending_reads_max, u64::MAX));
         };
-        self.groups.as_ref().map_or_else(new, |groups| groups.permits.get_or_init(new).clone())
+        let (writes, reads) = groups.permits.get_or_init(|| {
+            (
+                Shares::new(pending_writes_max, pending_write_bytes_max, self.config.command_bytes_max),
+                Shares::new(pending_reads_max, u64::MAX, 0),
+            )
+        });
+        (writes.add(), reads.add())
     }
 
     fn start_actors(

@@ -12,7 +12,7 @@ use super::{AnyNode, Node};
 use crate::{
     error::StartError,
     message::Envelope,
-    runtime::{Permits, Watch},
+    runtime::{Shares, Watch},
     state_machine::BatchStateMachine,
     status::Evidence,
     transport::Inbox,
@@ -44,7 +44,7 @@ pub(crate) struct RunningGroups {
     /// Also wakes its receivers when a group has started.
     is_closed: Watch<bool>,
     /// The permits for the writes and for the reads of all groups.
-    pub(super) permits: OnceLock<(Permits, Permits)>,
+    pub(super) permits: OnceLock<(Arc<Shares>, Arc<Shares>)>,
     pub(crate) extension: Watch<Option<Arc<dyn Extension>>>,
 }
 

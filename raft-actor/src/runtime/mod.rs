@@ -28,14 +28,15 @@ use crate::types::{GroupId, Time};
 pub use self::actix::ActixRuntime;
 #[cfg(feature = "tokio")]
 pub use self::tokio::TokioRuntime;
+pub(crate) use self::{
+    permits::Shares,
+    time::until,
+    watch::{Watch, Watcher},
+};
 pub use self::{
     permits::{Permit, Permits},
     time::{Backoff, sleep, sleep_until, timeout},
     worker::on_worker,
-};
-pub(crate) use self::{
-    time::until,
-    watch::{Watch, Watcher},
 };
 
 /// A boxed task.

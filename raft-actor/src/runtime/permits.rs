@@ -8,16 +8,23 @@ use std::{
     },
 };
 
-/// A pool of permits. Clones share the pool. Its methods never wait and take no lock.
+mod shares;
+
+pub(crate) use shares::Shares;
+
+/// A pool of permits. Clones share the pool. Acquiring a permit never waits and takes no lock.
 #[derive(Clone)]
 pub struct Permits(Arc<Pool>);
 
+#[derive(Default)]
 struct Pool {
-    count_max: u64,
-    bytes_max: u64,
+    count_max: AtomicU64,
+    bytes_max: AtomicU64,
     /// The permits in use, packed by [`pack`].
     in_use: AtomicU64,
     refused: AtomicU64,
+    /// Set if the pool is one share of a larger limit. Its numbers then describe that limit.
+    shares: Option<Arc<Shares>>,
 }
 
 /// The lower bits of the word contain the number of bytes. The upper bits contain the number of permits.
@@ -39,41 +46,54 @@ impl Permits {
     pub fn new(count_max: u64, bytes_max: u64) -> Permits {
         let (count_max, bytes_max) = (count_max.min(COUNT_MAX), bytes_max.min(BYTES_MAX));
         Permits(Arc::new(Pool {
-            count_max,
-            bytes_max,
-            in_use: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
+            count_max: count_max.into(),
+            bytes_max: bytes_max.into(),
+            ..Pool::default()
         }))
     }
 
     /// Returns a permit for `bytes` bytes, or `None` if that would exceed a limit.
     pub fn try_acquire(&self, bytes: u64) -> Option<Permit> {
-        let Pool { count_max, bytes_max, in_use, refused } = &*self.0;
+        let Pool { count_max, bytes_max, in_use, .. } = &*self.0;
+        let (count_max, bytes_max) = (count_max.load(Ordering::Relaxed), bytes_max.load(Ordering::Relaxed));
         let more = |word| {
             let (count, held) = unpack(word);
-            (count < *count_max && bytes <= bytes_max - held).then(|| word + pack(1, bytes))
+            // A share can shrink below what is in use.
+            (count < count_max && bytes <= bytes_max.saturating_sub(held)).then(|| word + pack(1, bytes))
         };
         // Relaxed is enough: the permits protect no other memory.
         if in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
-            refused.fetch_add(1, Ordering::Relaxed);
-            return None;
+            return self.overflow(bytes);
         }
         Some(Permit { pool: self.0.clone(), bytes })
     }
 
+    #[cold]
+    fn overflow(&self, bytes: u64) -> Option<Permit> {
+        if let Some(shares) = &self.0.shares {
+            return shares.common.try_acquire(bytes);
+        }
+        self.0.refused.fetch_add(1, Ordering::Relaxed);
+        None
+    }
+
+    fn usage(&self) -> (u64, u64) {
+        self.0.shares.as_ref().map_or_else(|| unpack(self.0.in_use.load(Ordering::Relaxed)), |it| it.usage())
+    }
+
     /// Returns the number of permits in use.
     pub fn in_use(&self) -> u64 {
-        unpack(self.0.in_use.load(Ordering::Relaxed)).0
+        self.usage().0
     }
 
     /// Returns how often [`Permits::try_acquire`] has returned `None`.
     pub fn refused(&self) -> u64 {
-        self.0.refused.load(Ordering::Relaxed)
+        self.0.shares.as_ref().map_or(self, |shares| &shares.common).0.refused.load(Ordering::Relaxed)
     }
 
     /// Returns the total size of the permits in use, in bytes.
     pub fn bytes_in_use(&self) -> u64 {
-        unpack(self.0.in_use.load(Ordering::Relaxed)).1
+        self.usage().1
     }
 }
 
@@ -81,7 +101,7 @@ impl fmt::Debug for Permits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Pool { count_max, bytes_max, .. } = &*self.0;
         let (count, bytes) = (self.in_use(), self.bytes_in_use());
-        write!(f, "Permits({count} of {count_max} in use, {bytes} of {bytes_max} bytes)")
+        write!(f, "Permits({count} of {count_max:?} in use, {bytes} of {bytes_max:?} bytes)")
     }
 }
 

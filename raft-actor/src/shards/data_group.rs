@@ -12,12 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::{
     Sharded, checksum,
     shard::{Shard, to_bytes},
+    versions::Release,
 };
 use crate::{
     entry::SnapshotView,
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
-        Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode,
+        Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode, guarded,
     },
     types::{ClusterTime, GroupId, ShardId},
 };
@@ -32,6 +33,8 @@ pub(super) struct Shards<S> {
     slots: BTreeMap<ShardId, Slot<S>>,
     /// The next deadline of each shard that the group serves.
     deadlines: BTreeSet<(ClusterTime, ShardId)>,
+    /// The shards that this replica can't restore, including frozen ones.
+    unreadable: BTreeSet<ShardId>,
 }
 
 struct Slot<S> {
@@ -42,8 +45,15 @@ struct Slot<S> {
 enum Content<S> {
     Receiving(Vec<Bytes>),
     Serving(Box<Shard<S>>),
-    Frozen { to: GroupId, export: Arc<Export> },
-    Deleted { to: GroupId },
+    /// The group serves the shard, but [this replica can't](super::unreadable). Contains the reason.
+    Unreadable(String),
+    Frozen {
+        to: GroupId,
+        export: Arc<Export>,
+    },
+    Deleted {
+        to: GroupId,
+    },
 }
 
 /// The kind of a [`Content`], without its data.
@@ -99,7 +109,8 @@ pub(super) enum Reply<S: Sharded> {
     /// The group does not serve the shard, and has changed nothing. If the shard has left the group, this
     /// names its next owner.
     Redirect(Option<Owner>),
-    /// The result of a step, or the reason why the group has ignored it.
+    /// The result of a step, or the reason why the group has ignored it. For a write or a read, the reason
+    /// why this replica has no result.
     Step(Result<(), String>),
     /// A part of a frozen shard, with the size and the checksum of the whole shard.
     Part {
@@ -107,6 +118,9 @@ pub(super) enum Reply<S: Sharded> {
         size: u64,
         checksum: u32,
     },
+    Release(Release),
+    /// Why the node has rejected a command of another node.
+    Undecodable(String),
 }
 
 /// The snapshot of a frozen shard. It is written only when another group or a snapshot needs it.
@@ -146,6 +160,10 @@ impl<S: Sharded> Shards<S> {
         })
     }
 
+    pub(super) fn has_unreadable(&self) -> bool {
+        !self.unreadable.is_empty()
+    }
+
     pub(super) fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>> {
         match &self.slots.get(&shard).filter(|slot| slot.generation == generation)?.content {
             Content::Frozen { export, .. } => Some(export.clone()),
@@ -168,6 +186,10 @@ impl<S: Sharded> Shards<S> {
     }
 
     fn redirect(&self, shard: ShardId) -> Reply<S> {
+        if let Some(Slot { content: Content::Unreadable(reason), .. }) = self.slots.get(&shard) {
+            // The other replicas apply a write, so its sender must not repeat it.
+            return Reply::Step(Err(reason.clone()));
+        }
         Reply::Redirect(self.slots.get(&shard).and_then(|slot| match slot.stage() {
             Stage::Frozen { to } | Stage::Deleted { to } => {
                 Some(Owner { generation: slot.generation + 1, group: to })
@@ -213,13 +235,19 @@ impl<S: Sharded> Shards<S> {
         let current = self.slots.get_mut(&id).filter(|slot| slot.generation == generation);
         let content = match (step, current.map(|slot| &mut slot.content)) {
             (Step::Freeze { .. }, Some(Content::Frozen { .. })) => return Ok(Ok(())),
-            (Step::Freeze { to, version }, Some(Content::Serving(_))) if version < at.version => {
+            (Step::Freeze { to, version }, Some(Content::Serving(_) | Content::Unreadable(_)))
+                if version < at.version =>
+            {
                 let reason = format!("group {to} uses an older version of the application; upgrade it");
                 return Ok(Err(reason));
             }
             (Step::Freeze { to, .. }, Some(Content::Serving(shard))) => {
                 shard.advance(at.time);
                 Content::Frozen { to, export: Export::new(shard.snapshot()?) }
+            }
+            (Step::Freeze { to, .. }, Some(Content::Unreadable(reason))) => {
+                let error: io::Error = io::Error::other(reason.clone());
+                Content::Frozen { to, export: Export::new(Box::new(|_| Err(error))) }
             }
             (Step::Install { is_first: true, part }, _) if is_new => Content::Receiving(vec![part]),
             (Step::Install { part, .. }, Some(Content::Receiving(parts))) => {
@@ -231,8 +259,10 @@ impl<S: Sharded> Shards<S> {
                 if checksum(&bytes) != expected {
                     return Ok(Err("the copy of the shard is incomplete".to_owned()));
                 }
-                // The leader has restored the same bytes. If this node can't, it must stop.
-                Content::Serving(Box::new(Shard::restore(&bytes)?.opened_at(at.time)))
+                match guarded(|| Shard::restore(&bytes)) {
+                    Ok(shard) => Content::Serving(Box::new(shard.opened_at(at.time))),
+                    Err(cause) => Content::unreadable(id, &cause),
+                }
             }
             (Step::Delete, Some(Content::Frozen { to, .. })) => Content::Deleted { to: *to },
             _ => return Ok(Err(format!("the group does not expect this step for generation {generation}"))),
@@ -246,7 +276,22 @@ impl<S: Sharded> Shards<S> {
         if let Content::Serving(shard) = &content {
             self.deadlines.extend(shard.next_deadline().map(|deadline| (deadline, id)));
         }
+        match content {
+            Content::Unreadable(_) => drop(self.unreadable.insert(id)),
+            Content::Frozen { .. } => {}
+            _ => drop(self.unreadable.remove(&id)),
+        }
         self.slots.insert(id, Slot { generation, content });
+    }
+}
+
+impl<S> Content<S> {
+    fn unreadable(shard: ShardId, cause: &str) -> Content<S> {
+        let reason: String = format!(
+            "this build cannot restore shard {shard} ({cause}); restart the node with a build that can"
+        );
+        tracing::error!("{reason}");
+        Content::Unreadable(reason)
     }
 }
 
@@ -254,7 +299,7 @@ impl<S: Sharded> Slot<S> {
     fn stage(&self) -> Stage {
         match self.content {
             Content::Receiving(_) => Stage::Receiving,
-            Content::Serving(_) => Stage::Serving,
+            Content::Serving(_) | Content::Unreadable(_) => Stage::Serving,
             Content::Frozen { to, .. } => Stage::Frozen { to },
             Content::Deleted { to } => Stage::Deleted { to },
         }
@@ -267,6 +312,7 @@ impl<S: Sharded> Slot<S> {
                 Box::new(move |writer| parts.iter().try_for_each(|part| writer.write_all(part)))
             }
             Content::Serving(shard) => shard.snapshot()?,
+            Content::Unreadable(reason) => return Err(reason.clone().into()),
             Content::Frozen { export, .. } => {
                 let export = export.clone();
                 Box::new(move |writer| writer.write_all(&export.bytes().map_err(io::Error::other)?.0))
@@ -368,13 +414,23 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
 
     fn restore(&mut self, _: &Records, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         let stages = read_stages(reader)?;
+        // A complete state is better than an incomplete one, so the replica keeps it and falls behind. It
+        // can't return to an incomplete state, and must be able to restart from any snapshot that it accepts.
+        let is_complete: bool = !self.slots.is_empty() && !self.has_unreadable();
         *self = Shards::default();
         for (id, (generation, stage)) in stages {
             let bytes = read_section(reader)?;
             let content = match stage {
                 Stage::Receiving => Content::Receiving(vec![bytes.into()]),
-                Stage::Serving => Content::Serving(Box::new(Shard::restore(&bytes)?)),
+                Stage::Serving => match guarded(|| Shard::restore(&bytes)) {
+                    Ok(shard) => Content::Serving(Box::new(shard)),
+                    Err(cause) if is_complete => return Err(format!("shard {id}: {cause}").into()),
+                    Err(cause) => Content::unreadable(id, &cause),
+                },
                 Stage::Frozen { to } => {
+                    if guarded(|| Shard::<S>::restore(&bytes)).is_err() {
+                        self.unreadable.insert(id);
+                    }
                     let export = Export::new(Box::new(move |writer| writer.write_all(&bytes)));
                     Content::Frozen { to, export }
                 }
@@ -402,9 +458,13 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
         let mut parts: Vec<Digest> = Vec::new();
         for slot in self.slots.values_mut() {
-            if let Content::Serving(shard) = &mut slot.content {
-                let Some(part) = shard.machine.digest()? else { return Ok(None) };
-                parts.push(part);
+            match &mut slot.content {
+                Content::Serving(shard) => {
+                    let Some(part) = shard.machine.digest()? else { return Ok(None) };
+                    parts.push(part);
+                }
+                Content::Unreadable(reason) => return Err(reason.clone().into()),
+                _ => {}
             }
         }
         Ok(Some(Digest::of(&self.stages()).and(parts)))

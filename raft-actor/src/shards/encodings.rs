@@ -6,10 +6,49 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::{
-    data_group::{GroupCommand, Stage, Step},
+    Sharded,
+    data_group::{GroupCommand, Owner, Reply, Stage, Step},
     map::{GroupState, MapChange, MapCommand, Placement},
+    routing::{Request, Target},
+    versions::Release,
 };
-use crate::types::{GroupId, LogIndex, NodeId, ShardId};
+use crate::{
+    node::Consistency,
+    sessions::{SessionCommand, SessionOutput},
+    state_machine::{Position, Queries, StateMachine},
+    types::{GroupId, LogIndex, NodeId, ShardId},
+};
+
+#[derive(Default)]
+struct Echo;
+
+impl StateMachine for Echo {
+    type Command = u8;
+    type Output = u8;
+
+    fn apply(&mut self, _: Position, command: u8) -> u8 {
+        command
+    }
+}
+
+impl Queries for Echo {
+    type Query = u8;
+    type Answer = u8;
+
+    fn answer(&self, query: u8) -> u8 {
+        query
+    }
+}
+
+impl Sharded for Echo {
+    fn command_key(command: &u8) -> Option<impl AsRef<[u8]>> {
+        Some([*command])
+    }
+
+    fn query_key(query: &u8) -> Option<impl AsRef<[u8]>> {
+        Some([*query])
+    }
+}
 
 #[track_caller]
 fn check(value: impl Serialize, released: &[u8]) {
@@ -26,6 +65,29 @@ fn data_groups_have_the_released_bytes() {
     check(Step::Open { checksum: 5 }, &[2, 5]);
     check([GroupCommand::Write(shard, ()), GroupCommand::Create(vec![shard])], &[0, 9, 1, 1, 9]);
     check(GroupCommand::<()>::Step(shard, 5, Step::Delete), &[2, 9, 5, 3]);
+}
+
+#[test]
+fn requests_between_nodes_have_the_released_bytes() {
+    let owner = Owner { generation: 5, group: GroupId(7) };
+    check(Target { shard: ShardId(9), owner, waits: true }, &[9, 5, 7, 1]);
+    let request = |request: Request<Echo>, bytes: &[u8]| check(request, bytes);
+    request(Request::Write(SessionCommand::WithoutSession(8)), &[0, 0, 8]);
+    request(Request::Query(Consistency::Linearizable, 8), &[1, 0, 8]);
+    request(Request::Freeze { to: GroupId(7), version: 5 }, &[2, 7, 5]);
+    request(Request::Export { offset: 5, bytes_max: 6 }, &[3, 5, 6]);
+    request(Request::Command { since: 5, command: Bytes::from_static(&[0, 8]) }, &[4, 5, 2, 0, 8]);
+    request(Request::Release, &[5]);
+    request(Request::Check { exporter: NodeId(8), checksum: 5 }, &[6, 8, 5]);
+
+    let reply = |reply: Reply<Echo>, bytes: &[u8]| check(reply, bytes);
+    reply(Reply::Output(SessionOutput::Output(8)), &[0, 0, 8]);
+    reply(Reply::Answer(8), &[1, 8]);
+    reply(Reply::Redirect(Some(owner)), &[2, 1, 5, 7]);
+    reply(Reply::Step(Err("a".to_owned())), &[3, 1, 1, b'a']);
+    reply(Reply::Part { part: Bytes::from_static(&[8]), size: 5, checksum: 6 }, &[4, 1, 8, 5, 6]);
+    reply(Reply::Release(Release { build: 9, version: 8, allowed: 7, decided: 6 }), &[5, 9, 8, 7, 6]);
+    reply(Reply::Undecodable("a".to_owned()), &[6, 1, b'a']);
 }
 
 #[test]

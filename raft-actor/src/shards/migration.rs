@@ -3,24 +3,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::{Bytes, BytesMut};
-
 use super::{
     Sharded,
     data_group::{GroupCommand, Owner, Reply, Shards, Stage, Step},
     map::{GroupState, MapCommand, ShardMap},
-    routing::{Request, Router, Target},
-    shard::Shard,
+    routing::{Router, Target},
+    transfer::{ShardCopy, Transfer},
 };
 use crate::{
-    error::WriteError,
     node::{Leading, Node},
-    runtime::{Backoff, on_worker},
-    types::{LogIndex, NodeId, ShardId},
+    runtime::Backoff,
+    types::{LogIndex, ShardId},
 };
-
-/// The size of the parts in which a shard is copied. Writes to other shards can run between two parts.
-const PART_BYTES: u64 = 256 << 10;
 
 /// The limits for the delay after a step has failed.
 const RETRY_MIN: Duration = Duration::from_millis(50);
@@ -99,7 +93,7 @@ impl<S: Sharded> Migrations<S> {
                 let source = Target { shard, owner, waits: false };
                 match self.freeze(source).await {
                     // The shard is unavailable now. If the copy fails, retry it before freezing more shards.
-                    Ok(node) => self.copy(node, source).await.map_err(failed)?,
+                    Ok(transfer) => self.copy(transfer, source).await.map_err(failed)?,
                     Err(error) => {
                         unavailable.push(from);
                         result = Err(failed(error));
@@ -112,67 +106,26 @@ impl<S: Sharded> Migrations<S> {
         result
     }
 
-    /// Freezes a shard in its previous group, and returns the node that has replied.
-    async fn freeze(&self, source: Target) -> Result<NodeId, Error> {
+    async fn freeze(&self, source: Target) -> Result<Transfer<'_, S>, Error> {
         // The member list contains the version of the application.
         let status = self.replica.status().await;
         if status.membership_log_id.index > status.commit_index {
             return Err("a membership change is in progress".into());
         }
-        let freeze = Request::Freeze { to: self.replica.group(), version: status.membership.version() };
-        match self.router.send_to_group(source, freeze).await {
-            Ok((node, reply)) => step_result(reply).map(|()| node),
-            Err(WriteError::Unknown | WriteError::NotLeader { .. }) => {
-                Err("that group does not respond; check that it has a leader".into())
-            }
-            Err(error) => Err(error.into()),
-        }
+        Ok(Transfer::begin(&self.router, source, self.replica.group(), status.membership).await?)
     }
 
     /// Copies a frozen shard into the log of this group, and opens it.
-    async fn copy(&self, node: NodeId, source: Target) -> Result<(), Error> {
+    async fn copy(&self, transfer: Transfer<'_, S>, source: Target) -> Result<(), Error> {
         let (shard, generation) = (source.shard, source.owner.generation + 1);
-        let (bytes, checksum) = self.download(node, source).await?;
-        // If `restore` failed only when the log is applied, it would stop the whole group on every node.
-        let copy = bytes.clone();
-        let trial = move || Shard::<S>::restore(&copy).map(drop);
-        on_worker(self.router.runtime(), "check of a shard", trial).await.ok_or("the node has stopped")??;
-        for (number, part) in bytes.chunks(self.part_bytes() as usize).enumerate() {
+        let ShardCopy { bytes, checksum } = transfer.fetch().await?;
+        for (number, part) in bytes.chunks(self.router.part_bytes() as usize).enumerate() {
             let install = Step::Install { is_first: number == 0, part: bytes.slice_ref(part) };
             self.step(shard, generation, install).await?;
         }
         self.step(shard, generation, Step::Open { checksum }).await?;
         tracing::info!(%shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived");
         Ok(())
-    }
-
-    /// Returns a frozen shard and its checksum. All parts must come from the same node, because two nodes may
-    /// encode the same state differently.
-    async fn download(&self, node: NodeId, source: Target) -> Result<(Bytes, u32), Error> {
-        let bytes_max = if node == self.replica.id() { u64::MAX } else { self.part_bytes() };
-        let mut bytes = BytesMut::new();
-        loop {
-            let request = Request::Export { offset: bytes.len() as u64, bytes_max };
-            let Reply::Part { part, size, checksum } =
-                self.router.send_to_node(node, source, request).await?
-            else {
-                return Err("unexpected reply".into());
-            };
-            if part.len() as u64 == size {
-                return Ok((part, checksum));
-            }
-            bytes.extend_from_slice(&part);
-            if bytes.len() as u64 >= size {
-                if super::checksum(&bytes) != checksum {
-                    return Err(format!("node {node} has sent parts of different snapshots").into());
-                }
-                return Ok((bytes.freeze(), checksum));
-            }
-        }
-    }
-
-    fn part_bytes(&self) -> u64 {
-        PART_BYTES.min(self.router.config.command_bytes_max.div_ceil(2))
     }
 
     async fn step(&self, shard: ShardId, generation: u64, step: Step) -> Result<(), Error> {

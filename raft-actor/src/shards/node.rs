@@ -11,6 +11,7 @@ use super::{
     routing::{Request, Router, read_error},
     shard::Shard,
     shard_of_command, shard_of_query,
+    versions::follow_versions,
 };
 use crate::{
     client::WriteAnswer,
@@ -249,7 +250,9 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
         self.validate()?;
         let ShardedNodeBuilder { groups, storage, config, initial_groups, shards, joins, .. } = self;
         let builder = with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default()).await?;
-        let map_node = if joins { builder.join() } else { builder }.config(config.clone()).start().await?;
+        // The leaders of the data groups write to the map, wherever its leader is.
+        let map_config: Config = Config { forward_writes: true, ..config.clone() };
+        let map_node = if joins { builder.join() } else { builder }.config(map_config).start().await?;
         let node = map_node.clone();
         map_node.while_leading("shard map", move |leading| {
             lead_map(node.clone(), leading, shards, initial_groups)
@@ -268,6 +271,7 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
         };
         spawn("copy of the shard map", Box::pin(follow_map(router.clone(), extension)));
         spawn("members of groups", Box::pin(report_members(router.clone())));
+        spawn("version of the cluster", Box::pin(follow_versions(router.clone())));
         spawn("requests for shards", Box::pin(router.clone().serve_peers(messages)));
         runtime.spawn("replicas", place, Box::pin(run_replicas(router.clone(), storage)));
         Ok(ShardedNode(router))

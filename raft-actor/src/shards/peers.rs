@@ -11,22 +11,28 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::MAP_GROUP;
+use super::{MAP_GROUP, ShardMap};
 use crate::{
     config::Config,
     error::WriteError,
     groups::Groups,
     membership::Membership,
     message::{Envelope, Message, ShardMessage},
-    runtime::{Permit, Permits, timeout, until},
+    runtime::{Permit, Permits, Shares, timeout, until},
     transport::PeerLink,
-    types::{NodeId, SenderIdentity, Time},
+    types::{GroupId, NodeId, SenderIdentity, Time},
 };
 
 /// A node counts as unresponsive if it has not replied for this long. After [`AVOID_MAX`], it gets another
 /// chance.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 const AVOID_MAX: Duration = Duration::from_secs(10);
+
+/// The maximum size of a reply. A larger one would delay the heartbeats behind it.
+pub(super) const REPLY_BYTES_MAX: usize = 8 << 20;
+
+/// A request is at most this much larger than its command.
+const HEADER_BYTES_MAX: u64 = 256;
 
 /// How many requests of other nodes are remembered, to detect duplicates.
 const RECEIVED_MAX: usize = 1 << 16;
@@ -35,7 +41,7 @@ pub(super) struct Peers {
     groups: Groups,
     request_timeout: Duration,
     /// Limits the memory of requests and replies.
-    permits: Permits,
+    shares: Arc<Shares>,
     state: Mutex<State>,
 }
 
@@ -51,6 +57,8 @@ struct State {
     /// group, and can't crowd out heartbeats.
     links: BTreeMap<NodeId, SharedLink>,
     received: Received,
+    /// The share of each group, so that requests for a group without a leader leave room for the others.
+    permits: BTreeMap<GroupId, Permits>,
 }
 
 /// The senders and ids of the latest requests. The ids are random, so the highest one would say nothing.
@@ -78,8 +86,15 @@ type SharedLink = Arc<tokio::sync::Mutex<Option<Box<dyn PeerLink>>>>;
 
 impl Peers {
     pub(super) fn new(groups: Groups, config: &Config) -> Peers {
-        let permits = Permits::new(config.pending_writes_max, config.pending_write_bytes_max);
-        Peers { groups, request_timeout: config.request_timeout, permits, state: Mutex::default() }
+        // The common part has room for the largest request or reply, unless that exceeds the whole limit.
+        let largest: u64 = match config.pending_write_bytes_max > REPLY_BYTES_MAX as u64 {
+            true => config.command_bytes_max.max(REPLY_BYTES_MAX as u64),
+            false => config.command_bytes_max,
+        }
+        .saturating_add(HEADER_BYTES_MAX);
+        let shares: Arc<Shares> =
+            Shares::new(config.pending_writes_max, config.pending_write_bytes_max, largest);
+        Peers { groups, request_timeout: config.request_timeout, shares, state: Mutex::default() }
     }
 
     pub(super) fn set_nodes(&self, nodes: Membership) {
@@ -87,8 +102,15 @@ impl Peers {
     }
 
     /// Reserves memory for a request or a reply.
-    pub(super) fn reserve(&self, body: &Bytes) -> Result<Permit, WriteError> {
-        self.permits.try_acquire(body.len() as u64).ok_or(WriteError::Overloaded)
+    pub(super) fn reserve(&self, group: GroupId, body: &Bytes) -> Result<Permit, WriteError> {
+        let mut state = self.lock();
+        let permits: &Permits = state.permits.entry(group).or_insert_with(|| self.shares.add());
+        permits.try_acquire(body.len() as u64).ok_or(WriteError::Overloaded)
+    }
+
+    /// Frees the shares of the groups that have left.
+    pub(super) fn follow(&self, map: &ShardMap) {
+        self.lock().permits.retain(|group, _| !map.former_groups.contains(group));
     }
 
     pub(super) fn is_unresponsive(&self, node: NodeId) -> bool {
@@ -100,8 +122,8 @@ impl Peers {
 
     /// Sends a request once, and returns the reply. The node has not received the request if the error is
     /// anything but [`WriteError::Unknown`].
-    pub(super) async fn request(&self, to: NodeId, body: Bytes) -> Result<Bytes, WriteError> {
-        let _permit = self.reserve(&body)?;
+    pub(super) async fn request(&self, to: NodeId, group: GroupId, body: Bytes) -> Result<Bytes, WriteError> {
+        let _permit = self.reserve(group, &body)?;
         let runtime = self.groups.runtime();
         // The id is random, so that a reply to an earlier run of this process matches no request.
         let id = runtime.random();

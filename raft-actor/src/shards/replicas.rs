@@ -10,12 +10,13 @@ use super::{
     map::{DataGroup, MapCommand, ShardMap},
     migration::Migrations,
     routing::Router,
+    unreadable,
 };
 use crate::{
     error::StartError,
     groups::Groups,
     node::{AnyNode, NodeBuilder},
-    runtime::{on_worker, sleep, until},
+    runtime::{Affinity, on_worker, sleep, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
     types::{GroupId, HardState, LogIndex},
@@ -36,6 +37,7 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>, extension: Ar
         let known = router.map.get().revision;
         match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
             Ok(map) => {
+                router.peers.follow(&map);
                 extension.layout.set(Arc::new((&map).into()));
                 router.map.set(Arc::new(map));
             }
@@ -131,7 +133,7 @@ impl<S: Sharded> Replicas<S> {
         let members = group.members.iter().map(|node| (*node, addresses.remove(node).unwrap_or_default()));
         let members: Vec<_> = members.collect();
         let builder = with_storage(&router.groups, self.storage.clone(), id, Shards::default()).await?;
-        let builder = builder.members(members).config(router.config.clone());
+        let builder = builder.members(members).config(router.config.clone()).following_cluster_version();
         let builder = match group.members_index {
             None => builder,
             // The group exists, but the incarnations of its initial members may be unrecorded.
@@ -139,7 +141,14 @@ impl<S: Sharded> Replicas<S> {
             Some(_) => builder.join(),
         };
         let replica = builder.start().await?;
-        router.routes().replicas.insert(id, replica.clone());
+        {
+            // Under this lock, the replica can't miss a new version.
+            let mut routes = router.routes();
+            replica.set_cluster_version(routes.decided_version);
+            routes.replicas.insert(id, replica.clone());
+        }
+        let watch = unreadable::watch(router.clone(), replica.clone());
+        router.runtime().spawn("unreadable shards", Affinity::Group(id), Box::pin(watch));
         replica.clone().while_leading("migrations", move |leading| {
             Migrations { router: router.clone(), replica: replica.clone(), leading }.run()
         });

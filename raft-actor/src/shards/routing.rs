@@ -8,7 +8,6 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 
 use super::{
     Sharded,
@@ -19,13 +18,11 @@ use super::{
 use crate::{
     client::adapt_open,
     config::Config,
-    error::{ReadError, SessionError, WriteError},
+    error::{ReadError, WriteError},
     groups::Groups,
-    message::{Envelope, ShardMessage},
     node::{AnyNode, Consistency, Node},
-    runtime::{Affinity, Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
-    sessions::{SessionCommand, SessionOutput},
-    state_machine::{Encoding, StateMachineError, cannot_decode},
+    runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
+    sessions::SessionCommand,
     types::{GroupId, NodeId, ShardId},
 };
 
@@ -36,17 +33,32 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(200);
 
-/// The maximum size of a reply to another node. A larger one would delay the heartbeats behind it.
-const REPLY_BYTES_MAX: usize = 8 << 20;
-
 /// A request for one shard.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) enum Request<S: Sharded> {
+    /// Between nodes, only release 9cbe1214 sends and receives this.
     Write(SessionCommand<S::Command>),
     Query(Consistency, S::Query),
-    Freeze { to: GroupId, version: u32 },
-    Export { offset: u64, bytes_max: u64 },
+    Freeze {
+        to: GroupId,
+        version: u32,
+    },
+    Export {
+        offset: u64,
+        bytes_max: u64,
+    },
+    /// A write in the encoding of the log, and the version that has introduced it.
+    Command {
+        since: u32,
+        command: Bytes,
+    },
+    Release,
+    /// Asks whether the receiver can restore the copy of a frozen shard that `exporter` has.
+    Check {
+        exporter: NodeId,
+        checksum: u32,
+    },
 }
 
 impl<S: Sharded> Clone for Request<S> {
@@ -56,6 +68,11 @@ impl<S: Sharded> Clone for Request<S> {
             Request::Query(consistency, query) => Request::Query(*consistency, query.clone()),
             &Request::Freeze { to, version } => Request::Freeze { to, version },
             &Request::Export { offset, bytes_max } => Request::Export { offset, bytes_max },
+            Request::Command { since, command } => {
+                Request::Command { since: *since, command: command.clone() }
+            }
+            Request::Release => Request::Release,
+            &Request::Check { exporter, checksum } => Request::Check { exporter, checksum },
         }
     }
 }
@@ -70,7 +87,7 @@ pub(super) struct Target {
     pub(super) waits: bool,
 }
 
-type Outcome<S> = Result<Reply<S>, WriteError>;
+pub(super) type Outcome<S> = Result<Reply<S>, WriteError>;
 
 /// The part of a [`ShardedNode`](super::ShardedNode) that its handles and tasks share.
 pub(super) struct Router<S: Sharded> {
@@ -81,6 +98,8 @@ pub(super) struct Router<S: Sharded> {
     /// copy only causes redirects.
     pub(super) map: Watch<Arc<ShardMap>>,
     pub(super) peers: Peers,
+    /// The newest version of the application that this node can apply.
+    pub(super) build_version: u32,
     routes: Mutex<Routes<S>>,
 }
 
@@ -90,12 +109,23 @@ pub(super) struct Routes<S: Sharded> {
     pub(super) replicas: BTreeMap<GroupId, Node<Shards<S>>>,
     /// The last known leader of each group.
     pub(super) leaders: BTreeMap<GroupId, NodeId>,
+    /// The [version of the cluster](super::versions), or 0 until this node knows one above 1.
+    pub(super) decided_version: u32,
 }
 
 impl<S: Sharded> Router<S> {
     pub(super) fn new(groups: Groups, config: Config, map_node: Node<MapMachine>) -> Router<S> {
         let peers = Peers::new(groups.clone(), &config);
-        Router { groups, config, map_node, map: Watch::default(), peers, routes: Mutex::default() }
+        let build_version: u32 = S::default().version();
+        Router {
+            groups,
+            config,
+            map_node,
+            map: Watch::default(),
+            peers,
+            build_version,
+            routes: Mutex::default(),
+        }
     }
 
     pub(super) fn runtime(&self) -> &SharedRuntime {
@@ -136,17 +166,17 @@ impl<S: Sharded> Router<S> {
             let owner = redirect.map_or(owner, |redirect| redirect.max(owner));
             let target = Target { shard, owner, waits: redirect.is_some() };
             let error = match self.send_to_group(target, request.clone()).await {
-                Ok((_, Reply::Redirect(Some(next)))) if next > owner => {
+                Ok(Reply::Redirect(Some(next))) if next > owner => {
                     redirect = Some(next);
                     continue;
                 }
-                Ok((_, Reply::Redirect(_))) => {
+                Ok(Reply::Redirect(_)) => {
                     redirect = Some(owner);
                     let group = owner.group;
                     unreachable(format!("shard {shard} is moving to group {group}; try again in a moment"))
                 }
                 Err(error @ WriteError::Unreachable { .. }) => error,
-                outcome => return outcome.map(|(_, reply)| reply),
+                outcome => return outcome,
             };
             if self.map_node.has_stopped() {
                 return Err(WriteError::Stopped);
@@ -158,28 +188,27 @@ impl<S: Sharded> Router<S> {
         }
     }
 
-    /// Sends a request to the first node of the group that is available. Also returns that node.
-    pub(super) async fn send_to_group(
-        &self,
-        target: Target,
-        request: Request<S>,
-    ) -> Result<(NodeId, Reply<S>), WriteError> {
+    /// Sends a request to the first node of the group that is available.
+    async fn send_to_group(&self, target: Target, request: Request<S>) -> Outcome<S> {
         let group = target.owner.group;
-        match self.execute(target, request.clone()).await {
-            Err(WriteError::Stopped) => {}
-            outcome => return Ok((self.groups.id(), outcome?)),
-        }
+        let own_error: Option<WriteError> = match self.execute(target, request.clone()).await {
+            Err(WriteError::Stopped) => None,
+            Err(error @ WriteError::Unreachable { .. }) => Some(error),
+            outcome => return outcome,
+        };
         for node in self.other_members(group) {
             match self.send_to_node(node, target, request.clone()).await {
                 Err(WriteError::Stopped | WriteError::Unreachable { .. }) => {}
-                outcome => return Ok((node, outcome?)),
+                outcome => return outcome,
             }
         }
-        Err(unreachable(format!("no node of group {group} is available; start a majority of its members")))
+        Err(own_error.unwrap_or_else(|| {
+            unreachable(format!("no node of group {group} is available; start a majority of its members"))
+        }))
     }
 
     /// Returns the other nodes of a group, in the order in which to try them.
-    fn other_members(&self, group: GroupId) -> Vec<NodeId> {
+    pub(super) fn other_members(&self, group: GroupId) -> Vec<NodeId> {
         let map = self.map.get();
         let members = map.groups.get(&group).into_iter().flat_map(|group| &group.members);
         let mut members: Vec<NodeId> = members.copied().filter(|node| *node != self.groups.id()).collect();
@@ -191,23 +220,11 @@ impl<S: Sharded> Router<S> {
     }
 
     pub(super) async fn send_to_node(&self, node: NodeId, target: Target, request: Request<S>) -> Outcome<S> {
-        if node == self.groups.id() {
-            return self.execute(target, request).await;
+        match request {
+            request if node == self.groups.id() => self.execute(target, request).await,
+            Request::Write(write) => self.forward_write(node, target, write).await,
+            request => self.forward(node, target, request).await,
         }
-        let unusable = |error: StateMachineError| malformed(S::ENCODING, error.to_string());
-        let body = S::ENCODING.encode_request(&(target, request)).map_err(unusable)?;
-        let (bytes, bytes_max) = (body.len() as u64, self.config.command_bytes_max);
-        if bytes > bytes_max {
-            return Err(WriteError::TooLarge { bytes, bytes_max });
-        }
-        let reply = self.peers.request(node, body.clone()).await?;
-        let (leader, outcome) = S::ENCODING.decode(&reply).map_err(|_| WriteError::Unknown)?;
-        self.set_leader(target.owner.group, leader);
-        if let Err(WriteError::Malformed) = outcome {
-            // The reply has no reason. If the command is at fault, this node finds the same one.
-            S::ENCODING.decode_request::<(Target, Request<S>)>(&body).map_err(unusable)?;
-        }
-        outcome
     }
 
     pub(super) fn set_leader(&self, group: GroupId, leader: Option<NodeId>) {
@@ -218,10 +235,11 @@ impl<S: Sharded> Router<S> {
     }
 
     /// Carries out a request on this node. Returns [`WriteError::Stopped`] if the group does not run here.
-    async fn execute(&self, target: Target, request: Request<S>) -> Outcome<S> {
+    pub(super) async fn execute(&self, target: Target, request: Request<S>) -> Outcome<S> {
         let Target { shard, owner: Owner { generation, group }, waits } = target;
-        let replica = self.routes().replicas.get(&group).cloned().ok_or(WriteError::Stopped)?;
+        let replica = || self.routes().replicas.get(&group).cloned().ok_or(WriteError::Stopped);
         if waits {
+            let replica: Node<Shards<S>> = replica()?;
             let opened = replica.wait_for(move |shards| shards.has_opened(shard, generation).then_some(()));
             match timeout(self.runtime(), WAIT_MAX, opened).await {
                 Some(opened) => opened.map_err(write_error)?,
@@ -229,82 +247,61 @@ impl<S: Sharded> Router<S> {
             }
         }
         match request {
-            Request::Write(mut write) => {
-                adapt_open(&replica, &mut write, move |shards| shards.sessions(shard)).await;
-                replica.write(GroupCommand::Write(shard, write)).await
+            Request::Write(command) => write(&replica()?, shard, command).await,
+            Request::Command { since, command } => {
+                self.write_encoded(&replica()?, target, since, command).await
             }
             Request::Query(consistency, query) => {
-                let answer = replica.read_with(consistency, move |shards| shards.answer(shard, query));
-                answer.await.map_err(write_error)
+                let answer = move |shards: &Shards<S>| shards.answer(shard, query);
+                match replica()?.read_with(consistency, answer).await.map_err(write_error)? {
+                    Reply::Step(Err(reason)) => {
+                        Err(unreachable(format!("node {}: {reason}", self.groups.id())))
+                    }
+                    reply => Ok(reply),
+                }
             }
             Request::Freeze { to, version } => {
+                let replica: Node<Shards<S>> = replica()?;
+                // Waiting for a leader would delay the shards that come from other groups.
+                replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
                 replica.write(GroupCommand::Step(shard, generation, Step::Freeze { to, version })).await
             }
             Request::Export { offset, bytes_max } => {
-                // This replica may not have applied the freeze yet.
-                let export = replica.wait_for(move |shards| shards.export(shard, generation));
-                let export = timeout(self.runtime(), self.config.request_timeout, export).await;
-                let export = export.unwrap_or(Err(ReadError::TimedOut)).map_err(write_error)?;
-                let written = on_worker(self.runtime(), "export of a shard", move || export.bytes()).await;
-                let written = written.ok_or(WriteError::Stopped)?;
-                let (bytes, checksum) = written.map_err(|reason| WriteError::Rejected { reason })?;
-                let size = bytes.len() as u64;
-                let [start, end] = [offset, offset.saturating_add(bytes_max)].map(|at| at.min(size) as usize);
-                Ok(Reply::Part { part: bytes.slice(start..end), size, checksum })
+                self.export(&replica()?, target, offset, bytes_max).await
             }
+            Request::Release => Ok(Reply::Release(self.release())),
+            Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
         }
     }
 
-    /// Receives the requests and the replies of other nodes.
-    pub(super) async fn serve_peers(self: Arc<Self>, mut messages: mpsc::Receiver<Envelope>) {
-        while let Some(envelope) = messages.recv().await {
-            let (from, router) = (envelope.from, self.clone());
-            let Some(ShardMessage { id, body }) = self.peers.receive(envelope) else { continue };
-            // An overloaded node drops the request, so the other node prefers another member for a while.
-            let Ok(permit) = self.peers.reserve(&body) else { continue };
-            let serve = async move {
-                if let Some(body) = router.respond(&body).await
-                    && let Ok(_permit) = router.peers.reserve(&body)
-                {
-                    router.peers.reply(from, ShardMessage { id, body }).await;
-                }
-                drop(permit);
-            };
-            self.runtime().spawn("request for a shard", Affinity::Any, Box::pin(serve));
-        }
-    }
-
-    /// Carries out the request of another node, and returns the encoded reply.
-    async fn respond(&self, request: &[u8]) -> Option<Bytes> {
-        let encoding: Encoding = S::ENCODING.of(request);
-        let reply = |leader: Option<NodeId>, outcome: Outcome<S>| encoding.encode(&(leader, outcome)).ok();
-        let (target, request) = match encoding.decode_request::<(Target, Request<S>)>(request) {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                let reason: String = cannot_decode(self.groups.id(), &error.to_string());
-                return reply(None, Err(malformed(encoding, reason)));
-            }
-        };
-        let outcome = self.execute(target, request).await;
-        let leader = self.routes().leaders.get(&target.owner.group).copied();
-        let is_write = matches!(outcome, Ok(Reply::Output(_)));
-        match reply(leader, outcome)? {
-            body if body.len() <= REPLY_BYTES_MAX => Some(body),
-            _ if is_write => {
-                reply(leader, Ok(Reply::Output(SessionOutput::Refused(SessionError::AnswerGone))))
-            }
-            _ => {
-                let reason = format!("the answer is larger than {REPLY_BYTES_MAX} bytes; ask for less data");
-                reply(leader, Err(WriteError::Rejected { reason }))
-            }
-        }
+    async fn export(
+        &self,
+        replica: &Node<Shards<S>>,
+        source: Target,
+        offset: u64,
+        bytes_max: u64,
+    ) -> Outcome<S> {
+        let export = replica.wait_for(move |shards| shards.export(source.shard, source.owner.generation));
+        // This replica may not have applied the freeze yet. If it lags, another member sends the shard.
+        let wait_max: Duration = if offset == 0 { WAIT_MAX } else { self.config.request_timeout };
+        let export = timeout(self.runtime(), wait_max, export).await;
+        let export = export.unwrap_or(Err(ReadError::TimedOut)).map_err(write_error)?;
+        let written = on_worker(self.runtime(), "export of a shard", move || export.bytes()).await;
+        let written = written.ok_or(WriteError::Stopped)?;
+        let (bytes, checksum) = written.map_err(|reason| WriteError::Rejected { reason })?;
+        let size = bytes.len() as u64;
+        let [start, end] = [offset, offset.saturating_add(bytes_max)].map(|at| at.min(size) as usize);
+        Ok(Reply::Part { part: bytes.slice(start..end), size, checksum })
     }
 }
 
-/// Logs the reason, because the error may have no field for it.
-fn malformed(encoding: Encoding, reason: String) -> WriteError {
-    tracing::warn!(?reason, "cannot encode or decode a request for a shard");
-    encoding.rejection(reason)
+pub(super) async fn write<S: Sharded>(
+    replica: &Node<Shards<S>>,
+    shard: ShardId,
+    mut write: SessionCommand<S::Command>,
+) -> Outcome<S> {
+    adapt_open(replica, &mut write, move |shards| shards.sessions(shard)).await;
+    replica.write(GroupCommand::Write(shard, write)).await
 }
 
 /// Converts the error of a read, so that all requests can share one error type.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    future::pending,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -14,11 +15,15 @@ use raft_actor::{
     ClientConfig, Config, Consistency, GroupId, Groups, Membership, MembershipChange, NodeId, ReadError,
     Role, ShardClient, ShardId, Sharded, ShardedNode, Status, WriteError,
     client::{Connection, WriteAnswer},
+    entry::{Entries, LogState, LogWrite},
+    message::{Envelope, Message},
     node::AnyNode,
     runtime::{Affinity, Runtime, SharedRuntime, sleep, timeout},
     sessions::SessionCommand,
     shards::{MAP_GROUP, MapChange, ShardMap},
-    storage::{GroupStorage, StorageError, Storages},
+    storage::{GroupStorage, LogStorage, StorageError, Storages},
+    transport::Inbox,
+    types::{LogId, LogIndex},
 };
 use raft_actor_testkit::{
     Network, SimNode, SimRuntime,
@@ -35,6 +40,7 @@ pub(crate) struct Cluster {
     pub(super) runtime: SharedRuntime,
     pub(crate) network: Network,
     pub(crate) machines: BTreeMap<NodeId, Machine>,
+    config: Mutex<Config>,
 }
 
 #[derive(Clone)]
@@ -42,7 +48,10 @@ pub(crate) struct Machine {
     id: NodeId,
     pub(crate) tasks: SimNode,
     pub(super) disks: Arc<Mutex<BTreeMap<GroupId, MemoryDisk>>>,
+    /// The group whose log completes no write.
+    pub(super) hanging_log: Arc<Mutex<Option<GroupId>>>,
     joins: Arc<AtomicBool>,
+    groups: Arc<Mutex<Option<Groups>>>,
     process: Arc<Mutex<Option<Process>>>,
 }
 
@@ -56,7 +65,11 @@ impl GroupStorage for Machine {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
         let new = || MemoryDisk::new().with_incarnation(self.tasks.random() | 1);
         let disk = self.disks.lock().unwrap().entry(group).or_insert_with(new).clone();
-        disk.open(self.id, &(Arc::new(self.tasks.clone()) as _))
+        let Storages { log, snapshots } = disk.open(self.id, &(Arc::new(self.tasks.clone()) as _))?;
+        Ok(Storages {
+            log: Box::new(HangingLog { log, group, hanging: self.hanging_log.clone() }),
+            snapshots,
+        })
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
@@ -96,10 +109,40 @@ impl Cluster {
         let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
         let machines = NODES.map(|id| {
             let tasks = simulator.node(&format!("machine {id}"));
-            (id, Machine { id, tasks, disks: Arc::default(), joins: Arc::default(), process: Arc::default() })
+            let (disks, hanging_log, joins, groups, process) = Default::default();
+            (id, Machine { id, tasks, disks, hanging_log, joins, groups, process })
         });
         let network = Network::new(runtime.clone(), simulator.seed());
-        Cluster { runtime, network, machines: machines.into() }
+        // With these limits, each shard moves in several parts, and snapshots catch it in every stage.
+        let mut config = Config::default();
+        (config.command_bytes_max, config.snapshot_entries, config.trailing_entries) = (128, 15, 5);
+        Cluster { runtime, network, machines: machines.into(), config: Mutex::new(config) }
+    }
+
+    /// Changes the settings of the nodes that start from now on.
+    pub(super) fn configure(&self, change: impl FnOnce(&mut Config)) {
+        change(&mut self.config.lock().unwrap());
+    }
+
+    /// Returns the groups of a node with any application.
+    pub(super) fn groups(&self, id: u64) -> Groups {
+        self.machines[&NodeId(id)].groups.lock().unwrap().clone().expect("the process runs")
+    }
+
+    /// Makes a node the leader of a group.
+    pub(super) async fn elect(&self, group: u32, id: u64) {
+        let replica = |id| self.groups(id).nodes()[&GroupId(group)].clone();
+        let leader = replica(id).status().await.leader.unwrap();
+        if leader != NodeId(id) {
+            replica(leader.0).transfer_leadership(Some(NodeId(id))).await.unwrap();
+        }
+        self.sleep(500).await;
+        assert_eq!(replica(id).status().await.leader, Some(NodeId(id)));
+    }
+
+    /// Changes the messages to a node until it restarts.
+    pub(super) fn intercept(&self, id: u64, change: fn(&mut Message)) {
+        self.network.attach(NodeId(id), Arc::new(Intercepted(self.groups(id).inbox(), change)));
     }
 
     pub(super) async fn restart(&self, id: NodeId) {
@@ -114,13 +157,12 @@ impl Cluster {
         machine.disks.lock().unwrap().values().for_each(Disk::end_faults);
         let addresses = NODES.map(|node| (node, Network::address(node)));
         let groups = Groups::new(id, addresses, self.network.transport(id), machine.tasks.clone());
-        // With these limits, each shard moves in several parts, and snapshots catch it in every stage.
-        let mut config = Config::default();
-        (config.command_bytes_max, config.snapshot_entries, config.trailing_entries) = (128, 15, 5);
+        let config = self.config.lock().unwrap().clone();
         let builder = ShardedNode::builder(&groups, machine.clone()).config(config);
         let builder = builder.joins(machine.joins.load(Ordering::Relaxed));
         let node = builder.initial_groups(2).shards(SHARDS).start().await.expect("the node starts");
         self.network.attach(id, groups.inbox());
+        *machine.groups.lock().unwrap() = Some(groups.clone());
         (groups, node)
     }
 
@@ -183,6 +225,7 @@ impl Cluster {
         machine.tasks.crash();
         machine.tasks.resume();
         machine.process.lock().unwrap().take();
+        machine.groups.lock().unwrap().take();
     }
 
     pub(super) fn process(&self, id: u64) -> Process {
@@ -240,6 +283,46 @@ pub(super) fn join(group: u32, members: &[u64]) -> MapChange {
 
 pub(super) fn leave(group: u32) -> MapChange {
     MapChange::Leave { group: GroupId(group) }
+}
+
+struct Intercepted(Arc<dyn Inbox>, fn(&mut Message));
+
+impl Inbox for Intercepted {
+    fn deliver(&self, mut batch: Vec<Envelope>) {
+        batch.iter_mut().for_each(|envelope| self.1(&mut envelope.message));
+        self.0.deliver(batch);
+    }
+}
+
+struct HangingLog {
+    log: Box<dyn LogStorage>,
+    group: GroupId,
+    hanging: Arc<Mutex<Option<GroupId>>>,
+}
+
+#[async_trait]
+impl LogStorage for HangingLog {
+    async fn recover(&mut self) -> Result<LogState, StorageError> {
+        self.log.recover().await
+    }
+
+    async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
+        let hangs = *self.hanging.lock().unwrap() == Some(self.group);
+        if hangs { pending().await } else { self.log.write(writes).await }
+    }
+
+    async fn read(
+        &mut self,
+        first: LogIndex,
+        last: LogIndex,
+        bytes_max: u64,
+    ) -> Result<Entries, StorageError> {
+        self.log.read(first, last, bytes_max).await
+    }
+
+    async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
+        self.log.purge(through).await
+    }
 }
 
 /// The connection of a client to a machine.

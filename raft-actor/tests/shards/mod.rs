@@ -2,7 +2,12 @@
 
 pub(crate) mod cluster;
 mod counters;
+mod formats;
+mod forwarding;
+mod isolation;
 mod moves;
 mod operations;
 mod random;
+mod releases;
 mod upgrades;
+mod versions;

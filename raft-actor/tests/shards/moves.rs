@@ -9,18 +9,14 @@ use raft_actor::{
 };
 
 use super::{
-    cluster::{Cluster, SHARDS, join},
+    cluster::{Cluster, join},
     counters::{
         Command::{Increment, SetAlarm},
         RESTORE_FAILS, VERSION,
     },
+    releases::key_in,
 };
 use crate::support::simulate;
-
-/// Returns a key of this shard. Even shards start in group 1, and odd ones in group 2.
-fn key_in(shard: u32) -> u8 {
-    (0..=u8::MAX).find(|key| shard_of(&[*key], SHARDS) == ShardId(shard)).unwrap()
-}
 
 fn move_to(group: u32) -> MapChange {
     MapChange::Move { shard: ShardId(0), to: GroupId(group) }

@@ -57,7 +57,7 @@ impl Release for Extended {
     const VERSION: u32 = 2;
 
     fn amount(&self) -> Option<u64> {
-        Some(self.1)
+        Some(self.1).filter(|amount| *amount > 0)
     }
 }
 
@@ -160,13 +160,14 @@ fn a_shard_moves_between_releases_and_its_new_format_reaches_only_upgraded_group
         for id in [2, 3] {
             restart::<New>(&cluster, id).await;
         }
-        assert_eq!(new.write(New::Add(10)).await, Ok(12));
-        assert_eq!(move_to(&cluster, &old, 1).await, 3, "group 1 has members with the old release");
-        assert_eq!(old.write(Old::Increment).await, Ok(13));
+        let not_yet = Err(WriteError::NotYet { version: 2, in_force: 1 });
+        assert_eq!(new.write(New::Add(10)).await, not_yet, "nodes outside of the group have the old release");
+        assert_eq!(old.write(Old::Increment).await, Ok(3));
 
         for id in [4, 5] {
             restart::<New>(&cluster, id).await;
         }
+        assert_eq!(new.write(New::Add(10)).await, Ok(13));
         assert_eq!(move_to(&cluster, &new, 1).await, 1);
         assert_eq!(restart::<New>(&cluster, 5).await.write(New::Add(10)).await, Ok(23));
     });
@@ -178,7 +179,10 @@ fn an_old_node_does_not_apply_a_forwarded_command_without_its_new_field() {
         let cluster = Cluster::new(&simulator);
         let old = start(&cluster).await;
         let new = restart::<Extended>(&cluster, 4).await;
-        assert_eq!(new.write(Extended(Old::Increment, 10)).await, Err(WriteError::Malformed));
+        let not_yet = Err(WriteError::NotYet { version: 2, in_force: 1 });
+        assert_eq!(new.write(Extended(Old::Increment, 10)).await, not_yet);
+        // Without an amount, the command claims to be an old one.
+        assert_eq!(new.write(Extended(Old::Increment, 0)).await, Err(WriteError::Malformed));
         assert_eq!(old.query(()).await, Ok(0));
     });
 }

@@ -1,0 +1,162 @@
+//! Both ends of a request to another node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::{
+    MAP_GROUP, Sharded,
+    data_group::{Reply, Shards},
+    peers::REPLY_BYTES_MAX,
+    routing::{self, Outcome, Request, Router, Target},
+};
+use crate::{
+    error::{SessionError, WriteError},
+    message::{Envelope, ShardMessage},
+    node::Node,
+    runtime::Affinity,
+    sessions::{SessionCommand, SessionOutput, Sessions},
+    state_machine::{
+        BatchStateMachine, Encoding, StateMachineError, cannot_decode, check_decodable, encode,
+        encode_or_explain,
+    },
+    types::{GroupId, NodeId},
+};
+
+/// Sending requests.
+impl<S: Sharded> Router<S> {
+    /// Sends a write as the application encodes it for the log, so that any of its releases can read it.
+    pub(super) async fn forward_write(
+        &self,
+        node: NodeId,
+        target: Target,
+        write: SessionCommand<S::Command>,
+    ) -> Outcome<S> {
+        let unusable = |reason: String| malformed(S::ENCODING, reason);
+        let command: Bytes = encode_or_explain::<Sessions<S>>(&write).map_err(unusable)?;
+        check_decodable::<Sessions<S>>(&command).map_err(unusable)?;
+        let since: u32 = Sessions::<S>::since(&write);
+        match self.forward(node, target, Request::Command { since, command: command.clone() }).await {
+            Ok(Reply::Undecodable(reason)) => return Err(unusable(reason)),
+            // The node runs release 9cbe1214, which knows only `Request::Write`.
+            Err(WriteError::Malformed) => {}
+            outcome => return outcome,
+        }
+        // That release ignores trailing bytes, so it would drop a field that only another encoding can add.
+        let in_force: u32 = self.decided_version();
+        if since > in_force && encode(&write, &[]).ok() != Some(command) {
+            return Err(WriteError::NotYet { version: since, in_force });
+        }
+        self.forward(node, target, Request::Write(write)).await
+    }
+
+    pub(super) async fn forward(&self, node: NodeId, target: Target, request: Request<S>) -> Outcome<S> {
+        let unusable = |error: StateMachineError| malformed(S::ENCODING, error.to_string());
+        let command_bytes: Option<usize> =
+            if let Request::Command { command, .. } = &request { Some(command.len()) } else { None };
+        let body: Bytes = S::ENCODING.encode_request(&(target, request)).map_err(unusable)?;
+        let bytes: u64 = command_bytes.unwrap_or(body.len()) as u64;
+        if bytes > self.config.command_bytes_max {
+            return Err(WriteError::TooLarge { bytes, bytes_max: self.config.command_bytes_max });
+        }
+        let reply: Bytes = self.peers.request(node, target.owner.group, body.clone()).await?;
+        let (leader, outcome) = decode_reply::<S>(&reply).map_err(|error| {
+            tracing::warn!(peer = %node, reason = ?error.to_string(), "cannot decode the reply for a shard");
+            WriteError::Unknown
+        })?;
+        self.set_leader(target.owner.group, leader);
+        if let Err(WriteError::Malformed) = outcome {
+            // The reply has no reason. If the request is at fault, this node finds the same one.
+            S::ENCODING.decode_request::<(Target, Request<S>)>(&body).map_err(unusable)?;
+        }
+        outcome
+    }
+}
+
+/// Postcard stores no names, so trailing bytes show that another type has written the reply.
+fn decode_reply<S: Sharded>(reply: &[u8]) -> Result<(Option<NodeId>, Outcome<S>), StateMachineError> {
+    match S::ENCODING.of(reply) {
+        Encoding::Postcard => Encoding::Postcard.decode_request(reply),
+        encoding => encoding.decode(reply),
+    }
+}
+
+/// Receiving requests.
+impl<S: Sharded> Router<S> {
+    /// Receives the requests and the replies of other nodes.
+    pub(super) async fn serve_peers(self: Arc<Self>, mut messages: mpsc::Receiver<Envelope>) {
+        while let Some(envelope) = messages.recv().await {
+            let (from, router) = (envelope.from, self.clone());
+            let Some(request) = self.peers.receive(envelope) else { continue };
+            let serve = async move { router.respond(from, request).await.unwrap_or(()) };
+            self.runtime().spawn("request for a shard", Affinity::Any, Box::pin(serve));
+        }
+    }
+
+    /// Returns `None` if the request gets no reply.
+    async fn respond(&self, from: NodeId, ShardMessage { id, body }: ShardMessage) -> Option<()> {
+        let encoding: Encoding = S::ENCODING.of(&body);
+        let decoded = encoding.decode_request::<(Target, Request<S>)>(&body);
+        let group: GroupId = decoded.as_ref().map_or(MAP_GROUP, |(target, _)| target.owner.group);
+        // An overloaded node drops the request, so the other node prefers another member for a while.
+        let _request_permit = self.peers.reserve(group, &body).ok()?;
+        let outcome: Outcome<S> = match decoded {
+            Ok((target, request)) => self.execute(target, request).await,
+            Err(error) => Err(malformed(encoding, cannot_decode(self.groups.id(), &error.to_string()))),
+        };
+        let body: Bytes = self.encode_reply(encoding, group, outcome)?;
+        let _reply_permit = self.peers.reserve(group, &body).ok()?;
+        self.peers.reply(from, ShardMessage { id, body }).await;
+        Some(())
+    }
+
+    fn encode_reply(&self, encoding: Encoding, group: GroupId, outcome: Outcome<S>) -> Option<Bytes> {
+        let leader: Option<NodeId> = self.routes().leaders.get(&group).copied();
+        let reply = |outcome: Outcome<S>| encoding.encode(&(leader, outcome)).ok();
+        let is_write: bool = matches!(outcome, Ok(Reply::Output(_)));
+        match reply(outcome)? {
+            body if body.len() <= REPLY_BYTES_MAX => Some(body),
+            _ if is_write => reply(Ok(Reply::Output(SessionOutput::Refused(SessionError::AnswerGone)))),
+            _ => {
+                let reason = format!("the answer is larger than {REPLY_BYTES_MAX} bytes; ask for less data");
+                reply(Err(WriteError::Rejected { reason }))
+            }
+        }
+    }
+
+    /// Carries out a [`Request::Command`]. It never fails with `Malformed`, which the sender would take for
+    /// the reply of release 9cbe1214.
+    pub(super) async fn write_encoded(
+        &self,
+        replica: &Node<Shards<S>>,
+        target: Target,
+        since: u32,
+        command: Bytes,
+    ) -> Outcome<S> {
+        // This build could decode a newer command, but without the fields that it does not know.
+        if since > self.build_version {
+            return Err(match replica.membership().await.version() {
+                in_force if in_force < since => WriteError::NotYet { version: since, in_force },
+                // This replica is too old for its group, so the sender tries another one.
+                _ => WriteError::Stopped,
+            });
+        }
+        let write: SessionCommand<S::Command> = match Sessions::<S>::decode_command(&command) {
+            Ok(write) => write,
+            Err(error) => return Ok(Reply::Undecodable(cannot_decode(self.groups.id(), &error.to_string()))),
+        };
+        match routing::write(replica, target.shard, write).await {
+            Err(error @ WriteError::Malformed) => {
+                Ok(Reply::Undecodable(format!("node {}: {error}", self.groups.id())))
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+/// Logs the reason, because the error may have no field for it.
+fn malformed(encoding: Encoding, reason: String) -> WriteError {
+    tracing::warn!(?reason, "cannot encode or decode a request for a shard");
+    encoding.rejection(reason)
+}

@@ -1,0 +1,220 @@
+//! Fetches a shard for its next group.
+//!
+//! During a rolling upgrade, the members of the previous group can write different snapshots of one shard,
+//! and the members of the next group may not read all of them. So the leader looks for a copy that suits all.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+
+use super::{
+    Sharded,
+    data_group::Reply,
+    routing::{Outcome, Request, Router, Target},
+    shard::Shard,
+    versions::Probe,
+};
+use crate::{
+    error::WriteError,
+    membership::Membership,
+    runtime::{BoxFuture, on_worker},
+    state_machine::guarded,
+    types::{GroupId, NodeId},
+};
+
+/// The size of the parts in which a shard is copied. Writes to other shards can run between two parts.
+const PART_BYTES: u64 = 256 << 10;
+
+/// The snapshot of a frozen shard, as one node has written it.
+pub(super) struct ShardCopy {
+    pub(super) bytes: Bytes,
+    pub(super) checksum: u32,
+}
+
+/// Whether a node can restore a copy. The error contains the reason.
+type Verdict = Result<(), String>;
+
+/// One attempt of a leader to fetch a shard.
+pub(super) struct Transfer<'a, S: Sharded> {
+    router: &'a Router<S>,
+    source: Target,
+    /// The members of the next group.
+    membership: Membership,
+    receivers: BTreeMap<NodeId, Probe>,
+    /// The members of the previous group whose copies the next one may use, best first.
+    exporters: Vec<NodeId>,
+}
+
+impl<'a, S: Sharded> Transfer<'a, S> {
+    /// Freezes the shard for the group `to`. From then on, the shard is unavailable.
+    pub(super) async fn begin(
+        router: &'a Router<S>,
+        source: Target,
+        to: GroupId,
+        membership: Membership,
+    ) -> Result<Transfer<'a, S>, String> {
+        let mut receivers: BTreeMap<NodeId, Probe> = BTreeMap::new();
+        for node in membership.nodes().collect::<Vec<_>>() {
+            receivers.insert(node, router.probe(node).await);
+        }
+        let mut exporters: Vec<NodeId> = router.other_members(source.owner.group);
+        if router.routes().replicas.contains_key(&source.owner.group) {
+            exporters.insert(0, router.groups.id());
+        }
+        let mut transfer: Transfer<'a, S> = Transfer { router, source, membership, receivers, exporters };
+        let members: Vec<NodeId> = transfer.exporters.clone();
+        transfer.protect_legacy_receivers().await?;
+        transfer.freeze(to, members).await?;
+        Ok(transfer)
+    }
+
+    async fn probe(&self, node: NodeId) -> Probe {
+        match self.receivers.get(&node) {
+            Some(probe) => *probe,
+            None => self.router.probe(node).await,
+        }
+    }
+
+    fn legacy_receiver(&self) -> Option<NodeId> {
+        self.receivers.iter().find(|(_, probe)| matches!(probe, Probe::Legacy)).map(|(node, _)| *node)
+    }
+
+    /// Release 9cbe1214 can't check a copy, and stops if it can't restore it. So it gets a copy from the same
+    /// release if possible, and never from a newer version of the application.
+    async fn protect_legacy_receivers(&mut self) -> Result<(), String> {
+        let Some(receiver) = self.legacy_receiver() else { return Ok(()) };
+        let (mut legacy, mut others): (Vec<NodeId>, Vec<NodeId>) = (Vec::new(), Vec::new());
+        for &node in &self.exporters {
+            match self.probe(node).await {
+                Probe::Legacy => legacy.push(node),
+                Probe::Known(release) if release.version <= self.membership.version() => others.push(node),
+                Probe::Known(_) | Probe::Silent => {}
+            }
+        }
+        self.exporters = [legacy, others].concat();
+        if self.exporters.is_empty() {
+            return Err(format!(
+                "no member of that group responds that writes a snapshot for the release of node {receiver}; \
+                 upgrade node {receiver}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Tries one member after the other, which is safe because the step is idempotent.
+    async fn freeze(&self, to: GroupId, members: Vec<NodeId>) -> Result<(), String> {
+        let mut problem: String = "that group does not respond; check that it has a leader".to_owned();
+        for node in members {
+            if matches!(self.probe(node).await, Probe::Silent) {
+                continue;
+            }
+            let freeze: Request<S> = Request::Freeze { to, version: self.membership.version() };
+            match self.router.send_to_node(node, self.source, freeze).await {
+                Ok(Reply::Step(result)) => return result,
+                Ok(_) | Err(WriteError::Unknown | WriteError::NotLeader { .. } | WriteError::Stopped) => {}
+                Err(error) => problem = format!("node {node}: {error}"),
+            }
+        }
+        Err(problem)
+    }
+
+    /// Returns the first copy to which no member objects. If there is none, a copy is good enough that a
+    /// quorum can restore. The other members then [keep running without the shard](super::unreadable).
+    pub(super) async fn fetch(&self) -> Result<ShardCopy, String> {
+        let mut for_quorum: Option<ShardCopy> = None;
+        let mut problems: Vec<String> = Vec::new();
+        for &exporter in &self.exporters {
+            let copy: ShardCopy = match self.router.download(exporter, self.source).await {
+                Ok(copy) => copy,
+                Err(reason) => {
+                    problems.push(reason);
+                    continue;
+                }
+            };
+            let verdicts: BTreeMap<NodeId, Verdict> = self.verdicts(exporter, &copy).await;
+            let Some((node, Err(reason))) = verdicts.iter().find(|(_, verdict)| verdict.is_err()) else {
+                return Ok(copy);
+            };
+            problems.push(format!("node {node} cannot restore the copy of node {exporter}: {reason}"));
+            if self.legacy_receiver().is_none()
+                && self.membership.has_quorum(|node| verdicts.get(&node) == Some(&Ok(())))
+            {
+                for_quorum.get_or_insert(copy);
+            }
+        }
+        for_quorum.ok_or_else(|| problems.join("; "))
+    }
+
+    /// Lets one member of each build try the copy. Leaves out members that don't respond in time.
+    async fn verdicts(&self, exporter: NodeId, copy: &ShardCopy) -> BTreeMap<NodeId, Verdict> {
+        let own: Verdict = self.router.try_restore(copy.bytes.clone()).await;
+        let mut of_builds: BTreeMap<u64, Verdict> = BTreeMap::from([(self.router.release().build, own)]);
+        let mut verdicts: BTreeMap<NodeId, Verdict> = BTreeMap::new();
+        for (&node, probe) in &self.receivers {
+            let Probe::Known(release) = probe else { continue };
+            let verdict: Verdict = match of_builds.get(&release.build) {
+                Some(verdict) => verdict.clone(),
+                None => {
+                    let check: Request<S> = Request::Check { exporter, checksum: copy.checksum };
+                    match self.router.send_to_node(node, self.source, check).await {
+                        Ok(Reply::Step(verdict)) => of_builds.entry(release.build).or_insert(verdict).clone(),
+                        // A large shard can take longer than `request_timeout`, and must still move.
+                        Ok(_) | Err(WriteError::Unknown) => continue,
+                        Err(error) => Err(error.to_string()),
+                    }
+                }
+            };
+            verdicts.insert(node, verdict);
+        }
+        verdicts
+    }
+}
+
+impl<S: Sharded> Router<S> {
+    pub(super) fn part_bytes(&self) -> u64 {
+        PART_BYTES.min(self.config.command_bytes_max.div_ceil(2))
+    }
+
+    /// Carries out a [`Request::Check`]. The future is boxed because it can carry out further requests.
+    pub(super) fn check(&self, source: Target, exporter: NodeId, checksum: u32) -> BoxFuture<'_, Outcome<S>> {
+        Box::pin(async move {
+            let reason: String = match self.download(exporter, source).await {
+                Ok(copy) if copy.checksum == checksum => {
+                    return Ok(Reply::Step(self.try_restore(copy.bytes).await));
+                }
+                Ok(_) => format!("node {exporter} has sent another copy"),
+                Err(reason) => reason,
+            };
+            Err(WriteError::Rejected { reason })
+        })
+    }
+
+    async fn try_restore(&self, bytes: Bytes) -> Verdict {
+        let trial = move || guarded(|| Shard::<S>::restore(&bytes).map(drop));
+        on_worker(self.runtime(), "check of a shard", trial).await.ok_or("the node has stopped")?
+    }
+
+    /// All parts must come from the same node, because two nodes may encode the same state differently.
+    async fn download(&self, node: NodeId, source: Target) -> Result<ShardCopy, String> {
+        let bytes_max: u64 = if node == self.groups.id() { u64::MAX } else { self.part_bytes() };
+        let mut bytes: BytesMut = BytesMut::new();
+        loop {
+            let request: Request<S> = Request::Export { offset: bytes.len() as u64, bytes_max };
+            let (part, size, checksum) = match self.send_to_node(node, source, request).await {
+                Ok(Reply::Part { part, size, checksum }) => (part, size, checksum),
+                Ok(_) | Err(WriteError::Unknown) => return Err(format!("node {node} sends no copy in time")),
+                Err(error) => return Err(format!("node {node} sends no copy: {error}")),
+            };
+            if part.len() as u64 == size {
+                return Ok(ShardCopy { bytes: part, checksum });
+            }
+            bytes.extend_from_slice(&part);
+            if bytes.len() as u64 >= size {
+                if super::checksum(&bytes) != checksum {
+                    return Err(format!("node {node} has sent parts of different snapshots"));
+                }
+                return Ok(ShardCopy { bytes: bytes.freeze(), checksum });
+            }
+        }
+    }
+}

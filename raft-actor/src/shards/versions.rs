@@ -1,0 +1,130 @@
+//! Decides the version of the application for the whole cluster.
+//!
+//! A version is decided once every node allows it. Each data group then puts it in force. No log stores the
+//! decision, because release 9cbe1214 could not apply such an entry to the map. Instead, a node learns it
+//! from any group that has the version in force, or from any node that knows it.
+
+use std::{sync::Arc, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    MAP_GROUP, Sharded,
+    data_group::{Owner, Reply},
+    routing::{Request, Router, Target},
+};
+use crate::{
+    error::WriteError,
+    runtime::{sleep, timeout},
+    state_machine::build_of,
+    types::{NodeId, ShardId},
+};
+
+/// How often a node asks the others while the cluster uses an older version than its own.
+const ASK_EVERY: Duration = Duration::from_millis(250);
+
+/// What a node reports about its program.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Release {
+    /// Equal on nodes that run copies of one executable.
+    pub(super) build: u64,
+    /// The newest version that the node can apply.
+    pub(super) version: u32,
+    /// The same, limited by `version_max`.
+    pub(super) allowed: u32,
+    /// The version of the cluster, as far as the node knows.
+    pub(super) decided: u32,
+}
+
+/// The result of asking a node for its [`Release`].
+#[derive(Clone, Copy)]
+pub(super) enum Probe {
+    Known(Release),
+    /// The node runs release 9cbe1214, which does not know the request.
+    Legacy,
+    Silent,
+}
+
+impl<S: Sharded> Router<S> {
+    pub(super) fn release(&self) -> Release {
+        let version: u32 = S::default().version();
+        let allowed: u32 = match self.config.version_max {
+            0 => version,
+            limit => version.min(limit),
+        };
+        Release { build: build_of::<S>(), version, allowed, decided: self.decided_version() }
+    }
+
+    pub(super) fn decided_version(&self) -> u32 {
+        self.routes().decided_version.max(1)
+    }
+
+    pub(super) async fn probe(&self, node: NodeId) -> Probe {
+        // The request concerns no shard, but every request has a target.
+        let owner: Owner = Owner { generation: 0, group: MAP_GROUP };
+        let ask =
+            self.send_to_node(node, Target { shard: ShardId(0), owner, waits: false }, Request::Release);
+        match timeout(self.runtime(), self.config.election_timeout_max, ask).await {
+            Some(Ok(Reply::Release(release))) => Probe::Known(release),
+            Some(Err(WriteError::Malformed)) => Probe::Legacy,
+            _ => Probe::Silent,
+        }
+    }
+
+    /// Lets the data groups on this node use a version.
+    fn decide(&self, version: u32) {
+        if version > self.decided_version() {
+            let mut routes = self.routes();
+            routes.decided_version = version;
+            routes.replicas.values().for_each(|replica| replica.set_cluster_version(version));
+        }
+    }
+
+    async fn nodes(&self) -> Vec<NodeId> {
+        self.map_node.membership().await.nodes().collect()
+    }
+
+    /// Asks all nodes for their versions. Returns those that do not allow `wanted`.
+    async fn agree_on_version(&self, wanted: u32) -> Vec<NodeId> {
+        let replicas = self.routes().replicas.clone();
+        for replica in replicas.values() {
+            self.decide(replica.membership().await.version());
+        }
+        let nodes: Vec<NodeId> = self.nodes().await;
+        let mut allowed: Vec<(u32, NodeId)> = Vec::new();
+        for &node in &nodes {
+            let Probe::Known(release) = self.probe(node).await else {
+                allowed.push((1, node));
+                continue;
+            };
+            self.decide(release.decided);
+            allowed.push((release.allowed, node));
+        }
+        let lowest: u32 = allowed.iter().min().map_or(1, |(version, _)| *version);
+        // The linearizable read shows that no node has joined without this one knowing it.
+        if lowest > self.decided_version()
+            && self.map_node.read(|_| ()).await.is_ok()
+            && self.nodes().await == nodes
+        {
+            self.decide(lowest);
+        }
+        allowed.into_iter().filter(|(version, _)| *version < wanted).map(|(_, node)| node).collect()
+    }
+}
+
+/// Raises the version of the cluster up to that of this node.
+pub(super) async fn follow_versions<S: Sharded>(router: Arc<Router<S>>) {
+    router.map.wait_for(|map| !map.shards.is_empty()).await;
+    let mut logged: Vec<NodeId> = Vec::new();
+    loop {
+        let Release { version, decided, .. } = router.release();
+        if decided < version {
+            let nodes: Vec<NodeId> = router.agree_on_version(version).await;
+            if nodes != logged && router.decided_version() < version {
+                tracing::info!(node = %router.groups.id(), version, ?nodes, "a new version waits for nodes");
+                logged = nodes;
+            }
+        }
+        sleep(router.runtime(), ASK_EVERY).await;
+    }
+}

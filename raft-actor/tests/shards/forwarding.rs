@@ -1,0 +1,80 @@
+//! A node outside of a group forwards a command to a member with another release.
+
+use raft_actor::{WriteError, message::Message, shards::shard_of};
+
+use super::{
+    cluster::{Cluster, SHARDS},
+    releases::{Counter, V1, V2, imitate_last_release, restart, start},
+};
+use crate::support::simulate;
+
+const NOT_YET: Result<u64, WriteError> = Err(WriteError::NotYet { version: 2, in_force: 1 });
+
+fn with_limit(limit: Option<u64>) -> V2 {
+    V2 { key: 0, limit }
+}
+
+#[test]
+fn a_forwarded_command_keeps_its_new_field() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        start::<Counter<V1>>(&cluster, &[1]).await;
+        let new = restart::<Counter<V2>>(&cluster, &[4]).await;
+        assert_eq!(new.write(with_limit(Some(0))).await, NOT_YET);
+        assert_eq!(new.write(with_limit(None)).await, Ok(1));
+        restart::<Counter<V2>>(&cluster, &[1, 2, 3, 5]).await;
+        assert_eq!(new.write(with_limit(Some(1))).await, Ok(1));
+    });
+}
+
+#[test]
+fn a_forwarded_command_uses_the_encoding_of_the_application() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        let old = start::<Counter<V1>>(&cluster, &[1]).await;
+        restart::<Counter<V2>>(&cluster, &[1]).await;
+        assert_eq!(old.write(V1 { key: 0 }).await, Ok(1));
+    });
+}
+
+#[test]
+fn a_member_that_was_downgraded_leaves_a_new_command_to_the_others() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        let new = start::<Counter<V2>>(&cluster, &[1, 2, 3]).await;
+        assert_eq!(new.write(with_limit(Some(1))).await, Ok(1));
+        // The node tries the last known leader first.
+        let leader = new.leader_of(shard_of(&[0], SHARDS)).unwrap();
+        restart::<Counter<V1>>(&cluster, &[leader.0]).await;
+        assert_eq!(new.write(with_limit(Some(1))).await, Ok(1));
+    });
+}
+
+#[test]
+fn a_member_with_the_last_release_gets_only_commands_that_it_cannot_truncate() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        let same = start::<Counter<V1>>(&cluster, &[1]).await;
+        let new = restart::<Counter<V2>>(&cluster, &[4]).await;
+        imitate_last_release(&cluster, 1);
+        cluster.sleep(1000).await;
+        assert_eq!(same.write(V1 { key: 0 }).await, Ok(1));
+        assert_eq!(new.write(with_limit(Some(0))).await, NOT_YET);
+        assert_eq!(same.query(0).await, Ok(1));
+    });
+}
+
+#[test]
+fn a_reply_with_trailing_bytes_is_rejected() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        let node = start::<Counter<V1>>(&cluster, &[1]).await;
+        cluster.intercept(5, |message| {
+            if let Message::ShardReply(reply) = message {
+                reply.body = [&reply.body[..], &[0]].concat().into();
+            }
+        });
+        cluster.sleep(1000).await;
+        assert_eq!(node.write(V1 { key: 0 }).await, Err(WriteError::Unknown));
+    });
+}
