@@ -37,8 +37,9 @@ const RESPONSIVE: Duration = Duration::from_millis(500);
 ///
 /// The groups also share the limits for writes and reads in progress, such as
 /// [`Config::pending_writes_max`](crate::config::Config::pending_writes_max). The first group that starts
-/// sets these limits. Half of each limit is divided equally among the groups, so that a group without a
-/// leader can't use up the room of the others.
+/// sets these limits. On top of them, each group has a share of its own, so that a group without a leader
+/// can't block the others. The shares add half of each limit, or room for one command per group if that is
+/// more.
 ///
 /// Clones refer to the same groups.
 ///
@@ -132,6 +133,10 @@ impl Groups {
     /// you can then delete the storage of the group.
     pub async fn remove(&self, group: GroupId) -> Option<ShutdownOutcome> {
         let (node, _reservation) = self.running.clone().take(group)?;
+        if let Some((writes, reads)) = self.running.permits.get() {
+            writes.remove(group);
+            reads.remove(group);
+        }
         Some(node.shutdown().await)
     }
 

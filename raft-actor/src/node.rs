@@ -15,6 +15,7 @@ use std::{
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
+pub(crate) use crate::actors::messages::{Impairment, ImpairmentWatch};
 use crate::{
     actors::{
         consensus::peers::ExpectedPeers,
@@ -498,6 +499,27 @@ impl<S: BatchStateMachine> Node<S> {
     /// Tells the node which version of the application all groups of its cluster use.
     pub(crate) fn set_cluster_version(&self, version: u32) {
         self.0.consensus.send(ToConsensus::ClusterVersion(version));
+    }
+
+    /// Tells the node where its state machine reports an impairment, or that the report has changed.
+    pub(crate) fn watch_impairment(&self, watch: ImpairmentWatch) {
+        self.0.consensus.send(ToConsensus::Impairment(watch));
+    }
+
+    /// A local read that can take a snapshot. `look` must neither panic nor change the replicated state.
+    /// Returns `None` if the node has stopped.
+    pub(crate) async fn inspect<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&mut S) -> R + Send + 'static,
+    ) -> Option<R> {
+        let (reply, result) = oneshot::channel();
+        self.0.applier.send(ToApplier::Inspect(Box::new(move |state| {
+            if !reply.is_closed() {
+                // The caller may have stopped waiting. That is not an error.
+                let _ = reply.send(look(state));
+            }
+        })));
+        result.await.ok()
     }
 
     /// Waits until the node has stopped. Returns `None` after a clean [`Node::shutdown`], and otherwise the

@@ -10,7 +10,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures_util::{FutureExt, future::join};
+use futures_util::{
+    FutureExt,
+    future::{join, join_all},
+};
 use raft_actor::{
     Config, GroupId, Groups, Node, NodeBuilder, Position, StartError, StateMachine, WriteError,
     message::Envelope,
@@ -334,12 +337,40 @@ fn busy_groups_leave_each_other_group_a_share_of_the_limit() {
         for group in 1..=4 {
             nodes.push(alone(&groups, group, Sum::default()).config(config.clone()).start().await.unwrap());
         }
-        let writes = nodes.iter().flat_map(|node| (0..80).map(|_| node.write(1)));
+        let writes = nodes.iter().flat_map(|node| (0..100).map(|_| node.write(1)));
         let mut writes: Vec<_> = writes.map(Box::pin).collect();
         let refused: Vec<bool> = writes.iter_mut().map(|write| write.now_or_never().is_some()).collect();
-        let accepted = refused.chunks(80).map(|group| group.iter().filter(|it| !**it).count());
-        assert_eq!(Vec::from_iter(accepted), [50, 10, 10, 10]);
-        assert_eq!(nodes[3].meters().await.unwrap().writes_refused, 240);
+        let accepted = refused.chunks(100).map(|group| group.iter().filter(|it| !**it).count());
+        assert_eq!(Vec::from_iter(accepted), [90, 10, 10, 10]);
+        assert_eq!(nodes[3].meters().await.unwrap().writes_refused, 280);
+    });
+}
+
+#[test]
+fn the_share_of_a_removed_group_returns_to_the_others() {
+    simulate(1, async |simulator| {
+        let groups = empty_process(&simulator).await;
+        let mut config = Config::default();
+        config.pending_writes_max = 80;
+        let kept = alone(&groups, 1, Sum::default()).config(config.clone()).start().await.unwrap();
+        let _handle = alone(&groups, 2, Sum::default()).config(config).start().await.unwrap();
+        groups.remove(GroupId(2)).await.unwrap();
+        let results = join_all((0..200).map(|_| kept.write(1))).await;
+        assert_eq!(results.iter().flatten().count(), 120);
+    });
+}
+
+#[test]
+fn a_busy_group_leaves_the_others_room_for_their_largest_command() {
+    simulate(1, async |simulator| {
+        let groups = empty_process(&simulator).await;
+        let mut config = Config::default();
+        (config.command_bytes_max, config.pending_write_bytes_max) = (10, 10);
+        let busy = alone(&groups, 1, Sum::default()).config(config.clone()).start().await.unwrap();
+        let other = alone(&groups, 2, Sum::default()).config(config).start().await.unwrap();
+        let (small, large) = join(join_all((0..25).map(|_| busy.write(1))), other.write(1 << 60)).await;
+        assert!(small.contains(&Err(WriteError::Overloaded)));
+        assert_eq!(large, Ok(1 << 60));
     });
 }
 

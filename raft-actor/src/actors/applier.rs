@@ -162,6 +162,10 @@ impl<S: BatchStateMachine> Applier<S> {
                         view => view,
                     });
                 }
+                ToApplier::Inspect(look) => {
+                    self.run(context).await?;
+                    self.on_worker(context, |machine| look(&mut machine.state_machine)).await?;
+                }
                 ToApplier::Digest(replies) => {
                     self.run(context).await?;
                     let digest =
@@ -534,11 +538,12 @@ impl<S: BatchStateMachine> Machine<S> {
     ) -> Result<Result<(), String>, StateMachineError> {
         // A failed restore can leave a state in memory half replaced, so keep a view of the current state
         // until the restore succeeds. A database returns to its previous state by itself.
-        let previous = if self.is_durable { Ok(None) } else { guarded(|| self.state_machine.snapshot()) };
+        let is_atomic: bool = self.is_durable || S::RESTORES_ATOMICALLY;
+        let previous = if is_atomic { Ok(None) } else { guarded(|| self.state_machine.snapshot()) };
         let records = Records::from([position_record(&snapshot)]);
         let SnapshotMeta { last, time, membership, membership_log_id, .. } = snapshot;
         if let Err(error) = self.state_machine.restore(&records, &mut *reader) {
-            let returned = if self.is_durable { Ok(()) } else { self.return_to(previous) };
+            let returned = if is_atomic { Ok(()) } else { self.return_to(previous) };
             returned.map_err(|why| {
                 format!(
                     "cannot restore the snapshot up to {last} ({error}), nor return to the previous state \

@@ -282,6 +282,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             }
             ToConsensus::WatchLeadership(watcher) => self.leader_tasks.push(watcher),
             ToConsensus::ClusterVersion(version) => self.raft.set_cluster_version(Some(version)),
+            ToConsensus::Impairment(watch) => self.unusable.watch_impairment(watch, &mut self.raft),
             ToConsensus::Shutdown => self.begin_shutdown(now),
             ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),
@@ -469,6 +470,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         let accepts_writes = self.phase == Phase::Running && self.raft.role() == Role::Leader;
         if !self.new_writes.is_empty() {
             self.reject_newer_commands();
+            self.unusable.reject_affected(&mut self.new_writes);
         }
         match (S::ENCODING, accepts_writes) {
             (Encoding::Postcard, _) => {}

@@ -3,7 +3,7 @@
 mod read;
 mod waiter;
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -74,6 +74,8 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
     WatchLeadership(Watch<Option<Term>>),
     /// The version of the application that all groups of a sharded cluster use.
     ClusterVersion(u32),
+    /// The state machine reports an [`Impairment`] here. Sent at the start, and after each change.
+    Impairment(ImpairmentWatch),
     /// Finish the writes in progress, transfer leadership, and stop the node.
     Shutdown,
 
@@ -150,6 +152,16 @@ pub(crate) enum ToLogStore {
     Stop,
 }
 
+/// A part of the state that this build can't read. The node applies the rest of the log.
+pub(crate) struct Impairment {
+    /// The cause and the remedy, for the status.
+    pub(crate) reason: String,
+    /// Returns whether an encoded command needs that part.
+    pub(crate) affects: Box<dyn Fn(&Bytes) -> bool + Send + Sync>,
+}
+
+pub(crate) type ImpairmentWatch = Arc<Watch<Option<Arc<Impairment>>>>;
+
 /// The applier owns the state machine. It reports `Applied`, `Input::SnapshotNotTaken`, `SnapshotFailed` and
 /// `SnapshotRestored`.
 pub(crate) enum ToApplier<S: BatchStateMachine> {
@@ -181,6 +193,8 @@ pub(crate) enum ToApplier<S: BatchStateMachine> {
     },
     /// Return a view of the current state. Nothing is stored.
     View(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>),
+    /// Call this function once. It must not change the replicated state.
+    Inspect(Box<dyn FnOnce(&mut S) + Send>),
     /// Compute a digest of the current state, also for these clients. Report `Digested`.
     Digest(Vec<DigestReply>),
     /// Replace the state with this snapshot.

@@ -16,6 +16,8 @@
 //! alone cannot restore the state if it was purged. So the node asks the leader for a snapshot. While it
 //! receives the snapshot, it continues to receive entries.
 
+use std::time::Duration;
+
 use super::{
     progress::{Progress, SnapshotTransfer},
     state::Raft,
@@ -36,6 +38,11 @@ impl Raft {
     /// Makes the group follow a version that is decided for several groups together.
     pub(crate) fn set_cluster_version(&mut self, version: Option<u32>) {
         self.cluster_version = version;
+    }
+
+    /// While this is set, no leader transfers leadership to this node.
+    pub(crate) fn set_impaired(&mut self, is_impaired: bool) {
+        self.is_impaired = is_impaired;
     }
 
     /// Use this if the log no longer contains the entries that the state machine needs next. Call this after
@@ -96,7 +103,7 @@ impl Raft {
                 .version
                 .min(limit.max(self.membership().version()).max(self.cluster_version.unwrap_or(0))),
         };
-        if self.declines_leadership() {
+        if self.declines_leadership() || self.is_impaired {
             return Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) };
         }
         let needs_snapshot = self.has_lost_state && self.is_new_enough();
@@ -130,8 +137,16 @@ impl Raft {
             None => full_members.map(reported).min().unwrap_or_default(),
             Some(decided) => {
                 // Every node has allowed that version, so a member that stays silent does not delay it.
-                let waits: bool = self.now.since(leadership.elected_at) < self.config.election_timeout_max;
-                full_members.map(reported).filter(|it| waits || *it > 0).fold(decided.min(own), u32::min)
+                let timeout: Duration = self.config.election_timeout_max;
+                let waits: bool = self.now.since(leadership.elected_at) < timeout;
+                let is_silent = |node: &NodeId| {
+                    leadership
+                        .peers
+                        .get(node)
+                        .is_some_and(|peer| !peer.has_responded_within(timeout, self.now))
+                };
+                let versions = full_members.filter(|node| !is_silent(node) || waits).map(reported);
+                versions.filter(|it| waits || *it > 0).fold(decided.min(own), u32::min)
             }
         };
         if version > membership.version() {

@@ -66,6 +66,8 @@ pub struct Raft {
     pub(super) version: u32,
     /// Set if the version is decided for several groups together. Contains the decision.
     pub(super) cluster_version: Option<u32>,
+    /// Whether the state machine lacks a part of its state, because this build can't read it.
+    pub(super) is_impaired: bool,
     /// Whether the state machine needs a snapshot from the leader before it can apply entries.
     pub(super) has_lost_state: bool,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
@@ -372,6 +374,7 @@ impl Raft {
             identity,
             version: 1,
             cluster_version: None,
+            is_impaired: false,
             has_lost_state: false,
             skip: None,
             effects: Effects::new(),

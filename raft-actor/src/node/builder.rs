@@ -432,7 +432,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
                 Shares::new(pending_reads_max, u64::MAX, 0),
             )
         });
-        (writes.add(), reads.add())
+        (writes.add(self.group), reads.add(self.group))
     }
 
     fn start_actors(
@@ -446,6 +446,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         let (write_permits, read_permits) = self.permits();
         let NodeBuilder { id, group, config, .. } = self;
         let clients_max = config.pending_writes_max.saturating_add(config.pending_reads_max);
+        // A group can use its share on top of the limits.
+        let clients_max: u64 =
+            clients_max.saturating_add(self.groups.as_ref().map_or(0, |_| clients_max / 2));
         let clients_max = usize::try_from(clients_max).unwrap_or(usize::MAX);
         let consensus = Addr::new(clients_max.saturating_add(TO_CONSENSUS_MAX));
         // These actors hold resources of the application, so a shutdown waits for them.

@@ -44,7 +44,7 @@ pub(crate) struct RunningGroups {
     /// Also wakes its receivers when a group has started.
     is_closed: Watch<bool>,
     /// The permits for the writes and for the reads of all groups.
-    pub(super) permits: OnceLock<(Arc<Shares>, Arc<Shares>)>,
+    pub(crate) permits: OnceLock<(Arc<Shares>, Arc<Shares>)>,
     pub(crate) extension: Watch<Option<Arc<dyn Extension>>>,
 }
 

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     entry::SnapshotView,
+    node::{Impairment, ImpairmentWatch},
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
         Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode, guarded,
@@ -26,6 +27,9 @@ use crate::{
 /// The version of the snapshot format.
 const FORMAT: u8 = 1;
 
+/// Part of every message about an unreadable shard.
+pub(super) const CANNOT_RESTORE: &str = "this build cannot restore shard";
+
 #[derive(Default)]
 pub(super) struct Shards<S> {
     /// Every shard that the group has or once had. Slots stay forever, so that the group recognizes late
@@ -33,8 +37,10 @@ pub(super) struct Shards<S> {
     slots: BTreeMap<ShardId, Slot<S>>,
     /// The next deadline of each shard that the group serves.
     deadlines: BTreeSet<(ClusterTime, ShardId)>,
-    /// The shards that this replica can't restore, including frozen ones.
-    unreadable: BTreeSet<ShardId>,
+    /// The shards that this replica can't restore, including frozen ones, with the reasons.
+    unreadable: BTreeMap<ShardId, String>,
+    /// Reports `unreadable` to the node.
+    pub(super) impairment: ImpairmentWatch,
 }
 
 struct Slot<S> {
@@ -134,6 +140,17 @@ impl Export {
         Arc::new(Export { view: Mutex::new(Some(view)), written: OnceLock::new() })
     }
 
+    /// Reads the snapshot back after writing it, because the move deletes the state that it was taken from.
+    fn of<S: Sharded>(shard: &mut Shard<S>) -> Result<Arc<Export>, StateMachineError> {
+        let view: SnapshotView = shard.snapshot()?;
+        Ok(Export::new(Box::new(move |writer| {
+            let bytes: Vec<u8> = guarded(|| Ok(to_bytes(view)?)).map_err(io::Error::other)?;
+            guarded(|| Shard::<S>::check_snapshot(&bytes))
+                .map_err(|reason| io::Error::other(format!("cannot read it back: {reason}")))?;
+            writer.write_all(&bytes)
+        })))
+    }
+
     /// Returns the snapshot and its checksum. The first call blocks while it writes the snapshot.
     pub(super) fn bytes(&self) -> Result<(Bytes, u32), String> {
         let write = || {
@@ -160,8 +177,10 @@ impl<S: Sharded> Shards<S> {
         })
     }
 
-    pub(super) fn has_unreadable(&self) -> bool {
-        !self.unreadable.is_empty()
+    /// Returns the export that a freeze would create, or `None` if this replica does not serve the shard.
+    pub(super) fn trial_export(&mut self, shard: ShardId) -> Option<Result<Arc<Export>, String>> {
+        let Content::Serving(shard) = &mut self.slots.get_mut(&shard)?.content else { return None };
+        Some(guarded(|| Export::of(shard)))
     }
 
     pub(super) fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>> {
@@ -243,7 +262,7 @@ impl<S: Sharded> Shards<S> {
             }
             (Step::Freeze { to, .. }, Some(Content::Serving(shard))) => {
                 shard.advance(at.time);
-                Content::Frozen { to, export: Export::new(shard.snapshot()?) }
+                Content::Frozen { to, export: Export::of(shard)? }
             }
             (Step::Freeze { to, .. }, Some(Content::Unreadable(reason))) => {
                 let error: io::Error = io::Error::other(reason.clone());
@@ -261,7 +280,7 @@ impl<S: Sharded> Shards<S> {
                 }
                 match guarded(|| Shard::restore(&bytes)) {
                     Ok(shard) => Content::Serving(Box::new(shard.opened_at(at.time))),
-                    Err(cause) => Content::unreadable(id, &cause),
+                    Err(cause) => Content::Unreadable(log_unreadable(id, &cause)),
                 }
             }
             (Step::Delete, Some(Content::Frozen { to, .. })) => Content::Deleted { to: *to },
@@ -276,23 +295,42 @@ impl<S: Sharded> Shards<S> {
         if let Content::Serving(shard) = &content {
             self.deadlines.extend(shard.next_deadline().map(|deadline| (deadline, id)));
         }
-        match content {
-            Content::Unreadable(_) => drop(self.unreadable.insert(id)),
-            Content::Frozen { .. } => {}
-            _ => drop(self.unreadable.remove(&id)),
-        }
+        let has_changed: bool = match &content {
+            Content::Unreadable(reason) => self.unreadable.insert(id, reason.clone()).is_none(),
+            Content::Frozen { .. } => self.unreadable.contains_key(&id),
+            _ => self.unreadable.remove(&id).is_some(),
+        };
         self.slots.insert(id, Slot { generation, content });
+        if has_changed {
+            self.report_unreadable();
+        }
+    }
+
+    fn report_unreadable(&self) {
+        let is_served = |id: &ShardId| self.slots.get(id).is_some_and(|slot| slot.stage() == Stage::Serving);
+        let shards: BTreeSet<ShardId> = self.unreadable.keys().copied().filter(is_served).collect();
+        let affects = move |command: &Bytes| match postcard::take_from_bytes(command) {
+            Ok((GroupCommand::Write(shard, ()), _)) => shards.contains(&shard),
+            _ => false,
+        };
+        self.impairment.set(self.unreadable.values().next().map(|first| {
+            let reason: String = match self.unreadable.len() {
+                1 => first.clone(),
+                count => format!("{count} shards are unreadable: {first}"),
+            };
+            Arc::new(Impairment { reason, affects: Box::new(affects) })
+        }));
     }
 }
 
-impl<S> Content<S> {
-    fn unreadable(shard: ShardId, cause: &str) -> Content<S> {
-        let reason: String = format!(
-            "this build cannot restore shard {shard} ({cause}); restart the node with a build that can"
-        );
-        tracing::error!("{reason}");
-        Content::Unreadable(reason)
-    }
+/// Logs and returns why a shard is unreadable.
+fn log_unreadable(shard: ShardId, cause: &str) -> String {
+    let reason: String = format!(
+        "{CANNOT_RESTORE} {shard} ({cause}); keep the node's files, upgrade no other node to this build, and \
+         restart the node with a build that can"
+    );
+    tracing::error!("{reason}");
+    reason
 }
 
 impl<S: Sharded> Slot<S> {
@@ -327,6 +365,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     type Output = Reply<S>;
 
     const ENCODING: Encoding = S::ENCODING;
+    const RESTORES_ATOMICALLY: bool = true;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Shards<S>>) -> Result<(), StateMachineError> {
         while let Some((at, command)) = batch.next_entry()? {
@@ -415,9 +454,9 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     fn restore(&mut self, _: &Records, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         let stages = read_stages(reader)?;
         // A complete state is better than an incomplete one, so the replica keeps it and falls behind. It
-        // can't return to an incomplete state, and must be able to restart from any snapshot that it accepts.
-        let is_complete: bool = !self.slots.is_empty() && !self.has_unreadable();
-        *self = Shards::default();
+        // must be able to restart from any snapshot that it accepts.
+        let is_complete: bool = !self.slots.is_empty() && self.unreadable.is_empty();
+        let mut restored: Shards<S> = Shards::default();
         for (id, (generation, stage)) in stages {
             let bytes = read_section(reader)?;
             let content = match stage {
@@ -425,19 +464,21 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
                 Stage::Serving => match guarded(|| Shard::restore(&bytes)) {
                     Ok(shard) => Content::Serving(Box::new(shard)),
                     Err(cause) if is_complete => return Err(format!("shard {id}: {cause}").into()),
-                    Err(cause) => Content::unreadable(id, &cause),
+                    Err(cause) => Content::Unreadable(log_unreadable(id, &cause)),
                 },
                 Stage::Frozen { to } => {
-                    if guarded(|| Shard::<S>::restore(&bytes)).is_err() {
-                        self.unreadable.insert(id);
+                    if let Err(cause) = guarded(|| Shard::<S>::restore(&bytes)) {
+                        restored.unreadable.insert(id, log_unreadable(id, &cause));
                     }
                     let export = Export::new(Box::new(move |writer| writer.write_all(&bytes)));
                     Content::Frozen { to, export }
                 }
                 Stage::Deleted { to } => Content::Deleted { to },
             };
-            self.insert(id, generation, content);
+            restored.insert(id, generation, content);
         }
+        *self = Shards { impairment: self.impairment.clone(), ..restored };
+        self.report_unreadable();
         Ok(())
     }
 
@@ -446,10 +487,13 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
         for (id, (_, stage)) in read_stages(reader)? {
             let bytes: Vec<u8> = read_section(reader)?;
-            // A frozen shard is the only copy until the next group has opened it.
-            if matches!(stage, Stage::Serving | Stage::Frozen { .. }) {
-                Shard::<S>::check_snapshot(&bytes).map_err(|error| format!("shard {id}: {error}"))?;
-            }
+            let checked: Result<(), StateMachineError> = match stage {
+                Stage::Serving => Shard::<S>::check_snapshot(&bytes),
+                // The build that wrote these bytes has read them back. This one may encode them differently.
+                Stage::Frozen { .. } => Shard::<S>::restore(&bytes).map(drop),
+                Stage::Receiving | Stage::Deleted { .. } => Ok(()),
+            };
+            checked.map_err(|error| format!("shard {id}: {error}"))?;
         }
         Ok(())
     }

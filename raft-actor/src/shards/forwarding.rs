@@ -15,11 +15,10 @@ use crate::{
     error::{SessionError, WriteError},
     message::{Envelope, ShardMessage},
     node::Node,
-    runtime::Affinity,
+    runtime::{Affinity, Permit},
     sessions::{SessionCommand, SessionOutput, Sessions},
     state_machine::{
-        BatchStateMachine, Encoding, StateMachineError, cannot_decode, check_decodable, encode,
-        encode_or_explain,
+        BatchStateMachine, Encoding, StateMachineError, cannot_decode, check_decodable, encode_or_explain,
     },
     types::{GroupId, NodeId},
 };
@@ -37,15 +36,15 @@ impl<S: Sharded> Router<S> {
         let command: Bytes = encode_or_explain::<Sessions<S>>(&write).map_err(unusable)?;
         check_decodable::<Sessions<S>>(&command).map_err(unusable)?;
         let since: u32 = Sessions::<S>::since(&write);
-        match self.forward(node, target, Request::Command { since, command: command.clone() }).await {
+        match self.forward(node, target, Request::Command { since, command }).await {
             Ok(Reply::Undecodable(reason)) => return Err(unusable(reason)),
             // The node runs release 9cbe1214, which knows only `Request::Write`.
             Err(WriteError::Malformed) => {}
             outcome => return outcome,
         }
-        // That release ignores trailing bytes, so it would drop a field that only another encoding can add.
+        // That release ignores trailing bytes, so it would drop a new field, and acknowledge the write.
         let in_force: u32 = self.decided_version();
-        if since > in_force && encode(&write, &[]).ok() != Some(command) {
+        if since > in_force {
             return Err(WriteError::NotYet { version: since, in_force });
         }
         self.forward(node, target, Request::Write(write)).await
@@ -100,12 +99,14 @@ impl<S: Sharded> Router<S> {
         let decoded = encoding.decode_request::<(Target, Request<S>)>(&body);
         let group: GroupId = decoded.as_ref().map_or(MAP_GROUP, |(target, _)| target.owner.group);
         // An overloaded node drops the request, so the other node prefers another member for a while.
-        let _request_permit = self.peers.reserve(group, &body).ok()?;
+        let request_permit: Permit = self.peers.reserve(group, &body).ok()?;
         let outcome: Outcome<S> = match decoded {
             Ok((target, request)) => self.execute(target, request).await,
             Err(error) => Err(malformed(encoding, cannot_decode(self.groups.id(), &error.to_string()))),
         };
         let body: Bytes = self.encode_reply(encoding, group, outcome)?;
+        // A large request may fill the share of its group.
+        drop(request_permit);
         let _reply_permit = self.peers.reserve(group, &body).ok()?;
         self.peers.reply(from, ShardMessage { id, body }).await;
         Some(())

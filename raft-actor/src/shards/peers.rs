@@ -86,12 +86,7 @@ type SharedLink = Arc<tokio::sync::Mutex<Option<Box<dyn PeerLink>>>>;
 
 impl Peers {
     pub(super) fn new(groups: Groups, config: &Config) -> Peers {
-        // The common part has room for the largest request or reply, unless that exceeds the whole limit.
-        let largest: u64 = match config.pending_write_bytes_max > REPLY_BYTES_MAX as u64 {
-            true => config.command_bytes_max.max(REPLY_BYTES_MAX as u64),
-            false => config.command_bytes_max,
-        }
-        .saturating_add(HEADER_BYTES_MAX);
+        let largest: u64 = config.command_bytes_max.saturating_add(HEADER_BYTES_MAX);
         let shares: Arc<Shares> =
             Shares::new(config.pending_writes_max, config.pending_write_bytes_max, largest);
         Peers { groups, request_timeout: config.request_timeout, shares, state: Mutex::default() }
@@ -104,13 +99,15 @@ impl Peers {
     /// Reserves memory for a request or a reply.
     pub(super) fn reserve(&self, group: GroupId, body: &Bytes) -> Result<Permit, WriteError> {
         let mut state = self.lock();
-        let permits: &Permits = state.permits.entry(group).or_insert_with(|| self.shares.add());
+        let permits: &Permits = state.permits.entry(group).or_insert_with(|| self.shares.add(group));
         permits.try_acquire(body.len() as u64).ok_or(WriteError::Overloaded)
     }
 
     /// Frees the shares of the groups that have left.
     pub(super) fn follow(&self, map: &ShardMap) {
-        self.lock().permits.retain(|group, _| !map.former_groups.contains(group));
+        for (group, _) in self.lock().permits.extract_if(.., |group, _| map.former_groups.contains(group)) {
+            self.shares.remove(group);
+        }
     }
 
     pub(super) fn is_unresponsive(&self, node: NodeId) -> bool {

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     error::StartError,
     groups::Groups,
-    node::{AnyNode, NodeBuilder},
+    node::{AnyNode, ImpairmentWatch, NodeBuilder},
     runtime::{Affinity, on_worker, sleep, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
@@ -132,7 +132,9 @@ impl<S: Sharded> Replicas<S> {
         let mut addresses = router.map_node.status().await.addresses;
         let members = group.members.iter().map(|node| (*node, addresses.remove(node).unwrap_or_default()));
         let members: Vec<_> = members.collect();
-        let builder = with_storage(&router.groups, self.storage.clone(), id, Shards::default()).await?;
+        let shards: Shards<S> = Shards::default();
+        let impairment: ImpairmentWatch = shards.impairment.clone();
+        let builder = with_storage(&router.groups, self.storage.clone(), id, shards).await?;
         let builder = builder.members(members).config(router.config.clone()).following_cluster_version();
         let builder = match group.members_index {
             None => builder,
@@ -141,13 +143,14 @@ impl<S: Sharded> Replicas<S> {
             Some(_) => builder.join(),
         };
         let replica = builder.start().await?;
+        replica.watch_impairment(impairment.clone());
         {
             // Under this lock, the replica can't miss a new version.
             let mut routes = router.routes();
             replica.set_cluster_version(routes.decided_version);
             routes.replicas.insert(id, replica.clone());
         }
-        let watch = unreadable::watch(router.clone(), replica.clone());
+        let watch = unreadable::watch(router.clone(), replica.clone(), impairment);
         router.runtime().spawn("unreadable shards", Affinity::Group(id), Box::pin(watch));
         replica.clone().while_leading("migrations", move |leading| {
             Migrations { router: router.clone(), replica: replica.clone(), leading }.run()

@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Sharded,
-    data_group::{GroupCommand, Owner, Reply, Shards, Step},
+    data_group::{CANNOT_RESTORE, GroupCommand, Owner, Reply, Shards},
     map::{MapMachine, ShardMap},
     peers::{Peers, unreachable},
+    transfer::Trials,
+    unreadable::report_snapshot_error,
 };
 use crate::{
     client::adapt_open,
@@ -27,7 +29,7 @@ use crate::{
 };
 
 /// How long a request waits in one group for its shard, before the node checks the map again.
-const WAIT_MAX: Duration = Duration::from_millis(500);
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The limits for the delay before the next attempt, if no node of a group was available.
 const RETRY_MIN: Duration = Duration::from_millis(2);
@@ -111,6 +113,9 @@ pub(super) struct Routes<S: Sharded> {
     pub(super) leaders: BTreeMap<GroupId, NodeId>,
     /// The [version of the cluster](super::versions), or 0 until this node knows one above 1.
     pub(super) decided_version: u32,
+    /// How often this node has asked all others for their versions.
+    pub(super) version_rounds: u32,
+    pub(super) trials: Trials,
 }
 
 impl<S: Sharded> Router<S> {
@@ -176,6 +181,7 @@ impl<S: Sharded> Router<S> {
                     unreachable(format!("shard {shard} is moving to group {group}; try again in a moment"))
                 }
                 Err(error @ WriteError::Unreachable { .. }) => error,
+                Err(error @ WriteError::NotYet { version, .. }) if self.expects_version(version) => error,
                 outcome => return outcome,
             };
             if self.map_node.has_stopped() {
@@ -191,18 +197,21 @@ impl<S: Sharded> Router<S> {
     /// Sends a request to the first node of the group that is available.
     async fn send_to_group(&self, target: Target, request: Request<S>) -> Outcome<S> {
         let group = target.owner.group;
-        let own_error: Option<WriteError> = match self.execute(target, request.clone()).await {
+        let mut error: Option<WriteError> = match self.execute(target, request.clone()).await {
             Err(WriteError::Stopped) => None,
             Err(error @ WriteError::Unreachable { .. }) => Some(error),
             outcome => return outcome,
         };
         for node in self.other_members(group) {
             match self.send_to_node(node, target, request.clone()).await {
+                Err(WriteError::Unreachable { reason }) if reason.contains(CANNOT_RESTORE) => {
+                    error = Some(WriteError::Unreachable { reason });
+                }
                 Err(WriteError::Stopped | WriteError::Unreachable { .. }) => {}
                 outcome => return outcome,
             }
         }
-        Err(own_error.unwrap_or_else(|| {
+        Err(error.unwrap_or_else(|| {
             unreachable(format!("no node of group {group} is available; start a majority of its members"))
         }))
     }
@@ -260,12 +269,7 @@ impl<S: Sharded> Router<S> {
                     reply => Ok(reply),
                 }
             }
-            Request::Freeze { to, version } => {
-                let replica: Node<Shards<S>> = replica()?;
-                // Waiting for a leader would delay the shards that come from other groups.
-                replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
-                replica.write(GroupCommand::Step(shard, generation, Step::Freeze { to, version })).await
-            }
+            Request::Freeze { to, version } => self.freeze(&replica()?, target, to, version).await,
             Request::Export { offset, bytes_max } => {
                 self.export(&replica()?, target, offset, bytes_max).await
             }
@@ -288,6 +292,9 @@ impl<S: Sharded> Router<S> {
         let export = export.unwrap_or(Err(ReadError::TimedOut)).map_err(write_error)?;
         let written = on_worker(self.runtime(), "export of a shard", move || export.bytes()).await;
         let written = written.ok_or(WriteError::Stopped)?;
+        if written.is_err() {
+            timeout(self.runtime(), WAIT_MAX, report_snapshot_error(replica)).await;
+        }
         let (bytes, checksum) = written.map_err(|reason| WriteError::Rejected { reason })?;
         let size = bytes.len() as u64;
         let [start, end] = [offset, offset.saturating_add(bytes_max)].map(|at| at.min(size) as usize);

@@ -3,23 +3,26 @@
 //! During a rolling upgrade, the members of the previous group can write different snapshots of one shard,
 //! and the members of the next group may not read all of them. So the leader looks for a copy that suits all.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
+use tokio::sync::OnceCell;
 
 use super::{
     Sharded,
-    data_group::Reply,
-    routing::{Outcome, Request, Router, Target},
+    data_group::{GroupCommand, Reply, Shards, Step},
+    routing::{Outcome, Request, Router, Target, WAIT_MAX},
     shard::Shard,
+    unreadable::report_snapshot_error,
     versions::Probe,
 };
 use crate::{
     error::WriteError,
     membership::Membership,
-    runtime::{BoxFuture, on_worker},
+    node::{Consistency, Node},
+    runtime::{BoxFuture, on_worker, timeout},
     state_machine::guarded,
-    types::{GroupId, NodeId},
+    types::{GroupId, NodeId, ShardId},
 };
 
 /// The size of the parts in which a shard is copied. Writes to other shards can run between two parts.
@@ -34,6 +37,10 @@ pub(super) struct ShardCopy {
 /// Whether a node can restore a copy. The error contains the reason.
 type Verdict = Result<(), String>;
 
+/// The verdicts of this node, by shard, generation and checksum. A trial can take longer than
+/// `request_timeout`, so the leader's next attempt must find its result.
+pub(super) type Trials = BTreeMap<(ShardId, u64, u32), Arc<OnceCell<Verdict>>>;
+
 /// One attempt of a leader to fetch a shard.
 pub(super) struct Transfer<'a, S: Sharded> {
     router: &'a Router<S>,
@@ -41,6 +48,8 @@ pub(super) struct Transfer<'a, S: Sharded> {
     /// The members of the next group.
     membership: Membership,
     receivers: BTreeMap<NodeId, Probe>,
+    /// The members of the previous group.
+    senders: BTreeMap<NodeId, Probe>,
     /// The members of the previous group whose copies the next one may use, best first.
     exporters: Vec<NodeId>,
 }
@@ -57,22 +66,30 @@ impl<'a, S: Sharded> Transfer<'a, S> {
         for node in membership.nodes().collect::<Vec<_>>() {
             receivers.insert(node, router.probe(node).await);
         }
+        if !membership.has_quorum(|node| receivers.get(&node).is_some_and(|probe| !probe.is_silent())) {
+            return Err(format!("no quorum of group {to} reports its release; check its members"));
+        }
         let mut exporters: Vec<NodeId> = router.other_members(source.owner.group);
         if router.routes().replicas.contains_key(&source.owner.group) {
             exporters.insert(0, router.groups.id());
         }
-        let mut transfer: Transfer<'a, S> = Transfer { router, source, membership, receivers, exporters };
-        let members: Vec<NodeId> = transfer.exporters.clone();
-        transfer.protect_legacy_receivers().await?;
-        transfer.freeze(to, members).await?;
-        Ok(transfer)
-    }
-
-    async fn probe(&self, node: NodeId) -> Probe {
-        match self.receivers.get(&node) {
-            Some(probe) => *probe,
-            None => self.router.probe(node).await,
+        let mut senders: BTreeMap<NodeId, Probe> = BTreeMap::new();
+        for &node in &exporters {
+            let probe: Probe = match receivers.get(&node) {
+                Some(probe) => *probe,
+                None => router.probe(node).await,
+            };
+            senders.insert(node, probe);
         }
+        let responsive: Vec<NodeId> =
+            exporters.iter().copied().filter(|it| !senders[it].is_silent()).collect();
+        // A download from a silent node would keep the shard frozen for a whole `request_timeout`.
+        exporters.sort_by_key(|node| senders[node].is_silent());
+        let mut transfer: Transfer<'a, S> =
+            Transfer { router, source, membership, receivers, senders, exporters };
+        transfer.protect_legacy_receivers()?;
+        transfer.freeze(to, responsive).await?;
+        Ok(transfer)
     }
 
     fn legacy_receiver(&self) -> Option<NodeId> {
@@ -81,11 +98,11 @@ impl<'a, S: Sharded> Transfer<'a, S> {
 
     /// Release 9cbe1214 can't check a copy, and stops if it can't restore it. So it gets a copy from the same
     /// release if possible, and never from a newer version of the application.
-    async fn protect_legacy_receivers(&mut self) -> Result<(), String> {
+    fn protect_legacy_receivers(&mut self) -> Result<(), String> {
         let Some(receiver) = self.legacy_receiver() else { return Ok(()) };
         let (mut legacy, mut others): (Vec<NodeId>, Vec<NodeId>) = (Vec::new(), Vec::new());
         for &node in &self.exporters {
-            match self.probe(node).await {
+            match self.senders[&node] {
                 Probe::Legacy => legacy.push(node),
                 Probe::Known(release) if release.version <= self.membership.version() => others.push(node),
                 Probe::Known(_) | Probe::Silent => {}
@@ -105,9 +122,6 @@ impl<'a, S: Sharded> Transfer<'a, S> {
     async fn freeze(&self, to: GroupId, members: Vec<NodeId>) -> Result<(), String> {
         let mut problem: String = "that group does not respond; check that it has a leader".to_owned();
         for node in members {
-            if matches!(self.probe(node).await, Probe::Silent) {
-                continue;
-            }
             let freeze: Request<S> = Request::Freeze { to, version: self.membership.version() };
             match self.router.send_to_node(node, self.source, freeze).await {
                 Ok(Reply::Step(result)) => return result,
@@ -118,8 +132,8 @@ impl<'a, S: Sharded> Transfer<'a, S> {
         Err(problem)
     }
 
-    /// Returns the first copy to which no member objects. If there is none, a copy is good enough that a
-    /// quorum can restore. The other members then [keep running without the shard](super::unreadable).
+    /// Returns a copy that a quorum can restore, if possible one to which no member objects. A member that
+    /// can't restore it [keeps running without the shard](super::unreadable).
     pub(super) async fn fetch(&self) -> Result<ShardCopy, String> {
         let mut for_quorum: Option<ShardCopy> = None;
         let mut problems: Vec<String> = Vec::new();
@@ -132,13 +146,20 @@ impl<'a, S: Sharded> Transfer<'a, S> {
                 }
             };
             let verdicts: BTreeMap<NodeId, Verdict> = self.verdicts(exporter, &copy).await;
+            // With a legacy receiver, `exporters` contains only nodes whose copies it can use.
+            let has_quorum: bool = self.membership.has_quorum(|node| {
+                verdicts.get(&node) == Some(&Ok(()))
+                    || matches!(self.receivers.get(&node), Some(Probe::Legacy))
+            });
             let Some((node, Err(reason))) = verdicts.iter().find(|(_, verdict)| verdict.is_err()) else {
-                return Ok(copy);
+                if has_quorum {
+                    return Ok(copy);
+                }
+                problems.push(format!("no quorum has tried the copy of node {exporter} in time"));
+                continue;
             };
             problems.push(format!("node {node} cannot restore the copy of node {exporter}: {reason}"));
-            if self.legacy_receiver().is_none()
-                && self.membership.has_quorum(|node| verdicts.get(&node) == Some(&Ok(())))
-            {
+            if has_quorum && self.legacy_receiver().is_none() {
                 for_quorum.get_or_insert(copy);
             }
         }
@@ -158,7 +179,7 @@ impl<'a, S: Sharded> Transfer<'a, S> {
                     let check: Request<S> = Request::Check { exporter, checksum: copy.checksum };
                     match self.router.send_to_node(node, self.source, check).await {
                         Ok(Reply::Step(verdict)) => of_builds.entry(release.build).or_insert(verdict).clone(),
-                        // A large shard can take longer than `request_timeout`, and must still move.
+                        // The member continues its trial, and keeps the verdict for the next attempt.
                         Ok(_) | Err(WriteError::Unknown) => continue,
                         Err(error) => Err(error.to_string()),
                     }
@@ -175,17 +196,48 @@ impl<S: Sharded> Router<S> {
         PART_BYTES.min(self.config.command_bytes_max.div_ceil(2))
     }
 
+    /// Carries out a [`Request::Freeze`], unless the snapshot of the shard would not restore its state. A
+    /// frozen shard could neither move nor accept the write that repairs it.
+    pub(super) async fn freeze(
+        &self,
+        replica: &Node<Shards<S>>,
+        Target { shard, owner, .. }: Target,
+        to: GroupId,
+        version: u32,
+    ) -> Outcome<S> {
+        // Waiting for a leader would delay the shards that come from other groups.
+        replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
+        // A large shard takes long, so the trial has no timeout. This read fails if the state machine hangs.
+        replica.read_with(Consistency::Local, |_| ()).await.map_err(|_| WriteError::Stopped)?;
+        let trial = replica.inspect(move |shards| shards.trial_export(shard));
+        if let Some(export) = trial.await.ok_or(WriteError::Stopped)? {
+            let written = on_worker(self.runtime(), "export of a shard", move || export?.bytes().map(drop));
+            if let Err(reason) = written.await.ok_or(WriteError::Stopped)? {
+                timeout(self.runtime(), WAIT_MAX, report_snapshot_error(replica)).await;
+                return Ok(Reply::Step(Err(format!("node {}: {reason}", self.groups.id()))));
+            }
+        }
+        replica.write(GroupCommand::Step(shard, owner.generation, Step::Freeze { to, version })).await
+    }
+
     /// Carries out a [`Request::Check`]. The future is boxed because it can carry out further requests.
     pub(super) fn check(&self, source: Target, exporter: NodeId, checksum: u32) -> BoxFuture<'_, Outcome<S>> {
+        let key: (ShardId, u64, u32) = (source.shard, source.owner.generation, checksum);
+        let trial: Arc<OnceCell<Verdict>> = {
+            let trials: &mut Trials = &mut self.routes().trials;
+            trials.retain(|(shard, generation, _), _| *shard != key.0 || *generation >= key.1);
+            trials.entry(key).or_default().clone()
+        };
+        let run = move || async move {
+            match self.download(exporter, source).await {
+                Ok(copy) if copy.checksum == checksum => Ok(self.try_restore(copy.bytes).await),
+                Ok(_) => Err(format!("node {exporter} has sent another copy")),
+                Err(reason) => Err(reason),
+            }
+        };
         Box::pin(async move {
-            let reason: String = match self.download(exporter, source).await {
-                Ok(copy) if copy.checksum == checksum => {
-                    return Ok(Reply::Step(self.try_restore(copy.bytes).await));
-                }
-                Ok(_) => format!("node {exporter} has sent another copy"),
-                Err(reason) => reason,
-            };
-            Err(WriteError::Rejected { reason })
+            let verdict: Result<&Verdict, String> = trial.get_or_try_init(run).await;
+            Ok(Reply::Step(verdict.map_err(|reason| WriteError::Rejected { reason })?.clone()))
         })
     }
 

@@ -2,42 +2,53 @@
 //!
 //! The replica votes, stores the log, and serves its other shards. It takes no snapshots, so its files still
 //! contain the whole shard, and a build that can read the shard restores it after a restart.
+//! Until then, the node is not ready, rejects writes for the shard, and declines leadership.
 
 use std::sync::Arc;
 
 use super::{Sharded, data_group::Shards, routing::Router};
 use crate::{
-    error::ReadError,
-    node::Node,
-    runtime::sleep,
+    node::{ImpairmentWatch, Node},
+    runtime::{sleep, until},
     status::Status,
-    types::{NodeId, Role},
+    types::Role,
 };
 
-/// While the replica has an unreadable shard, reports that, and transfers leadership. Ends with the replica.
-pub(super) async fn watch<S: Sharded>(router: Arc<Router<S>>, replica: Node<Shards<S>>) {
-    loop {
-        match replica.wait_for(|shards| shards.has_unreadable().then_some(())).await {
-            Ok(()) => react(&router, &replica).await,
-            Err(ReadError::Stopped) => return,
-            Err(_) => {}
+/// While the replica has an unreadable shard, transfers leadership. Ends with the replica.
+pub(super) async fn watch<S: Sharded>(
+    router: Arc<Router<S>>,
+    replica: Node<Shards<S>>,
+    impairment: ImpairmentWatch,
+) {
+    let follow = async {
+        loop {
+            impairment.wait_for(Option::is_some).await;
+            replica.watch_impairment(impairment.clone());
+            while impairment.get().is_some() {
+                react(&replica).await;
+                let pause = sleep(router.runtime(), router.config.election_timeout_max);
+                until(impairment.wait_for(Option::is_none), pause).await;
+            }
+            replica.watch_impairment(impairment.clone());
+            // A successful snapshot clears the error in the status.
+            let _ = replica.snapshot().await;
         }
-        // If no member can read the shard, this limits the transfers of leadership.
-        sleep(router.runtime(), router.config.election_timeout_max.saturating_mul(2)).await;
-    }
+    };
+    let _: Option<()> = until(replica.stopped(), follow).await;
 }
 
-async fn react<S: Sharded>(router: &Router<S>, replica: &Node<Shards<S>>) {
+async fn react<S: Sharded>(replica: &Node<Shards<S>>) {
     let status: Status = replica.status().await;
-    let others: Vec<NodeId> = status.membership.voters().into_iter().filter(|it| *it != status.id).collect();
-    if status.role == Role::Leader && !others.is_empty() {
-        // The choice is random, so that two such replicas don't keep choosing each other.
-        let successor: NodeId = others[router.runtime().random() as usize % others.len()];
-        // If the transfer fails, the next round repeats it.
-        let _ = replica.transfer_leadership(Some(successor)).await;
+    if status.role == Role::Leader {
+        // The successor responds, and can read all shards. Without such a member, this node keeps leading.
+        let _ = replica.transfer_leadership(None).await;
     }
-    if status.snapshot_error.is_none() {
-        // The snapshot fails. That puts the reason into the status, and raises an alarm.
+    report_snapshot_error(replica).await;
+}
+
+/// Takes a snapshot that is expected to fail, which puts the reason into the status.
+pub(super) async fn report_snapshot_error<S: Sharded>(replica: &Node<Shards<S>>) {
+    if replica.status().await.snapshot_error.is_none() {
         let _ = replica.snapshot().await;
     }
 }

@@ -23,6 +23,10 @@ use crate::{
 /// How often a node asks the others while the cluster uses an older version than its own.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
+/// After a start, writes of a new version wait for this many rounds. The first ones can miss nodes that are
+/// starting, too.
+const FIRST_ROUNDS: u32 = 3;
+
 /// What a node reports about its program.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Release {
@@ -45,6 +49,12 @@ pub(super) enum Probe {
     Silent,
 }
 
+impl Probe {
+    pub(super) fn is_silent(self) -> bool {
+        matches!(self, Probe::Silent)
+    }
+}
+
 impl<S: Sharded> Router<S> {
     pub(super) fn release(&self) -> Release {
         let version: u32 = S::default().version();
@@ -57,6 +67,12 @@ impl<S: Sharded> Router<S> {
 
     pub(super) fn decided_version(&self) -> u32 {
         self.routes().decided_version.max(1)
+    }
+
+    /// Returns whether a write should wait for a version, because its group may be about to put it in force.
+    pub(super) fn expects_version(&self, version: u32) -> bool {
+        let Release { allowed, decided, .. } = self.release();
+        version <= decided || version <= allowed && self.routes().version_rounds < FIRST_ROUNDS
     }
 
     pub(super) async fn probe(&self, node: NodeId) -> Probe {
@@ -108,6 +124,8 @@ impl<S: Sharded> Router<S> {
         {
             self.decide(lowest);
         }
+        let rounds: u32 = self.routes().version_rounds;
+        self.routes().version_rounds = rounds.saturating_add(1);
         allowed.into_iter().filter(|(version, _)| *version < wanted).map(|(_, node)| node).collect()
     }
 }

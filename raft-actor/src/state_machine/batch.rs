@@ -80,6 +80,10 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     #[doc(hidden)]
     const IS_WITNESS: bool = false;
 
+    /// Whether a failed `restore` leaves the state unchanged.
+    #[doc(hidden)]
+    const RESTORES_ATOMICALLY: bool = false;
+
     /// See [`StateMachine::ENCODING`].
     const ENCODING: Encoding = Encoding::Postcard;
 

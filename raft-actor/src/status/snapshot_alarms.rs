@@ -8,6 +8,10 @@ pub(super) fn of(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
     let place: String = group.map(|group| format!(" of group {group}")).unwrap_or_default();
     let option: String = group.map(|group| format!(" --group {group}")).unwrap_or_default();
     if let Some(reason) = &status.snapshot_error {
+        // The node reports that it can't use its data. Deleting data would be the wrong remedy.
+        if status.replication_error.is_some() {
+            return None;
+        }
         let message = format!(
             "The application's snapshot code has failed, so the log{place} grows: {reason}. No data is lost. \
              Fix the code, or delete the data that it rejects. Then run `raftctl snapshot{option}`."

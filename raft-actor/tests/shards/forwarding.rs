@@ -1,6 +1,6 @@
 //! A node outside of a group forwards a command to a member with another release.
 
-use raft_actor::{WriteError, message::Message, shards::shard_of};
+use raft_actor::{NodeId, WriteError, message::Message, shards::shard_of};
 
 use super::{
     cluster::{Cluster, SHARDS},
@@ -76,5 +76,17 @@ fn a_reply_with_trailing_bytes_is_rejected() {
         });
         cluster.sleep(1000).await;
         assert_eq!(node.write(V1 { key: 0 }).await, Err(WriteError::Unknown));
+    });
+}
+
+#[test]
+fn a_node_without_replicas_learns_the_version_before_it_writes_to_the_last_release() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        start::<Counter<V2>>(&cluster, &[1]).await;
+        imitate_last_release(&cluster, 1);
+        cluster.sleep(1000).await;
+        let (_, node) = cluster.restart_as::<Counter<V2>>(NodeId(5)).await;
+        assert_eq!(node.write(with_limit(Some(1))).await, Ok(1));
     });
 }

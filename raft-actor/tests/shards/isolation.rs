@@ -1,11 +1,13 @@
 //! A replica or a group that is stuck delays neither moves nor the other groups.
 
 use futures_util::future::{join as both, join_all};
-use raft_actor::{GroupId, NodeId, ReadError, ShardId, ShardedNode, WriteError, shards::MapChange};
+use raft_actor::{
+    GroupId, NodeId, ReadError, ShardId, ShardedNode, WriteError, message::Message, shards::MapChange,
+};
 
 use super::{
     cluster::{Cluster, join},
-    releases::{Counter, V1, add_group, key_in, move_to, restart, start},
+    releases::{Counter, V1, add_group, key_in, lose, move_to, restart, start},
 };
 use crate::support::simulate;
 
@@ -103,4 +105,22 @@ fn a_group_without_a_quorum_does_not_block_other_shards() {
             assert_eq!(others, (true, Ok(5)), "node {id}, {count_max} writes, {bytes_max} bytes");
         });
     }
+}
+
+#[test]
+fn a_frozen_shard_does_not_wait_for_a_silent_member() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        let (node, _) = start_with(&cluster, &[1, 2, 3], &[4]).await;
+        cluster.elect(3, 1).await;
+        // Node 4 learns the leader, and tries it first.
+        let target: Node = restart(&cluster, &[4]).await;
+        assert_eq!(target.write(increment(0)).await, Ok(1));
+        cluster.intercept(1, |message| {
+            if let Message::ShardRequest(_) = message {
+                lose(message);
+            }
+        });
+        assert_eq!(move_to(&cluster, &node, 4).await, 4);
+    });
 }

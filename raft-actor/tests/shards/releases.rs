@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft_actor::{
     GroupId, NodeId, Position, Queries, ShardId, Sharded, ShardedNode, SnapshotView, StateMachine,
     StateMachineError,
-    message::Message,
+    message::{Message, ShardMessage},
     shards::{MapChange, shard_of},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -178,4 +178,16 @@ pub(super) fn imitate_last_release(cluster: &Cluster, id: u64) {
             request.body = [&request.body[..4], &[127]].concat().into();
         }
     });
+}
+
+/// Makes a message disappear. The result is a reply that matches no request.
+pub(super) fn lose(message: &mut Message) {
+    *message = Message::ShardReply(ShardMessage { id: 0, body: Bytes::new() });
+}
+
+/// Loses the requests for shards of one kind.
+pub(super) fn lose_requests<const KIND: u8>(message: &mut Message) {
+    if matches!(message, Message::ShardRequest(request) if request.body[4] == KIND) {
+        lose(message);
+    }
 }

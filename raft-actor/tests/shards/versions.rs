@@ -55,3 +55,31 @@ fn a_new_group_gets_the_version_of_the_cluster_despite_a_limit_and_a_member_that
         assert_eq!(node.write(V2 { key: key_in(0), limit: Some(9) }).await, Ok(1));
     });
 }
+
+#[test]
+fn the_last_report_of_a_silent_member_does_not_hold_back_its_group() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        start::<Counter<V1>>(&cluster, &[1, 2, 3]).await;
+        let new = restart::<Counter<V2>>(&cluster, &[5, 4, 2, 1]).await;
+        cluster.elect(0, 2).await;
+        cluster.elect(3, 1).await;
+        cluster.network.partition(NodeId(1), NodeId(3));
+        restart::<Counter<V2>>(&cluster, &[3]).await;
+        assert_eq!(new.write(V2 { key: 0, limit: Some(9) }).await, Ok(1));
+    });
+}
+
+#[test]
+fn the_first_write_of_a_new_cluster_can_use_the_newest_version() {
+    for seed in 1..=5 {
+        simulate(seed, async |simulator| {
+            let cluster = Cluster::new(&simulator);
+            for id in 1..=4 {
+                cluster.restart_as::<Counter<V2>>(NodeId(id)).await;
+            }
+            let (_, node) = cluster.restart_as::<Counter<V2>>(NodeId(5)).await;
+            assert_eq!(node.write(V2 { key: 0, limit: Some(9) }).await, Ok(1));
+        });
+    }
+}

@@ -152,6 +152,7 @@ impl<S: BatchStateMachine> Watchdog<S> {
             ToApplier::StopWaiting { id } => abandoned.contains(id),
             ToApplier::View(reply) => !reply.is_closed(),
             ToApplier::TakeSnapshot { .. }
+            | ToApplier::Inspect(_)
             | ToApplier::Digest(_)
             | ToApplier::Restore(_)
             | ToApplier::SkipTo(_)

@@ -2,11 +2,16 @@
 //! that it cannot restore. Neither gets into the log or the state, so the node keeps running. Its status
 //! reports the problem.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
+use super::NewWrite;
 use crate::{
+    actors::messages::{Impairment, ImpairmentWatch},
     core::Raft,
     entry::{Entries, Entry, Payload, SnapshotMeta},
+    error::WriteError,
     membership::Membership,
     message::AppendEntries,
     state_machine::BatchStateMachine,
@@ -22,6 +27,8 @@ pub(crate) struct UnusableData {
     error: Option<(LogIndex, String)>,
     /// The last command or snapshot that was logged as unusable.
     logged: LogId,
+    /// Only the data groups of a sharded application have this.
+    impairment: Option<ImpairmentWatch>,
 }
 
 /// Describes which entries this node ignores: the leader's entries from the first undecodable command on.
@@ -140,6 +147,28 @@ impl UnusableData {
         self.error = Some((raft.commit_index().next(), error));
     }
 
+    pub(crate) fn watch_impairment(&mut self, watch: ImpairmentWatch, raft: &mut Raft) {
+        raft.set_impaired(watch.get().is_some());
+        self.impairment = Some(watch);
+    }
+
+    fn impairment(&self) -> Option<Arc<Impairment>> {
+        self.impairment.as_ref()?.get()
+    }
+
+    /// Rejects the writes for which this node could compute no output.
+    pub(crate) fn reject_affected<S: BatchStateMachine>(&self, writes: &mut Vec<NewWrite<S>>) {
+        let Some(impairment) = self.impairment() else { return };
+        for write in writes.extract_if(.., |write| (impairment.affects)(&write.command)) {
+            // A follower keeps its write for the next leader.
+            let error: WriteError = match write.waiter.is_local() {
+                true => WriteError::Unreachable { reason: impairment.reason.clone() },
+                false => WriteError::NotLeader { leader: None },
+            };
+            write.waiter.answer(Err(error));
+        }
+    }
+
     /// Returns the reason why this node cannot follow its leader, if there is one.
     pub(crate) fn error(&self, raft: &Raft) -> Option<String> {
         let (node, version, in_force) = (raft.id(), raft.version(), raft.membership().version());
@@ -154,6 +183,9 @@ impl UnusableData {
                 "node {node} has lost its state, and waits for a snapshot from the leader; until then, it \
                  stores the log and votes"
             ));
+        }
+        if let Some(impairment) = self.impairment() {
+            return Some(format!("node {node}: {}", impairment.reason));
         }
         let error = self.error.as_ref();
         error.filter(|(index, _)| raft.commit_index() < *index).map(|(_, error)| error.clone())

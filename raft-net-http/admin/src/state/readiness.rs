@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use raft_actor::{
-    status::{Health, Impact},
+    status::{Cause, Health, Impact},
     types::GroupId,
 };
 use tokio::{
@@ -80,7 +80,14 @@ async fn read_all(process: &Process) -> Result<(), String> {
         };
         read.map_err(|reason| with_group(process, node.group(), reason))
     });
-    try_join_all(reads).await.map(drop)
+    try_join_all(reads).await?;
+    // The entries that the reads have waited for can contain a shard that this build can't restore.
+    for (node, _) in &nodes {
+        if node.status().await.replication_error.is_some() {
+            return Err(with_group(process, node.group(), see_more(Cause::CannotReplicate.name())));
+        }
+    }
+    Ok(())
 }
 
 /// Adds the group to a reason, if the program has several groups.
