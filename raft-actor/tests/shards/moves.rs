@@ -136,7 +136,7 @@ fn a_shard_waits_until_its_next_group_is_upgraded() {
 }
 
 #[test]
-fn a_bug_in_restore_blocks_only_the_moving_shard() {
+fn a_bug_in_restore_blocks_the_move_but_no_shard() {
     simulate(1, async |simulator| {
         let cluster = Cluster::start(&simulator).await;
         let increment = async |shard| cluster.node(1).write(Increment(key_in(shard))).await;
@@ -144,18 +144,18 @@ fn a_bug_in_restore_blocks_only_the_moving_shard() {
         RESTORE_FAILS.set(true);
         cluster.node(1).change(move_to(2)).await.unwrap();
         cluster.sleep(1000).await;
-        let error = increment(0).await.unwrap_err().to_string();
-        assert_eq!(error, "shard 0 is moving to group 2; try again in a moment");
+        assert_eq!(increment(0).await, Ok(2), "the shard is not frozen");
         assert_eq!((increment(1).await, increment(2).await), (Ok(1), Ok(1)));
         let error = cluster.node(1).change(move_to(1)).await.unwrap_err().to_string();
         assert_eq!(error, "shard 0 is moving to group 2; wait until it has arrived");
-        // The log of the source is the only readable copy of the frozen shard.
+        // The log of the source is the only readable copy of the shard.
         let (_, source) = cluster.leader(GroupId(1)).await.unwrap();
         let error = source.snapshot().await.unwrap_err().to_string();
         assert!(error.contains("shard 0: a bug in restore"), "{error}");
 
         RESTORE_FAILS.set(false);
-        assert_eq!(increment(0).await, Ok(2));
+        assert_eq!(cluster.settled().await.shards[0].group, GroupId(2));
+        assert_eq!(increment(0).await, Ok(3));
     });
 }
 
