@@ -4,7 +4,7 @@ use raft_actor::{GroupId, NodeId, WriteError};
 
 use super::{
     cluster::{Cluster, join},
-    releases::{Counter, V1, V2, add_group, key_in, move_to, restart, start},
+    releases::{Counter, V1, V2, key_in, move_to, restart, start},
 };
 use crate::support::simulate;
 
@@ -50,7 +50,11 @@ fn a_new_group_gets_the_version_of_the_cluster_despite_a_limit_and_a_member_that
         // After these restarts, only the log of group 3 contains the decision.
         cluster.configure(|config| config.version_max = 1);
         let node = restart::<Counter<V2>>(&cluster, &[1, 2, 3, 5]).await;
-        add_group(&cluster, &node, join(4, &[2, 3, 4]), 3).await;
+        node.change(join(4, &[2, 3, 4])).await.unwrap();
+        // Each move first waits for the probe of node 4.
+        cluster.sleep(10_000).await;
+        assert!(node.map().await.unwrap().is_settled());
+        assert_eq!(move_to(&cluster, &node, 3).await, 3);
         assert_eq!(move_to(&cluster, &node, 4).await, 4);
         assert_eq!(node.write(V2 { key: key_in(0), limit: Some(9) }).await, Ok(1));
     });
