@@ -8,13 +8,15 @@
 //! A release of the application can add commands. If a leader appended such a command too early, the members
 //! with the previous release could not apply it. So every member reports which version it can apply. Once all
 //! members except the witnesses can apply a version, the leader records it in the membership. All entries
-//! after that one may contain the new commands.
+//! after that one may contain the new commands. The groups of a sharded cluster also wait for each other.
 //!
 //! # Lost state
 //!
 //! If the state machine stores its state itself, the node can lose the state without losing its log. The log
 //! alone cannot restore the state if it was purged. So the node asks the leader for a snapshot. While it
 //! receives the snapshot, it continues to receive entries.
+
+use std::time::Duration;
 
 use super::{
     progress::{Progress, SnapshotTransfer},
@@ -31,6 +33,16 @@ impl Raft {
     pub fn with_version(mut self, version: u32) -> Raft {
         self.version = version;
         self
+    }
+
+    /// Makes the group follow a version that is decided for several groups together.
+    pub(crate) fn set_cluster_version(&mut self, version: Option<u32>) {
+        self.cluster_version = version;
+    }
+
+    /// While this is set, no leader transfers leadership to this node.
+    pub(crate) fn set_impaired(&mut self, is_impaired: bool) {
+        self.is_impaired = is_impaired;
     }
 
     /// Use this if the log no longer contains the entries that the state machine needs next. Call this after
@@ -87,9 +99,11 @@ impl Raft {
         let version = match self.config.version_max {
             0 => self.version,
             // The limit can delay a new version, but has no effect on a version that is already in force.
-            limit => self.version.min(limit.max(self.membership().version())),
+            limit => self
+                .version
+                .min(limit.max(self.membership().version()).max(self.cluster_version.unwrap_or(0))),
         };
-        if self.declines_leadership() {
+        if self.declines_leadership() || self.is_impaired {
             return Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) };
         }
         let needs_snapshot = self.has_lost_state && self.is_new_enough();
@@ -119,7 +133,22 @@ impl Raft {
             None => 0,
         };
         let full_members = membership.nodes().filter(|node| !membership.is_witness(*node));
-        let version = full_members.map(reported).min().unwrap_or_default();
+        let version: u32 = match self.cluster_version {
+            None => full_members.map(reported).min().unwrap_or_default(),
+            Some(decided) => {
+                // Every node has allowed that version, so a member that stays silent does not delay it.
+                let timeout: Duration = self.config.election_timeout_max;
+                let waits: bool = self.now.since(leadership.elected_at) < timeout;
+                let is_silent = |node: &NodeId| {
+                    leadership
+                        .peers
+                        .get(node)
+                        .is_some_and(|peer| !peer.has_responded_within(timeout, self.now))
+                };
+                let versions = full_members.filter(|node| !is_silent(node) || waits).map(reported);
+                versions.filter(|it| waits || *it > 0).fold(decided.min(own), u32::min)
+            }
+        };
         if version > membership.version() {
             self.append_membership(membership.clone().with_version(version));
         }

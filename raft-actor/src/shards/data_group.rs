@@ -12,18 +12,23 @@ use serde::{Deserialize, Serialize};
 use super::{
     Sharded, checksum,
     shard::{Shard, to_bytes},
+    versions::Release,
 };
 use crate::{
     entry::SnapshotView,
+    node::{Impairment, ImpairmentWatch},
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
-        Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode,
+        Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode, guarded,
     },
     types::{ClusterTime, GroupId, ShardId},
 };
 
 /// The version of the snapshot format.
 const FORMAT: u8 = 1;
+
+/// Part of every message about an unreadable shard.
+pub(super) const CANNOT_RESTORE: &str = "this build cannot restore shard";
 
 #[derive(Default)]
 pub(super) struct Shards<S> {
@@ -32,6 +37,10 @@ pub(super) struct Shards<S> {
     slots: BTreeMap<ShardId, Slot<S>>,
     /// The next deadline of each shard that the group serves.
     deadlines: BTreeSet<(ClusterTime, ShardId)>,
+    /// The shards that this replica can't restore, including frozen ones, with the reasons.
+    unreadable: BTreeMap<ShardId, String>,
+    /// Reports `unreadable` to the node.
+    pub(super) impairment: ImpairmentWatch,
 }
 
 struct Slot<S> {
@@ -42,8 +51,15 @@ struct Slot<S> {
 enum Content<S> {
     Receiving(Vec<Bytes>),
     Serving(Box<Shard<S>>),
-    Frozen { to: GroupId, export: Arc<Export> },
-    Deleted { to: GroupId },
+    /// The group serves the shard, but [this replica can't](super::unreadable). Contains the reason.
+    Unreadable(String),
+    Frozen {
+        to: GroupId,
+        export: Arc<Export>,
+    },
+    Deleted {
+        to: GroupId,
+    },
 }
 
 /// The kind of a [`Content`], without its data.
@@ -99,7 +115,8 @@ pub(super) enum Reply<S: Sharded> {
     /// The group does not serve the shard, and has changed nothing. If the shard has left the group, this
     /// names its next owner.
     Redirect(Option<Owner>),
-    /// The result of a step, or the reason why the group has ignored it.
+    /// The result of a step, or the reason why the group has ignored it. For a write or a read, the reason
+    /// why this replica has no result.
     Step(Result<(), String>),
     /// A part of a frozen shard, with the size and the checksum of the whole shard.
     Part {
@@ -107,6 +124,9 @@ pub(super) enum Reply<S: Sharded> {
         size: u64,
         checksum: u32,
     },
+    Release(Release),
+    /// Why the node has rejected a command of another node.
+    Undecodable(String),
 }
 
 /// The snapshot of a frozen shard. It is written only when another group or a snapshot needs it.
@@ -118,6 +138,17 @@ pub(super) struct Export {
 impl Export {
     fn new(view: SnapshotView) -> Arc<Export> {
         Arc::new(Export { view: Mutex::new(Some(view)), written: OnceLock::new() })
+    }
+
+    /// Reads the snapshot back after writing it, because the move deletes the state that it was taken from.
+    fn of<S: Sharded>(shard: &mut Shard<S>) -> Result<Arc<Export>, StateMachineError> {
+        let view: SnapshotView = shard.snapshot()?;
+        Ok(Export::new(Box::new(move |writer| {
+            let bytes: Vec<u8> = guarded(|| Ok(to_bytes(view)?)).map_err(io::Error::other)?;
+            guarded(|| Shard::<S>::check_snapshot(&bytes))
+                .map_err(|reason| io::Error::other(format!("cannot read it back: {reason}")))?;
+            writer.write_all(&bytes)
+        })))
     }
 
     /// Returns the snapshot and its checksum. The first call blocks while it writes the snapshot.
@@ -146,6 +177,12 @@ impl<S: Sharded> Shards<S> {
         })
     }
 
+    /// Returns the export that a freeze would create, or `None` if this replica does not serve the shard.
+    pub(super) fn trial_export(&mut self, shard: ShardId) -> Option<Result<Arc<Export>, String>> {
+        let Content::Serving(shard) = &mut self.slots.get_mut(&shard)?.content else { return None };
+        Some(guarded(|| Export::of(shard)))
+    }
+
     pub(super) fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>> {
         match &self.slots.get(&shard).filter(|slot| slot.generation == generation)?.content {
             Content::Frozen { export, .. } => Some(export.clone()),
@@ -168,6 +205,10 @@ impl<S: Sharded> Shards<S> {
     }
 
     fn redirect(&self, shard: ShardId) -> Reply<S> {
+        if let Some(Slot { content: Content::Unreadable(reason), .. }) = self.slots.get(&shard) {
+            // The other replicas apply a write, so its sender must not repeat it.
+            return Reply::Step(Err(reason.clone()));
+        }
         Reply::Redirect(self.slots.get(&shard).and_then(|slot| match slot.stage() {
             Stage::Frozen { to } | Stage::Deleted { to } => {
                 Some(Owner { generation: slot.generation + 1, group: to })
@@ -213,13 +254,19 @@ impl<S: Sharded> Shards<S> {
         let current = self.slots.get_mut(&id).filter(|slot| slot.generation == generation);
         let content = match (step, current.map(|slot| &mut slot.content)) {
             (Step::Freeze { .. }, Some(Content::Frozen { .. })) => return Ok(Ok(())),
-            (Step::Freeze { to, version }, Some(Content::Serving(_))) if version < at.version => {
+            (Step::Freeze { to, version }, Some(Content::Serving(_) | Content::Unreadable(_)))
+                if version < at.version =>
+            {
                 let reason = format!("group {to} uses an older version of the application; upgrade it");
                 return Ok(Err(reason));
             }
             (Step::Freeze { to, .. }, Some(Content::Serving(shard))) => {
                 shard.advance(at.time);
-                Content::Frozen { to, export: Export::new(shard.snapshot()?) }
+                Content::Frozen { to, export: Export::of(shard)? }
+            }
+            (Step::Freeze { to, .. }, Some(Content::Unreadable(reason))) => {
+                let error: io::Error = io::Error::other(reason.clone());
+                Content::Frozen { to, export: Export::new(Box::new(|_| Err(error))) }
             }
             (Step::Install { is_first: true, part }, _) if is_new => Content::Receiving(vec![part]),
             (Step::Install { part, .. }, Some(Content::Receiving(parts))) => {
@@ -231,8 +278,10 @@ impl<S: Sharded> Shards<S> {
                 if checksum(&bytes) != expected {
                     return Ok(Err("the copy of the shard is incomplete".to_owned()));
                 }
-                // The leader has restored the same bytes. If this node can't, it must stop.
-                Content::Serving(Box::new(Shard::restore(&bytes)?.opened_at(at.time)))
+                match guarded(|| Shard::restore(&bytes)) {
+                    Ok(shard) => Content::Serving(Box::new(shard.opened_at(at.time))),
+                    Err(cause) => Content::Unreadable(log_unreadable(id, &cause)),
+                }
             }
             (Step::Delete, Some(Content::Frozen { to, .. })) => Content::Deleted { to: *to },
             _ => return Ok(Err(format!("the group does not expect this step for generation {generation}"))),
@@ -246,15 +295,49 @@ impl<S: Sharded> Shards<S> {
         if let Content::Serving(shard) = &content {
             self.deadlines.extend(shard.next_deadline().map(|deadline| (deadline, id)));
         }
+        let has_changed: bool = match &content {
+            Content::Unreadable(reason) => self.unreadable.insert(id, reason.clone()).is_none(),
+            Content::Frozen { .. } => self.unreadable.contains_key(&id),
+            _ => self.unreadable.remove(&id).is_some(),
+        };
         self.slots.insert(id, Slot { generation, content });
+        if has_changed {
+            self.report_unreadable();
+        }
     }
+
+    fn report_unreadable(&self) {
+        let is_served = |id: &ShardId| self.slots.get(id).is_some_and(|slot| slot.stage() == Stage::Serving);
+        let shards: BTreeSet<ShardId> = self.unreadable.keys().copied().filter(is_served).collect();
+        let affects = move |command: &Bytes| match postcard::take_from_bytes(command) {
+            Ok((GroupCommand::Write(shard, ()), _)) => shards.contains(&shard),
+            _ => false,
+        };
+        self.impairment.set(self.unreadable.values().next().map(|first| {
+            let reason: String = match self.unreadable.len() {
+                1 => first.clone(),
+                count => format!("{count} shards are unreadable: {first}"),
+            };
+            Arc::new(Impairment { reason, affects: Box::new(affects) })
+        }));
+    }
+}
+
+/// Logs and returns why a shard is unreadable.
+fn log_unreadable(shard: ShardId, cause: &str) -> String {
+    let reason: String = format!(
+        "{CANNOT_RESTORE} {shard} ({cause}); keep the node's files, upgrade no other node to this build, and \
+         restart the node with a build that can"
+    );
+    tracing::error!("{reason}");
+    reason
 }
 
 impl<S: Sharded> Slot<S> {
     fn stage(&self) -> Stage {
         match self.content {
             Content::Receiving(_) => Stage::Receiving,
-            Content::Serving(_) => Stage::Serving,
+            Content::Serving(_) | Content::Unreadable(_) => Stage::Serving,
             Content::Frozen { to, .. } => Stage::Frozen { to },
             Content::Deleted { to } => Stage::Deleted { to },
         }
@@ -267,6 +350,7 @@ impl<S: Sharded> Slot<S> {
                 Box::new(move |writer| parts.iter().try_for_each(|part| writer.write_all(part)))
             }
             Content::Serving(shard) => shard.snapshot()?,
+            Content::Unreadable(reason) => return Err(reason.clone().into()),
             Content::Frozen { export, .. } => {
                 let export = export.clone();
                 Box::new(move |writer| writer.write_all(&export.bytes().map_err(io::Error::other)?.0))
@@ -281,6 +365,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     type Output = Reply<S>;
 
     const ENCODING: Encoding = S::ENCODING;
+    const RESTORES_ATOMICALLY: bool = true;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Shards<S>>) -> Result<(), StateMachineError> {
         while let Some((at, command)) = batch.next_entry()? {
@@ -368,20 +453,32 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
 
     fn restore(&mut self, _: &Records, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         let stages = read_stages(reader)?;
-        *self = Shards::default();
+        // A complete state is better than an incomplete one, so the replica keeps it and falls behind. It
+        // must be able to restart from any snapshot that it accepts.
+        let is_complete: bool = !self.slots.is_empty() && self.unreadable.is_empty();
+        let mut restored: Shards<S> = Shards::default();
         for (id, (generation, stage)) in stages {
             let bytes = read_section(reader)?;
             let content = match stage {
                 Stage::Receiving => Content::Receiving(vec![bytes.into()]),
-                Stage::Serving => Content::Serving(Box::new(Shard::restore(&bytes)?)),
+                Stage::Serving => match guarded(|| Shard::restore(&bytes)) {
+                    Ok(shard) => Content::Serving(Box::new(shard)),
+                    Err(cause) if is_complete => return Err(format!("shard {id}: {cause}").into()),
+                    Err(cause) => Content::Unreadable(log_unreadable(id, &cause)),
+                },
                 Stage::Frozen { to } => {
+                    if let Err(cause) = guarded(|| Shard::<S>::restore(&bytes)) {
+                        restored.unreadable.insert(id, log_unreadable(id, &cause));
+                    }
                     let export = Export::new(Box::new(move |writer| writer.write_all(&bytes)));
                     Content::Frozen { to, export }
                 }
                 Stage::Deleted { to } => Content::Deleted { to },
             };
-            self.insert(id, generation, content);
+            restored.insert(id, generation, content);
         }
+        *self = Shards { impairment: self.impairment.clone(), ..restored };
+        self.report_unreadable();
         Ok(())
     }
 
@@ -390,10 +487,13 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
         for (id, (_, stage)) in read_stages(reader)? {
             let bytes: Vec<u8> = read_section(reader)?;
-            // A frozen shard is the only copy until the next group has opened it.
-            if matches!(stage, Stage::Serving | Stage::Frozen { .. }) {
-                Shard::<S>::check_snapshot(&bytes).map_err(|error| format!("shard {id}: {error}"))?;
-            }
+            let checked: Result<(), StateMachineError> = match stage {
+                Stage::Serving => Shard::<S>::check_snapshot(&bytes),
+                // The build that wrote these bytes has read them back. This one may encode them differently.
+                Stage::Frozen { .. } => Shard::<S>::restore(&bytes).map(drop),
+                Stage::Receiving | Stage::Deleted { .. } => Ok(()),
+            };
+            checked.map_err(|error| format!("shard {id}: {error}"))?;
         }
         Ok(())
     }
@@ -402,9 +502,13 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
         let mut parts: Vec<Digest> = Vec::new();
         for slot in self.slots.values_mut() {
-            if let Content::Serving(shard) = &mut slot.content {
-                let Some(part) = shard.machine.digest()? else { return Ok(None) };
-                parts.push(part);
+            match &mut slot.content {
+                Content::Serving(shard) => {
+                    let Some(part) = shard.machine.digest()? else { return Ok(None) };
+                    parts.push(part);
+                }
+                Content::Unreadable(reason) => return Err(reason.clone().into()),
+                _ => {}
             }
         }
         Ok(Some(Digest::of(&self.stages()).and(parts)))

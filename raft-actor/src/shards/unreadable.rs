@@ -1,0 +1,54 @@
+//! A replica with a shard that its build can't restore.
+//!
+//! The replica votes, stores the log, and serves its other shards. It takes no snapshots, so its files still
+//! contain the whole shard, and a build that can read the shard restores it after a restart.
+//! Until then, the node is not ready, rejects writes for the shard, and declines leadership.
+
+use std::sync::Arc;
+
+use super::{Sharded, data_group::Shards, routing::Router};
+use crate::{
+    node::{ImpairmentWatch, Node},
+    runtime::{sleep, until},
+    status::Status,
+    types::Role,
+};
+
+/// While the replica has an unreadable shard, transfers leadership. Ends with the replica.
+pub(super) async fn watch<S: Sharded>(
+    router: Arc<Router<S>>,
+    replica: Node<Shards<S>>,
+    impairment: ImpairmentWatch,
+) {
+    let follow = async {
+        loop {
+            impairment.wait_for(Option::is_some).await;
+            replica.watch_impairment(impairment.clone());
+            while impairment.get().is_some() {
+                react(&replica).await;
+                let pause = sleep(router.runtime(), router.config.election_timeout_max);
+                until(impairment.wait_for(Option::is_none), pause).await;
+            }
+            replica.watch_impairment(impairment.clone());
+            // A successful snapshot clears the error in the status.
+            let _ = replica.snapshot().await;
+        }
+    };
+    let _: Option<()> = until(replica.stopped(), follow).await;
+}
+
+async fn react<S: Sharded>(replica: &Node<Shards<S>>) {
+    let status: Status = replica.status().await;
+    if status.role == Role::Leader {
+        // The successor responds, and can read all shards. Without such a member, this node keeps leading.
+        let _ = replica.transfer_leadership(None).await;
+    }
+    report_snapshot_error(replica).await;
+}
+
+/// Takes a snapshot that is expected to fail, which puts the reason into the status.
+pub(super) async fn report_snapshot_error<S: Sharded>(replica: &Node<Shards<S>>) {
+    if replica.status().await.snapshot_error.is_none() {
+        let _ = replica.snapshot().await;
+    }
+}
