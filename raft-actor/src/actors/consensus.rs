@@ -535,6 +535,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         self.reads.expire(now, leader);
         self.check_state_machine(now);
         self.check_log_growth();
+        self.unusable.follow_impairment(&mut self.raft);
         if let Some(replies) = self.digests.due_when_idle(&self.raft, now) {
             self.actors.applier.send(ToApplier::Digest(replies));
         }

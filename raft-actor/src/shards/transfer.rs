@@ -3,7 +3,7 @@
 //! During a rolling upgrade, the members of the previous group can write different snapshots of one shard,
 //! and the members of the next group may not read all of them. So the leader looks for a copy that suits all.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::OnceCell;
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     error::WriteError,
     membership::Membership,
-    node::{Consistency, Node},
+    node::Node,
     runtime::{BoxFuture, on_worker, timeout},
     state_machine::guarded,
     types::{GroupId, NodeId, ShardId},
@@ -206,9 +206,12 @@ impl<S: Sharded> Router<S> {
         version: u32,
     ) -> Outcome<S> {
         // Waiting for a leader would delay the shards that come from other groups.
-        replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
-        // A large shard takes long, so the trial has no timeout. This read fails if the state machine hangs.
-        replica.read_with(Consistency::Local, |_| ()).await.map_err(|_| WriteError::Stopped)?;
+        let leader: NodeId = replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
+        // The trial must see all acknowledged writes. A follower that lags leaves it to another member.
+        let wait_max: Duration = if leader == replica.id() { self.config.request_timeout } else { WAIT_MAX };
+        let current = timeout(self.runtime(), wait_max, replica.read(|_| ())).await;
+        current.and_then(Result::ok).ok_or(WriteError::Stopped)?;
+        // A large shard takes long, so the trial has no timeout.
         let trial = replica.inspect(move |shards| shards.trial_export(shard));
         if let Some(export) = trial.await.ok_or(WriteError::Stopped)? {
             let written = on_worker(self.runtime(), "export of a shard", move || export?.bytes().map(drop));

@@ -124,8 +124,11 @@ impl<S: Sharded> Router<S> {
         {
             self.decide(lowest);
         }
+        // A replica that is still loading may have the version in force.
+        let is_loading: bool = (self.map.get().groups.iter())
+            .any(|(id, group)| group.members.contains(&self.groups.id()) && !replicas.contains_key(id));
         let rounds: u32 = self.routes().version_rounds;
-        self.routes().version_rounds = rounds.saturating_add(1);
+        self.routes().version_rounds = rounds.saturating_add(u32::from(!is_loading));
         allowed.into_iter().filter(|(version, _)| *version < wanted).map(|(_, node)| node).collect()
     }
 }

@@ -1,6 +1,9 @@
 //! A shard that some replicas can't restore never stops them.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use raft_actor::{
     GroupId, NodeId, Position, Queries, SerdeMachine, Sharded, ShardedNode, StateMachine, Status, WriteError,
@@ -451,14 +454,45 @@ fn a_shard_whose_snapshot_would_change_it_stays_available_until_it_is_repaired()
 }
 
 #[test]
-fn a_frozen_shard_whose_snapshot_would_change_it_does_not_move() {
+fn a_lagging_replica_does_not_approve_a_freeze() {
     simulate(1, async |simulator| {
         let cluster = Cluster::new(&simulator);
         let node = start::<SerdeMachine<State<Lossy>>>(&cluster, &[1, 2, 3]).await;
         add_group(&cluster, &node, join(4, &[3]), 3).await;
         cluster.elect(3, 1).await;
-        // The check before the freeze runs on node 3, which misses the write.
+        // Node 3 is the first choice for the trial, and misses the write.
         *cluster.machines[&NodeId(3)].hanging_log.lock().unwrap() = Some(GroupId(3));
+        assert_eq!(node.write(()).await, Ok(1));
+        assert_eq!(move_to(&cluster, &node, 4).await, 3);
+        assert_eq!(node.write(()).await, Ok(2));
+    });
+}
+
+/// After a command, only its first snapshot restores the same state, so it passes the trial before the
+/// freeze.
+#[derive(Default, Serialize, Deserialize)]
+struct Fickle {
+    #[serde(serialize_with = "count_up", skip_deserializing)]
+    snapshots: Option<AtomicU64>,
+}
+
+fn count_up<S: serde::Serializer>(count: &Option<AtomicU64>, output: S) -> Result<S::Ok, S::Error> {
+    output.serialize_u64(count.as_ref().map_or(0, |count| count.fetch_add(1, Ordering::Relaxed)))
+}
+
+impl Tally for Fickle {
+    fn increment(&mut self) -> u64 {
+        self.snapshots = Some(AtomicU64::new(0));
+        1
+    }
+}
+
+#[test]
+fn a_frozen_shard_whose_snapshot_would_change_it_does_not_move() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        let node = start::<SerdeMachine<State<Fickle>>>(&cluster, &[1]).await;
+        add_group(&cluster, &node, join(4, &[3]), 3).await;
         assert_eq!(node.write(()).await, Ok(1));
         assert_eq!(move_to(&cluster, &node, 4).await, 3);
         assert!(node.write(()).await.is_err(), "the shard is frozen");

@@ -148,8 +148,13 @@ impl UnusableData {
     }
 
     pub(crate) fn watch_impairment(&mut self, watch: ImpairmentWatch, raft: &mut Raft) {
-        raft.set_impaired(watch.get().is_some());
         self.impairment = Some(watch);
+        self.follow_impairment(raft);
+    }
+
+    /// The sender of the watch can miss a short impairment that this actor has seen.
+    pub(crate) fn follow_impairment(&self, raft: &mut Raft) {
+        raft.set_impaired(self.impairment().is_some());
     }
 
     fn impairment(&self) -> Option<Arc<Impairment>> {
