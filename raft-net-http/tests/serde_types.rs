@@ -187,3 +187,40 @@ fn no_ordinary_type_hides_an_unknown_json_field_or_makes_one_up() {
     let steps = r#"[{"type":"Scan","all":false}, {"type":"Clear","all":true}]"#;
     assert!(refusal::<Vec<Step>>(steps).unwrap().contains("/1/all"));
 }
+
+#[test]
+fn known_json_fields_that_look_alike_hide_no_unknown_one() {
+    #[derive(Serialize, Deserialize)]
+    enum External {
+        Scan {
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            all: bool,
+        },
+        Clear {},
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Routes {
+        hosts: BTreeMap<std::net::Ipv6Addr, u8>,
+    }
+    let scans = r#"{"Scan":{"all":false}},"#.repeat(2000);
+    let steps = format!(r#"[{scans}{{"Clear":{{"all":true}}}}]"#);
+    assert!(refusal::<Vec<External>>(&steps).unwrap().contains("/2000/Clear/all"));
+    // These keys come back in lower case.
+    let hosts = Value::from_iter((0..500).map(|number| (format!("FD00::{number}"), 1)));
+    assert!(refusal::<Routes>(&json!({"hosts": hosts, "owner": 7}).to_string()).unwrap().contains("/owner"));
+    let scan = |key: u8| json!({"type": "Scan", "all": false, "prefix": key.to_string()});
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Keyed {
+        Scan {
+            prefix: String,
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            all: bool,
+        },
+        Clear {
+            prefix: String,
+        },
+    }
+    let steps = (0..20).map(scan).chain([json!({"type": "Clear", "all": true, "prefix": ""})]);
+    assert!(refusal::<Vec<Keyed>>(&Value::from_iter(steps).to_string()).unwrap().contains("/20/all"));
+}

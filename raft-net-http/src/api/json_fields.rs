@@ -23,6 +23,9 @@ const CANDIDATES_MAX: usize = 64;
 /// The entries of a collection are mostly alike, so a few of them stand for all.
 const ALIKE_MAX: usize = 8;
 
+/// Candidates that look alike can still have different types. Their trials decode about this much.
+const ALIKE_BYTES: usize = 1 << 20;
+
 /// Only a field of any type accepts this value. It then keeps [`TRACE`].
 const NONSENSE: &[u8] = br#"[{"raft-probe-5f1c9d":[-0.5]},"raft-probe-5f1c9d"]"#;
 const TRACE: &str = "raft-probe-5f1c9d";
@@ -33,14 +36,17 @@ enum Step<'a> {
     Index(usize),
 }
 
+type Path<'a> = Vec<Step<'a>>;
+
 /// Returns the JSON pointer of a field that has a value in `body`, but no effect on `decoded`.
 pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decoded: &T) -> Option<String> {
     let input: Value = serde_json::from_slice(body).ok()?;
     // `to_value` fails for an integer of more than 64 bits.
     let again: Value = serde_json::from_slice(&serde_json::to_vec(decoded).ok()?).ok()?;
-    let mut candidates: Candidates<'_> = Candidates::default();
+    let others_max: usize = (ALIKE_BYTES / body.len()).clamp(ALIKE_MAX, 4 * CANDIDATES_MAX);
+    let mut candidates: Candidates<'_> = Candidates { others_max, ..Candidates::default() };
     candidates.find(&input, &again);
-    let is_ignored = |path: &Vec<Step<'_>>| -> Option<bool> {
+    let is_ignored = |path: &Path<'_>| -> Option<bool> {
         // The rest of the text stays as it is, because a `Value` can't represent all of it.
         let Range { start, end } = locate(body, path)?;
         let changed: Vec<u8> = [&body[..start], NONSENSE, &body[end..]].concat();
@@ -49,8 +55,8 @@ pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decode
         // A random default can change the result, but does not shrink it.
         Some(!result.contains(TRACE) && size(&serde_json::from_str(&result).ok()?) >= size(&again))
     };
-    let mut paths =
-        candidates.found.into_iter().flat_map(|by_rank| by_rank.into_values().flatten().take(CANDIDATES_MAX));
+    let ranked = candidates.found.into_iter().flat_map(|by_rank| by_rank.into_values().flatten());
+    let mut paths = ranked.take(2 * CANDIDATES_MAX).chain(candidates.others);
     let pointer = |step: Step<'_>| match step {
         Step::Name(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
         Step::Index(index) => format!("/{index}"),
@@ -99,12 +105,16 @@ fn locate(json: &[u8], path: &[Step<'_>]) -> Option<Range<usize>> {
 #[derive(Default)]
 struct Candidates<'a> {
     /// The steps to the current value.
-    path: Vec<Step<'a>>,
+    path: Path<'a>,
     /// For each depth and name, the objects that have a candidate. See [`variant_of`].
     variants: BTreeMap<(usize, &'a str), Vec<[u64; 2]>>,
-    /// The paths by their position in `variants`, so that the first of every name is tried before the second
-    /// of any. The second map has the fields inside missing ones, which can be all keys of a collection.
-    found: [BTreeMap<usize, Vec<Vec<Step<'a>>>>; 2],
+    /// The paths by their position in `variants` and their depth, so that the first of every name is tried
+    /// before the second of any. The second map has the fields inside missing ones, which can be all keys of
+    /// a collection.
+    found: [BTreeMap<(usize, usize), Vec<Path<'a>>>; 2],
+    /// The first candidates for which `found` has no room.
+    others: Vec<Path<'a>>,
+    others_max: usize,
 }
 
 impl<'a> Candidates<'a> {
@@ -116,11 +126,11 @@ impl<'a> Candidates<'a> {
             self.path.pop();
         }
         let Some(fields) = input.as_object() else { return };
-        let mut variant: Option<[u64; 2]> = None;
+        let (parent, mut variant): (Option<Step<'a>>, Option<[u64; 2]>) = (self.path.last().copied(), None);
         for (name, field) in fields.iter().filter(|(_, field)| !field.is_null()) {
             self.path.push(Step::Name(name));
             if again.get(name).is_none() {
-                self.add(name, *variant.get_or_insert_with(|| variant_of(fields)), again.is_object());
+                self.add(name, *variant.get_or_insert_with(|| variant_of(parent, fields)), again.is_object());
             }
             self.find(field, &again[name]);
             self.path.pop();
@@ -130,20 +140,25 @@ impl<'a> Candidates<'a> {
     fn add(&mut self, name: &'a str, variant: [u64; 2], has_parent: bool) {
         let known: &mut Vec<[u64; 2]> = self.variants.entry((self.path.len(), name)).or_default();
         let has_new_names: bool = known.iter().all(|other| other[0] != variant[0]);
-        if known.contains(&variant) || known.len() >= if has_new_names { CANDIDATES_MAX } else { ALIKE_MAX } {
-            return;
-        }
-        let paths: &mut Vec<_> = self.found[usize::from(!has_parent)].entry(known.len()).or_default();
-        if paths.len() < CANDIDATES_MAX {
+        let variants_max: usize = if has_new_names { CANDIDATES_MAX } else { ALIKE_MAX };
+        let rank: (usize, usize) = (known.len(), self.path.len());
+        let paths: &mut Vec<_> = self.found[usize::from(!has_parent)].entry(rank).or_default();
+        if !known.contains(&variant) && known.len() < variants_max && paths.len() < CANDIDATES_MAX {
             paths.push(self.path.clone());
+            known.push(variant);
+        } else if self.others.len() < self.others_max {
+            self.others.push(self.path.clone());
         }
-        known.push(variant);
     }
 }
 
-/// Returns the hashes of an object's names and of its texts, which tell the variants of an enum apart.
-fn variant_of(fields: &Map<String, Value>) -> [u64; 2] {
+/// Returns the hashes of an object's names and of its texts, which tell the variants of an enum apart. Its
+/// own name counts as a text.
+fn variant_of(parent: Option<Step<'_>>, fields: &Map<String, Value>) -> [u64; 2] {
     let (mut names, mut texts): (DefaultHasher, DefaultHasher) = Default::default();
+    if let Some(Step::Name(name)) = parent {
+        name.hash(&mut texts);
+    }
     for (name, value) in fields {
         name.hash(&mut names);
         value.as_str().hash(&mut texts);
