@@ -64,8 +64,8 @@ struct State {
     clients: usize,
     /// The spare connections that serve a request, for each [`Purpose`].
     requests: [usize; 3],
-    /// The spare connections without a request, oldest first. Each has the end of its grace period, and a copy
-    /// of its socket to close it.
+    /// The spare connections without a request, oldest first. Each has the end of its grace period, and a
+    /// copy of its socket to close it.
     waiting: BTreeMap<u64, (Instant, OwnedFd)>,
     next_number: u64,
     warned: Option<Instant>,

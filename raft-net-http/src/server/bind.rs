@@ -3,15 +3,19 @@
 use std::{
     io::{self, ErrorKind},
     net::{SocketAddr, TcpListener},
+    pin::pin,
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::exit::report_warning;
 use crate::common::resolver::resolve;
 
 const RETRY_EVERY: Duration = Duration::from_millis(250);
+
+/// How long the port for clients stays open while the address for peers is missing.
+const LATE_AFTER: Duration = Duration::from_secs(2);
 
 /// How often to repeat the log line while the node waits.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
@@ -37,8 +41,26 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
+/// Listens on the address for clients, and then on that for peers. If the second one is late, the first port
+/// closes meanwhile, so that clients try another node.
+pub(super) async fn bind_both(
+    clients: &str,
+    peers: Option<&str>,
+    is_loopback_only: bool,
+) -> Result<(TcpListener, Option<TcpListener>), ListenError> {
+    let for_clients: TcpListener = bind(clients, is_loopback_only).await?;
+    let Some(peers) = peers else { return Ok((for_clients, None)) };
+    let mut binding = pin!(bind(peers, is_loopback_only));
+    if let Ok(for_peers) = timeout(LATE_AFTER, &mut binding).await {
+        return Ok((for_clients, Some(for_peers?)));
+    }
+    drop(for_clients);
+    let for_peers: TcpListener = binding.await?;
+    Ok((bind(clients, is_loopback_only).await?, Some(for_peers)))
+}
+
 /// Listens on `address`. Waits without limit while its name does not resolve, or while no interface has it.
-pub(super) async fn bind(address: &str, is_loopback_only: bool) -> Result<TcpListener, ListenError> {
+async fn bind(address: &str, is_loopback_only: bool) -> Result<TcpListener, ListenError> {
     let failed = |source: io::Error| ListenError::Address { address: address.to_owned(), source };
     let insecure = || ListenError::Insecure { address: address.to_owned() };
     let is_allowed = |own: &SocketAddr| !is_loopback_only || own.ip().to_canonical().is_loopback();

@@ -12,7 +12,7 @@ use actix_web::{
 
 use super::{
     admission::{Admission, admit},
-    bind::{ListenError, bind},
+    bind::{ListenError, bind_both},
     connections,
     exit::report,
     hangup::Credentials,
@@ -126,16 +126,8 @@ pub(super) async fn start_servers(
         endpoint.data.get_or_init(|| data.clone());
     }
     let is_loopback_only: bool = listen.tls.is_none() && !listen.is_insecure;
-    let for_peers: Option<TcpListener> = match &listen.peer_address {
-        Some(address) => {
-            // A wrong address for clients is reported at once. But its port stays closed while the node waits
-            // for the other address, so that clients try another node.
-            drop(bind(&listen.address, is_loopback_only).await?);
-            Some(bind(address, is_loopback_only).await?)
-        }
-        None => None,
-    };
-    let for_clients: TcpListener = bind(&listen.address, is_loopback_only).await?;
+    let (for_clients, for_peers): (TcpListener, Option<TcpListener>) =
+        bind_both(&listen.address, listen.peer_address.as_deref(), is_loopback_only).await?;
     // Once the node knows the members, only they can connect.
     let member = node.clone();
     let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
