@@ -266,8 +266,11 @@ fn a_flattened_map_does_not_absorb_a_new_field() {
         #[serde(flatten)]
         rest: BTreeMap<String, Value>,
     }
-    let moved =
-        Err(r#""label" is a field in one build, and a key of a flattened map in the other"#.to_owned());
+    let moved = Err(
+        "\"label\" is a field in one build, and a key of a flattened map in the other; if this build has \
+             the field, go back to the previous one, and give the field another name"
+            .to_owned(),
+    );
     let rest = |key: &str| BTreeMap::from([(key.to_owned(), json!("red"))]);
     for label in [None, Some("red".to_owned())] {
         let value = After { label, rest: rest("color") };

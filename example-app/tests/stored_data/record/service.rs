@@ -12,7 +12,8 @@ async fn main() {
     let opened = node.write(SessionCommand::Open(SessionLimits::default())).await.unwrap();
     let SessionOutput::Opened(session) = opened else { panic!("{opened:?}") };
     for (sequence, command) in (1..).zip(orders::commands()) {
-        node.write(SessionCommand::InSession { session, sequence, lowest_awaited: 1, command }).await.unwrap();
+        let write = SessionCommand::InSession { session, sequence, lowest_awaited: 1, command };
+        node.write(write).await.unwrap();
         if sequence == 3 {
             node.snapshot().await.unwrap();
         }

@@ -1,8 +1,9 @@
 //! Finds a field that this build ignores.
 //!
 //! serde buffers the fields of tagged enums and of `flatten`, and drops unknown ones silently. So the decoded
-//! value is encoded again, and every value that does not come back under its name is a suspect. Aliases, skipped
-//! fields and conversions have suspects, too. A suspect is ignored if nonsense in its place changes nothing.
+//! value is encoded again, and every value that does not come back under its name is a suspect. Aliases,
+//! skipped fields and conversions have suspects, too. A suspect is ignored if nonsense in its place changes
+//! nothing.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -27,7 +28,8 @@ const TRIALS_MAX: usize = 128;
 /// The entries of a collection are mostly alike, so a few of them stand for all.
 const TRIALS_PER_SHAPE: usize = 8;
 
-/// Suspects that look alike can still have different types, as in a tuple. Their trials decode about this much.
+/// Suspects that look alike can still have different types, as in a tuple. Their trials decode about this
+/// much.
 const ALIKE_BYTES: usize = 16 << 20;
 
 /// How much more often each item occurs in the input than in the value that is encoded again.
@@ -67,7 +69,8 @@ pub(super) fn check_complete<T: Serialize + DeserializeOwned>(
     }
     moved.map_or(Ok(()), |name| {
         Err(Error::new(format_args!(
-            "{name:.80?} is a field in one build, and a key of a flattened map in the other"
+            "{name:.80?} is a field in one build, and a key of a flattened map in the other; if this build \
+             has the field, go back to the previous one, and give the field another name"
         )))
     })
 }
