@@ -192,7 +192,9 @@ fn sources(flags: &ArgMatches) -> Sources {
 }
 
 fn load(flags: &ArgMatches) -> Result<Settings, ExitCode> {
-    Settings::read(&sources(flags)).map_err(refuse)
+    let sources: Sources = sources(flags);
+    sources.warnings(&definitions()).into_iter().for_each(logs::print_error);
+    Settings::read(&sources).map_err(refuse)
 }
 
 fn run_serve(

@@ -136,7 +136,11 @@ impl Settings {
             let _ = error.print();
             std::process::exit(if refused { EXIT_REFUSED.into() } else { 0 })
         });
-        let read = Sources::from_matches(&matches, DEFINITIONS).read(DEFINITIONS).and_then(|mut values| {
+        let sources: Sources = Sources::from_matches(&matches, DEFINITIONS);
+        for warning in sources.warnings(DEFINITIONS) {
+            let _ = writeln!(io::stderr(), "{warning}");
+        }
+        let read = sources.read(DEFINITIONS).and_then(|mut values| {
             let settings = Settings::read(&mut values);
             values.finish()?;
             if matches.get_flag("check-config") {

@@ -69,7 +69,7 @@ fn an_address_loses_its_scheme_and_keeps_the_spelling_of_its_host() {
     refuses(member, &[("db:1?x", "query"), ("db:1#x", "fragment"), ("http://http://db:1", "second scheme")]);
     refuses(member, &[("db:0", "port 0"), ("http://db", "port is missing"), ("db:65536", "65535")]);
     refuses(member, &[("https://db:1", "certificates"), ("tcp://db:1", "http://"), ("a..b:1", "dots")]);
-    refuses(member, &[("10.0.0.256:1", "IPv4"), ("10.0.0.010:1", "IPv4"), ("7001", "IPv4")]);
+    refuses(member, &[("10.0.0.256:1", "IPv4"), ("10.0.0.010:1", "IPv4"), ("7001", "no host")]);
     refuses(member, &[("::1", "IPv6"), ("db:1:2", "one port"), ("[db]:1", "IPv6"), ("[::1]", "missing")]);
 }
 

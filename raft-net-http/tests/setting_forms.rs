@@ -232,3 +232,16 @@ proptest! {
         prop_assert_eq!(print(before), print(after));
     }
 }
+
+#[test]
+fn a_variable_that_almost_names_a_setting_gets_a_warning() {
+    let names = ["RAFT_TOKEN", "RAFT_REQUEST_TIMEOUT", "RAFT_TOKENS", "RAFT_WITNESS", "RAFT_PORT", "TOKEN"];
+    let environment = names.map(|name| (name.to_owned(), "1".to_owned())).into_iter().collect();
+    let mut warnings = Sources { environment, ..Sources::default() }.warnings(DEFINITIONS);
+    warnings.sort();
+    let expected = [
+        "warning: RAFT_REQUEST_TIMEOUT is ignored; the setting is RAFT_REQUEST_TIMEOUT_MS",
+        "warning: RAFT_TOKEN is ignored; the setting is RAFT_TOKENS",
+    ];
+    assert_eq!(warnings, expected);
+}

@@ -10,7 +10,7 @@ use raft_actor_client::{Operator, parse_duration};
 use crate::{
     Failure, Printable, application, backup, certs, compare, dev,
     flags::{
-        CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group,
+        CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
         optional_path, path, switch,
     },
     leader, members, shards, snapshot, status, tokens, trace, watch,
@@ -196,7 +196,7 @@ fn connection_options() -> [Arg; 4] {
         .long("group")
         .global(true)
         .value_name("ID")
-        .value_parser(value_parser!(u32))
+        .value_parser(integer::<u32>(0..=u32::MAX.into()))
         .help("Raft group, if the program has several. Without it, status, health and member cover all");
     [node, certs, token, group]
 }
@@ -248,7 +248,7 @@ fn member_command() -> Command {
         )
         .subcommand(Command::new("move").about("Change the address of a node").arg(id()).arg(address()))
         .subcommand(Command::new("priority").about("Set the election priority of a node").arg(id()).arg(
-            Arg::new("priority").required(true).value_parser(value_parser!(u8)).help(
+            Arg::new("priority").required(true).value_parser(integer::<u8>(0..=255)).help(
                 "0 to 255; 1 by default. The cluster prefers a leader with a high priority. A node with \
                      priority 0 never becomes the leader",
             ),
@@ -256,7 +256,7 @@ fn member_command() -> Command {
 }
 
 fn id() -> Arg {
-    Arg::new("id").required(true).value_parser(value_parser!(u64).range(1..)).help("Id of the node")
+    Arg::new("id").required(true).value_parser(integer::<u64>(1..=u64::MAX)).help("Id of the node")
 }
 
 fn force() -> Arg {

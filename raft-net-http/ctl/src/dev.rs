@@ -23,13 +23,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{child::Child, view::View};
 use crate::{
     Failure,
-    flags::{path, switch},
+    flags::{integer, path, switch},
 };
 
 /// How often this process checks the nodes.
@@ -67,14 +67,14 @@ pub struct Plan {
 pub fn command(command: Command) -> Command {
     let number = |name, default, help| Arg::new(name).long(name).default_value(default).help(help);
     command
-        .arg(number("nodes", "3", "Number of nodes, 1 to 9").value_parser(value_parser!(u16).range(1..=9)))
+        .arg(number("nodes", "3", "Number of nodes, 1 to 9").value_parser(integer::<u16>(1..=9)))
         .arg(
             number("data", "data", "Directory for the data of all nodes, which is kept between runs")
                 .value_parser(path()),
         )
         .arg(
             number("port", "7001", "Port of node 1. Each further node uses the next port")
-                .value_parser(value_parser!(u16).range(1..=65_000)),
+                .value_parser(integer::<u16>(1..=65_000)),
         )
         .arg(switch("fresh", "Delete the data of earlier runs before the start"))
         .arg(switch("no-restart", "Do not restart nodes that exit"))

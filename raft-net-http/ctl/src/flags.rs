@@ -1,6 +1,6 @@
 //! The arguments that several commands share.
 
-use std::{env, ffi::OsString, fmt::Display, path::PathBuf};
+use std::{env, ffi::OsString, fmt::Display, ops::RangeInclusive, path::PathBuf};
 
 use clap::{
     Arg, ArgAction, ArgMatches,
@@ -31,6 +31,17 @@ pub(crate) fn node(flags: &ArgMatches) -> NodeId {
 /// Returns the group that `--group` names.
 pub(crate) fn group(flags: &ArgMatches) -> Option<GroupId> {
     flags.get_one("raft-group").copied().map(GroupId)
+}
+
+/// Parses a whole number within a range.
+pub(crate) fn integer<T: TryFrom<u64> + Clone + Send + Sync + 'static>(
+    range: RangeInclusive<u64>,
+) -> ValueParser {
+    ValueParser::new(move |text: &str| {
+        let number: u64 = parse_integer(text).map_err(|error| error.to_string())?;
+        let number: Option<T> = T::try_from(number).ok().filter(|_| range.contains(&number));
+        number.ok_or_else(|| format!("it must be from {} to {}", range.start(), range.end()))
+    })
 }
 
 /// Parses a path that must not be blank.

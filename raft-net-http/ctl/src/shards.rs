@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
     GroupId, NodeId, ShardId,
     shards::{GroupState, MapChange, ShardMap, shard_of},
@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::{
     Failure,
-    flags::{node_ids, switch},
+    flags::{integer, node_ids, switch},
     status::print_json,
     table::table,
     terminal::replace_line,
@@ -29,7 +29,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 pub(crate) fn command() -> Command {
-    let number = |name, help| Arg::new(name).required(true).value_parser(value_parser!(u32)).help(help);
+    let number = |name, help| {
+        Arg::new(name).required(true).value_parser(integer::<u32>(0..=u32::MAX.into())).help(help)
+    };
     let group = |help| number("id", help).value_name("group");
     let change = |name, about| {
         Command::new(name).about(about).arg(switch("no-wait", "Return immediately. The shards move later"))

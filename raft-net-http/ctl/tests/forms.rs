@@ -25,6 +25,7 @@ fn a_wrong_argument_is_refused_with_its_name_before_any_request() {
         (&unused, "member move 2 https://127.0.0.1:1", 1, "needs the certificates"),
         (&unused, "member replace 1 2 127.0.0.1:0", 1, "port 0"),
         (&unused, "shard join 5 --members 4;5,4", 2, "--members: node 4 is named twice"),
+        (&unused, "member priority '1' 1_000", 2, "it must be from 0 to 255"),
         (&unused, "backup show $HOME/backup", 2, "variable"),
     ] {
         let failure = run(node, &line.split(' ').collect::<Vec<_>>()).unwrap_err();

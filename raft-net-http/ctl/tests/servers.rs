@@ -72,6 +72,7 @@ fn a_route_of_the_application_may_return_text_but_no_html() {
     client("200 OK", "ok").get::<()>("/readyz").unwrap();
     client("200 OK", "ok").write::<()>("/jobs", &1).unwrap();
     client("200 OK", "ok").get::<()>("/raft/v1/status").unwrap_err();
+    client("200 OK\r\ncontent-type: application/json", "{").get::<()>("/jobs").unwrap_err();
     for (head, body) in [("200 OK\r\ncontent-type: Text/HTML", "Log in"), ("200 OK", "\n<!DOCTYPE html>")] {
         assert!(matches!(client(head, body).write::<()>("/jobs", &1), Err(ClientError::Unknown { .. })));
     }

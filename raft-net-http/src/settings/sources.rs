@@ -84,6 +84,20 @@ impl Sources {
         Ok(text)
     }
 
+    /// Returns a warning for each variable that almost names a setting, such as `RAFT_TOKEN`. Such a variable
+    /// is ignored, because it can belong to another program.
+    pub fn warnings(&self, definitions: &[Definition]) -> Vec<String> {
+        let stem = |name: &str| name.trim_end_matches("_ms").trim_end_matches('s').to_owned();
+        let warning = |(variable, text): (&String, &String)| {
+            let name: String = variable.strip_prefix("RAFT_").filter(|_| !is_blank(text))?.to_lowercase();
+            let is_unknown: bool = definitions.iter().all(|it| it.name != name);
+            let meant: &Definition =
+                definitions.iter().find(|it| is_unknown && stem(it.name) == stem(&name))?;
+            Some(format!("warning: {variable} is ignored; the setting is RAFT_{}", meant.name.to_uppercase()))
+        };
+        self.environment.iter().filter_map(warning).collect()
+    }
+
     /// Returns the value of each setting from the highest source that sets it. A blank value sets nothing.
     fn merge(&self, definitions: &[Definition]) -> Result<HashMap<String, Value>, String> {
         let default = |definition: &Definition| (definition.name.to_owned(), definition.default.into());

@@ -53,7 +53,8 @@ pub(super) fn json<T: DeserializeOwned>(path: &str, mut response: Response<Body>
         return Err(unexpected(&format!("it lacks the header {FROM_HEADER}")));
     }
     // An application's own route may return nothing, or a text such as `ok`.
-    let is_plain = || !path.starts_with("/raft/v1/") && !is_html(&response, &body);
+    let is_broken_json: bool = response.body().mime_type() == Some("application/json") && !body.is_empty();
+    let is_plain = || !path.starts_with("/raft/v1/") && !is_broken_json && !is_html(&response, &body);
     serde_json::from_slice(&body)
         .or_else(|error| if is_plain() { Ok(Value::Null) } else { Err(error) })
         .and_then(serde_json::from_value)

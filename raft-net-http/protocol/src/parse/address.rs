@@ -192,6 +192,9 @@ fn check_name(host: &str) -> Result<(), &'static str> {
     let is_octet = |it: &&str| it.parse::<u8>().is_ok_and(|octet| octet < 8 || !it.starts_with('0'));
     let is_numeric: bool = host.chars().all(|it| it.is_ascii_digit() || it == '.');
     let is_ipv4: bool = labels.len() == 4 && labels.iter().all(is_octet);
+    if is_numeric && labels.len() == 1 && host != "0" {
+        return Err("a number alone is no host; write a host and a port, such as 127.0.0.1:7001");
+    }
     if is_numeric && !is_ipv4 && !["0", "127.1"].contains(&host) {
         return Err("an IPv4 address consists of four numbers up to 255, without leading zeros");
     }
