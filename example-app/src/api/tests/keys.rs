@@ -62,7 +62,8 @@ async fn reads_have_the_consistency_of_the_header() {
         ("strong", 400),
         ("within=", 400),
         ("within=-1", 400),
-        ("LEASE", 400),
+        ("LEASE", 200),
+        ("within=1.5s", 200),
     ] {
         let request = TestRequest::post().uri("/v3/kv/range").insert_header(("Raft-Consistency", value));
         let (status, answer) = send(&keys, request.set_payload(r#"{"key": "YQ=="}"#)).await;
