@@ -493,8 +493,11 @@ fn a_frozen_shard_whose_snapshot_would_change_it_does_not_move() {
         let cluster = Cluster::new(&simulator);
         let node = start::<SerdeMachine<State<Fickle>>>(&cluster, &[1]).await;
         add_group(&cluster, &node, join(4, &[3]), 3).await;
-        assert_eq!(node.write(()).await, Ok(1));
-        assert_eq!(move_to(&cluster, &node, 4).await, 3);
+        // A snapshot of the group can come before the trial, so the first write may not suffice.
+        for _ in 0..3 {
+            let _ = node.write(()).await;
+            assert_eq!(move_to(&cluster, &node, 4).await, 3);
+        }
         assert!(node.write(()).await.is_err(), "the shard is frozen");
         let error = status_in_3(&cluster, 1).await.snapshot_error.unwrap();
         assert!(error.contains("cannot read it back"), "{error}");
