@@ -2,6 +2,7 @@
 
 use std::{
     fmt, fs, io,
+    panic::{RefUnwindSafe, UnwindSafe},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError, Weak},
     thread,
@@ -29,6 +30,10 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// node runs, after about 2 s. If a token is deleted or gets a lower role, its open requests and streams end.
 #[derive(Clone)]
 pub struct Tokens(Arc<Shared>);
+
+// Released programs can rely on these, and the channel lacks them. Its value is only ever replaced whole.
+impl UnwindSafe for Tokens {}
+impl RefUnwindSafe for Tokens {}
 
 struct Shared {
     file: PathBuf,
