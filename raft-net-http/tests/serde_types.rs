@@ -224,3 +224,31 @@ fn known_json_fields_that_look_alike_hide_no_unknown_one() {
     let steps = (0..20).map(scan).chain([json!({"type": "Clear", "all": true, "prefix": ""})]);
     assert!(refusal::<Vec<Keyed>>(&Value::from_iter(steps).to_string()).unwrap().contains("/20/all"));
 }
+
+#[test]
+fn many_omitted_json_fields_hide_no_unknown_one() {
+    let mut steps =
+        Value::from_iter((0..200).map(|n| (format!("k{n:03}"), json!({"type": "Scan", "all": false}))));
+    steps["z"] = json!({"type": "Clear", "all": true});
+    assert!(refusal::<BTreeMap<String, Step>>(&steps.to_string()).unwrap().contains("/z/all"));
+
+    #[derive(Serialize, Deserialize)]
+    struct Item {
+        name: String,
+        #[serde(flatten, skip_serializing)]
+        _flags: BTreeMap<String, bool>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Order {
+        items: Vec<Item>,
+        #[serde(alias = "search")]
+        query: Options,
+    }
+    let items = Value::from_iter((0..8).map(|item| {
+        let mut flags = Value::from_iter((0..16).map(|flag| (format!("flag{flag}"), false)));
+        flags["name"] = item.to_string().into();
+        flags
+    }));
+    let order = json!({"items": items, "search": {"fast": true, "owner": 7}});
+    assert!(refusal::<Order>(&order.to_string()).unwrap().contains("/search/owner"));
+}

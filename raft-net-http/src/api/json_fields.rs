@@ -45,7 +45,7 @@ pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decode
     let again: Value = serde_json::from_slice(&serde_json::to_vec(decoded).ok()?).ok()?;
     let others_max: usize = (ALIKE_BYTES / body.len()).clamp(ALIKE_MAX, 4 * CANDIDATES_MAX);
     let mut candidates: Candidates<'_> = Candidates { others_max, ..Candidates::default() };
-    candidates.find(&input, &again);
+    candidates.find(&input, &again, None);
     let is_ignored = |path: &Path<'_>| -> Option<bool> {
         // The rest of the text stays as it is, because a `Value` can't represent all of it.
         let Range { start, end } = locate(body, path)?;
@@ -55,8 +55,8 @@ pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decode
         // A random default can change the result, but does not shrink it.
         Some(!result.contains(TRACE) && size(&serde_json::from_str(&result).ok()?) >= size(&again))
     };
-    let ranked = candidates.found.into_iter().flat_map(|by_rank| by_rank.into_values().flatten());
-    let mut paths = ranked.take(2 * CANDIDATES_MAX).chain(candidates.others);
+    let best = candidates.found.map(|by_rank| by_rank.into_values().flatten().take(2 * CANDIDATES_MAX));
+    let mut paths = best.into_iter().flatten().chain(candidates.others);
     let pointer = |step: Step<'_>| match step {
         Step::Name(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
         Step::Index(index) => format!("/{index}"),
@@ -118,21 +118,21 @@ struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    /// `again` is null if `input` is missing, too.
-    fn find(&mut self, input: &'a Value, again: &Value) {
+    /// `again` is null if `input` is missing, too. `tag` is the name of `input`, if that can be an enum's tag.
+    fn find(&mut self, input: &'a Value, again: &Value, tag: Option<&str>) {
         for (index, item) in input.as_array().into_iter().flatten().enumerate() {
             self.path.push(Step::Index(index));
-            self.find(item, &again[index]);
+            self.find(item, &again[index], None);
             self.path.pop();
         }
         let Some(fields) = input.as_object() else { return };
-        let (parent, mut variant): (Option<Step<'a>>, Option<[u64; 2]>) = (self.path.last().copied(), None);
+        let mut variant: Option<[u64; 2]> = None;
         for (name, field) in fields.iter().filter(|(_, field)| !field.is_null()) {
             self.path.push(Step::Name(name));
             if again.get(name).is_none() {
-                self.add(name, *variant.get_or_insert_with(|| variant_of(parent, fields)), again.is_object());
+                self.add(name, *variant.get_or_insert_with(|| variant_of(tag, fields)), again.is_object());
             }
-            self.find(field, &again[name]);
+            self.find(field, &again[name], (fields.len() == 1).then_some(name));
             self.path.pop();
         }
     }
@@ -152,13 +152,11 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Returns the hashes of an object's names and of its texts, which tell the variants of an enum apart. Its
-/// own name counts as a text.
-fn variant_of(parent: Option<Step<'_>>, fields: &Map<String, Value>) -> [u64; 2] {
+/// Returns the hashes of an object's names and of its texts, which tell the variants of an enum apart. An
+/// external tag counts as a text.
+fn variant_of(tag: Option<&str>, fields: &Map<String, Value>) -> [u64; 2] {
     let (mut names, mut texts): (DefaultHasher, DefaultHasher) = Default::default();
-    if let Some(Step::Name(name)) = parent {
-        name.hash(&mut texts);
-    }
+    tag.hash(&mut texts);
     for (name, value) in fields {
         name.hash(&mut names);
         value.as_str().hash(&mut texts);
