@@ -30,6 +30,7 @@ mod restarts;
 mod second_cluster;
 mod setting_forms;
 mod sharded;
+mod sharded_backup;
 #[cfg(target_os = "linux")]
 mod shim;
 mod snapshots;

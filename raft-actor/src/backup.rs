@@ -1,17 +1,23 @@
 //! The format of a backup, and how to write and read it. A snapshot on disk has the same format.
 //!
 //! A file consists of a header, chunks of 256 KiB, and a footer with the totals. Each part has its own
-//! checksum. So a reader finds every damaged or missing byte, and needs no more memory than a chunk.
+//! checksum. So a reader finds every damaged or missing byte, and needs no more memory than a chunk, or than
+//! a shard if the cluster is sharded.
+
+mod sharded;
 
 use std::{
     fs::File,
     io::{self, BufReader, Read, Write},
+    ops::Range,
     path::Path,
 };
 
 use crc_fast::{CrcAlgorithm, Digest};
 use serde::{Deserialize, Serialize};
 
+pub use self::sharded::SavedShard;
+pub(crate) use self::sharded::ShardWriter;
 use crate::{
     entry::{SnapshotMeta, SnapshotView},
     membership::{FirstMembership, Membership},
@@ -66,23 +72,26 @@ impl Backup {
         let id = snapshot.id;
         let header = Header { cluster_id, node_id, snapshot }.encode().map_err(io::Error::other)?;
         writer.write_all(&header)?;
-        let mut chunks =
-            ChunkWriter { id, writer, buffer: Vec::with_capacity(CHUNK_BYTES), totals: Totals::default() };
+        let mut chunks = ChunkWriter::new(id, writer);
         view(&mut chunks)?;
-        chunks.finish()
+        chunks.finish().map(drop)
     }
 }
 
 /// Divides the state into chunks.
-struct ChunkWriter<'a> {
+struct ChunkWriter<W> {
     id: u64,
-    writer: &'a mut dyn Write,
+    writer: W,
     /// The incomplete chunk.
     buffer: Vec<u8>,
     totals: Totals,
 }
 
-impl ChunkWriter<'_> {
+impl<W: Write> ChunkWriter<W> {
+    fn new(id: u64, writer: W) -> ChunkWriter<W> {
+        ChunkWriter { id, writer, buffer: Vec::with_capacity(CHUNK_BYTES), totals: Totals::default() }
+    }
+
     fn write_chunk(&mut self) -> io::Result<()> {
         let (head, checksum) = encode_chunk_header(self.id, self.totals.chunks, &self.buffer);
         self.writer.write_all(&head)?;
@@ -92,16 +101,17 @@ impl ChunkWriter<'_> {
         Ok(())
     }
 
-    fn finish(mut self) -> io::Result<()> {
+    fn finish(mut self) -> io::Result<W> {
         if !self.buffer.is_empty() {
             self.write_chunk()?;
         }
         self.writer.write_all(&self.totals.footer().encode(self.id))?;
-        self.writer.flush()
+        self.writer.flush()?;
+        Ok(self.writer)
     }
 }
 
-impl Write for ChunkWriter<'_> {
+impl<W: Write> Write for ChunkWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(CHUNK_BYTES - self.buffer.len());
         self.buffer.extend_from_slice(&bytes[..taken]);
@@ -125,6 +135,8 @@ pub struct BackupReader<R> {
     taken: usize,
     totals: Totals,
     is_complete: bool,
+    /// The unread shards, if the cluster is sharded.
+    shards: Option<Range<u32>>,
 }
 
 impl BackupReader<BufReader<File>> {
@@ -147,12 +159,19 @@ impl<R: Read> BackupReader<R> {
     pub fn new(mut reader: R) -> io::Result<BackupReader<R>> {
         let mut prefix = [0; PREFIX_BYTES];
         read_exact(&mut reader, &mut prefix)?;
+        let shards: Option<Range<u32>> = sharded::decode_prefix(&prefix)?.map(|shards| 0..shards);
+        if shards.is_some() {
+            read_exact(&mut reader, &mut prefix)?;
+        }
         let (header_bytes, body_bytes) = Header::lengths(&prefix).map_err(invalid)?;
         let mut rest = vec![0; header_bytes as usize - PREFIX_BYTES];
         read_exact(&mut reader, &mut rest)?;
         let header = Header::decode(&prefix, &rest[..body_bytes]).map_err(invalid)?;
+        if rest[body_bytes..].iter().any(|byte| *byte != 0) {
+            return Err(invalid("the end of the header is damaged"));
+        }
         let (chunk, totals) = (Vec::new(), Totals::default());
-        Ok(BackupReader { reader, header, chunk, taken: 0, totals, is_complete: false })
+        Ok(BackupReader { reader, header, chunk, taken: 0, totals, is_complete: false, shards })
     }
 
     /// Returns where the backup comes from, and what it contains. The size is missing.
@@ -166,6 +185,7 @@ impl<R: Read> BackupReader<R> {
     ///
     /// The file can't be read, or it is damaged.
     pub fn verify(mut self) -> io::Result<u64> {
+        while self.next_shard()?.is_some() {}
         while !self.is_complete {
             self.next_chunk()?;
         }

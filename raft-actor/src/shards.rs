@@ -24,8 +24,10 @@
 //! no harm, so a new leader can finish the work of the previous one. Each move increases the *generation* of
 //! the shard, and groups ignore commands for earlier generations.
 
+mod backup;
 mod balance;
 mod client;
+mod copies;
 mod data_group;
 #[cfg(test)]
 mod encodings;
@@ -36,6 +38,7 @@ mod migration;
 mod node;
 mod peers;
 mod replicas;
+mod restore;
 mod routing;
 mod shard;
 mod transfer;
@@ -46,6 +49,7 @@ use crc_fast::CrcAlgorithm;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
+    backup::ShardedBackup,
     client::ShardClient,
     map::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap},
     node::{ShardedNode, ShardedNodeBuilder},

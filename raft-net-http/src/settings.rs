@@ -41,7 +41,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
     io::{self, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use clap::{Arg, ArgAction};
@@ -63,7 +63,7 @@ pub use self::{
     values::{SettingsError, Values},
 };
 use crate::{
-    HttpTransport, RequestGuard, Tls, Tokens,
+    HttpTransport, LogWriter, RequestGuard, Tls, Tokens,
     run::{EXIT_REFUSED, Listen},
 };
 
@@ -138,7 +138,8 @@ impl Settings {
         });
         let sources: Sources = Sources::from_matches(&matches, DEFINITIONS);
         for warning in sources.warnings(DEFINITIONS) {
-            let _ = writeln!(io::stderr(), "{warning}");
+            let _ = LogWriter::stderr().write_all(format!("{warning}\n").as_bytes());
+            LogWriter::drain();
         }
         let read = sources.read(DEFINITIONS).and_then(|mut values| {
             let settings = Settings::read(&mut values);
@@ -261,13 +262,7 @@ impl Settings {
             builder = builder.join();
         }
         if let Some(file) = self.restore.as_ref().map(own_file) {
-            if BackupReader::open(&file).is_ok_and(|backup| backup.header().cluster_id == self.cluster_id) {
-                tracing::warn!(
-                    cluster_id = self.cluster_id.0,
-                    "the backup in `restore` has this node's `cluster_id`, so old clients can't tell that a \
-                     restore has lost writes; restore with a new id, unless no old client will connect"
-                );
-            }
+            self.warn_about_cluster_id(&file);
             builder = builder.restore(file);
         }
         if let Some(file) = self.trace.as_ref().map(own_file) {
@@ -303,10 +298,13 @@ impl Settings {
     /// A sharded node does not support one of the settings.
     pub fn configure_sharded<S: Sharded>(
         &self,
-        builder: ShardedNodeBuilder<S>,
+        mut builder: ShardedNodeBuilder<S>,
     ) -> Result<ShardedNodeBuilder<S>, Box<dyn Error>> {
+        if let Some(file) = &self.restore {
+            self.warn_about_cluster_id(file);
+            builder = builder.restore(file);
+        }
         let unsupported = [
-            ("restore", self.restore.is_some()),
             ("trace", self.trace.is_some()),
             ("witness", self.witness),
             ("witnesses", !self.witnesses.is_empty()),
@@ -317,6 +315,16 @@ impl Settings {
                 Err(format!("a sharded node does not support the setting `{name}`; remove it").into())
             }
             None => Ok(builder.joins(self.join).config(self.raft.clone())),
+        }
+    }
+
+    fn warn_about_cluster_id(&self, backup: &Path) {
+        if BackupReader::open(backup).is_ok_and(|backup| backup.header().cluster_id == self.cluster_id) {
+            tracing::warn!(
+                cluster_id = self.cluster_id.0,
+                "the backup in `restore` has this node's `cluster_id`, so old clients can't tell that a \
+                 restore has lost writes; restore with a new id, unless no old client will connect"
+            );
         }
     }
 

@@ -88,7 +88,7 @@ mod transfer;
 mod log;
 mod progress;
 
-pub(crate) use self::skip::{TICK, first_term};
+pub(crate) use self::skip::{TICK, counter_floor, first_term};
 pub use self::{
     interface::{Effect, Effects, Input, LogReader},
     state::Raft,

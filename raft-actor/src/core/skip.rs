@@ -56,6 +56,11 @@ fn destination(first: LogId) -> LogId {
     LogId::new(first.term, LogIndex(index))
 }
 
+/// Returns the index at which a shard continues that a backup has saved at the index `last`.
+pub(crate) fn counter_floor(last: LogIndex, unix_time: Duration) -> LogIndex {
+    destination(LogId::new(first_term(Term(0), unix_time), last)).index
+}
+
 /// A skip that this node has not made yet.
 #[derive(Clone, Debug)]
 pub(super) struct Skip {

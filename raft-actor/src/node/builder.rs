@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     Node, Shared,
-    restore::Restoration,
+    restore::{FirstState, Restoration},
     running_groups::RunningGroups,
     scrub::scrub,
     startup::{Recovered, recover},
@@ -111,6 +111,7 @@ pub struct NodeBuilder<S: BatchStateMachine> {
     /// The other groups of this process, if there are any.
     groups: Option<Arc<RunningGroups>>,
     backup: Option<PathBuf>,
+    first_state: Option<FirstState>,
 }
 
 impl<S: BatchStateMachine> NodeBuilder<S> {
@@ -133,6 +134,7 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             observers: Vec::new(),
             groups: None,
             backup: None,
+            first_state: None,
         }
     }
 
@@ -204,6 +206,11 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     pub fn restore(mut self, file: impl Into<PathBuf>) -> NodeBuilder<S> {
         self.backup = Some(file.into());
         self
+    }
+
+    /// Like [`NodeBuilder::restore`], for a group whose state is not in the backup.
+    pub(crate) fn restore_as(self, file: PathBuf, first_state: FirstState) -> NodeBuilder<S> {
+        NodeBuilder { first_state: Some(first_state), ..self.restore(file) }
     }
 
     /// Sets the storage for the log, the term and the vote.
@@ -416,7 +423,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             true => Err(StartError::Backup { file: file.clone(), reason: reason.to_owned() }),
             false => self.initial_membership(),
         };
-        Some(Restoration { file, membership, version: state_machine.version(), is_witness: S::IS_WITNESS })
+        let (version, first_state): (u32, Option<FirstState>) =
+            (state_machine.version(), self.first_state.clone());
+        Some(Restoration { file, membership, version, is_witness: S::IS_WITNESS, first_state })
     }
 
     /// Returns the permits for writes and for reads. Each group of a process gets a share of them.

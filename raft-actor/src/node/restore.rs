@@ -8,7 +8,10 @@
 //! If the node crashes between these two steps, its log is still empty. It does not start without the backup
 //! then, because a snapshot without a log looks like a lost log.
 
-use std::path::PathBuf;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use crate::{
     backup::BackupReader,
@@ -22,6 +25,9 @@ use crate::{
     types::{HardState, LogId},
 };
 
+/// Checks a whole backup, and returns the state with which the group starts instead of the backup's.
+pub(crate) type FirstState = Arc<dyn Fn(&Path) -> Result<Vec<u8>, String> + Send + Sync>;
+
 /// A backup that a node must restore.
 pub(super) struct Restoration {
     pub(super) file: PathBuf,
@@ -30,6 +36,7 @@ pub(super) struct Restoration {
     /// The newest version of the commands that the state machine can apply.
     pub(super) version: u32,
     pub(super) is_witness: bool,
+    pub(super) first_state: Option<FirstState>,
 }
 
 /// The data that a node has stored.
@@ -46,7 +53,7 @@ impl Restoration {
     /// Makes the backup the first snapshot of the node, or completes what an earlier start has begun. Does
     /// nothing if the node already belongs to the new cluster.
     pub(super) async fn restore(self, stored: Stored<'_>, runtime: &dyn Runtime) -> Result<(), StartError> {
-        let Restoration { file, membership, version, is_witness } = self;
+        let Restoration { file, membership, version, is_witness, first_state } = self;
         let failed = |reason: String| StartError::Backup { file: file.clone(), reason };
         let Stored { log, state, snapshots, newest, applied } = stored;
         let backup = match BackupReader::open(&file) {
@@ -72,22 +79,16 @@ impl Restoration {
                 )));
             }
             let to_verify = file.clone();
-            let verify = move || BackupReader::open(&to_verify).and_then(BackupReader::verify);
-            let verified = on_worker(runtime, "backup", verify).await;
-            if let Some(Err(error)) = verified {
-                return Err(failed(format!("{error}; use another backup")));
-            }
+            let verified = on_worker(runtime, "backup", move || verify(to_verify, first_state)).await;
+            let view: SnapshotView =
+                verified.unwrap_or(Err("the runtime has stopped".into())).map_err(failed)?;
             if backup.last.term.0.max(backup.last.index.0) >= u64::MAX / 2 {
                 return Err(failed("it is damaged".to_owned()));
             }
             let snapshot = first_snapshot(&backup, membership?, is_witness);
             // A cluster that was restored a moment ago has the term of the current tick.
             sleep(runtime, TICK).await;
-            let source = file.clone();
-            let view: SnapshotView = Box::new(move |writer| match is_witness {
-                true => Ok(()),
-                false => std::io::copy(&mut BackupReader::open(&source)?, writer).map(drop),
-            });
+            let view: SnapshotView = if is_witness { Box::new(|_| Ok(())) } else { view };
             tracing::info!(file = %file.display(), "starting a new cluster from a backup");
             *newest = Some(snapshots.write(snapshot, view).await?);
         } else {
@@ -112,6 +113,21 @@ impl Restoration {
         }
         Ok(())
     }
+}
+
+/// Checks a whole backup, and returns the state of the first snapshot.
+fn verify(file: PathBuf, first_state: Option<FirstState>) -> Result<SnapshotView, String> {
+    if let Some(first_state) = first_state {
+        let state: Vec<u8> = first_state(&file)?;
+        return Ok(Box::new(move |writer| writer.write_all(&state)));
+    }
+    let damaged = |error: std::io::Error| format!("{error}; use another backup");
+    let reader = BackupReader::open(&file).map_err(damaged)?;
+    if reader.shards().is_some() {
+        return Err("it is the backup of a sharded cluster; restore it with a sharded node".to_owned());
+    }
+    reader.verify().map_err(damaged)?;
+    Ok(Box::new(move |writer| std::io::copy(&mut BackupReader::open(&file)?, writer).map(drop)))
 }
 
 /// Returns the description of the first snapshot. All initial members of the new cluster have the same one.

@@ -11,7 +11,7 @@ use crate::types::GroupId;
 /// Returns the next command that balances the map. Returns `None` if there is nothing to do until the map
 /// changes.
 pub(super) fn next_step(map: &ShardMap) -> Option<MapCommand> {
-    if !map.is_balancing {
+    if !map.is_balancing || map.awaiting_backup().next().is_some() {
         return None;
     }
     let mut counts: BTreeMap<GroupId, usize> = map.active_groups().map(|group| (group, 0)).collect();

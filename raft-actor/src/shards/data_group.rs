@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Sharded, checksum,
+    copies::CopyInfo,
     shard::{Shard, to_bytes},
     versions::Release,
 };
@@ -39,6 +40,8 @@ pub(super) struct Shards<S> {
     deadlines: BTreeSet<(ClusterTime, ShardId)>,
     /// The shards that this replica can't restore, including frozen ones, with the reasons.
     unreadable: BTreeMap<ShardId, String>,
+    /// The time of the last entry since the start or the last restore. Only copies for backups use it.
+    time: ClusterTime,
     /// Reports `unreadable` to the node.
     pub(super) impairment: ImpairmentWatch,
 }
@@ -104,6 +107,11 @@ pub(super) enum Step {
         checksum: u32,
     },
     Delete,
+    /// Opens a shard from a backup, and raises its index and its counters to `floor`.
+    Restore {
+        checksum: u32,
+        floor: u64,
+    },
 }
 
 /// The reply of a data group to a command or a read.
@@ -127,6 +135,8 @@ pub(super) enum Reply<S: Sharded> {
     Release(Release),
     /// Why the node has rejected a command of another node.
     Undecodable(String),
+    /// The node holds this copy for a backup.
+    Copy(CopyInfo),
 }
 
 /// The snapshot of a frozen shard. It is written only when another group or a snapshot needs it.
@@ -141,8 +151,8 @@ impl Export {
     }
 
     /// Reads the snapshot back after writing it, because the move deletes the state that it was taken from.
-    fn of<S: Sharded>(shard: &mut Shard<S>) -> Result<Arc<Export>, StateMachineError> {
-        let view: SnapshotView = shard.snapshot()?;
+    fn of<S: Sharded>(shard: &mut Shard<S>, now: ClusterTime) -> Result<Arc<Export>, StateMachineError> {
+        let view: SnapshotView = shard.snapshot_at(now)?;
         Ok(Export::new(Box::new(move |writer| {
             let bytes: Vec<u8> = guarded(|| Ok(to_bytes(view)?)).map_err(io::Error::other)?;
             guarded(|| Shard::<S>::check_snapshot(&bytes))
@@ -177,10 +187,39 @@ impl<S: Sharded> Shards<S> {
         })
     }
 
-    /// Returns the export that a freeze would create, or `None` if this replica does not serve the shard.
+    /// Returns the export that a freeze would create, or `None` if the group does not serve the shard.
     pub(super) fn trial_export(&mut self, shard: ShardId) -> Option<Result<Arc<Export>, String>> {
-        let Content::Serving(shard) = &mut self.slots.get_mut(&shard)?.content else { return None };
-        Some(guarded(|| Export::of(shard)))
+        match &mut self.slots.get_mut(&shard)?.content {
+            Content::Serving(shard) => Some(guarded(|| Export::of(shard, self.time))),
+            Content::Unreadable(reason) => Some(Err(reason.clone())),
+            _ => None,
+        }
+    }
+
+    /// Returns a copy of this generation of a shard or of a later one, or else the reply that explains why
+    /// there is none.
+    pub(super) fn copy(&mut self, id: ShardId, generation: u64) -> Result<(CopyInfo, Arc<Export>), Reply<S>> {
+        let slot: &mut Slot<S> =
+            self.slots.get_mut(&id).filter(|it| it.generation >= generation).ok_or(Reply::Redirect(None))?;
+        let info: CopyInfo = CopyInfo { generation: slot.generation, frozen_for: None, index: 0, version: 0 };
+        match &mut slot.content {
+            Content::Serving(shard) => {
+                let export = guarded(|| Export::of(shard, self.time)).map_err(|it| Reply::Step(Err(it)))?;
+                Ok((CopyInfo { index: shard.index.0, ..info }, export))
+            }
+            Content::Frozen { to, export } => {
+                Ok((CopyInfo { frozen_for: Some(*to), ..info }, export.clone()))
+            }
+            _ => Err(self.redirect(id)),
+        }
+    }
+
+    /// Returns the parts that the group has stored of an arriving shard.
+    pub(super) fn received(&self, shard: ShardId, generation: u64) -> Vec<Bytes> {
+        match self.slots.get(&shard).filter(|slot| slot.generation == generation).map(|slot| &slot.content) {
+            Some(Content::Receiving(parts)) => parts.clone(),
+            _ => Vec::new(),
+        }
     }
 
     pub(super) fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>> {
@@ -262,7 +301,7 @@ impl<S: Sharded> Shards<S> {
             }
             (Step::Freeze { to, .. }, Some(Content::Serving(shard))) => {
                 shard.advance(at.time);
-                Content::Frozen { to, export: Export::of(shard)? }
+                Content::Frozen { to, export: Export::of(shard, at.time)? }
             }
             (Step::Freeze { to, .. }, Some(Content::Unreadable(reason))) => {
                 let error: io::Error = io::Error::other(reason.clone());
@@ -273,13 +312,21 @@ impl<S: Sharded> Shards<S> {
                 parts.push(part);
                 return Ok(Ok(()));
             }
-            (Step::Open { checksum: expected }, Some(Content::Receiving(parts))) => {
+            (
+                step @ (Step::Open { checksum: expected } | Step::Restore { checksum: expected, .. }),
+                Some(Content::Receiving(parts)),
+            ) => {
                 let bytes = parts.concat();
                 if checksum(&bytes) != expected {
                     return Ok(Err("the copy of the shard is incomplete".to_owned()));
                 }
                 match guarded(|| Shard::restore(&bytes)) {
-                    Ok(shard) => Content::Serving(Box::new(shard.opened_at(at.time))),
+                    Ok(mut shard) => {
+                        if let Step::Restore { floor, .. } = step {
+                            shard.raise_counters(floor)?;
+                        }
+                        Content::Serving(Box::new(shard.opened_at(at.time)))
+                    }
                     Err(cause) => Content::Unreadable(log_unreadable(id, &cause)),
                 }
             }
@@ -369,6 +416,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Shards<S>>) -> Result<(), StateMachineError> {
         while let Some((at, command)) = batch.next_entry()? {
+            self.time = at.time;
             let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= at.time);
             for shard in due.map(|(_, shard)| *shard).collect::<Vec<_>>() {
                 self.apply_to(shard, at, None)?;

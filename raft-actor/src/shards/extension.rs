@@ -1,16 +1,26 @@
-//! What a sharded node adds to its [`Groups`]: a mailbox for requests, and the layout for the health model.
+//! What a sharded node adds to its [`Groups`]: a mailbox for requests, evidence for the health model, and
+//! backups.
 
-use std::{any::Any, collections::BTreeSet, sync::Arc};
+use std::{
+    any::Any,
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+};
 
 use tokio::sync::mpsc;
 
+use super::{
+    ShardMap,
+    backup::{ShardSource, ShardedBackup},
+};
 use crate::{
+    error::ReadError,
     groups::Groups,
     message::Envelope,
-    node::running_groups::Extension,
+    node::{Consistency, running_groups::Extension},
     runtime::Watch,
-    status::{Evidence, ShardLayout},
-    types::GroupId,
+    status::{Alarm, Evidence, Impact, ShardLayout},
+    types::{ClusterId, GroupId},
 };
 
 const SHARD_MESSAGES_MAX: usize = 1 << 16;
@@ -18,16 +28,38 @@ const SHARD_MESSAGES_MAX: usize = 1 << 16;
 pub(super) struct ShardExtension {
     /// Receives the requests for shards and their replies. If it is full, they are dropped and time out.
     mailbox: mpsc::Sender<Envelope>,
-    pub(super) layout: Watch<Arc<ShardLayout>>,
+    layout: Watch<(Arc<ShardLayout>, Option<Alarm>)>,
+    /// The router owns the groups, and they own this extension.
+    source: Weak<dyn ShardSource>,
 }
 
 impl ShardExtension {
     /// Adds the extension to `groups`. Also returns the other end of its mailbox.
-    pub(super) fn attach(groups: &Groups) -> (Arc<ShardExtension>, mpsc::Receiver<Envelope>) {
+    pub(super) fn attach(
+        groups: &Groups,
+        source: Weak<dyn ShardSource>,
+    ) -> (Arc<ShardExtension>, mpsc::Receiver<Envelope>) {
         let (mailbox, messages) = mpsc::channel(SHARD_MESSAGES_MAX);
-        let extension = Arc::new(ShardExtension { mailbox, layout: Watch::default() });
+        let extension = Arc::new(ShardExtension { mailbox, layout: Watch::default(), source });
         groups.set_extension(extension.clone());
         (extension, messages)
+    }
+
+    pub(super) fn follow(&self, map: &ShardMap) {
+        let alarm: Option<Alarm> = map.awaiting_backup().next().map(|_| match map.restores {
+            Some(_) => Alarm::new(
+                Impact::NoService,
+                "restore_in_progress",
+                "The cluster is restoring a backup. `raftctl shard list` counts the missing shards. If they \
+                 don't get fewer, start all nodes with the setting `restore`, and read their logs.",
+            ),
+            None => Alarm::new(
+                Impact::NoWrites,
+                "shards_await_backup",
+                "The shards of a lost group have no data. Run `raftctl shard recover` again.",
+            ),
+        });
+        self.layout.set((Arc::new(map.into()), alarm));
     }
 }
 
@@ -37,7 +69,12 @@ impl Extension for ShardExtension {
     }
 
     fn evidence(&self) -> Evidence {
-        Evidence { layout: Some(Arc::unwrap_or_clone(self.layout.get())), ..Evidence::default() }
+        let (layout, alarm): (Arc<ShardLayout>, Option<Alarm>) = self.layout.get();
+        Evidence {
+            layout: Some(Arc::unwrap_or_clone(layout)),
+            alarms: Vec::from_iter(alarm),
+            ..Evidence::default()
+        }
     }
 }
 
@@ -46,6 +83,24 @@ impl Groups {
     /// this node has the shard map. Returns `None` if the application is not sharded.
     pub fn data_groups(&self) -> Option<BTreeSet<GroupId>> {
         let extension: Arc<dyn Any> = self.extension()?;
-        Some(extension.downcast_ref::<ShardExtension>()?.layout.get().members.keys().copied().collect())
+        Some(extension.downcast_ref::<ShardExtension>()?.layout.get().0.members.keys().copied().collect())
+    }
+
+    /// Does the same as [`ShardedNode::backup`](super::ShardedNode::backup), for tools that don't know the type
+    /// of the state machine.
+    ///
+    /// # Errors
+    ///
+    /// Also [`ReadError::Stopped`] if no sharded node runs in these groups.
+    pub async fn backup_shards(
+        &self,
+        cluster_id: ClusterId,
+        consistency: Consistency,
+    ) -> Result<ShardedBackup, ReadError> {
+        let source = || {
+            let extension: Arc<dyn Any> = self.extension()?;
+            extension.downcast_ref::<ShardExtension>()?.source.upgrade()
+        };
+        ShardedBackup::begin(source().ok_or(ReadError::Stopped)?, cluster_id, consistency).await
     }
 }

@@ -36,12 +36,19 @@ pub struct ShardMap {
     pub shards: Vec<Placement>,
     /// Whether the cluster is still spreading the shards evenly over the groups.
     pub is_balancing: bool,
+    /// The former groups that were given up after they had lost their quorum.
+    #[serde(default)]
+    pub lost_groups: BTreeSet<GroupId>,
+    /// The id of the backup from which the cluster starts, until all shards have their data.
+    #[serde(default)]
+    pub(super) restores: Option<u64>,
 }
 
 impl From<&ShardMap> for ShardLayout {
     fn from(map: &ShardMap) -> ShardLayout {
         let members = map.groups.iter().map(|(id, group)| (*id, group.members.clone())).collect();
-        let mut layout = ShardLayout { revision: map.revision, members, shards: BTreeMap::new() };
+        let mut layout = ShardLayout { revision: map.revision, members, ..ShardLayout::default() };
+        layout.awaiting_backup = map.awaiting_backup().collect();
         for (shard, placement) in (0..).map(ShardId).zip(&map.shards) {
             for group in placement.moving_to.into_iter().chain([placement.group]) {
                 layout.shards.entry(group).or_default().insert(shard);
@@ -86,6 +93,9 @@ pub struct Placement {
     pub generation: u64,
     /// The next group of the shard, if a move is in progress.
     pub moving_to: Option<GroupId>,
+    /// Whether the shard is unavailable until its data has been copied from a backup.
+    #[serde(default)]
+    pub awaits_backup: bool,
 }
 
 /// A change of the [`ShardMap`]. It is safe to repeat a change if its outcome is unknown.
@@ -149,6 +159,16 @@ pub(super) enum MapCommand {
     Balanced {
         revision: u64,
     },
+    /// A group has lost its quorum for good. The `heirs` get its shards.
+    GiveUp {
+        group: GroupId,
+        heirs: Vec<GroupId>,
+    },
+    /// A group has opened this generation of a shard that has awaited a backup.
+    Restored {
+        shard: ShardId,
+        generation: u64,
+    },
 }
 
 impl ShardMap {
@@ -162,11 +182,23 @@ impl ShardMap {
         (0..).map(ShardId).zip(self.shards.iter().copied())
     }
 
-    /// Returns whether all changes are complete: no shard is moving, and no group is starting or leaving.
+    /// Returns the shards that [await a backup](Placement::awaits_backup).
+    pub fn awaiting_backup(&self) -> impl Iterator<Item = ShardId> {
+        self.placements().filter(|(_, placement)| placement.awaits_backup).map(|(shard, _)| shard)
+    }
+
+    /// Returns whether all changes are complete: no shard is moving or awaits a backup, and no group is
+    /// starting or leaving.
     pub fn is_settled(&self) -> bool {
         !self.is_balancing
-            && self.shards.iter().all(|placement| placement.moving_to.is_none())
+            && self.shards.iter().all(|placement| placement.moving_to.is_none() && !placement.awaits_backup)
             && self.active_groups().count() == self.groups.len()
+    }
+
+    /// Returns the map of a cluster that starts from a backup, before its groups are created.
+    pub(super) fn of_backup(backup: u64, shards: u32) -> ShardMap {
+        let shards: Vec<Placement> = vec![Placement::awaiting(MAP_GROUP, 0); shards as usize];
+        ShardMap { shards, restores: Some(backup), ..ShardMap::default() }
     }
 
     pub(super) fn active_groups(&self) -> impl Iterator<Item = GroupId> {
@@ -180,9 +212,9 @@ impl ShardMap {
             .ok_or_else(|| format!("there is no shard {shard}; use a number below {}", self.shards.len()))
     }
 
-    pub(super) fn apply(&mut self, command: MapCommand) -> Result<(), String> {
+    fn apply(&mut self, index: LogIndex, command: MapCommand) -> Result<(), String> {
         match command {
-            MapCommand::Create { shards, groups, members } => self.create(shards, groups, &members),
+            MapCommand::Create { shards, groups, members } => self.create(index, shards, groups, &members),
             MapCommand::Change(MapChange::Join { group, members }) => self.join(group, members)?,
             MapCommand::Change(MapChange::Leave { group }) => self.leave(group)?,
             MapCommand::Change(MapChange::Move { shard, to }) => self.start_move(shard, to)?,
@@ -205,24 +237,76 @@ impl ShardMap {
                 if let Some(group) = placement.moving_to
                     && placement.generation + 1 == generation
                 {
-                    self.shards[shard.0 as usize] = Placement { group, generation, moving_to: None };
+                    self.shards[shard.0 as usize] = Placement::new(group, generation);
                     self.remove_if_drained(placement.group);
                 }
             }
             MapCommand::Balanced { revision } => self.is_balancing &= revision != self.revision,
+            MapCommand::GiveUp { group, heirs } => self.give_up(group, &heirs)?,
+            MapCommand::Restored { shard, generation } => {
+                if self.placement(shard)?.generation == generation {
+                    self.shards[shard.0 as usize].awaits_backup = false;
+                }
+                self.restores = self.restores.filter(|_| self.awaiting_backup().next().is_some());
+            }
         }
         self.revision += 1;
         Ok(())
     }
 
-    fn create(&mut self, shards: u32, groups: u32, members: &BTreeSet<NodeId>) {
-        if !self.shards.is_empty() {
+    fn create(&mut self, index: LogIndex, shards: u32, groups: u32, members: &BTreeSet<NodeId>) {
+        if !self.groups.is_empty() {
             return;
         }
         let group = DataGroup { state: GroupState::Active, members: members.clone(), members_index: None };
         self.groups = (1..=groups.min(GROUPS_MAX)).map(|id| (GroupId(id), group.clone())).collect();
-        let in_turn = self.groups.keys().cycle().take(shards.min(SHARDS_MAX) as usize);
-        self.shards = in_turn.map(|&group| Placement { group, generation: 1, moving_to: None }).collect();
+        let in_turn = self.groups.keys().copied().cycle();
+        self.shards = match self.restores {
+            None => in_turn.take(shards.min(SHARDS_MAX) as usize).map(|it| Placement::new(it, 1)).collect(),
+            // A restored group 0 has skipped its indexes, so this generation is above those of the old cluster.
+            Some(_) => in_turn.take(self.shards.len()).map(|it| Placement::awaiting(it, index.0)).collect(),
+        };
+    }
+
+    /// Removes a group without moving its shards. Each of them goes to the heir with the fewest.
+    fn give_up(&mut self, lost: GroupId, heirs: &[GroupId]) -> Result<(), String> {
+        if self.lost_groups.contains(&lost) {
+            return Ok(());
+        }
+        self.group(lost)?;
+        let count = |heir: GroupId| self.shards.iter().filter(|shard| shard.destination() == heir).count();
+        let heirs = self.active_groups().filter(|group| *group != lost && heirs.contains(group));
+        let mut counts: BTreeMap<GroupId, usize> = heirs.map(|heir| (heir, count(heir))).collect();
+        let no_heir = || {
+            format!(
+                "no other group can take the shards of group {lost}; start one with `raftctl shard join                  --no-wait`"
+            )
+        };
+        if counts.is_empty() {
+            return Err(no_heir());
+        }
+        // A group can't pull a shard from itself: the first part would replace the frozen copy.
+        let mut next_heir = |from: GroupId| {
+            let others = counts.iter_mut().filter(|(heir, _)| **heir != from);
+            let (heir, count) = others.min_by_key(|(_, count)| **count).ok_or_else(no_heir)?;
+            *count += 1;
+            Ok::<GroupId, String>(*heir)
+        };
+        let mut shards: Vec<Placement> = self.shards.clone();
+        for shard in &mut shards {
+            if shard.moving_to == Some(lost) {
+                shard.moving_to = Some(next_heir(shard.group)?);
+            } else if shard.group == lost {
+                // If the next group has already opened this generation, it ignores the backup.
+                let group: GroupId = shard.moving_to.map_or_else(|| next_heir(lost), Ok)?;
+                *shard = Placement::awaiting(group, shard.generation + 1);
+            }
+        }
+        self.shards = shards;
+        self.groups.remove(&lost);
+        self.former_groups.insert(lost);
+        self.lost_groups.insert(lost);
+        Ok(())
     }
 
     fn join(&mut self, id: GroupId, members: BTreeSet<NodeId>) -> Result<(), String> {
@@ -261,6 +345,9 @@ impl ShardMap {
         if let Some(next) = placement.moving_to {
             return Err(format!("shard {shard} is moving to group {next}; wait until it has arrived"));
         }
+        if placement.awaits_backup {
+            return Err(format!("shard {shard} awaits its data from a backup; wait until it has arrived"));
+        }
         if self.group(to)?.state != GroupState::Active {
             return Err(format!("group {to} is starting or leaving; choose an active group"));
         }
@@ -283,6 +370,14 @@ impl ShardMap {
 }
 
 impl Placement {
+    pub(super) fn new(group: GroupId, generation: u64) -> Placement {
+        Placement { group, generation, moving_to: None, awaits_backup: false }
+    }
+
+    fn awaiting(group: GroupId, generation: u64) -> Placement {
+        Placement { awaits_backup: true, ..Placement::new(group, generation) }
+    }
+
     /// Returns the group that has the shard after the move in progress, if there is one.
     pub(super) fn destination(&self) -> GroupId {
         self.moving_to.unwrap_or(self.group)
@@ -297,8 +392,8 @@ impl StateMachine for MapMachine {
     type Command = MapCommand;
     type Output = Result<(), String>;
 
-    fn apply(&mut self, _: Position, command: MapCommand) -> Result<(), String> {
-        self.0.apply(command)
+    fn apply(&mut self, at: Position, command: MapCommand) -> Result<(), String> {
+        self.0.apply(at.id.index, command)
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {

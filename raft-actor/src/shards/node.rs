@@ -1,17 +1,20 @@
 //! The handle to a node of a sharded application, and its builder.
 
-use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{fmt, marker::PhantomData, path::PathBuf, sync::Arc, time::Duration};
 
 use super::{
-    MAP_GROUP, Sharded, balance,
+    MAP_GROUP, Sharded,
+    backup::{ShardSource, ShardedBackup},
+    balance,
     data_group::Reply,
     extension::ShardExtension,
     map::{GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap},
     replicas::{follow_map, report_members, run_replicas, with_storage},
+    restore::{first_map, restore_cluster},
     routing::{Request, Router, read_error},
     shard::Shard,
     shard_of_command, shard_of_query,
-    versions::follow_versions,
+    versions::{allowed_version, follow_versions},
 };
 use crate::{
     client::WriteAnswer,
@@ -22,7 +25,7 @@ use crate::{
     runtime::{Affinity, BoxFuture, until},
     sessions::{SessionCommand, SessionOutput},
     storage::GroupStorage,
-    types::{NodeId, ShardId},
+    types::{ClusterId, NodeId, ShardId},
 };
 
 /// The delay after a write of the map's leader has failed.
@@ -53,7 +56,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 ///     Ok(ShardedNode::builder(&groups, MemoryGroupStorage::new()).initial_groups(2).start().await?)
 /// }
 /// ```
-pub struct ShardedNode<S: Sharded>(Arc<Router<S>>);
+pub struct ShardedNode<S: Sharded>(pub(super) Arc<Router<S>>);
 
 impl<S: Sharded> ShardedNode<S> {
     /// Returns a builder. The node starts and stops its groups in `groups`, so add no other groups there.
@@ -65,6 +68,7 @@ impl<S: Sharded> ShardedNode<S> {
             initial_groups: 1,
             shards: 256,
             joins: false,
+            backup: None,
             machine: PhantomData,
         }
     }
@@ -161,6 +165,23 @@ impl<S: Sharded> ShardedNode<S> {
         self.0.map_node.read(|map| map.0.clone()).await
     }
 
+    /// Begins a backup of all shards, while clients write and shards move. It contains every write that has
+    /// succeeded before this call. [`ShardedNodeBuilder::restore`] starts a new cluster from it.
+    ///
+    /// With [`Consistency::Local`], the backup needs no leaders. It takes each shard from the most up-to-date
+    /// member that responds, so the latest writes can be missing.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedNode::shard_count`].
+    pub async fn backup(
+        &self,
+        cluster_id: ClusterId,
+        consistency: Consistency,
+    ) -> Result<ShardedBackup, ReadError> {
+        ShardedBackup::begin(self.0.clone(), cluster_id, consistency).await
+    }
+
     /// Adds a group, removes a group, or moves shards. Returns when the map has recorded the change. The
     /// shards move afterwards, and [`ShardMap::is_settled`] shows when all have arrived.
     ///
@@ -213,6 +234,7 @@ pub struct ShardedNodeBuilder<S> {
     initial_groups: u32,
     shards: u32,
     joins: bool,
+    backup: Option<PathBuf>,
     machine: PhantomData<fn() -> S>,
 }
 
@@ -240,6 +262,15 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
         ShardedNodeBuilder { joins, ..self }
     }
 
+    /// Starts a new cluster from a [backup](ShardedNode::backup), with any nodes and groups. The number of
+    /// shards comes from the backup.
+    ///
+    /// The rules of [`NodeBuilder::restore`](crate::node::NodeBuilder::restore) apply. The nodes copy the
+    /// shards after they have started, so each of them needs the file until [`ShardMap::is_settled`].
+    pub fn restore(self, file: impl Into<PathBuf>) -> ShardedNodeBuilder<S> {
+        ShardedNodeBuilder { backup: Some(file.into()), ..self }
+    }
+
     /// Starts the group of the map. The data groups start later, when that group has a leader. If one of them
     /// can't start, the node stops, and [`Groups::stopped`] returns the reason.
     ///
@@ -248,8 +279,12 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
     /// See [`StartError`].
     pub async fn start(self) -> Result<ShardedNode<S>, StartError> {
         self.validate()?;
-        let ShardedNodeBuilder { groups, storage, config, initial_groups, shards, joins, .. } = self;
-        let builder = with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default()).await?;
+        let ShardedNodeBuilder { groups, storage, config, initial_groups, shards, joins, backup, .. } = self;
+        let mut builder = with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default()).await?;
+        if let Some(file) = backup.clone() {
+            let version: u32 = allowed_version::<S>(&config);
+            builder = builder.restore_as(file, Arc::new(move |file| first_map::<S>(file, version)));
+        }
         // The leaders of the data groups write to the map, wherever its leader is.
         let map_config: Config = Config { forward_writes: true, ..config.clone() };
         let map_node = if joins { builder.join() } else { builder }.config(map_config).start().await?;
@@ -258,8 +293,13 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
             lead_map(node.clone(), leading, shards, initial_groups)
         });
 
-        let (extension, messages) = ShardExtension::attach(&groups);
         let router = Arc::new(Router::new(groups.clone(), config, map_node.clone()));
+        let source: Arc<dyn ShardSource> = router.clone();
+        let (extension, messages) = ShardExtension::attach(&groups, Arc::downgrade(&source));
+        let restorer: Arc<Router<S>> = router.clone();
+        map_node.while_leading("restore", move |leading| {
+            restore_cluster(restorer.clone(), leading, backup.clone())
+        });
         let (runtime, place) = (groups.runtime(), Affinity::Group(MAP_GROUP));
         let spawn = |name, task: BoxFuture<'static, ()>| {
             let node = map_node.clone();
@@ -294,7 +334,7 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
 async fn lead_map(node: Node<MapMachine>, leading: Leading<MapMachine>, shards: u32, groups: u32) {
     loop {
         let members = node.membership().await.voters();
-        let next = node.wait_for(move |MapMachine(map)| match map.shard_count() {
+        let next = node.wait_for(move |MapMachine(map)| match map.groups.len() {
             0 => Some(MapCommand::Create { shards, groups, members: members.clone() }),
             _ => balance::next_step(map),
         });

@@ -38,7 +38,7 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>, extension: Ar
         match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
             Ok(map) => {
                 router.peers.follow(&map);
-                extension.layout.set(Arc::new((&map).into()));
+                extension.follow(&map);
                 router.map.set(Arc::new(map));
             }
             Err(_) => sleep(router.runtime(), CHECK_EVERY).await,
@@ -55,6 +55,7 @@ pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
             return router.map.set(Arc::new(ShardMap { revision: u64::MAX, ..ShardMap::default() }));
         }
         router.peers.set_nodes(node.membership);
+        router.drop_unused_copies();
         let (map, replicas) = (router.map.get(), router.routes().replicas.clone());
         for (group, replica) in replicas.into_iter().filter(|(_, replica)| !replica.has_stopped()) {
             let status = replica.status().await;
@@ -115,7 +116,8 @@ impl<S: Sharded> Replicas<S> {
             router.routes().replicas.remove(&id);
             router.groups.remove(id).await;
         }
-        for &id in &map.former_groups {
+        // The files of a lost group can be newer than the backup that has replaced them.
+        for &id in map.former_groups.difference(&map.lost_groups) {
             let storage = self.storage.clone();
             if self.deleted.insert(id)
                 && let Some(Err(error)) =

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Sharded,
-    data_group::{CANNOT_RESTORE, GroupCommand, Owner, Reply, Shards},
+    copies::{BackupRequest, Copies},
+    data_group::{CANNOT_RESTORE, Export, GroupCommand, Owner, Reply, Shards},
     map::{MapMachine, ShardMap},
     peers::{Peers, unreachable},
     transfer::Trials,
@@ -32,8 +33,8 @@ use crate::{
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The limits for the delay before the next attempt, if no node of a group was available.
-const RETRY_MIN: Duration = Duration::from_millis(2);
-const RETRY_MAX: Duration = Duration::from_millis(200);
+pub(super) const RETRY_MIN: Duration = Duration::from_millis(2);
+pub(super) const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// A request for one shard.
 #[derive(Serialize, Deserialize)]
@@ -61,6 +62,7 @@ pub(super) enum Request<S: Sharded> {
         exporter: NodeId,
         checksum: u32,
     },
+    Backup(BackupRequest),
 }
 
 impl<S: Sharded> Clone for Request<S> {
@@ -75,6 +77,7 @@ impl<S: Sharded> Clone for Request<S> {
             }
             Request::Release => Request::Release,
             &Request::Check { exporter, checksum } => Request::Check { exporter, checksum },
+            Request::Backup(request) => Request::Backup(request.clone()),
         }
     }
 }
@@ -116,6 +119,7 @@ pub(super) struct Routes<S: Sharded> {
     /// How often this node has asked all others for their versions.
     pub(super) version_rounds: u32,
     pub(super) trials: Trials,
+    pub(super) copies: Copies,
 }
 
 impl<S: Sharded> Router<S> {
@@ -168,10 +172,15 @@ impl<S: Sharded> Router<S> {
             let placement = self.known_map().await?.placement(shard);
             let placement = placement.map_err(|reason| WriteError::Rejected { reason })?;
             let owner = Owner { generation: placement.generation, group: placement.group };
-            let owner = redirect.map_or(owner, |redirect| redirect.max(owner));
+            // The map is right about its generation. A redirect can name a group that was given up.
+            let owner = redirect.filter(|it| it.generation > owner.generation).unwrap_or(owner);
             let target = Target { shard, owner, waits: redirect.is_some() };
-            let error = match self.send_to_group(target, request.clone()).await {
-                Ok(Reply::Redirect(Some(next))) if next > owner => {
+            let outcome: Outcome<S> = match placement.awaits_backup {
+                true => Err(unreachable(format!("shard {shard} awaits its data from a backup"))),
+                false => self.send_to_group(target, request.clone()).await,
+            };
+            let error = match outcome {
+                Ok(Reply::Redirect(Some(next))) if next.generation > owner.generation => {
                     redirect = Some(next);
                     continue;
                 }
@@ -195,7 +204,7 @@ impl<S: Sharded> Router<S> {
     }
 
     /// Sends a request to the first node of the group that is available.
-    async fn send_to_group(&self, target: Target, request: Request<S>) -> Outcome<S> {
+    pub(super) async fn send_to_group(&self, target: Target, request: Request<S>) -> Outcome<S> {
         let group = target.owner.group;
         let mut error: Option<WriteError> = match self.execute(target, request.clone()).await {
             Err(WriteError::Stopped) => None,
@@ -214,6 +223,12 @@ impl<S: Sharded> Router<S> {
         Err(error.unwrap_or_else(|| {
             unreachable(format!("no node of group {group} is available; start a majority of its members"))
         }))
+    }
+
+    /// Returns this node if it runs the group, and then the other members.
+    pub(super) fn members(&self, group: GroupId) -> Vec<NodeId> {
+        let runs_here: bool = self.routes().replicas.contains_key(&group);
+        runs_here.then(|| self.groups.id()).into_iter().chain(self.other_members(group)).collect()
     }
 
     /// Returns the other nodes of a group, in the order in which to try them.
@@ -275,6 +290,7 @@ impl<S: Sharded> Router<S> {
             }
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
+            Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,
         }
     }
 
@@ -290,6 +306,16 @@ impl<S: Sharded> Router<S> {
         let wait_max: Duration = if offset == 0 { WAIT_MAX } else { self.config.request_timeout };
         let export = timeout(self.runtime(), wait_max, export).await;
         let export = export.unwrap_or(Err(ReadError::TimedOut)).map_err(write_error)?;
+        self.part_of(replica, export, offset, bytes_max).await
+    }
+
+    pub(super) async fn part_of(
+        &self,
+        replica: &Node<Shards<S>>,
+        export: Arc<Export>,
+        offset: u64,
+        bytes_max: u64,
+    ) -> Outcome<S> {
         let written = on_worker(self.runtime(), "export of a shard", move || export.bytes()).await;
         let written = written.ok_or(WriteError::Stopped)?;
         if written.is_err() {
@@ -312,11 +338,12 @@ pub(super) async fn write<S: Sharded>(
 }
 
 /// Converts the error of a read, so that all requests can share one error type.
-fn write_error(error: ReadError) -> WriteError {
+pub(super) fn write_error(error: ReadError) -> WriteError {
     match error {
         ReadError::NotLeader { leader } => WriteError::NotLeader { leader },
         ReadError::Overloaded => WriteError::Overloaded,
         ReadError::Stopped => WriteError::Stopped,
+        ReadError::Unreachable { reason } => WriteError::Unreachable { reason },
         _ => WriteError::Unknown,
     }
 }

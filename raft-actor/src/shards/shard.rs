@@ -16,7 +16,7 @@ use crate::{
 pub(super) struct Shard<S> {
     pub(super) machine: Sessions<S>,
     /// The number of entries that the shard has applied, in all its groups.
-    index: LogIndex,
+    pub(super) index: LogIndex,
     /// The time of the shard at the moment when its group had the time `group_time`. Both advance at the same
     /// speed while the group serves the shard.
     time: ClusterTime,
@@ -61,9 +61,14 @@ impl<S: Sharded> Shard<S> {
     }
 
     pub(super) fn snapshot(&mut self) -> Result<SnapshotView, StateMachineError> {
+        self.snapshot_at(self.group_time)
+    }
+
+    /// Returns a snapshot that includes the time which has passed in the group since the shard's last entry.
+    pub(super) fn snapshot_at(&mut self, now: ClusterTime) -> Result<SnapshotView, StateMachineError> {
         let missing = "a sharded state machine needs snapshots; implement `snapshot` and `restore`";
         let machine = self.machine.snapshot()?.ok_or(missing)?;
-        let head = (self.index, self.time, self.group_time);
+        let head = (self.index, self.time.after(now.since(self.group_time)), now.max(self.group_time));
         Ok(Box::new(move |writer| {
             postcard::to_io(&head, &mut *writer).map_err(io::Error::other)?;
             machine(writer)

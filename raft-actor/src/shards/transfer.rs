@@ -69,10 +69,7 @@ impl<'a, S: Sharded> Transfer<'a, S> {
         if !membership.has_quorum(|node| receivers.get(&node).is_some_and(|probe| !probe.is_silent())) {
             return Err(format!("no quorum of group {to} reports its release; check its members"));
         }
-        let mut exporters: Vec<NodeId> = router.other_members(source.owner.group);
-        if router.routes().replicas.contains_key(&source.owner.group) {
-            exporters.insert(0, router.groups.id());
-        }
+        let mut exporters: Vec<NodeId> = router.members(source.owner.group);
         let mut senders: BTreeMap<NodeId, Probe> = BTreeMap::new();
         for &node in &exporters {
             let probe: Probe = match receivers.get(&node) {
@@ -124,7 +121,9 @@ impl<'a, S: Sharded> Transfer<'a, S> {
         for node in members {
             let freeze: Request<S> = Request::Freeze { to, version: self.membership.version() };
             match self.router.send_to_node(node, self.source, freeze).await {
-                Ok(Reply::Step(result)) => return result,
+                Ok(Reply::Step(Ok(()))) => return Ok(()),
+                // Another member may run a build that can write the snapshot.
+                Ok(Reply::Step(Err(reason))) => problem = reason,
                 Ok(_) | Err(WriteError::Unknown | WriteError::NotLeader { .. } | WriteError::Stopped) => {}
                 Err(error) => problem = format!("node {node}: {error}"),
             }
@@ -138,7 +137,7 @@ impl<'a, S: Sharded> Transfer<'a, S> {
         let mut for_quorum: Option<ShardCopy> = None;
         let mut problems: Vec<String> = Vec::new();
         for &exporter in &self.exporters {
-            let copy: ShardCopy = match self.router.download(exporter, self.source).await {
+            let copy: ShardCopy = match self.router.download(exporter, self.source, export).await {
                 Ok(copy) => copy,
                 Err(reason) => {
                     problems.push(reason);
@@ -191,6 +190,10 @@ impl<'a, S: Sharded> Transfer<'a, S> {
     }
 }
 
+fn export<S: Sharded>(offset: u64, bytes_max: u64) -> Request<S> {
+    Request::Export { offset, bytes_max }
+}
+
 impl<S: Sharded> Router<S> {
     pub(super) fn part_bytes(&self) -> u64 {
         PART_BYTES.min(self.config.command_bytes_max.div_ceil(2))
@@ -232,7 +235,7 @@ impl<S: Sharded> Router<S> {
             trials.entry(key).or_default().clone()
         };
         let run = move || async move {
-            match self.download(exporter, source).await {
+            match self.download(exporter, source, export).await {
                 Ok(copy) if copy.checksum == checksum => Ok(self.try_restore(copy.bytes).await),
                 Ok(_) => Err(format!("node {exporter} has sent another copy")),
                 Err(reason) => Err(reason),
@@ -250,11 +253,16 @@ impl<S: Sharded> Router<S> {
     }
 
     /// All parts must come from the same node, because two nodes may encode the same state differently.
-    async fn download(&self, node: NodeId, source: Target) -> Result<ShardCopy, String> {
+    pub(super) async fn download(
+        &self,
+        node: NodeId,
+        source: Target,
+        part: impl Fn(u64, u64) -> Request<S>,
+    ) -> Result<ShardCopy, String> {
         let bytes_max: u64 = if node == self.groups.id() { u64::MAX } else { self.part_bytes() };
         let mut bytes: BytesMut = BytesMut::new();
         loop {
-            let request: Request<S> = Request::Export { offset: bytes.len() as u64, bytes_max };
+            let request: Request<S> = part(bytes.len() as u64, bytes_max);
             let (part, size, checksum) = match self.send_to_node(node, source, request).await {
                 Ok(Reply::Part { part, size, checksum }) => (part, size, checksum),
                 Ok(_) | Err(WriteError::Unknown) => return Err(format!("node {node} sends no copy in time")),
@@ -263,6 +271,7 @@ impl<S: Sharded> Router<S> {
             if part.len() as u64 == size {
                 return Ok(ShardCopy { bytes: part, checksum });
             }
+            bytes.reserve((size as usize).saturating_sub(bytes.len()));
             bytes.extend_from_slice(&part);
             if bytes.len() as u64 >= size {
                 if super::checksum(&bytes) != checksum {

@@ -14,6 +14,7 @@ use super::{
     routing::{Request, Router, Target},
 };
 use crate::{
+    config::Config,
     error::WriteError,
     runtime::{sleep, timeout},
     state_machine::build_of,
@@ -55,13 +56,15 @@ impl Probe {
     }
 }
 
+/// Returns the newest version that a node can apply, limited by `version_max`.
+pub(super) fn allowed_version<S: Sharded>(config: &Config) -> u32 {
+    let version: u32 = S::default().version();
+    if config.version_max == 0 { version } else { version.min(config.version_max) }
+}
+
 impl<S: Sharded> Router<S> {
     pub(super) fn release(&self) -> Release {
-        let version: u32 = S::default().version();
-        let allowed: u32 = match self.config.version_max {
-            0 => version,
-            limit => version.min(limit),
-        };
+        let (version, allowed): (u32, u32) = (S::default().version(), allowed_version::<S>(&self.config));
         Release { build: build_of::<S>(), version, allowed, decided: self.decided_version() }
     }
 

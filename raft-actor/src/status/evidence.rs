@@ -36,6 +36,9 @@ pub struct ShardLayout {
     pub members: BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// The shards that need each data group. A moving shard needs two.
     pub shards: BTreeMap<GroupId, BTreeSet<ShardId>>,
+    /// The shards that await their data from a backup.
+    #[serde(default)]
+    pub awaiting_backup: BTreeSet<ShardId>,
 }
 
 /// A problem that Raft can't see, such as a full store or an expiring certificate.

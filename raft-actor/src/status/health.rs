@@ -15,7 +15,7 @@ pub struct Health {
     pub alarms: BTreeMap<Alarm, BTreeSet<NodeId>>,
     /// Whether the application is sharded, but no node has reported the map.
     pub lacks_map: bool,
-    /// The shards that need a group that is not writable.
+    /// The shards that need a group that is not writable, or that await a backup.
     pub unavailable_shards: BTreeSet<ShardId>,
 }
 
@@ -28,6 +28,7 @@ impl Health {
         let mut health = Health { lacks_map, ..Health::default() };
         let mut expected = layout.map(|layout| layout.members.clone()).unwrap_or_default();
         let has_map = !expected.is_empty();
+        health.unavailable_shards.extend(layout.iter().flat_map(|layout| &layout.awaiting_backup));
         // With a map, a running group that it does not list has left, except for the group of the map.
         let running = nodes.values().flat_map(|node| node.groups.keys().copied());
         for group in running.filter(|_| !has_map).chain(has_map.then_some(GroupId(0))) {

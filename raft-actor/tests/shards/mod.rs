@@ -1,5 +1,6 @@
 //! Tests sharded applications, in virtual time.
 
+mod backups;
 pub(crate) mod cluster;
 mod counters;
 mod formats;

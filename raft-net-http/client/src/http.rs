@@ -184,13 +184,24 @@ impl HttpClient {
         let body: Vec<u8> = serde_json::to_vec(body).map_err(|error| {
             Failure::Error(ApiError::new(ErrorKind::Invalid, format!("cannot encode the request: {error}")))
         })?;
+        self.post_bytes(agent, node, path, "application/json; charset=utf-8", &body)
+    }
+
+    fn post_bytes(
+        &self,
+        agent: &Agent,
+        node: &str,
+        path: &str,
+        content_type: &str,
+        body: &[u8],
+    ) -> Result<Response<Body>, Failure> {
         let request: RequestBuilder<WithBody> = self
             .add_headers(agent.post(self.url(node, path)?))
-            .header(CONTENT_TYPE, "application/json; charset=utf-8")
+            .header(CONTENT_TYPE, content_type)
             .header(CONTENT_LENGTH, body.len());
         // ureq reports a failed name lookup or TLS handshake like a broken connection. But it reads the body
         // as soon as it has sent the headers, so an unread body proves that the node has no request.
-        let mut unread: &[u8] = &body;
+        let mut unread: &[u8] = body;
         let sent: Result<Response<Body>, ureq::Error> = request.send(SendBody::from_reader(&mut unread));
         sent.map_err(|error| match unread.len() == body.len() {
             true => Failure::NotSent(describe(&error)),
@@ -246,6 +257,13 @@ impl HttpClient {
     /// Every [`ClientError`].
     pub fn write<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
         self.call(path, false, |agent, node| self.post(agent, node, path, body))
+    }
+
+    /// Like [`HttpClient::write`], for a body that is not JSON.
+    pub(crate) fn write_bytes(&self, path: &str, body: &[u8]) -> Result<(), ClientError> {
+        self.call(path, false, |agent, node| {
+            self.post_bytes(agent, node, path, "application/octet-stream", body)
+        })
     }
 
     /// Opens an answer that is too large for the memory, or that does not end on its own, such as a stream of

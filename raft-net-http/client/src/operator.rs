@@ -1,6 +1,7 @@
 //! Observes and controls a cluster.
 
 mod health;
+mod recovery;
 
 use std::{
     io::{self, BufRead, BufReader, Read},

@@ -31,7 +31,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
         (command, flags.subcommand_name()),
         ("member" | "leader" | "snapshot" | "write" | "certs", _)
             | ("backup", Some("save"))
-            | ("shard", Some("join" | "leave" | "move" | "balance"))
+            | ("shard", Some("join" | "leave" | "move" | "balance" | "recover"))
     );
     run_command(command, flags, &mut Printable::new(out)).map_err(|failure| match failure {
         // These commands print only after their change.

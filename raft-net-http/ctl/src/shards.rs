@@ -63,6 +63,7 @@ pub(crate) fn command() -> Command {
                 .args([number("shard", "Number of the shard"), group("Id of its new group")]),
         )
         .subcommand(change("balance", "Spread the shards evenly over the groups"))
+        .subcommand(crate::recover::command())
 }
 
 pub(crate) fn run(
@@ -75,6 +76,7 @@ pub(crate) fn run(
     let number = |name| flags.get_one::<u32>(name).copied().unwrap_or_default();
     let change = match command {
         "list" => return list(&operator.shard_map()?, json, out),
+        "recover" => return crate::recover::run(operator, flags, json, out),
         "find" => {
             let key = flags.get_one::<String>("key").map_or("", String::as_str);
             return find(&operator.shard_map()?, key, json, out);
@@ -147,7 +149,13 @@ fn list(map: &ShardMap, json: bool, out: &mut dyn Write) -> Result<(), Failure> 
             incoming.to_string(),
         ]);
     }
-    Ok(write!(out, "{}", table(&["GROUP", "STATE", "NODES", "SHARDS", "INCOMING"], &rows))?)
+    write!(out, "{}", table(&["GROUP", "STATE", "NODES", "SHARDS", "INCOMING"], &rows))?;
+    match map.awaiting_backup().count() {
+        0 => Ok(()),
+        count => {
+            Ok(writeln!(out, "shards that await their data from a backup: {count} of {}", map.shard_count())?)
+        }
+    }
 }
 
 fn find(map: &ShardMap, key: &str, json: bool, out: &mut dyn Write) -> Result<(), Failure> {

@@ -18,6 +18,12 @@ pub const QUERY_PATH: &str = "/raft/v1/query";
 pub const SESSION_PATH: &str = "/raft/v1/session";
 /// The path of the [shard map](raft_actor::shards::ShardMap). `GET` reads it, and `POST` changes it.
 pub const SHARDS_PATH: &str = "/raft/v1/shards";
+/// The path that gives up a lost data group. The body is the id of the group.
+pub const GIVE_UP_PATH: &str = "/raft/v1/shards/give-up";
+/// The path that receives a part of a shard from a backup, with the parameters `shard` and `is_first`.
+pub const INSTALL_SHARD_PATH: &str = "/raft/v1/shards/install";
+/// The path that opens such a shard. The body is `[shard, version, checksum]`.
+pub const OPEN_SHARD_PATH: &str = "/raft/v1/shards/open";
 /// The path that returns the number of shards.
 pub const SHARD_COUNT_PATH: &str = "/raft/v1/shards/count";
 /// The path that returns the shard of a command, without applying the command.

@@ -1,7 +1,7 @@
 //! The routes of a sharded application.
 
 use actix_web::{
-    HttpRequest, HttpResponse, Resource, guard,
+    HttpMessage, HttpRequest, HttpResponse, Resource, guard,
     http::header::{HeaderName, HeaderValue},
     middleware::DefaultHeaders,
     web,
@@ -15,10 +15,11 @@ use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
     requests::{
-        FIND_SHARD_PATH, FROM_HEADER, LEADER_HEADER, QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH,
-        SHARD_HEADER, SHARDS_PATH, WRITE_PATH,
+        FIND_SHARD_PATH, FROM_HEADER, GIVE_UP_PATH, INSTALL_SHARD_PATH, LEADER_HEADER, OPEN_SHARD_PATH,
+        QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH, WRITE_PATH,
     },
 };
+use serde::Deserialize;
 
 use super::{
     Answer, Body, Failure, Format, LimitsMax, SessionHeaders, check, checked, consistency, header, invalid,
@@ -85,6 +86,9 @@ impl<S: Sharded> ShardApi<S> {
             add(&clients, web::resource(FIND_SHARD_PATH).post(find::<S>));
             add(&clients, web::resource(SHARDS_PATH).guard(guard::Not(guard::Post())).get(map::<S>));
             add(&operators, web::resource(SHARDS_PATH).post(change::<S>));
+            add(&operators, web::resource(GIVE_UP_PATH).post(give_up::<S>));
+            add(&operators, web::resource(INSTALL_SHARD_PATH).post(install::<S>));
+            add(&operators, web::resource(OPEN_SHARD_PATH).post(open::<S>));
         }
     }
 }
@@ -163,7 +167,40 @@ async fn map<S: Sharded>(shared: Data<S>) -> Answer {
 
 async fn change<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
-    shared.node.change(format.decode(body)?).await.map_err(|error| match error {
+    changed(format, shared.node.change(format.decode(body)?).await)
+}
+
+async fn give_up<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+    let (format, _) = shared.check(&request)?;
+    changed(format, shared.node.give_up_group(format.decode(body)?).await)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Part {
+    shard: ShardId,
+    is_first: bool,
+}
+
+async fn install<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+    // A browser sends this type to another site only with that site's permission.
+    if request.content_type() != "application/octet-stream" {
+        return Err(invalid("the content type must be application/octet-stream".to_owned()).into());
+    }
+    let part = web::Query::<Part>::from_query(request.query_string());
+    let Part { shard, is_first } = part.map_err(|error| invalid(error.to_string()))?.into_inner();
+    let body = body.map_err(|error| invalid(error.to_string()))?;
+    changed(Format::Json, shared.node.install_shard(shard, is_first, body).await)
+}
+
+async fn open<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
+    let (format, _) = shared.check(&request)?;
+    let (shard, version, checksum): (ShardId, u32, u32) = format.decode(body)?;
+    changed(format, shared.node.open_shard(shard, version, checksum).await)
+}
+
+fn changed(format: Format, result: Result<(), MapError>) -> Answer {
+    result.map_err(|error| match error {
         MapError::Write(error) => ApiError::from(error),
         refused => ApiError::new(ErrorKind::Conflict, refused.to_string()),
     })?;

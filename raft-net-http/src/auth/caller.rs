@@ -20,13 +20,16 @@ const HEALTH_ROUTES: [&str; 2] = ["/livez", "/readyz"];
 
 /// The routes of this framework that change the cluster. They have their own guards, but the guard of the
 /// server rejects a request first, and must name the right role.
-const CONTROL_ROUTES: [&str; 6] = [
+const CONTROL_ROUTES: [&str; 9] = [
     "/raft/v1/members",
     "/raft/v1/leader",
     "/raft/v1/snapshot",
     "/raft/v1/compare",
     "/raft/v1/fault",
     "/raft/v1/shards",
+    "/raft/v1/shards/give-up",
+    "/raft/v1/shards/install",
+    "/raft/v1/shards/open",
 ];
 
 /// The routes that only operators may read.

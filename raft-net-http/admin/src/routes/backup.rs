@@ -7,11 +7,14 @@ use std::{
 };
 
 use actix_web::{HttpRequest, HttpResponse, web};
-use futures_util::stream::{StreamExt, iter, unfold};
-use raft_actor::{error::SnapshotError, node::Consistency};
+use futures_util::stream::{StreamExt, iter, try_unfold, unfold};
+use raft_actor::{Groups, error::SnapshotError, node::Consistency, shards::ShardedBackup};
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 use serde::Deserialize;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::{OwnedSemaphorePermit, mpsc},
+    time::{sleep, timeout},
+};
 
 use crate::{
     answer::{Failure, snapshot_error},
@@ -44,18 +47,15 @@ pub(crate) async fn save(
     request: HttpRequest,
     wanted: Result<web::Query<Wanted>, actix_web::Error>,
 ) -> Result<HttpResponse, Failure> {
-    if target.shared.process.is_sharded() {
-        let message = "a sharded cluster can't be restored from backups; export its data with queries";
-        return Err(ApiError::new(ErrorKind::Conflict, message).into());
-    }
     let invalid = |error: actix_web::Error| ApiError::new(ErrorKind::Invalid, error.to_string());
     let stale: bool = wanted.map_err(invalid)?.stale;
     let consistency = if stale { Consistency::Local } else { Consistency::Linearizable };
+    let client: Option<String> = request.peer_addr().map(|address| address.ip().to_string());
+    if let Some(groups) = target.shared.process.groups().filter(|_| target.shared.process.is_sharded()) {
+        return save_shards(&target, groups, consistency, client).await;
+    }
     let (node, shared) = (target.local()?.node, target.shared);
-    let permit = shared.backups.clone().try_acquire_owned().map_err(|_| {
-        let message = format!("this node already sends {BACKUPS_MAX} backups; try again later");
-        ApiError::new(ErrorKind::Unavailable, message)
-    })?;
+    let permit: OwnedSemaphorePermit = permit(&shared)?;
     if node.membership().await.is_witness(node.id()) {
         let message = format!("node {} is a witness and has no state; use another node", node.id());
         return Err(ApiError::new(ErrorKind::Unavailable, message).into());
@@ -64,7 +64,6 @@ pub(crate) async fn save(
     let (pieces, mut body) = mpsc::channel(PIECES_MAX);
     *shared.last_backup.error() = None;
     let group: u32 = node.group().0;
-    let client: Option<String> = request.peer_addr().map(|address| address.ip().to_string());
     let write = move || {
         let _permit = permit;
         let index: u64 = backup.last().index.0;
@@ -97,7 +96,51 @@ pub(crate) async fn save(
     Ok(HttpResponse::Ok().content_type("application/octet-stream").streaming(body))
 }
 
-/// `GET /raft/v1/backup/error`: why the application has ended the last backup. A response that has begun can
+async fn save_shards(
+    target: &Target,
+    groups: &Groups,
+    consistency: Consistency,
+    client: Option<String>,
+) -> Result<HttpResponse, Failure> {
+    if target.group.is_some() {
+        let message = "one group of a sharded cluster can't be restored; name no group, and save all shards";
+        return Err(ApiError::new(ErrorKind::Conflict, message).into());
+    }
+    let shared: web::Data<Shared> = target.shared.clone();
+    let permit: OwnedSemaphorePermit = permit(&shared)?;
+    let backup: ShardedBackup =
+        groups.backup_shards(shared.process.cluster_id, consistency).await.map_err(ApiError::from)?;
+    *shared.last_backup.error() = None;
+    let stale: bool = consistency == Consistency::Local;
+    let state = (backup, shared, client, permit);
+    let body = try_unfold(state, move |(mut backup, shared, client, permit)| async move {
+        match backup.next_piece().await {
+            Ok(Some(piece)) => Ok(Some((piece, (backup, shared, client, permit)))),
+            Ok(None) => {
+                tracing::info!(target: LOG_TARGET, stale, client, "sent a backup");
+                shared.last_backup.set_to_now();
+                Ok(None)
+            }
+            Err(error) => {
+                tracing::warn!(target: LOG_TARGET, %error, "a backup was not completed");
+                *shared.last_backup.error() = Some(error.to_string());
+                // Without a pause, the server would close the connection before it has sent the status.
+                sleep(START_TIMEOUT).await;
+                Err(error)
+            }
+        }
+    });
+    Ok(HttpResponse::Ok().content_type("application/octet-stream").streaming(body))
+}
+
+fn permit(shared: &Shared) -> Result<OwnedSemaphorePermit, ApiError> {
+    shared.backups.clone().try_acquire_owned().map_err(|_| {
+        let message = format!("this node already sends {BACKUPS_MAX} backups; try again later");
+        ApiError::new(ErrorKind::Unavailable, message)
+    })
+}
+
+/// `GET /raft/v1/backup/error`: why the node has ended the last backup. A response that has begun can
 /// only break off, so the client asks for the cause afterwards.
 pub(crate) async fn last_error(shared: web::Data<Shared>) -> web::Json<Option<String>> {
     web::Json(shared.last_backup.error().clone())

@@ -1,0 +1,114 @@
+//! Backups of the sharded store, with real processes.
+
+use std::{
+    fs,
+    path::Path,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    thread,
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+
+use crate::{
+    PROGRAM,
+    harness::{Cluster, wait_until},
+    sharded::{raftctl, repeat, start},
+};
+
+const KEYS: u64 = 40;
+
+fn post(cluster: &Cluster, route: &str, body: Value) -> Option<Value> {
+    let url = format!("http://{}/raft/v1/{route}", cluster.address(1));
+    let mut answer = cluster.agent.post(url).send_json(body).ok()?;
+    answer.status().is_success().then(|| answer.body_mut().read_json().unwrap())
+}
+
+/// Write number `n` sets the key `n % KEYS` to `n`.
+fn put(cluster: &Cluster, n: u64) {
+    let command = json!({ "put": { "key": format!("k{}", n % KEYS), "value": n.to_string() } });
+    wait_until(Duration::from_secs(60), "a write", || post(cluster, "write", command.clone()).is_some());
+}
+
+fn get(cluster: &Cluster, key: u64) -> u64 {
+    let key = format!("k{key}");
+    let answer = repeat(cluster, &format!("query {}", json!({ "get": { "key": key } })));
+    serde_json::from_str::<Value>(&answer).unwrap()["values"][key].as_str().unwrap().parse().unwrap()
+}
+
+/// Starts a new cluster from a backup, and waits until it has all shards.
+pub(crate) fn restore(file: &Path, nodes: usize) -> Cluster {
+    let mut cluster = Cluster::new(PROGRAM, nodes);
+    cluster.subcommand = "serve-sharded";
+    let flags = format!("--groups 3 --segment-bytes 262144 --cluster-id 2 --restore {}", file.display());
+    cluster.flags = flags.split(' ').map(str::to_owned).collect();
+    cluster.nodes().for_each(|node| cluster.start(node));
+    raftctl(&cluster, "health --wait 60s --ignore-warnings").unwrap();
+    cluster
+}
+
+#[test]
+fn a_backup_during_writes_and_moves_restores_onto_another_layout() {
+    let (old, directory) = (start(3, 0, 2), tempfile::tempdir().unwrap());
+    let file = directory.path().join("all.backup");
+    (0..KEYS).for_each(|n| put(&old, n));
+    let (written, is_over) = (AtomicU64::new(KEYS), AtomicBool::new(false));
+    let (before, saved) = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::SeqCst) {
+                put(&old, written.load(Ordering::SeqCst));
+                written.fetch_add(1, Ordering::SeqCst);
+            }
+        });
+        repeat(&old, "shard leave 1 --no-wait");
+        let before = written.load(Ordering::SeqCst);
+        let saved = raftctl(&old, &format!("backup save {}", file.display()));
+        is_over.store(true, Ordering::SeqCst);
+        (before, saved)
+    });
+    assert!(saved.as_ref().is_ok_and(|saved| saved.contains("all 32 shards of cluster 1")), "{saved:?}");
+    drop(old);
+
+    let new = restore(&file, 2);
+    for n in before - KEYS..before {
+        assert!(get(&new, n % KEYS) >= n, "write {n} is missing");
+    }
+    let mut one_group = Cluster::new(PROGRAM, 1);
+    one_group.flags = vec!["--restore".to_owned(), file.display().to_string()];
+    let refusal = one_group.command(1).output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&refusal.stderr).contains("the backup of a sharded cluster"),
+        "{refusal:?}"
+    );
+}
+
+#[test]
+fn one_command_recovers_a_lost_group() {
+    let (mut cluster, directory) = (start(1, 1, 1), tempfile::tempdir().unwrap());
+    let (file, cut) = (directory.path().join("all.backup"), directory.path().join("cut.backup"));
+    repeat(&cluster, &format!("member add 2 {} --learner --group 0", cluster.address(2)));
+    repeat(&cluster, "shard join 2 --members 2");
+    (0..KEYS).for_each(|n| put(&cluster, n));
+    raftctl(&cluster, &format!("backup save {}", file.display())).unwrap();
+    (KEYS..2 * KEYS).for_each(|n| put(&cluster, n));
+    let is_lost = |key| repeat(&cluster, &format!("shard find k{key}")).contains("in group 2");
+    let expected = Vec::from_iter((0..KEYS).map(|key| if is_lost(key) { key } else { key + KEYS }));
+
+    let recover =
+        |file: &Path| format!("shard recover 2 {} --yes-i-know-that-writes-may-be-lost", file.display());
+    assert!(raftctl(&cluster, &recover(&file)).unwrap_err().contains("has a quorum"));
+    cluster.kill(2);
+    fs::write(&cut, fs::read(&file).unwrap().split_last().unwrap().1).unwrap();
+    assert!(raftctl(&cluster, &recover(&cut)).unwrap_err().contains("the end of the file is missing"));
+    let question = raftctl(&cluster, &format!("shard recover 2 {}", file.display())).unwrap_err();
+    assert!(
+        question.contains("16 of 32") && repeat(&cluster, "shard list").lines().count() == 3,
+        "{question}"
+    );
+
+    assert!(raftctl(&cluster, &recover(&file)).unwrap().ends_with(": 16\n"));
+    assert!(raftctl(&cluster, &recover(&file)).unwrap().ends_with(": 0\n"));
+    assert_eq!(Vec::from_iter((0..KEYS).map(|key| get(&cluster, key))), expected);
+    repeat(&cluster, "member remove 2");
+    raftctl(&cluster, "health --wait 30s").unwrap();
+}

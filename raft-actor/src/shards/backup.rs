@@ -1,0 +1,240 @@
+//! Collects a backup of all shards, one shard at a time.
+//!
+//! Each shard comes from a linearizable read that begins after the backup. A read that meets a frozen shard
+//! follows it to its next group. If that group has not opened the shard yet, the frozen copy is current.
+
+use std::{collections::BTreeSet, fmt, ops::Range, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use super::{
+    Sharded,
+    copies::{BackupRequest, CopyInfo},
+    data_group::{Owner, Reply},
+    map::Placement,
+    routing::{Outcome, RETRY_MAX, RETRY_MIN, Request, Router, Target, read_error},
+};
+use crate::{
+    backup::{Header, SavedShard, ShardWriter},
+    error::{ReadError, WriteError},
+    node::{AnyNode, Consistency},
+    runtime::{Backoff, sleep},
+    types::{ClusterId, NodeId, ShardId, Time},
+};
+
+/// A backup waits for a shard for this many times `request_timeout`, so it outlasts elections and restarts.
+const PATIENCE: u32 = 4;
+
+/// A backup in progress, from [`ShardedNode::backup`](super::ShardedNode::backup). It keeps one shard in
+/// memory. Dropping it cancels the backup.
+pub struct ShardedBackup {
+    source: Arc<dyn ShardSource>,
+    progress: Progress,
+    unread: Range<u32>,
+    /// `None` after the last piece.
+    writer: Option<ShardWriter>,
+}
+
+/// What a backup remembers from one shard to the next.
+pub(super) struct Progress {
+    id: u64,
+    consistency: Consistency,
+    /// The nodes whose last request has failed. Each of them could cost a timeout per shard.
+    failed: BTreeSet<NodeId>,
+}
+
+/// A [`Router`], without the type of the state machine.
+#[async_trait]
+pub(super) trait ShardSource: Send + Sync {
+    /// Returns the header of a new backup, and the number of shards.
+    async fn header(&self, cluster_id: ClusterId) -> Result<(Header, u32), ReadError>;
+
+    async fn save(&self, shard: ShardId, progress: &mut Progress) -> Result<SavedShard, String>;
+}
+
+impl ShardedBackup {
+    pub(super) async fn begin(
+        source: Arc<dyn ShardSource>,
+        cluster_id: ClusterId,
+        consistency: Consistency,
+    ) -> Result<ShardedBackup, ReadError> {
+        let (header, shards): (Header, u32) = source.header(cluster_id).await?;
+        let writer: ShardWriter = ShardWriter::new(&header, shards)
+            .map_err(|error| ReadError::Rejected { reason: error.to_string() })?;
+        let progress: Progress = Progress { id: header.snapshot.id, consistency, failed: BTreeSet::new() };
+        Ok(ShardedBackup { source, progress, unread: 0..shards, writer: Some(writer) })
+    }
+
+    /// Returns the next piece of the file, or `None` if the file is complete. It is safe to cancel this
+    /// call, and to repeat it after an error.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::Unreachable`] names a shard that the node can't get, and the reason.
+    pub async fn next_piece(&mut self) -> Result<Option<Bytes>, ReadError> {
+        while let Some(writer) = &mut self.writer {
+            if let Some(piece) = writer.next_piece() {
+                return Ok(Some(piece));
+            }
+            if self.unread.is_empty() {
+                break;
+            }
+            let shard: ShardId = ShardId(self.unread.start);
+            writer.add(self.source.save(shard, &mut self.progress).await.map_err(|reason| {
+                ReadError::Unreachable { reason: format!("cannot save shard {shard}: {reason}") }
+            })?);
+            self.unread.start += 1;
+        }
+        Ok(self.writer.take().map(ShardWriter::finish))
+    }
+}
+
+impl fmt::Debug for ShardedBackup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ShardedBackup({} of {} shards)", self.unread.start, self.unread.end)
+    }
+}
+
+#[async_trait]
+impl<S: Sharded> ShardSource for Router<S> {
+    async fn header(&self, cluster_id: ClusterId) -> Result<(Header, u32), ReadError> {
+        let shards: u32 = self.known_map().await.map_err(read_error)?.shard_count();
+        // The position of group 0 becomes the starting point of the restored cluster.
+        let of_map = self.map_node.backup(Consistency::Local).await;
+        let of_map = of_map.map_err(|error| ReadError::Unreachable { reason: error.to_string() })?;
+        Ok((Header { cluster_id, node_id: of_map.node_id, snapshot: of_map.snapshot }, shards))
+    }
+
+    async fn save(&self, shard: ShardId, progress: &mut Progress) -> Result<SavedShard, String> {
+        let runtime = self.runtime();
+        let deadline: Time = runtime.now().after(self.config.request_timeout.saturating_mul(PATIENCE));
+        let mut backoff: Backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        loop {
+            let placement: Placement = self.map.get().placement(shard)?;
+            if placement.awaits_backup {
+                return Err("it awaits its own data from a backup; finish that first".to_owned());
+            }
+            let owner: Owner = Owner { generation: placement.generation, group: placement.group };
+            match (Search { router: self, shard, progress }).copy(owner).await {
+                Err(_) if runtime.now() < deadline && !self.map_node.has_stopped() => {}
+                result => return result,
+            }
+            sleep(runtime, backoff.next(runtime.random())).await;
+        }
+    }
+}
+
+/// One attempt to get a shard.
+struct Search<'a, S: Sharded> {
+    router: &'a Router<S>,
+    shard: ShardId,
+    progress: &'a mut Progress,
+}
+
+/// What a member of a group knows about a shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Found {
+    NotOpened,
+    /// The node holds a copy for this backup.
+    Copy(CopyInfo, NodeId),
+    Deleted(Owner),
+}
+
+impl<S: Sharded> Search<'_, S> {
+    async fn copy(&mut self, mut owner: Owner) -> Result<SavedShard, String> {
+        let mut frozen: Option<(Owner, CopyInfo, NodeId)> = None;
+        let (owner, info, node): (Owner, CopyInfo, NodeId) = loop {
+            owner = match (self.ask_group(owner).await, frozen.take()) {
+                (Ok(Found::Copy(info, node)), _) => {
+                    let Some(group) = info.frozen_for else { break (owner, info, node) };
+                    frozen = Some((owner, info, node));
+                    Owner { generation: info.generation + 1, group }
+                }
+                (Ok(Found::Deleted(next)), _) => next,
+                (Ok(Found::NotOpened), Some(frozen)) => break frozen,
+                (Err(_), Some(frozen)) if self.is_stale() => break frozen,
+                (Ok(Found::NotOpened), None) => return Err(format!("group {} lacks it", owner.group)),
+                (Err(reason), _) => return Err(reason),
+            };
+        };
+        let data = self.download(node, owner).await.inspect_err(|_| _ = self.progress.failed.insert(node));
+        let version: u32 = info.version.max(self.router.decided_version());
+        Ok(SavedShard { shard: self.shard, version, data: data? })
+    }
+
+    fn is_stale(&self) -> bool {
+        self.progress.consistency == Consistency::Local
+    }
+
+    /// Returns the first answer of a member. Without a confirmation by the leader, returns the newest one.
+    async fn ask_group(&mut self, owner: Owner) -> Result<Found, String> {
+        let Progress { id: backup, consistency, .. } = *self.progress;
+        let mut members: Vec<NodeId> = self.router.members(owner.group);
+        members.sort_by_key(|node| self.progress.failed.contains(node));
+        let (mut newest, mut problems): (Option<Found>, Vec<String>) = (None, Vec::new());
+        for node in members {
+            if newest > Some(Found::NotOpened) && self.progress.failed.contains(&node) {
+                break;
+            }
+            let found: Result<Found, String> =
+                match self.send(node, owner, BackupRequest::Take { backup, consistency }).await {
+                    Ok(Reply::Copy(info)) => Ok(Found::Copy(info, node)),
+                    Ok(Reply::Redirect(Some(next))) if next.generation > owner.generation => {
+                        Ok(Found::Deleted(next))
+                    }
+                    Ok(Reply::Redirect(_)) => Ok(Found::NotOpened),
+                    other => Err(problem(other)),
+                };
+            match found {
+                Ok(found) => {
+                    self.progress.failed.remove(&node);
+                    newest = newest.max(Some(found));
+                    if !self.is_stale() {
+                        break;
+                    }
+                }
+                Err(reason) => {
+                    self.progress.failed.insert(node);
+                    problems.push(format!("node {node}: {reason}"));
+                }
+            }
+        }
+        newest.ok_or_else(|| format!("group {} is unavailable ({})", owner.group, problems.join("; ")))
+    }
+
+    async fn download(&self, node: NodeId, owner: Owner) -> Result<Bytes, String> {
+        let backup: u64 = self.progress.id;
+        let part = |offset: u64, bytes_max: u64| BackupRequest::Part { backup, offset, bytes_max };
+        // The node writes the snapshot for its first reply, which can take longer than `request_timeout`.
+        loop {
+            match self.send(node, owner, part(0, 0)).await {
+                Ok(Reply::Part { .. }) => break,
+                Err(WriteError::Unknown) if !self.router.probe(node).await.is_silent() => {}
+                other => return Err(format!("node {node}: {}", problem(other))),
+            }
+        }
+        let request = |offset: u64, bytes_max: u64| Request::Backup(part(offset, bytes_max));
+        Ok(self.router.download(node, self.target(owner), request).await?.bytes)
+    }
+
+    async fn send(&self, node: NodeId, owner: Owner, request: BackupRequest) -> Outcome<S> {
+        self.router.send_to_node(node, self.target(owner), Request::Backup(request)).await
+    }
+
+    fn target(&self, owner: Owner) -> Target {
+        Target { shard: self.shard, owner, waits: false }
+    }
+}
+
+/// Describes why a node has not carried out a [`BackupRequest`].
+pub(super) fn problem<S: Sharded>(outcome: Outcome<S>) -> String {
+    match outcome {
+        Ok(Reply::Step(Err(reason))) | Err(WriteError::Rejected { reason }) => reason,
+        Ok(_) => "unexpected reply".to_owned(),
+        Err(WriteError::Malformed) => "its release has no backups of shards; upgrade it".to_owned(),
+        Err(WriteError::Unknown) => "no reply in time".to_owned(),
+        Err(WriteError::Stopped) => "it does not run the group".to_owned(),
+        Err(error) => error.to_string(),
+    }
+}

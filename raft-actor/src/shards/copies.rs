@@ -1,0 +1,182 @@
+//! What a replica does for backups: it holds copies of its shards for them, and installs shards from them.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Sharded, checksum,
+    data_group::{Export, GroupCommand, Reply, Shards, Step},
+    routing::{Outcome, Router, Target, write_error},
+    shard::Shard,
+};
+use crate::{
+    core::counter_floor,
+    error::WriteError,
+    node::{Consistency, Node},
+    runtime::on_worker,
+    state_machine::guarded,
+    types::{GroupId, ShardId, Time},
+};
+
+/// A node drops a copy that its backup has not used for this many times `request_timeout`.
+const UNUSED_MAX: u32 = 4;
+
+/// A request to a member of a data group.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum BackupRequest {
+    /// Holds a copy of the shard, instead of the previous copy for this backup.
+    Take { backup: u64, consistency: Consistency },
+    /// Returns a part of that copy. The last part releases the copy.
+    Part { backup: u64, offset: u64, bytes_max: u64 },
+    /// Stores a part of a shard from a backup.
+    Install { is_first: bool, part: Bytes },
+    /// Starts serving that shard. `version` was in force when it was saved.
+    Open { checksum: u32, version: u32 },
+}
+
+/// Describes a copy of a shard. Newer copies compare as greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct CopyInfo {
+    pub(super) generation: u64,
+    /// The next group of a frozen shard.
+    pub(super) frozen_for: Option<GroupId>,
+    /// The index of a shard that is not frozen.
+    pub(super) index: u64,
+    /// The version of the application that is in force.
+    pub(super) version: u32,
+}
+
+/// The copy that this node holds for each backup.
+pub(super) type Copies = BTreeMap<u64, Held>;
+
+pub(super) struct Held {
+    /// The shard, and the generation that the backup has asked for.
+    of: (ShardId, u64),
+    export: Arc<Export>,
+    used: Time,
+}
+
+impl<S: Sharded> Router<S> {
+    pub(super) async fn serve_backup(
+        &self,
+        replica: &Node<Shards<S>>,
+        target: Target,
+        request: BackupRequest,
+    ) -> Outcome<S> {
+        let Target { shard, owner, .. } = target;
+        let step: Result<Step, String> = match request {
+            BackupRequest::Take { backup, consistency } => {
+                return self.take(replica, target, backup, consistency).await;
+            }
+            BackupRequest::Part { backup, offset, bytes_max } => {
+                return self.part_of_copy(replica, target, backup, offset, bytes_max).await;
+            }
+            BackupRequest::Install { is_first, part } => Ok(Step::Install { is_first, part }),
+            BackupRequest::Open { checksum, version } => {
+                self.open_step(replica, target, checksum, version).await?
+            }
+        };
+        let reply: Reply<S> = match step {
+            Ok(step) => replica.write(GroupCommand::Step(shard, owner.generation, step)).await?,
+            Err(reason) => Reply::Step(Err(reason)),
+        };
+        // An earlier attempt, or the last move of a lost group, may have opened the shard.
+        let has_opened = replica.inspect(move |shards| shards.has_opened(shard, owner.generation));
+        Ok(if has_opened.await == Some(true) { Reply::Step(Ok(())) } else { reply })
+    }
+
+    async fn take(
+        &self,
+        replica: &Node<Shards<S>>,
+        Target { shard, owner, .. }: Target,
+        backup: u64,
+        consistency: Consistency,
+    ) -> Outcome<S> {
+        replica.read_with(consistency, |_| ()).await.map_err(write_error)?;
+        let taken = replica.inspect(move |shards| shards.copy(shard, owner.generation));
+        let (info, export): (CopyInfo, Arc<Export>) = match taken.await.ok_or(WriteError::Stopped)? {
+            Ok(copy) => copy,
+            Err(reply) => return Ok(reply),
+        };
+        let held: Held = Held { of: (shard, owner.generation), export, used: self.runtime().now() };
+        // A copy contains the application's state, so it is dropped without the lock.
+        let _previous: Option<Held> = self.routes().copies.insert(backup, held);
+        let version: u32 = replica.membership().await.version();
+        Ok(Reply::Copy(CopyInfo { version, ..info }))
+    }
+
+    async fn part_of_copy(
+        &self,
+        replica: &Node<Shards<S>>,
+        Target { shard, owner, .. }: Target,
+        backup: u64,
+        offset: u64,
+        bytes_max: u64,
+    ) -> Outcome<S> {
+        let is_wanted = |held: &Held| held.of == (shard, owner.generation);
+        let use_copy = || {
+            let mut routes = self.routes();
+            let held: &mut Held = routes.copies.get_mut(&backup).filter(|held| is_wanted(held))?;
+            held.used = self.runtime().now();
+            Some(held.export.clone())
+        };
+        let gone = || WriteError::Rejected { reason: "it has dropped its copy".to_owned() };
+        let reply: Reply<S> = self.part_of(replica, use_copy().ok_or_else(gone)?, offset, bytes_max).await?;
+        // Writing the snapshot may have taken long.
+        if use_copy().is_some()
+            && matches!(reply, Reply::Part { size, .. } if offset.saturating_add(bytes_max) >= size)
+        {
+            let _sent: Option<Held> = self.routes().copies.remove(&backup);
+        }
+        Ok(reply)
+    }
+
+    /// Frees the copies of backups that have ended.
+    pub(super) fn drop_unused_copies(&self) {
+        let (now, unused_max): (Time, Duration) =
+            (self.runtime().now(), self.config.request_timeout.saturating_mul(UNUSED_MAX));
+        let is_unused = |_: &u64, held: &mut Held| {
+            now.since(held.used) > unused_max && Arc::strong_count(&held.export) == 1
+        };
+        let _unused: Vec<(u64, Held)> = self.routes().copies.extract_if(.., is_unused).collect();
+    }
+
+    /// Returns the step that opens an installed shard. Restores the shard as a trial, because a shard that no
+    /// replica can read would impair the whole group.
+    async fn open_step(
+        &self,
+        replica: &Node<Shards<S>>,
+        Target { shard, owner, .. }: Target,
+        expected: u32,
+        version: u32,
+    ) -> Result<Result<Step, String>, WriteError> {
+        replica.read(|_| ()).await.map_err(write_error)?;
+        let in_force: u32 = replica.membership().await.version();
+        if version > in_force {
+            return Ok(Err(needs_version(version, in_force)));
+        }
+        let parts = replica.inspect(move |shards| shards.received(shard, owner.generation));
+        let parts: Vec<Bytes> = parts.await.ok_or(WriteError::Stopped)?;
+        let now: Duration = self.runtime().unix_time();
+        let trial = move || {
+            let bytes: Vec<u8> = parts.concat();
+            if checksum(&bytes) != expected {
+                return Err("the copy of the shard is incomplete".to_owned());
+            }
+            let restored: Shard<S> = guarded(|| Shard::restore(&bytes))
+                .map_err(|reason| format!("this build cannot read it: {reason}"))?;
+            let floor: u64 = counter_floor(restored.index, now).0.max(owner.generation);
+            Ok(Step::Restore { checksum: expected, floor })
+        };
+        on_worker(self.runtime(), "check of a shard", trial).await.ok_or(WriteError::Stopped)
+    }
+}
+
+pub(super) fn needs_version(version: u32, in_force: u32) -> String {
+    format!(
+        "it needs version {version} of the application, but version {in_force} is in force; upgrade and \
+         start all nodes"
+    )
+}
