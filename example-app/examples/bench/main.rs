@@ -7,6 +7,7 @@
 //! other load on the machine then affects both systems alike. This command builds the nodes in release mode,
 //! without the features that only tests need.
 
+mod backup;
 mod failover;
 mod http;
 mod leases;
@@ -63,6 +64,7 @@ fn run(name: &str, flags: &ArgMatches) -> Result<(), Failure> {
             "large" => store::many_keys(&stage, flags, round, &mut report)?,
             "groups" => shards::throughput(&stage, flags, round, &mut report)?,
             "move" => shards::moves(&stage, flags, round, &mut report)?,
+            "backup" => backup::round(&stage, flags, round, &mut report)?,
             "endurance" => shards::endurance(&stage, flags, round, &mut report)?,
             _ => failover::round(&stage, flags, round, &mut report)?,
         }
@@ -124,7 +126,7 @@ fn command_line() -> Command {
         .subcommands(shard_commands().map(with_flags))
 }
 
-fn shard_commands() -> [Command; 3] {
+fn shard_commands() -> [Command; 4] {
     let writers = || number("writers", "256", "Number of writes in flight");
     [
         Command::new("groups")
@@ -136,6 +138,9 @@ fn shard_commands() -> [Command; 3] {
             "20",
             "Number of moves per round",
         )),
+        Command::new("backup")
+            .about("Save the sharded store during writes and moves, and restore it on other nodes")
+            .arg(number("mebibytes", "1024", "Size of the data")),
         Command::new("endurance")
             .about("Count the elections of many groups under load, and then kill a node")
             .args([number("groups", "64", "Number of groups"), writers()])

@@ -24,22 +24,26 @@ use crate::{
     wrk::KEYS,
 };
 
-const SHARDS: u32 = 256;
+pub(crate) const SHARDS: u32 = 256;
 
 /// A sharded cluster with its clients.
-struct Setup {
-    cluster: Cluster,
-    operator: Operator,
-    client: ShardClient<Store>,
-    system: SystemRunner,
+pub(crate) struct Setup {
+    pub(crate) cluster: Cluster,
+    pub(crate) operator: Operator,
+    pub(crate) client: ShardClient<Store>,
+    pub(crate) system: SystemRunner,
 }
 
 impl Setup {
-    fn start(stage: &Stage, groups: u64) -> Result<Setup, Failure> {
-        let mut cluster = stage.cluster(System::Ours, 3, &["--groups", &groups.to_string()])?;
+    pub(crate) fn start(stage: &Stage, groups: u64) -> Result<Setup, Failure> {
+        Setup::of(stage.cluster(System::Ours, 3, &["--groups", &groups.to_string()])?, groups)
+    }
+
+    /// Starts the nodes, and waits until they are healthy.
+    pub(crate) fn of(mut cluster: Cluster, groups: u64) -> Result<Setup, Failure> {
         cluster.subcommand = "serve-sharded";
-        (0..3).try_for_each(|node| cluster.start(node))?;
-        let addresses = [0, 1, 2].map(|node| cluster.address(node));
+        (0..cluster.len()).try_for_each(|node| cluster.start(node))?;
+        let addresses: Vec<String> = (0..cluster.len()).map(|node| cluster.address(node)).collect();
         let operator = Operator::new(&addresses, Duration::from_secs(10));
         let is_ready = |all: Overview| all.is_healthy && all.group_count as u64 == groups + 1;
         cluster.wait("all groups", || overview(&operator).is_ok_and(is_ready))?;
@@ -59,7 +63,11 @@ fn overview(operator: &Operator) -> Result<Overview, Failure> {
     Ok(operator.groups()?.ok_or("the program has only one group")?)
 }
 
-async fn put(client: &ShardClient<Store>, key: String, bytes: usize) -> Result<Duration, ClientError> {
+pub(crate) async fn put(
+    client: &ShardClient<Store>,
+    key: String,
+    bytes: usize,
+) -> Result<Duration, ClientError> {
     let start = Instant::now();
     client.write(Command::Put { key: key.into(), value: "x".repeat(bytes).into() }).await?;
     Ok(start.elapsed())
@@ -89,12 +97,12 @@ fn percentile(times: &mut [Duration], percent: usize) -> f64 {
     times.get(rank.saturating_sub(1)).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
 }
 
-fn sample(point: String, round: u64, figures: &[(&str, f64)]) -> Sample {
+pub(crate) fn sample(point: String, round: u64, figures: &[(&str, f64)]) -> Sample {
     let figures = figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
     Sample { point, system: System::Ours, round, figures }
 }
 
-fn number(flags: &ArgMatches, name: &str) -> u64 {
+pub(crate) fn number(flags: &ArgMatches, name: &str) -> u64 {
     flags.get_one(name).copied().unwrap_or(1)
 }
 
@@ -157,7 +165,7 @@ pub(crate) fn moves(
     Ok(())
 }
 
-fn move_shard(operator: &Operator, shard: ShardId) -> Result<(), raft_actor_client::ClientError> {
+pub(crate) fn move_shard(operator: &Operator, shard: ShardId) -> Result<(), raft_actor_client::ClientError> {
     let group = || Ok(operator.shard_map()?.shards[shard.0 as usize].group);
     let to = GroupId(group()?.0 % 8 + 1);
     operator.change_shard_map(&MapChange::Move { shard, to })?;

@@ -133,3 +133,15 @@ fn a_new_cluster_starts_from_a_backup_or_a_snapshot_of_each_release() {
         );
     }
 }
+
+#[test]
+fn a_backup_of_shards_restores_and_a_restored_cluster_opens() {
+    let (files, directory) = (fixture("restored-shards"), tempfile::tempdir().unwrap());
+    let path = directory.path().join("backup");
+    fs::write(&path, &files["/backup"]).unwrap();
+    let cluster = crate::sharded_backup::restore(&path, 1);
+    for request in checks(&files) {
+        assert_eq!(post(&cluster, &request), request["response"]);
+    }
+    open(&files, 0, &["group0", "group1", "group2"]);
+}

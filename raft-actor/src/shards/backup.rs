@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// A backup waits for a shard for this many times `request_timeout`, so it outlasts elections and restarts.
-const PATIENCE: u32 = 4;
+const TIMEOUTS_MAX: u32 = 4;
 
 /// A backup in progress, from [`ShardedNode::backup`](super::ShardedNode::backup). It keeps one shard in
 /// memory. Dropping it cancels the backup.
@@ -40,7 +40,7 @@ pub struct ShardedBackup {
 pub(super) struct Progress {
     id: u64,
     consistency: Consistency,
-    /// The nodes whose last request has failed. Each of them could cost a timeout per shard.
+    /// The nodes whose last request has failed. They come last, because each could cost a timeout per shard.
     failed: BTreeSet<NodeId>,
 }
 
@@ -108,7 +108,7 @@ impl<S: Sharded> ShardSource for Router<S> {
 
     async fn save(&self, shard: ShardId, progress: &mut Progress) -> Result<SavedShard, String> {
         let runtime = self.runtime();
-        let deadline: Time = runtime.now().after(self.config.request_timeout.saturating_mul(PATIENCE));
+        let deadline: Time = runtime.now().after(self.config.request_timeout.saturating_mul(TIMEOUTS_MAX));
         let mut backoff: Backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let placement: Placement = self.map.get().placement(shard)?;
@@ -174,8 +174,8 @@ impl<S: Sharded> Search<'_, S> {
         members.sort_by_key(|node| self.progress.failed.contains(node));
         let (mut newest, mut problems): (Option<Found>, Vec<String>) = (None, Vec::new());
         for node in members {
-            if newest > Some(Found::NotOpened) && self.progress.failed.contains(&node) {
-                break;
+            if newest > Some(Found::NotOpened) && self.router.peers.is_unresponsive(node) {
+                continue;
             }
             let found: Result<Found, String> =
                 match self.send(node, owner, BackupRequest::Take { backup, consistency }).await {
@@ -184,6 +184,12 @@ impl<S: Sharded> Search<'_, S> {
                         Ok(Found::Deleted(next))
                     }
                     Ok(Reply::Redirect(_)) => Ok(Found::NotOpened),
+                    // This member may have the newest state.
+                    Err(error @ (WriteError::Unknown | WriteError::Overloaded))
+                        if self.is_stale() && !self.router.probe(node).await.is_silent() =>
+                    {
+                        return Err(format!("node {node}: {}", problem::<S>(Err(error))));
+                    }
                     other => Err(problem(other)),
                 };
             match found {

@@ -73,6 +73,7 @@ impl<S: Sharded> Router<S> {
             BackupRequest::Part { backup, offset, bytes_max } => {
                 return self.part_of_copy(replica, target, backup, offset, bytes_max).await;
             }
+            BackupRequest::Install { is_first: true, part } => self.first_step(replica, target, part).await?,
             BackupRequest::Install { is_first, part } => Ok(Step::Install { is_first, part }),
             BackupRequest::Open { checksum, version } => {
                 self.open_step(replica, target, checksum, version).await?
@@ -143,6 +144,23 @@ impl<S: Sharded> Router<S> {
         let _unused: Vec<(u64, Held)> = self.routes().copies.extract_if(.., is_unused).collect();
     }
 
+    /// Returns the step for the first part of a shard. A shard that was moving to a lost group has arrived here
+    /// instead, and stays unless the backup has seen later writes in the lost group.
+    async fn first_step(
+        &self,
+        replica: &Node<Shards<S>>,
+        Target { shard, owner, .. }: Target,
+        part: Bytes,
+    ) -> Result<Result<Step, String>, WriteError> {
+        let own = replica.read(move |shards| shards.previous_index(shard, owner.generation));
+        Ok(own.await.map_err(write_error)?.map(|own| match own {
+            Some(index) if own >= Shard::<S>::index_in(&part) => {
+                Step::Keep { floor: counter_floor(index, self.runtime().unix_time()).0 }
+            }
+            _ => Step::Install { is_first: true, part },
+        }))
+    }
+
     /// Returns the step that opens an installed shard. Restores the shard as a trial, because a shard that no
     /// replica can read would impair the whole group.
     async fn open_step(
@@ -155,7 +173,10 @@ impl<S: Sharded> Router<S> {
         replica.read(|_| ()).await.map_err(write_error)?;
         let in_force: u32 = replica.membership().await.version();
         if version > in_force {
-            return Ok(Err(needs_version(version, in_force)));
+            return Ok(Err(format!(
+                "it needs version {version} of the application, but version {in_force} is in force; upgrade \
+                 and start all nodes"
+            )));
         }
         let parts = replica.inspect(move |shards| shards.received(shard, owner.generation));
         let parts: Vec<Bytes> = parts.await.ok_or(WriteError::Stopped)?;
@@ -172,11 +193,4 @@ impl<S: Sharded> Router<S> {
         };
         on_worker(self.runtime(), "check of a shard", trial).await.ok_or(WriteError::Stopped)
     }
-}
-
-pub(super) fn needs_version(version: u32, in_force: u32) -> String {
-    format!(
-        "it needs version {version} of the application, but version {in_force} is in force; upgrade and \
-         start all nodes"
-    )
 }

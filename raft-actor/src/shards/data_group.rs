@@ -22,7 +22,7 @@ use crate::{
     state_machine::{
         Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode, guarded,
     },
-    types::{ClusterTime, GroupId, ShardId},
+    types::{ClusterTime, GroupId, LogIndex, ShardId},
 };
 
 /// The version of the snapshot format.
@@ -112,6 +112,10 @@ pub(super) enum Step {
         checksum: u32,
         floor: u64,
     },
+    /// Does the same with the previous generation, which the group serves, because the backup is not newer.
+    Keep {
+        floor: u64,
+    },
 }
 
 /// The reply of a data group to a command or a read.
@@ -137,6 +141,7 @@ pub(super) enum Reply<S: Sharded> {
     Undecodable(String),
     /// The node holds this copy for a backup.
     Copy(CopyInfo),
+    Leads(bool),
 }
 
 /// The snapshot of a frozen shard. It is written only when another group or a snapshot needs it.
@@ -210,7 +215,20 @@ impl<S: Sharded> Shards<S> {
             Content::Frozen { to, export } => {
                 Ok((CopyInfo { frozen_for: Some(*to), ..info }, export.clone()))
             }
+            // A redirect would claim that the wanted generation was never opened.
+            Content::Receiving(_) if info.generation > generation => Err(Reply::Step(Err(
+                "the shard map of the node that saves the backup is outdated".to_owned(),
+            ))),
             _ => Err(self.redirect(id)),
+        }
+    }
+
+    /// Returns the index of a shard if the group serves the generation before this one.
+    pub(super) fn previous_index(&self, shard: ShardId, generation: u64) -> Result<Option<LogIndex>, String> {
+        match self.slots.get(&shard).filter(|it| it.generation + 1 == generation).map(|it| &it.content) {
+            Some(Content::Serving(shard)) => Ok(Some(shard.index)),
+            Some(Content::Unreadable(reason)) => Err(reason.clone()),
+            _ => Ok(None),
         }
     }
 
@@ -289,6 +307,16 @@ impl<S: Sharded> Shards<S> {
         at: Position,
         step: Step,
     ) -> Result<Result<(), String>, StateMachineError> {
+        if let Step::Keep { floor } = step
+            && self.previous_index(id, generation) != Ok(None)
+            && let Some(Slot { mut content, .. }) = self.slots.remove(&id)
+        {
+            if let Content::Serving(shard) = &mut content {
+                shard.raise_counters(floor)?;
+            }
+            self.insert(id, generation, content);
+            return Ok(Ok(()));
+        }
         let is_new = !self.has_opened(id, generation);
         let current = self.slots.get_mut(&id).filter(|slot| slot.generation == generation);
         let content = match (step, current.map(|slot| &mut slot.content)) {

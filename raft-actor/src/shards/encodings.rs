@@ -64,6 +64,7 @@ fn data_groups_have_the_released_bytes() {
     check(Step::Install { is_first: true, part: Bytes::from_static(&[5, 6]) }, &[1, 1, 2, 5, 6]);
     check(Step::Open { checksum: 5 }, &[2, 5]);
     check(Step::Restore { checksum: 5, floor: 6 }, &[4, 5, 6]);
+    check(Step::Keep { floor: 6 }, &[5, 6]);
     check([GroupCommand::Write(shard, ()), GroupCommand::Create(vec![shard])], &[0, 9, 1, 1, 9]);
     check(GroupCommand::<()>::Step(shard, 5, Step::Delete), &[2, 9, 5, 3]);
 }
@@ -95,14 +96,14 @@ fn requests_between_nodes_have_the_released_bytes() {
 fn the_map_has_the_released_bytes() {
     let (group, members) = (GroupId(7), || BTreeSet::from([NodeId(8)]));
     check([GroupState::Starting, GroupState::Active, GroupState::Leaving], &[0, 1, 2]);
-    // Snapshots and HTTP responses contain the map as JSON.
-    let released = serde_json::from_str(r#"{"group":7,"generation":5,"moving_to":6}"#).ok();
-    assert_eq!(released, Some(Placement { moving_to: Some(GroupId(6)), ..Placement::new(group, 5) }));
+    let placement = Placement { moving_to: Some(GroupId(6)), ..Placement::new(group, 5) };
+    check(placement, &[7, 5, 1, 6]);
+    assert_eq!(postcard::from_bytes(&[7, 5, 1, 6]), Ok(placement));
     check(MapCommand::Create { shards: 5, groups: 6, members: members() }, &[0, 5, 6, 1, 8]);
     check([MapCommand::Change(MapChange::Balance), MapCommand::Started(group)], &[1, 3, 2, 7]);
     check(MapCommand::Members { group, members: members(), index: LogIndex(5) }, &[3, 7, 1, 8, 5]);
     check(MapCommand::Moved { shard: ShardId(9), generation: 5 }, &[4, 9, 5]);
     check(MapCommand::Balanced { revision: 5 }, &[5, 5]);
-    check(MapCommand::GiveUp { group, heirs: vec![GroupId(5)] }, &[6, 7, 1, 5]);
+    check(MapCommand::GiveUp { group, targets: vec![GroupId(5)] }, &[6, 7, 1, 5]);
     check(MapCommand::Restored { shard: ShardId(9), generation: 5 }, &[7, 9, 5]);
 }

@@ -37,10 +37,10 @@ pub struct ShardMap {
     /// Whether the cluster is still spreading the shards evenly over the groups.
     pub is_balancing: bool,
     /// The former groups that were given up after they had lost their quorum.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty", with = "text_only")]
     pub lost_groups: BTreeSet<GroupId>,
     /// The id of the backup from which the cluster starts, until all shards have their data.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "text_only")]
     pub(super) restores: Option<u64>,
 }
 
@@ -94,7 +94,7 @@ pub struct Placement {
     /// The next group of the shard, if a move is in progress.
     pub moving_to: Option<GroupId>,
     /// Whether the shard is unavailable until its data has been copied from a backup.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", with = "text_only")]
     pub awaits_backup: bool,
 }
 
@@ -159,10 +159,10 @@ pub(super) enum MapCommand {
     Balanced {
         revision: u64,
     },
-    /// A group has lost its quorum for good. The `heirs` get its shards.
+    /// A group has lost its quorum for good. The `targets` get its shards.
     GiveUp {
         group: GroupId,
-        heirs: Vec<GroupId>,
+        targets: Vec<GroupId>,
     },
     /// A group has opened this generation of a shard that has awaited a backup.
     Restored {
@@ -237,12 +237,12 @@ impl ShardMap {
                 if let Some(group) = placement.moving_to
                     && placement.generation + 1 == generation
                 {
-                    self.shards[shard.0 as usize] = Placement::new(group, generation);
+                    self.shards[shard.0 as usize] = placement.after_move(group);
                     self.remove_if_drained(placement.group);
                 }
             }
             MapCommand::Balanced { revision } => self.is_balancing &= revision != self.revision,
-            MapCommand::GiveUp { group, heirs } => self.give_up(group, &heirs)?,
+            MapCommand::GiveUp { group, targets } => self.give_up(group, &targets)?,
             MapCommand::Restored { shard, generation } => {
                 if self.placement(shard)?.generation == generation {
                     self.shards[shard.0 as usize].awaits_backup = false;
@@ -268,38 +268,43 @@ impl ShardMap {
         };
     }
 
-    /// Removes a group without moving its shards. Each of them goes to the heir with the fewest.
-    fn give_up(&mut self, lost: GroupId, heirs: &[GroupId]) -> Result<(), String> {
+    /// Removes a group without moving its shards. Each of them goes to the target with the fewest.
+    fn give_up(&mut self, lost: GroupId, targets: &[GroupId]) -> Result<(), String> {
         if self.lost_groups.contains(&lost) {
             return Ok(());
         }
         self.group(lost)?;
-        let count = |heir: GroupId| self.shards.iter().filter(|shard| shard.destination() == heir).count();
-        let heirs = self.active_groups().filter(|group| *group != lost && heirs.contains(group));
-        let mut counts: BTreeMap<GroupId, usize> = heirs.map(|heir| (heir, count(heir))).collect();
-        let no_heir = || {
+        let count =
+            |target: GroupId| self.shards.iter().filter(|shard| shard.destination() == target).count();
+        let targets = self.active_groups().filter(|group| *group != lost && targets.contains(group));
+        let mut counts: BTreeMap<GroupId, usize> = targets.map(|target| (target, count(target))).collect();
+        let no_target = || {
             format!(
-                "no other group can take the shards of group {lost}; start one with `raftctl shard join                  --no-wait`"
+                "no other group can take the shards of group {lost}; start one with `raftctl shard join \
+                 --no-wait`"
             )
         };
         if counts.is_empty() {
-            return Err(no_heir());
+            return Err(no_target());
         }
         // A group can't pull a shard from itself: the first part would replace the frozen copy.
-        let mut next_heir = |from: GroupId| {
-            let others = counts.iter_mut().filter(|(heir, _)| **heir != from);
-            let (heir, count) = others.min_by_key(|(_, count)| **count).ok_or_else(no_heir)?;
+        let mut next_target = |from: GroupId| {
+            let others = counts.iter_mut().filter(|(target, _)| **target != from);
+            let (target, count) = others.min_by_key(|(_, count)| **count).ok_or_else(no_target)?;
             *count += 1;
-            Ok::<GroupId, String>(*heir)
+            Ok::<GroupId, String>(*target)
         };
         let mut shards: Vec<Placement> = self.shards.clone();
         for shard in &mut shards {
             if shard.moving_to == Some(lost) {
-                shard.moving_to = Some(next_heir(shard.group)?);
+                // The lost group may have opened the shard, so the backup can be newer than the frozen copy.
+                (shard.moving_to, shard.awaits_backup) = (Some(next_target(shard.group)?), true);
             } else if shard.group == lost {
                 // If the next group has already opened this generation, it ignores the backup.
-                let group: GroupId = shard.moving_to.map_or_else(|| next_heir(lost), Ok)?;
-                *shard = Placement::awaiting(group, shard.generation + 1);
+                *shard = match shard.moving_to {
+                    Some(next) => Placement { awaits_backup: true, ..shard.after_move(next) },
+                    None => Placement::awaiting(next_target(lost)?, shard.generation + 1),
+                };
             }
         }
         self.shards = shards;
@@ -374,6 +379,14 @@ impl Placement {
         Placement { group, generation, moving_to: None, awaits_backup: false }
     }
 
+    /// A shard that awaits a backup skips the generation that it has had in the lost group.
+    fn after_move(self, group: GroupId) -> Placement {
+        match self.awaits_backup {
+            true => Placement::awaiting(group, self.generation + 2),
+            false => Placement::new(group, self.generation + 1),
+        }
+    }
+
     fn awaiting(group: GroupId, generation: u64) -> Placement {
         Placement { awaits_backup: true, ..Placement::new(group, generation) }
     }
@@ -381,6 +394,27 @@ impl Placement {
     /// Returns the group that has the shard after the move in progress, if there is one.
     pub(super) fn destination(&self) -> GroupId {
         self.moving_to.unwrap_or(self.group)
+    }
+}
+
+/// Leaves a field out of binary formats, which may have no names. So they keep the layout of release 9cbe1214.
+mod text_only {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<T: Serialize, S: Serializer>(value: &T, output: S) -> Result<S::Ok, S::Error> {
+        if output.is_human_readable() { value.serialize(output) } else { output.serialize_unit() }
+    }
+
+    pub(super) fn deserialize<'de, T, D>(input: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de> + Default,
+        D: Deserializer<'de>,
+    {
+        if input.is_human_readable() {
+            T::deserialize(input)
+        } else {
+            <()>::deserialize(input).map(|()| T::default())
+        }
     }
 }
 

@@ -169,7 +169,8 @@ impl<S: Sharded> ShardedNode<S> {
     /// succeeded before this call. [`ShardedNodeBuilder::restore`] starts a new cluster from it.
     ///
     /// With [`Consistency::Local`], the backup needs no leaders. It takes each shard from the most up-to-date
-    /// member that responds, so the latest writes can be missing.
+    /// member that responds, so the latest writes can be missing. Nodes that have restarted since group 0
+    /// lost its leader have no shards to offer.
     ///
     /// # Errors
     ///

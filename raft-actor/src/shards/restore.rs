@@ -16,20 +16,21 @@ use bytes::Bytes;
 use super::{
     Sharded, ShardedNode,
     backup::problem,
-    copies::{BackupRequest, needs_version},
+    copies::BackupRequest,
     data_group::{Owner, Reply},
     map::{MapCommand, MapError, MapMachine, Placement, SHARDS_MAX, ShardMap},
     peers::unreachable,
-    routing::{Request, Router, Target, write_error},
+    routing::{Outcome, Request, Router, Target, write_error},
     shard::Shard,
     versions::Probe,
 };
 use crate::{
     backup::{BackupReader, SavedShard},
-    node::{Consistency, Leading},
+    error::WriteError,
+    node::{AnyNode, Leading},
     runtime::{on_worker, sleep},
     state_machine::guarded,
-    types::{GroupId, NodeId, ShardId},
+    types::{GroupId, NodeId, Role, ShardId, Time},
 };
 
 /// The delay before a shard is sent again, and how often that happens before the file is opened again.
@@ -119,10 +120,8 @@ impl<S: Sharded> Router<S> {
 
     async fn restore_shard(&self, saved: &SavedShard) -> Result<(), MapError> {
         let Some(target) = self.awaiting(saved.shard).await? else { return Ok(()) };
-        // Each attempt would add the whole shard to the log.
-        if saved.version > self.decided_version() {
-            return Err(MapError::Refused(needs_version(saved.version, self.decided_version())));
-        }
+        // Each initial member has allowed this version at its first start, so a quorum is enough to use it.
+        self.decide(saved.version.min(self.release().allowed));
         self.install(target, true, saved.data.clone()).await?;
         self.open(target, saved.version, saved.checksum()).await
     }
@@ -131,7 +130,13 @@ impl<S: Sharded> Router<S> {
     async fn awaiting(&self, shard: ShardId) -> Result<Option<Target>, MapError> {
         self.known_map().await?;
         let placement = self.map_node.read(move |map| map.0.placement(shard)).await.map_err(write_error)?;
-        let Placement { group, generation, awaits_backup, .. } = placement.map_err(MapError::Refused)?;
+        let Placement { group, generation, moving_to, awaits_backup } =
+            placement.map_err(MapError::Refused)?;
+        if let Some(next) = moving_to.filter(|_| awaits_backup) {
+            return Err(
+                unreachable(format!("shard {shard} must first move from group {group} to {next}")).into()
+            );
+        }
         Ok(awaits_backup.then_some(Target { shard, owner: Owner { generation, group }, waits: false }))
     }
 
@@ -155,24 +160,45 @@ impl<S: Sharded> Router<S> {
         let failed = |reason: String| {
             format!("cannot restore shard {} in group {}: {reason}", target.shard, target.owner.group)
         };
-        match self.send_to_group(target, Request::Backup(request)).await {
+        let mut outcome: Outcome<S> = Err(WriteError::Stopped);
+        for node in self.members(target.owner.group) {
+            outcome = self.send_to_node(node, target, Request::Backup(request.clone())).await;
+            // After these errors, the node has done nothing.
+            let Err(WriteError::NotLeader { .. } | WriteError::Stopped | WriteError::Unreachable { .. }) =
+                outcome
+            else {
+                break;
+            };
+        }
+        match outcome {
             Ok(Reply::Step(result)) => result.map_err(|reason| MapError::Refused(failed(reason))),
             other => Err(unreachable(failed(problem(other))).into()),
         }
     }
 
-    /// Returns whether any member of a group can serve a linearizable read.
-    async fn has_quorum(&self, group: GroupId, responding: &[NodeId]) -> bool {
-        // No group has this shard, so the member takes no copy.
-        let target: Target =
-            Target { shard: ShardId(u32::MAX), owner: Owner { generation: 0, group }, waits: false };
-        let read: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
-        for node in self.members(group).into_iter().filter(|node| responding.contains(node)) {
-            if self.send_to_node(node, target, Request::Backup(read.clone())).await.is_ok() {
-                return true;
+    /// Carries out a [`Request::Leads`].
+    pub(super) async fn leads(&self, group: GroupId) -> bool {
+        let Some(replica) = self.routes().replicas.get(&group).cloned() else { return false };
+        !replica.has_stopped() && replica.status().await.role == Role::Leader
+    }
+
+    /// Returns whether one of these nodes leads a group, now or after an election. A leader without a quorum
+    /// steps down. Reads would not tell, because they also fail if the group is overloaded.
+    async fn has_quorum(&self, group: GroupId, responding: &[NodeId]) -> Result<bool, MapError> {
+        let members: Vec<NodeId> =
+            self.members(group).into_iter().filter(|it| responding.contains(it)).collect();
+        let deadline: Time = self.runtime().now().after(self.config.request_timeout);
+        while !members.is_empty() && self.runtime().now() < deadline {
+            for &node in &members {
+                match self.send_to_node(node, Target::NODE, Request::Leads(group)).await {
+                    Ok(Reply::Leads(true)) => return Ok(true),
+                    Ok(Reply::Leads(false)) => {}
+                    other => return Err(unreachable(format!("node {node}: {}", problem(other))).into()),
+                }
             }
+            sleep(self.runtime(), RETRY_AFTER).await;
         }
-        false
+        Ok(false)
     }
 }
 
@@ -204,16 +230,16 @@ impl<S: Sharded> ShardedNode<S> {
                 }
             }
         }
-        if router.has_quorum(group, &responding).await {
+        if router.has_quorum(group, &responding).await? {
             return Err(MapError::Refused(format!("group {group} has a quorum, so it needs no recovery")));
         }
-        let mut heirs: Vec<GroupId> = Vec::new();
+        let mut targets: Vec<GroupId> = Vec::new();
         for other in map.active_groups().filter(|other| *other != group).collect::<Vec<_>>() {
-            if router.has_quorum(other, &responding).await {
-                heirs.push(other);
+            if router.has_quorum(other, &responding).await? {
+                targets.push(other);
             }
         }
-        router.map_node.write(MapCommand::GiveUp { group, heirs }).await?.map_err(MapError::Refused)?;
+        router.map_node.write(MapCommand::GiveUp { group, targets }).await?.map_err(MapError::Refused)?;
         tracing::warn!(%group, "a group was given up; its shards await their data from a backup");
         Ok(())
     }

@@ -63,6 +63,8 @@ pub(super) enum Request<S: Sharded> {
         checksum: u32,
     },
     Backup(BackupRequest),
+    /// Asks whether the receiver leads a group. It needs none of the group's permits.
+    Leads(GroupId),
 }
 
 impl<S: Sharded> Clone for Request<S> {
@@ -76,6 +78,7 @@ impl<S: Sharded> Clone for Request<S> {
                 Request::Command { since: *since, command: command.clone() }
             }
             Request::Release => Request::Release,
+            Request::Leads(group) => Request::Leads(*group),
             &Request::Check { exporter, checksum } => Request::Check { exporter, checksum },
             Request::Backup(request) => Request::Backup(request.clone()),
         }
@@ -90,6 +93,12 @@ pub(super) struct Target {
     /// Whether the request waits until the group has opened the shard. Otherwise, repeated writes would fill
     /// the log during a move.
     pub(super) waits: bool,
+}
+
+impl Target {
+    /// The target of a request that concerns no shard.
+    pub(super) const NODE: Target =
+        Target { shard: ShardId(0), owner: Owner { generation: 0, group: super::MAP_GROUP }, waits: false };
 }
 
 pub(super) type Outcome<S> = Result<Reply<S>, WriteError>;
@@ -204,7 +213,7 @@ impl<S: Sharded> Router<S> {
     }
 
     /// Sends a request to the first node of the group that is available.
-    pub(super) async fn send_to_group(&self, target: Target, request: Request<S>) -> Outcome<S> {
+    async fn send_to_group(&self, target: Target, request: Request<S>) -> Outcome<S> {
         let group = target.owner.group;
         let mut error: Option<WriteError> = match self.execute(target, request.clone()).await {
             Err(WriteError::Stopped) => None,
@@ -288,6 +297,7 @@ impl<S: Sharded> Router<S> {
             Request::Export { offset, bytes_max } => {
                 self.export(&replica()?, target, offset, bytes_max).await
             }
+            Request::Leads(group) => Ok(Reply::Leads(self.leads(group).await)),
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,

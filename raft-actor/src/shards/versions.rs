@@ -9,8 +9,8 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MAP_GROUP, Sharded,
-    data_group::{Owner, Reply},
+    Sharded,
+    data_group::Reply,
     routing::{Request, Router, Target},
 };
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     error::WriteError,
     runtime::{sleep, timeout},
     state_machine::build_of,
-    types::{NodeId, ShardId},
+    types::NodeId,
 };
 
 /// How often a node asks the others while the cluster uses an older version than its own.
@@ -79,10 +79,7 @@ impl<S: Sharded> Router<S> {
     }
 
     pub(super) async fn probe(&self, node: NodeId) -> Probe {
-        // The request concerns no shard, but every request has a target.
-        let owner: Owner = Owner { generation: 0, group: MAP_GROUP };
-        let ask =
-            self.send_to_node(node, Target { shard: ShardId(0), owner, waits: false }, Request::Release);
+        let ask = self.send_to_node(node, Target::NODE, Request::Release);
         match timeout(self.runtime(), self.config.election_timeout_max, ask).await {
             Some(Ok(Reply::Release(release))) => Probe::Known(release),
             Some(Err(WriteError::Malformed)) => Probe::Legacy,
@@ -91,7 +88,7 @@ impl<S: Sharded> Router<S> {
     }
 
     /// Lets the data groups on this node use a version.
-    fn decide(&self, version: u32) {
+    pub(super) fn decide(&self, version: u32) {
         if version > self.decided_version() {
             let mut routes = self.routes();
             routes.decided_version = version;

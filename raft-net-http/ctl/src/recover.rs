@@ -1,13 +1,18 @@
 //! `raftctl shard recover`: replaces a data group that has lost its quorum with its shards from a backup.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io::Write,
     path::{Path, PathBuf},
+    thread,
+    time::Instant,
 };
 
 use clap::{Arg, ArgMatches, Command};
-use raft_actor::{ClusterId, GroupId, ShardId, shards::ShardMap};
+use raft_actor::{
+    ClusterId, GroupId, ShardId,
+    shards::{MAP_GROUP, Placement, ShardMap},
+};
 use raft_actor_client::Operator;
 use serde_json::json;
 
@@ -16,6 +21,7 @@ use crate::{
     backup::{open, unusable},
     flags::{integer, path, switch},
     meter::Meter,
+    shards::{CHECK_EVERY, STALLED_AFTER},
     status::print_json,
 };
 
@@ -76,7 +82,7 @@ fn check_backup(operator: &Operator, map: &ShardMap, file: &Path, any_cluster: b
         None => return refuse("it is not the backup of a sharded cluster".to_owned()),
     }
     let theirs: ClusterId = backup.header().cluster_id;
-    let ours: ClusterId = operator.clone().with_group(raft_actor::shards::MAP_GROUP).cluster()?.cluster_id;
+    let ours: ClusterId = operator.clone().with_group(MAP_GROUP).cluster()?.cluster_id;
     if theirs != ours && !any_cluster {
         return refuse(format!(
             "it belongs to cluster {theirs}, but this is cluster {ours}; if this cluster was restored from \
@@ -88,23 +94,43 @@ fn check_backup(operator: &Operator, map: &ShardMap, file: &Path, any_cluster: b
 
 /// Sends the shards that await a backup, and returns their number.
 fn restore(operator: &Operator, file: &Path, json: bool) -> Result<usize, Failure> {
-    let map: ShardMap = operator.shard_map()?;
-    let missing: BTreeSet<ShardId> = map.awaiting_backup().collect();
-    let (mut backup, mut progress) = (open(file)?, Meter::new(json));
+    let (mut meter, mut restored): (Meter, usize) = (Meter::new(json), 0);
     // A second lost group must not keep the shards of the others waiting.
     let mut failures: BTreeMap<GroupId, Failure> = BTreeMap::new();
-    let mut restored: usize = 0;
-    while let Some(saved) = backup.next_shard().map_err(|error| unusable(file, &error))? {
-        let group: Option<GroupId> = map.shards.get(saved.shard.0 as usize).map(|shard| shard.group);
-        let Some(group) = group.filter(|it| missing.contains(&saved.shard) && !failures.contains_key(it))
-        else {
-            continue;
-        };
-        match operator.restore_shard(&saved) {
-            Ok(()) => restored += 1,
-            Err(error) => _ = failures.insert(group, error.into()),
+    let mut changed: (u64, Instant) = (0, Instant::now());
+    loop {
+        let map: ShardMap = operator.shard_map()?;
+        let awaiting =
+            map.placements().filter(|(_, it)| it.awaits_backup && !failures.contains_key(&it.group));
+        // A shard that was moving to the lost group first arrives in another one.
+        let (moving, ready): (BTreeMap<ShardId, Placement>, BTreeMap<ShardId, Placement>) =
+            awaiting.partition(|(_, it)| it.moving_to.is_some());
+        let total: usize = restored + map.awaiting_backup().count();
+        if map.revision != changed.0 {
+            changed = (map.revision, Instant::now());
         }
-        progress.show(&format!("restored {restored} of {} shards", missing.len()));
+        if ready.is_empty() {
+            let Some((shard, placement)) = moving.first_key_value() else {
+                return failures.into_values().next().map_or(Ok(restored), Err);
+            };
+            if changed.1.elapsed() > STALLED_AFTER {
+                let stuck: String = format!("shard {shard} does not leave group {}", placement.group);
+                return Err(Failure::Refused(format!("{stuck}; see `raftctl status`")));
+            }
+            thread::sleep(CHECK_EVERY);
+            continue;
+        }
+        let mut backup = open(file)?;
+        while let Some(saved) = backup.next_shard().map_err(|error| unusable(file, &error))? {
+            let Some(placement) = ready.get(&saved.shard).filter(|it| !failures.contains_key(&it.group))
+            else {
+                continue;
+            };
+            match operator.restore_shard(&saved) {
+                Ok(()) => restored += 1,
+                Err(error) => _ = failures.insert(placement.group, error.into()),
+            }
+            meter.show(&format!("restored {restored} of {total} shards"));
+        }
     }
-    failures.into_values().next().map_or(Ok(restored), Err)
 }

@@ -23,10 +23,10 @@ use crate::{
 };
 
 /// How often the command checks whether the shards have arrived.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The command stops waiting if the map has not changed for this long.
-const STALLED_AFTER: Duration = Duration::from_secs(30);
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 pub(crate) fn command() -> Command {
     let number = |name, help| {

@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """Records a fixture with the programs of a release. See ../README.md.
 
-    record.py first-store|store|shards BIN_DIR FILE
+    record.py first-store|store|shards|restored-shards BIN_DIR FILE
     record.py pack DIRECTORY FILE
 """
 import base64, json, pathlib, re, shutil, subprocess, sys, tempfile, time, urllib.error, urllib.request
 
 KIND, SOURCE, FILE = sys.argv[1:]
+IS_SHARDED = KIND.endswith("shards")
 ADDRESS = "127.0.0.1:26801"
 checks = []
 
@@ -49,7 +50,7 @@ def raftctl(*words):
 
 
 def snapshot(number):
-    for group in range(3) if KIND == "shards" else [0]:
+    for group in range(3) if IS_SHARDED else [0]:
         print(send("/raft/admin/snapshot" if KIND == "first-store" else "/raft/v1/snapshot", {}, {"raft-group": str(group)}))
     time.sleep(0.5)
     for path in (root / "data").rglob("*.snap"):
@@ -133,16 +134,26 @@ if KIND == "pack":
     sys.exit(pack(pathlib.Path(SOURCE)))
 with tempfile.TemporaryDirectory() as root:
     root = pathlib.Path(root)
-    serve = ["serve-sharded", "--groups", "2", "--shards", "4"] if KIND == "shards" else ["serve"]
-    node = subprocess.Popen([f"{SOURCE}/example-app", *serve, "--node-id", "1", "--data", root / "data", "--address", ADDRESS,
-                             "--members", f"1={ADDRESS}", "--segment-bytes", "131072"])
+    serve = ["serve-sharded", "--groups", "2", "--shards", "4"] if IS_SHARDED else ["serve"]
+    start = [f"{SOURCE}/example-app", *serve, "--node-id", "1", "--data", root / "data", "--address", ADDRESS,
+             "--members", f"1={ADDRESS}", "--segment-bytes", "131072"]
+    node = subprocess.Popen(start)
     try:
         time.sleep(6)
-        shards() if KIND == "shards" else store()
+        shards() if IS_SHARDED else store()
+        if KIND == "restored-shards":
+            raftctl("backup", "save", root / "backup")
+            node.kill()
+            node.wait()
+            for directory in [root / "data", *root.glob("snapshot-*")]:
+                shutil.rmtree(directory)
+            node = subprocess.Popen([*start, "--restore", root / "backup"])
+            time.sleep(6)
     finally:
         node.kill()
         node.wait()
-    for path in list((root / "data").rglob("*.snap")):
+    # A restored log begins with a snapshot.
+    for path in list((root / "data").rglob("*.snap")) if KIND != "restored-shards" else []:
         path.unlink()
     (root / "checks.json").write_text("[" + ",\n".join(json.dumps(check, separators=",:") for check in checks) + "]")
     pack(root)
