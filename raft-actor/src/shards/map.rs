@@ -41,8 +41,9 @@ pub struct ShardMap {
 impl From<&ShardMap> for ShardLayout {
     fn from(map: &ShardMap) -> ShardLayout {
         let members = map.groups.iter().map(|(id, group)| (*id, group.members.clone())).collect();
-        let mut layout = ShardLayout { revision: map.revision, members, shards: BTreeMap::new() };
+        let mut layout = ShardLayout { revision: map.revision, members, ..ShardLayout::default() };
         for (shard, placement) in (0..).map(ShardId).zip(&map.shards) {
+            layout.moving_to.extend(placement.moving_to.map(|group| (shard, group)));
             for group in placement.moving_to.into_iter().chain([placement.group]) {
                 layout.shards.entry(group).or_default().insert(shard);
             }

@@ -36,6 +36,9 @@ pub struct ShardLayout {
     pub members: BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// The shards that need each data group. A moving shard needs two.
     pub shards: BTreeMap<GroupId, BTreeSet<ShardId>>,
+    /// The next group of each moving shard.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub moving_to: BTreeMap<ShardId, GroupId>,
 }
 
 /// A problem that Raft can't see, such as a full store or an expiring certificate.

@@ -2,6 +2,7 @@
 
 mod answer;
 mod client_addresses;
+mod overview;
 mod responder;
 mod routes;
 mod rpc;
@@ -67,6 +68,7 @@ impl Admin {
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
             last_backup: LastBackup::default(),
             client_addresses: Default::default(),
+            last_overview: Default::default(),
         };
         Admin { shared: web::Data::new(shared), guard: RequestGuard::local() }
     }
@@ -105,7 +107,7 @@ impl Admin {
                 resource(public(path)).wrap(guard.clone().for_operators())
             };
             config
-                .configure(page::routes)
+                .configure(|config| page::routes(config, shared.process.groups().is_some()))
                 .service(public("/livez").get(health::livez))
                 .service(public("/readyz").get(health::readyz))
                 .service(guarded("/raft/v1/cluster", |route| route.get(cluster::cluster)))

@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
-    status::{Cause, Evidence, Health, Status},
+    status::{Cause, Evidence, Health, ShardLayout, Status},
     types::{ClusterTime, GroupId, LogId, NodeId},
 };
 use raft_actor_protocol::{
     ApiError, Cluster, HealthReport, NodeStatus,
     groups::{Overview, Statuses},
     status::Members,
+    summary::Summary,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
@@ -61,6 +62,27 @@ impl Survey {
             state.nodes.entry(own.id).or_default().status = Some(own.clone());
         }
         Some(Judged { health: state.judge(&self.evidence), state })
+    }
+
+    /// Returns the verdict on one group of this survey, as if the cluster had no others.
+    pub(crate) fn summary_of(&self, group: GroupId, mut state: Cluster) -> Summary {
+        let mut evidence: BTreeMap<NodeId, Evidence> = self.evidence.clone();
+        evidence.values_mut().for_each(|evidence| narrow(evidence, Some(group)));
+        state.judge(&evidence).summary
+    }
+
+    /// Returns the newest copy of the shard map, or `None` if the application is not sharded.
+    pub(crate) fn layout(&self) -> Option<&ShardLayout> {
+        self.evidence.values().filter_map(|node| node.layout.as_ref()).max_by_key(|it| it.revision)
+    }
+
+    /// Returns whether the cluster consists of this group alone. A sharded cluster never does. A silent node
+    /// outside of the group may run other groups.
+    pub(crate) fn has_only(&self, group: GroupId) -> bool {
+        let is_member = |node: &NodeId| self.health.groups.values().any(|it| it.members.contains(*node));
+        self.layout().is_none()
+            && self.health.groups.keys().eq([&group])
+            && self.statuses.iter().all(|(node, response)| response.is_ok() || is_member(node))
     }
 
     /// Returns the time of the newest entry in any log.

@@ -1,5 +1,7 @@
 //! The dashboard in a real browser. The test needs `chromedriver` and Chromium or Chrome.
 
+mod overview;
+
 use std::{
     io::{BufRead, BufReader},
     process::{Child, ChildStdout, Command, Stdio},
@@ -96,7 +98,7 @@ impl Browser {
     fn wait_for_text(&self, selector: &str, start: &str) {
         let until = Instant::now() + PATIENCE;
         loop {
-            let headline = self.run(&format!("return document.querySelector('{selector}').textContent"));
+            let headline = self.run(&format!("return document.querySelector('{selector}')?.textContent"));
             if headline.as_str().is_some_and(|headline| headline.starts_with(start)) {
                 return;
             }
@@ -197,12 +199,16 @@ fn a_menu_selects_the_group_that_the_page_shows() {
     nodes.run_group(1, 2, &[1, 2], Queue::default());
     browser.open(&nodes.address(1));
     browser.wait_for_headline("1 of 2 groups has no leader. In 1 group, node 2 has not started");
+    browser.tab_to("Group 1");
+    browser.press("\u{e007}");
+    browser.wait_for_headline("Group 1: Node 1 leads. If it fails, the group stops.");
+    browser.wait_for_text("#advice", "In the whole cluster: 1 of 2 groups has no leader.");
     assert_eq!(browser.run("return location.search"), "?group=1");
 
     let arrow_down = "\u{e015}";
     browser.tab_to("Raft group");
     browser.press(arrow_down);
-    browser.wait_for_text("#meaning", "The picture shows group 2.");
+    browser.wait_for_headline("Group 2: There is no leader.");
     browser.wait_for_text("#advice", "There is no quorum in group 2.");
     assert_eq!(browser.run("return location.search"), "?group=2");
     browser.assert_clean();

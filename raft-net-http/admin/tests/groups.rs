@@ -78,3 +78,20 @@ fn one_failed_group_shows_in_the_health_checks_the_metrics_and_the_overview() {
     let summary = nodes.wait_for_groups(|overview| !overview.is_healthy).summary;
     assert_eq!(summary, "1 of 2 groups has no leader. In 1 group, node 1 has stopped after an error.");
 }
+
+#[test]
+fn only_a_request_for_words_gets_the_overview_of_the_dashboard() {
+    let nodes = Nodes::start_groups(2, 0, &[&[1], &[2]]);
+    let get = |path: &str| nodes.send(1, &format!("GET {path}"), HOST, "");
+    for query in ["", "?words=false", "?words=maybe", "?other=1"] {
+        assert!(get(&format!("/raft/v1/groups{query}")).contains(r#""group_count":2"#), "{query}");
+    }
+    let response = get("/raft/v1/groups?words=true");
+    let words: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let members = serde_json::json!([{ "id": 2, "role": "leader" }]);
+    let second = serde_json::json!({
+        "id": 2, "failures_tolerated": 0, "members": members, "shards": 0, "shown_by": 2,
+    });
+    assert_eq!((&words["groups"][1], &words["shards"]), (&second, &serde_json::Value::Null));
+    assert!(get("/raft/").contains("overview.js") && get("/raft/?group=1").contains("page.js"));
+}

@@ -13,11 +13,12 @@ use std::{
 use actix_web::{App, HttpServer, dev::ServerHandle, rt::System};
 use raft_actor::{
     ActixRuntime, BatchStateMachine, ClusterId, Config, GroupId, Groups, Node, NodeBuilder, NodeId, Position,
-    SnapshotView, StateMachine, StateMachineError,
+    Sharded, ShardedNode, SnapshotView, StateMachine, StateMachineError, shards::MapChange,
+    state_machine::Queries,
 };
 use raft_actor_admin::Admin;
 use raft_actor_client::{Cluster, Operator, certificates::create, groups::Overview};
-use raft_actor_testkit::{MemoryLog, MemorySnapshots};
+use raft_actor_testkit::{MemoryGroupStorage, MemoryLog, MemorySnapshots};
 use raft_net_http::{Endpoint, HttpTransport, Tls, run::Served};
 use tempfile::TempDir;
 
@@ -52,6 +53,34 @@ impl StateMachine for Queue {
         reader.read_to_end(&mut bytes)?;
         self.0 = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
         Ok(())
+    }
+}
+
+impl Queries for Queue {
+    type Query = ();
+    type Answer = usize;
+
+    fn answer(&self, (): ()) -> usize {
+        self.0.len()
+    }
+}
+
+impl Sharded for Queue {
+    fn command_key(command: &u64) -> Option<impl AsRef<[u8]>> {
+        Some(command.to_le_bytes())
+    }
+
+    fn query_key((): &()) -> Option<impl AsRef<[u8]>> {
+        None::<[u8; 0]>
+    }
+}
+
+/// Repeats a change until the group of the map has a leader that records it.
+pub(crate) fn change_map(node: &ShardedNode<Queue>, change: &MapChange) {
+    let until = Instant::now() + PATIENCE;
+    while let Err(error) = System::new().block_on(node.change(change.clone())) {
+        assert!(Instant::now() < until, "{error}");
+        thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -110,6 +139,14 @@ impl Nodes {
 
     /// Starts a process without groups.
     pub(crate) fn run_process(&mut self, id: usize) {
+        self.run_process_with(id, |admin| admin);
+    }
+
+    pub(crate) fn run_process_with(
+        &mut self,
+        id: usize,
+        configure: impl FnOnce(Admin) -> Admin + Send + 'static,
+    ) {
         let node = NodeId(id as u64);
         let addresses = (1..).map(NodeId).zip(self.addresses[..self.first_members].to_vec());
         let groups =
@@ -117,8 +154,29 @@ impl Nodes {
         self.groups.insert(id, groups.clone());
         self.serve(id, None, async move {
             let endpoint = Endpoint::new(CLUSTER, node, groups.inbox());
-            (Admin::for_groups(&groups, &endpoint), endpoint, groups)
+            (configure(Admin::for_groups(&groups, &endpoint)), endpoint, groups)
         });
+    }
+
+    /// Starts a sharded cluster of three nodes with 12 shards. Group 1 runs on all nodes, group 2 on node 1,
+    /// and group 3 on node 3. Also returns node 1.
+    pub(crate) fn start_sharded() -> (Nodes, ShardedNode<Queue>) {
+        let mut nodes = Nodes::listen(3, 0, None);
+        let [first, ..] = [1, 2, 3].map(|id| {
+            nodes.run_process(id);
+            let builder = ShardedNode::<Queue>::builder(&nodes.groups[&id], MemoryGroupStorage::new());
+            System::new().block_on(builder.shards(12).config(config()).start()).expect("the node can start")
+        });
+        for (group, node) in [(2, 1), (3, 3)] {
+            change_map(&first, &MapChange::Join { group: GroupId(group), members: [NodeId(node)].into() });
+        }
+        let until = Instant::now() + PATIENCE;
+        while !System::new().block_on(first.map()).is_ok_and(|map| map.is_settled()) {
+            assert!(Instant::now() < until, "the shards are balanced");
+            thread::sleep(Duration::from_millis(20));
+        }
+        nodes.wait_for_groups(|overview| overview.is_healthy && overview.group_count == 4);
+        (nodes, first)
     }
 
     /// Starts a group in a process. If `members` is empty, the node waits to be added.

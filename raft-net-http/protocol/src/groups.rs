@@ -181,6 +181,11 @@ pub fn describe_problems(group: &Cluster) -> Option<String> {
     describe_group(&group.health())
 }
 
+/// Describes the problem of a node without naming the node, as in "does not respond".
+pub fn describe_cause(cause: Cause) -> &'static str {
+    phrases(cause).0
+}
+
 /// Returns "1 group" or "8 groups".
 pub fn count_of_groups(count: usize) -> String {
     format!("{count} {}", if count == 1 { "group" } else { "groups" })

@@ -8,8 +8,9 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use actix_web::web::Bytes;
 use raft_net_http::Endpoint;
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::Instant};
 
 use super::{client_address::Reported, process::Process, readiness::Readiness};
 
@@ -24,6 +25,8 @@ pub(crate) struct Shared {
     pub(crate) backups: Arc<Semaphore>,
     pub(crate) last_backup: LastBackup,
     pub(crate) client_addresses: tokio::sync::Mutex<Reported>,
+    /// The JSON of the dashboard's latest overview, and when its survey ended.
+    pub(crate) last_overview: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
 }
 
 #[derive(Default)]

@@ -29,6 +29,7 @@ use crate::{
     answer::json,
     routes::faults,
     state::{process::Process, shared::Shared},
+    survey::Judged,
 };
 
 /// A node that has sent no status for this long does not respond.
@@ -65,31 +66,60 @@ pub(crate) async fn narrate(
     }
 }
 
-/// The health of the whole cluster. The events cover only one group, and contain no alarms.
+/// The verdict of the health model. The events cover only one group, and contain no alarms.
 struct Verdict {
+    /// The state of the group that the page shows, and the advice for the whole cluster.
     summary: Summary,
-    /// The group that the page shows.
     group: GroupHealth,
+    /// Whether the cluster has other groups.
+    has_overview: bool,
 }
 
 impl Verdict {
     async fn collect(shared: &Shared, id: GroupId) -> Verdict {
         let survey = shared.survey(None).await;
-        let report = match shared.process.groups() {
-            Some(_) => survey.overview().health,
-            None => survey.cluster(Some(shared.process.id())).map(|it| it.health).unwrap_or_default(),
+        let group: GroupHealth = survey.health.groups.get(&id).cloned().unwrap_or_default();
+        let has_overview: bool = shared.process.groups().is_some() && !survey.has_only(id);
+        let (mut summary, problems) = if has_overview {
+            let Judged { mut state, health } = survey.overview();
+            let own: Option<Summary> = state.groups.remove(&id).map(|state| survey.summary_of(id, state));
+            let mut summary: Summary = about_group(id, own.unwrap_or_default());
+            if group.is_writable && !survey.health.is_writable() {
+                summary.advice = format!("In the whole cluster: {}", health.summary);
+            }
+            (summary, health.problems)
+        } else {
+            let report = survey.cluster(Some(shared.process.id())).map(|it| it.health).unwrap_or_default();
+            (report.summary, report.problems)
         };
-        let (mut summary, group) =
-            (report.summary, survey.health.groups.get(&id).cloned().unwrap_or_default());
-        for problem in report.problems {
+        for problem in problems {
             summary.advice = format!("{}\n\n{}", summary.advice, problem.message).trim_start().to_owned();
         }
-        if shared.process.groups().is_some() {
-            summary.meaning =
-                format!("{} The picture shows group {id}.", summary.meaning).trim_start().to_owned();
-        }
-        Verdict { summary, group }
+        Verdict { summary, group, has_overview }
     }
+}
+
+/// The texts about one group call it the cluster, which is wrong if there are others.
+fn say_group(text: &str) -> String {
+    text.replace("The cluster", "The group").replace("the cluster", "the group")
+}
+
+/// Drops the advice, because the findings about the whole cluster repeat it.
+fn about_group(id: GroupId, summary: Summary) -> Summary {
+    Summary {
+        headline: format!("Group {id}: {}", say_group(&summary.headline)),
+        meaning: say_group(&summary.meaning),
+        advice: String::new(),
+    }
+}
+
+/// The data of an `event: words`.
+#[derive(PartialEq, Serialize)]
+struct PageWords {
+    #[serde(flatten)]
+    words: Words,
+    /// Whether the page links to the overview.
+    has_overview: bool,
 }
 
 /// Notifies `changed` when the events suggest that the verdict is outdated.
@@ -110,8 +140,16 @@ async fn forward(
             continue;
         }
         checked = Instant::now();
-        let words = verdict.borrow().as_ref().and_then(|verdict| view.words(verdict, changed));
-        let words = words.map(|words| Words { groups: process.running_groups(), ..words });
+        let words: Option<PageWords> = verdict.borrow().as_ref().and_then(|verdict| {
+            let mut words: Words =
+                Words { groups: process.running_groups(), ..view.words(verdict, changed)? };
+            let actions = words.nodes.values_mut().flat_map(|node| &mut node.actions);
+            for action in actions.filter(|_| verdict.has_overview) {
+                action.effect = say_group(&action.effect);
+                action.obstacle = action.obstacle.as_deref().map(say_group);
+            }
+            Some(PageWords { words, has_overview: verdict.has_overview })
+        });
         if words.is_some() && words != last {
             let piece = format!("event: words\ndata: {}\n\n", json(&words));
             if page.send(piece).await.is_err() {

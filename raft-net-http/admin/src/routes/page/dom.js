@@ -29,3 +29,8 @@ export const set = (element, attributes) => {
 };
 
 export const number = value => value.toLocaleString('en');
+
+export const clock = time => {
+  const date = new Date(time), isToday = date.toDateString() === new Date().toDateString();
+  return isToday ? date.toLocaleTimeString('en-GB') : date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' });
+};

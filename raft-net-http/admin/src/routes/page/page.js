@@ -1,20 +1,16 @@
 // Shows the state of a cluster, and lets an operator change it. All sentences about the cluster come from the node.
 import { mark, sample, showCurves } from './curves.js';
-import { $, html, number, say } from './dom.js';
+import { $, clock, html, number, say } from './dom.js';
 import { ask, nodeActions } from './actions.js';
 import { entriesPerBlock, showLogs } from './log.js';
 import { Ring, calm, entriesPerMark } from './ring.js';
 import { Stage, replay } from './stage.js';
 import { change, group, listen } from './stream.js';
+import './theme.js';
 import { prepareTour } from './tour.js';
 
 /** What this page knows. `nodes` contains the last status of each node, and when it arrived. */
 const view = { words: null, nodes: new Map(), each: 1, selected: null, lostAt: null };
-
-const clock = time => {
-  const date = new Date(time), isToday = date.toDateString() === new Date().toDateString();
-  return isToday ? date.toLocaleTimeString('en-GB') : date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' });
-};
 
 let isTouring = false;
 const open = id => {
@@ -61,9 +57,9 @@ const showWords = () => {
   while ($('story').children.length > items.length) $('story').lastChild.remove();
 };
 
-const showGroups = ({ groups }) => {
+const showGroups = ({ groups, has_overview }) => {
+  $('all').hidden = !has_overview;
   if (!groups || String(groups) === $('group').dataset.all) return;
-  if (!group()) history.replaceState(null, '', `?group=${groups[0]}${location.hash}`);
   $('group').dataset.all = groups;
   $('group').replaceChildren(...groups.map(id => html('option', { value: id }, `Group ${id}`)));
   $('group').value = group();
@@ -148,15 +144,7 @@ const lose = error => {
 };
 
 // ---- the page itself
-const useTheme = theme => {
-  document.documentElement.dataset.theme = theme;
-  say($('theme'), theme === 'dark' ? 'Light' : 'Dark');
-};
-useTheme(localStorage.getItem('raft-theme') ?? (matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light'));
-$('theme').addEventListener('click', () => {
-  useTheme($('theme').textContent.toLowerCase());
-  localStorage.setItem('raft-theme', document.documentElement.dataset.theme);
-});
+$('all').hidden = !group();
 $('live').addEventListener('click', () => { stage.stop(); show(); });
 for (const kind of ['kill', 'pause']) {
   $(kind).addEventListener('click', () => change('v1/fault', { node: Number(view.selected), kind }));

@@ -13,7 +13,7 @@ export const token = {
 /** The Raft group that the page shows, if the program has several. */
 export const group = () => new URLSearchParams(location.search).get('group');
 
-const request = async (path, options = {}) => {
+export const request = async (path, options = {}) => {
   const headers = { ...options.headers };
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
   if (group()) headers['raft-group'] = group();
