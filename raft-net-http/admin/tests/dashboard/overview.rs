@@ -98,7 +98,7 @@ fn the_overview_shows_a_dead_group_a_stuck_move_a_map_without_a_leader_and_its_o
 
     nodes.stop(1);
     browser.wait_for_headline("Node 1 does not respond to this page.");
-    browser.wait_for_text("#meaning", "The data below is old");
+    browser.wait_for_text("#meaning", "The data is old");
     browser.wait_for_text("#from", "old data from");
 }
 
@@ -125,6 +125,7 @@ fn links_lead_to_each_group_and_back_and_a_hidden_tab_does_not_poll() {
         ))
     };
     hide(true);
+    browser.wait_for("document.title", &json!("Cluster 7"));
     browser.wait_for_text("#from", "old data from");
     browser.run("performance.clearResourceTimings()");
     thread::sleep(Duration::from_millis(2500));

@@ -8,8 +8,10 @@ import './theme.js';
 
 /** The pause between a response and the next request, in milliseconds. */
 const POLL_EVERY = 2000;
-/** A node waits up to a second for each round of its survey, so this is enough for several rounds. */
-const TIMEOUT = 5000;
+/** The data counts as old if a response takes longer. A node waits up to a second for each round of its survey. */
+const LATE_AFTER = 4000;
+/** Much longer, so that an overloaded node can still finish its response. */
+const TIMEOUT = 30000;
 
 /** The last response, its text, and when it arrived. */
 const last = { cluster: null, text: '', at: null };
@@ -43,11 +45,12 @@ const markAsOld = () => {
   say($('from'), last.at ? `old data from ${clock(last.at)}` : 'not connected');
 };
 
+/** Without an error, the response is only late. */
 const lose = error => {
   markAsOld();
-  const { cluster, at } = last, isSilent = error instanceof TypeError || error instanceof DOMException;
+  const { cluster, at } = last, isSilent = !error || error instanceof TypeError || error instanceof DOMException;
   const node = cluster ? `Node ${cluster.collected_by}` : 'The node';
-  const age = cluster ? `The data below is old: it shows the cluster at ${clock(at)}.` : '';
+  const age = cluster ? `The data is old: it shows the cluster at ${clock(at)}.` : '';
   showHeadline(
     `${node} ${isSilent ? 'does not respond to this page' : 'sends this page no data'}.`,
     [age, isSilent ? 'This page keeps trying to connect.' : error.message].join(' ').trim(),
@@ -59,13 +62,15 @@ const lose = error => {
 };
 
 const poll = async () => {
-  const sent = token.get();
+  const sent = token.get(), late = setTimeout(lose, LATE_AFTER);
   try {
     receive(await (await request('v1/groups?words=true', { signal: AbortSignal.timeout(TIMEOUT) })).text());
   } catch (error) {
     if (sent !== token.get()) return;
     lose(error);
     if (error.status === 401) ask('token', error);
+  } finally {
+    clearTimeout(late);
   }
 };
 

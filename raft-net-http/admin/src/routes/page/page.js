@@ -57,8 +57,7 @@ const showWords = () => {
   while ($('story').children.length > items.length) $('story').lastChild.remove();
 };
 
-const showGroups = ({ groups, has_overview }) => {
-  $('all').hidden = !has_overview;
+const showGroups = ({ groups }) => {
   if (!groups || String(groups) === $('group').dataset.all) return;
   $('group').dataset.all = groups;
   $('group').replaceChildren(...groups.map(id => html('option', { value: id }, `Group ${id}`)));
@@ -117,6 +116,7 @@ const receive = (kind, data) => {
     const isFirst = !view.words;
     view.words = data;
     showGroups(data);
+    $('all').hidden = !data.has_overview;
     $('start').hidden = Object.keys(data.nodes).length < 3;
     // A link can lead to a step of the tour: `/raft/#step-4`.
     const [, step] = isFirst && location.hash.match(/^#step-([1-7])$/) || [];

@@ -9,6 +9,7 @@ const NUMBERED_MAX = 256;
 
 export const joined = (items, separator) => items.flatMap((item, n) => (n ? [separator, item] : [item]));
 const count = (amount, noun) => `${number(amount)} ${noun}${amount === 1 ? '' : 's'}`;
+const tally = (all, noun, out) => `${count(all, noun)}${out ? `, ${number(out)} unavailable` : ''}.`;
 const named = (noun, ids) => `${noun}${ids.length === 1 ? '' : 's'} ${ids.join(', ')}`;
 const isOut = group => group.failures_tolerated === null;
 
@@ -94,7 +95,7 @@ const showMachines = ({ machines, shards }) => {
   };
   const head = html('tr', {}, ...['Node', 'Address', 'State', ...columns].map(name => html('th', { scope: 'col' }, name)));
   patch($('machines'), [html('thead', {}, head), html('tbody', {}, ...machines.map(row))]);
-  say($('machines-note'), `${count(machines.length, 'machine')}.${shards?.length ? ' Each replica of a group holds all its shards.' : ''}`);
+  say($('machines-note'), tally(machines.length, 'machine', machines.filter(machine => machine.is_unavailable).length));
 };
 
 const showGroups = cluster => {
@@ -106,16 +107,15 @@ const showGroups = cluster => {
   const tile = group => {
     const { id, members, shown_by, failures_tolerated: spare } = group;
     const content = !shards ? '' : id === 0 ? 'shard map' : count(group.shards, 'shard');
-    const state = isOut(group) ? `Unavailable. ${health.groups[id] ?? ''}` : spare ? `can lose ${count(spare, 'node')}` : 'cannot lose a voter';
-    const place = [null, collected_by].includes(shown_by) ? [] : [html('p', {}, `open it on node ${shown_by}`)];
-    return html('li', { 'data-key': id, class: isOut(group) ? 'out' : '' },
+    const state = isOut(group) ? 'unavailable' : spare ? `can lose ${count(spare, 'node')}` : 'cannot lose a voter';
+    const place = [null, collected_by].includes(shown_by) ? [] : [html('p', {}, `page on node ${shown_by}`)];
+    return html('li', { 'data-key': id, class: `${isOut(group) ? 'out' : ''} ${members.length > 5 ? 'large' : ''}`, title: health.groups[id] ?? '' },
       html('h3', {}, groupLink(cluster, group, `Group ${id}`), ' ', html('small', {}, content)),
       html('div', {}, ...members.map(chip)),
       html('p', { class: spare === 0 && health.groups[id] ? 'bad' : '' }, state), ...place);
   };
   patch($('groups'), groups.map(tile));
-  const out = groups.filter(isOut).length;
-  say($('groups-note'), `${count(groups.length, 'group')}${out ? `, ${number(out)} unavailable` : ''}.`);
+  say($('groups-note'), tally(groups.length, 'group', groups.filter(isOut).length));
 };
 
 // ---- shards and moves
@@ -143,8 +143,7 @@ const showShards = cluster => {
   $('shards').classList.toggle('numbered', isNumbered);
   const block = ({ classes, text }, shard) => html('i', { class: classes, title: text }, ...isNumbered ? [String(shard)] : []);
   patch($('shards'), describeShards(cluster).map(block));
-  const out = unavailable_shards.length;
-  say($('shards-note'), `${count(shards.length, 'shard')}${out ? `, ${number(out)} unavailable` : ''}.`);
+  say($('shards-note'), tally(shards.length, 'shard', unavailable_shards.length));
   showFound(cluster);
 };
 
