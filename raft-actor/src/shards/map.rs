@@ -50,6 +50,7 @@ impl From<&ShardMap> for ShardLayout {
         let mut layout = ShardLayout { revision: map.revision, members, ..ShardLayout::default() };
         layout.awaiting_backup = map.awaiting_backup().collect();
         for (shard, placement) in (0..).map(ShardId).zip(&map.shards) {
+            layout.moving_to.extend(placement.moving_to.map(|group| (shard, group)));
             for group in placement.moving_to.into_iter().chain([placement.group]) {
                 layout.shards.entry(group).or_default().insert(shard);
             }

@@ -39,6 +39,9 @@ pub struct ShardLayout {
     /// The shards that await their data from a backup.
     #[serde(default)]
     pub awaiting_backup: BTreeSet<ShardId>,
+    /// The next group of each moving shard.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub moving_to: BTreeMap<ShardId, GroupId>,
 }
 
 /// A problem that Raft can't see, such as a full store or an expiring certificate.
