@@ -13,7 +13,7 @@ use raft_actor::{
 use crate::{FileLog, FileSnapshots, Identity, Options, error::io_error, layout::is_foreign};
 
 /// Stores each group in a directory of its own. Group 7 has its log in `group7/raft`, and its snapshots in
-/// `group7/snapshots`.
+/// `group7/snapshots`. Group 0 refuses to start empty in the data directory of a program with one group.
 #[derive(Clone, Debug)]
 pub struct FileGroupStorage {
     folder: PathBuf,

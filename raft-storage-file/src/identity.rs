@@ -1,7 +1,10 @@
 //! The file META, which contains the owner of a directory. It is the first file to be written, and the first
 //! to be checked.
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use raft_actor::{
     storage::StorageError,
@@ -41,10 +44,50 @@ impl Identity {
         Ok(meta.map(|meta| meta.identity))
     }
 
-    /// Returns the error that opening a log would return if another node owns the directory. Changes nothing.
+    /// Returns the error that opening a log would return if another node owns the directory, or if the data
+    /// directory around it belongs to another kind of program: with one Raft group instead of shards, or the
+    /// reverse. Changes nothing.
     pub fn check_folder(self, folder: impl AsRef<Path>) -> Result<(), StorageError> {
         let meta: Option<Meta> = Meta::read_from(&RealDisk, &Layout::of(folder.as_ref()).meta())?;
-        meta.map_or(Ok(()), |meta| meta.check(self, folder.as_ref()))
+        meta.map_or_else(|| self.check_layout(folder.as_ref()), |meta| meta.check(self, folder.as_ref()))
+    }
+
+    /// Refuses a new log for group 0 if this node has one where another kind of program keeps it. The node
+    /// would otherwise start empty next to its data.
+    pub(crate) fn check_layout(self, folder: &Path) -> Result<(), StorageError> {
+        let (one_group, sharded): (&str, &str) = ("raft", "group0/raft");
+        let (depth, others): (usize, &[(&str, &str)]) = match folder {
+            _ if Layout::of(folder).meta().exists() => return Ok(()),
+            _ if folder.ends_with(sharded) => {
+                (2, &[(one_group, "one Raft group"), ("group0", "a fixed set of Raft groups")])
+            }
+            _ if folder.ends_with(one_group) => (1, &[(sharded, "shards or several Raft groups")]),
+            _ => return Ok(()),
+        };
+        let data: &Path = folder.ancestors().nth(depth).unwrap_or(folder);
+        for (name, kind) in others {
+            let other: PathBuf = data.join(name);
+            if self.has_log_in(&other) {
+                return Err(StorageError::Refused(format!(
+                    "{} contains a log, but this program keeps its log in {}: the data directory belongs to \
+                     a program with {kind}, and cannot be converted; start that program again, or start a \
+                     new cluster in empty directories and copy the data with a client",
+                    other.display(),
+                    folder.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a directory contains a log of this node, in any cluster, or a log whose owner is
+    /// unreadable. Changes nothing.
+    pub fn has_log_in(self, folder: impl AsRef<Path>) -> bool {
+        match Identity::of_folder(&folder) {
+            Ok(owner) => owner.is_some_and(|owner| owner.node_id == self.node_id),
+            // A damaged log is still a log. Any other file or directory may be unreadable.
+            Err(_) => Layout::of(folder.as_ref()).meta().exists(),
+        }
     }
 }
 

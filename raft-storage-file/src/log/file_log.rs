@@ -82,6 +82,7 @@ impl FileLog {
         identity: Identity,
         options: Options,
     ) -> Result<FileLog, StorageError> {
+        identity.check_layout(folder.as_ref())?;
         FileLog::open_on(Arc::new(RealDisk), folder, identity, options)
     }
 
