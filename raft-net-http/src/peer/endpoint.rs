@@ -205,6 +205,7 @@ pub struct Endpoint {
     inbox: Arc<dyn Inbox>,
     limits: FrameLimits,
     peer_filter: Option<PeerFilter>,
+    is_sharded: Option<bool>,
     links: Arc<Mutex<Links>>,
     /// Answers requests of other nodes.
     pub(crate) responder: Arc<OnceLock<Responder>>,
@@ -223,6 +224,7 @@ impl Endpoint {
             inbox,
             limits,
             peer_filter: None,
+            is_sharded: None,
             links,
             responder,
             tls,
@@ -241,6 +243,14 @@ impl Endpoint {
     /// know yet.
     pub fn with_peer_filter(mut self, accepts: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Endpoint {
         self.peer_filter = Some(Arc::new(accepts));
+        self
+    }
+
+    /// Declares whether this node is sharded, and rejects nodes that declare the opposite with
+    /// [`HttpTransport::with_sharding`](crate::HttpTransport::with_sharding). Otherwise, the shard map and an
+    /// application with one group could share a log.
+    pub fn with_sharding(mut self, is_sharded: bool) -> Endpoint {
+        self.is_sharded = Some(is_sharded);
         self
     }
 
@@ -295,6 +305,7 @@ impl Endpoint {
         let checked = handshake.and_then(|handshake| {
             self.check_certificate(&handshake, request)?;
             handshake.check(self.cluster, self.node)?;
+            handshake.check_sharding(request.headers(), self.is_sharded)?;
             self.accepts_peer(handshake.from).map(|()| handshake.from)
         });
         checked.inspect_err(|error| self.log_rejection(from, error, request))

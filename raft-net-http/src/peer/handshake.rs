@@ -48,6 +48,9 @@ pub const CHANNEL_HEADER: &str = "raft-channel";
 /// The process of the sender. See [`Process`]. Optional.
 pub const PROCESS_HEADER: &str = "raft-process";
 
+/// Whether the sender is a sharded node: `true` or `false`. Optional.
+pub(crate) const SHARDED_HEADER: &str = "raft-sharded";
+
 /// Why a link is rejected. The sender receives the error message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -104,6 +107,12 @@ pub enum HandshakeError {
          release, which cannot share a cluster with this one; stop all nodes, and upgrade them together"
     )]
     FirstRelease,
+    /// Only one of the two nodes is sharded, so their group 0 has different state machines.
+    #[error(
+        "node {sharded} is sharded, but node {other} is not, so they cannot share a cluster; run the same \
+         kind of program on all nodes"
+    )]
+    Sharding { sharded: NodeId, other: NodeId },
 }
 
 impl HandshakeError {
@@ -113,6 +122,7 @@ impl HandshakeError {
             HandshakeError::Header { .. } | HandshakeError::Channel => StatusCode::BAD_REQUEST,
             HandshakeError::Version { .. }
             | HandshakeError::FirstRelease
+            | HandshakeError::Sharding { .. }
             | HandshakeError::Cluster { .. }
             | HandshakeError::SameId { .. }
             | HandshakeError::IdInUse { .. } => StatusCode::CONFLICT,
@@ -219,6 +229,23 @@ impl Handshake {
             from: NodeId(number(FROM_HEADER)?),
             to: NodeId(number(TO_HEADER)?),
         })
+    }
+
+    /// Rejects the sender if exactly one of the two nodes is sharded. Either may leave that open.
+    pub(crate) fn check_sharding(
+        &self,
+        headers: &HeaderMap,
+        is_sharded: Option<bool>,
+    ) -> Result<(), HandshakeError> {
+        match (headers.get(SHARDED_HEADER).map(HeaderValue::as_bytes), is_sharded) {
+            (Some(b"true"), Some(false)) => {
+                Err(HandshakeError::Sharding { sharded: self.from, other: self.to })
+            }
+            (Some(b"false"), Some(true)) => {
+                Err(HandshakeError::Sharding { sharded: self.to, other: self.from })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks whether node `ours` of `cluster` may accept this sender.

@@ -52,8 +52,8 @@ use crate::{
         stream::{Connection, CountingStream, Source, unreachable},
     },
     peer::handshake::{
-        CHANNEL_HEADER, CLUSTER_HEADER, Channel, FROM_HEADER, LINK_PATH, PROCESS_HEADER, Process, TO_HEADER,
-        VERSION_HEADER,
+        CHANNEL_HEADER, CLUSTER_HEADER, Channel, FROM_HEADER, LINK_PATH, PROCESS_HEADER, Process,
+        SHARDED_HEADER, TO_HEADER, VERSION_HEADER,
     },
     wire::{self, EncodeError, FrameLimits, VERSION},
 };
@@ -88,6 +88,7 @@ pub struct HttpTransport {
     connect_timeout: Duration,
     send_timeout: Duration,
     tls: Option<Tls>,
+    is_sharded: Option<bool>,
 }
 
 impl HttpTransport {
@@ -101,12 +102,20 @@ impl HttpTransport {
             connect_timeout: Duration::from_secs(2),
             send_timeout: Duration::from_secs(5),
             tls: None,
+            is_sharded: None,
         }
     }
 
     /// Encrypts all links, and connects only to nodes that prove their identity. Use this on all nodes.
     pub fn with_tls(mut self, tls: Tls) -> HttpTransport {
         self.tls = Some(tls);
+        self
+    }
+
+    /// Tells the other nodes whether this one is sharded. See
+    /// [`Endpoint::with_sharding`](crate::Endpoint::with_sharding).
+    pub fn with_sharding(mut self, is_sharded: bool) -> HttpTransport {
+        self.is_sharded = Some(is_sharded);
         self
     }
 
@@ -193,8 +202,12 @@ impl HttpTransport {
             .with_header(TO_HEADER, peer.to_string())
             .with_header(PROCESS_HEADER, self.process.header())
             .with_header(VERSION_HEADER, VERSION.to_string());
-        let handshake: ClientRequestBuilder =
-            headers.iter().fold(handshake, |handshake, (name, value)| handshake.with_header(*name, *value));
+        let sharded: Option<(&str, &str)> =
+            self.is_sharded.map(|is_sharded| (SHARDED_HEADER, if is_sharded { "true" } else { "false" }));
+        let handshake: ClientRequestBuilder = headers
+            .iter()
+            .chain(&sharded)
+            .fold(handshake, |handshake, (name, value)| handshake.with_header(*name, *value));
         let config = WebSocketConfig::default()
             .read_buffer_size(4 << 10)
             .max_message_size(Some(message_bytes_max))
