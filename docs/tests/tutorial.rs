@@ -59,6 +59,18 @@ fn the_sharded_counters_of_the_guide_keep_their_values_when_shards_move() {
 }
 
 #[test]
+fn a_sharded_service_checks_its_configuration_without_starting() {
+    let directory = tempfile::tempdir().unwrap();
+    let check = |flag: &str| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_shards"));
+        command.args(["--check-config", "--node-id=1", "--join", "--data=d", flag]);
+        command.current_dir(&directory).output().unwrap().status.code()
+    };
+    assert_eq!(["--cluster-id=2", "--trace=t", "--witness"].map(check), [Some(0), Some(1), Some(1)]);
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
 fn the_queue_of_chapter_1_keeps_its_jobs_after_a_crash() {
     check_session(env!("CARGO_BIN_EXE_tutorial-1"), &session_of(&read("docs/src/tutorial/queue.md").text));
 }

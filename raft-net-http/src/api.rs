@@ -7,6 +7,7 @@
 mod format;
 mod json_fields;
 mod session;
+mod shard_write;
 mod shards;
 
 use std::borrow::Cow;
@@ -39,7 +40,12 @@ use self::{
     format::Format,
     session::{LimitsMax, header},
 };
-pub use self::{format::from_json, session::SessionHeaders, shards::ShardApi};
+pub use self::{
+    format::from_json,
+    session::SessionHeaders,
+    shard_write::{ShardHeader, submit_sharded},
+    shards::ShardApi,
+};
 pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard, nodes::Nodes};
 

@@ -323,8 +323,17 @@ impl Settings {
     /// Prepares several Raft groups, which run on the threads of `runtime`. Pass the builder of each group to
     /// [`Settings::configure`].
     pub fn groups(&self, runtime: impl Runtime) -> Groups {
+        self.groups_with(self.transport(), runtime)
+    }
+
+    /// Does the same as [`Settings::groups`] with another transport.
+    pub fn groups_with(
+        &self,
+        transport: impl raft_actor::transport::Transport,
+        runtime: impl Runtime,
+    ) -> Groups {
         crate::run::catch_sighup();
-        Groups::new(self.node_id, self.addresses(), self.transport(), runtime)
+        Groups::new(self.node_id, self.addresses(), transport, runtime)
     }
 
     /// Returns the transport that [`Settings::configure`] and [`Settings::groups`] use.

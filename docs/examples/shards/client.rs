@@ -5,10 +5,9 @@ mod counters;
 use std::error::Error;
 
 use counters::Counters;
-use raft_actor::{ClientConfig, ShardClient};
-use raft_actor_client::connect_sharded;
+use raft_service::{ClientConfig, ShardClient, connect_sharded, tokio};
 
-#[actix_web::main]
+#[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let nodes = [1, 2, 3].map(|n| format!("127.0.0.1:700{n}"));
     let client: ShardClient<Counters> = connect_sharded(nodes, ClientConfig::default()).await?;

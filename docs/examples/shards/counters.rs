@@ -1,10 +1,11 @@
 // ANCHOR: machine
-use std::{collections::BTreeMap, io};
+use std::collections::BTreeMap;
 
-use raft_actor::{Position, Queries, Sharded, SnapshotView, StateMachine, StateMachineError};
+use raft_service::{Position, Queries, Sharded, StateMachine};
+use serde::{Deserialize, Serialize};
 
 /// The counters of one shard.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Counters(BTreeMap<String, u64>);
 
 impl StateMachine for Counters {
@@ -15,16 +16,6 @@ impl StateMachine for Counters {
         let counter = self.0.entry(name).or_default();
         *counter = counter.saturating_add(amount);
         *counter
-    }
-
-    fn snapshot(&self) -> Option<SnapshotView> {
-        let counters = self.0.clone();
-        Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &counters)?)))
-    }
-
-    fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        self.0 = serde_json::from_reader(reader)?;
-        Ok(())
     }
 }
 

@@ -57,6 +57,10 @@ pub(crate) fn commands() -> Vec<Command> {
 }
 
 pub(crate) async fn start(data: &Path) -> Service<Orders> {
+    Service::builder(Orders::default()).settings(settings(data)).start().await.unwrap()
+}
+
+pub(crate) fn settings(data: &Path) -> Settings {
     let data = data.display().to_string();
     let flags = [
         ("node_id", "1"),
@@ -69,5 +73,5 @@ pub(crate) async fn start(data: &Path) -> Service<Orders> {
     let mut values = Sources { flags, ..Sources::default() }.read(DEFINITIONS).unwrap();
     let settings = Settings::read(&mut values);
     values.finish().unwrap();
-    Service::builder(Orders::default()).settings(settings).start().await.unwrap()
+    settings
 }

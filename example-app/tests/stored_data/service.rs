@@ -2,10 +2,13 @@
 
 use std::fs;
 
+use example_app::sharded::Store;
 use raft_actor::{
-    Position, StateMachine,
+    Position, ShardId, StateMachine,
     sessions::{SessionCommand, SessionId, SessionOutput},
 };
+use raft_service::ShardedService;
+use serde_json::{Value, from_value, json};
 
 use super::{
     below, fixture,
@@ -34,5 +37,37 @@ async fn a_service_opens_its_state_and_its_sessions_from_the_snapshot_and_from_t
         assert_eq!(service.read(Orders::clone).await.unwrap(), expected);
         assert_eq!(service.node().status().await.snapshot.is_some(), has_snapshot);
         service.node().shutdown().await;
+    }
+}
+
+#[actix_web::test]
+async fn a_sharded_service_opens_the_shards_and_the_sessions_of_a_composed_release() {
+    let files = fixture("second-shards");
+    let checks: Vec<Value> = serde_json::from_slice(&files["/checks.json"]).unwrap();
+    assert!(checks.len() > 10);
+    // There is no snapshot 0, so that start reads the log alone.
+    for snapshot in [0, 2] {
+        let data = tempfile::tempdir().unwrap();
+        for (path, bytes) in below(&files, "/data/").chain(below(&files, &format!("/snapshot-{snapshot}/"))) {
+            let path = data.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
+        }
+        let builder = ShardedService::<Store>::builder().settings(orders::settings(data.path()));
+        let service = builder.start().await.unwrap();
+        for check in &checks {
+            let number = |name: &str| check["headers"][name].as_str().unwrap().parse::<u64>().unwrap();
+            let found = if check["path"] == "/raft/v1/query" {
+                json!(service.query(from_value(check["body"].clone()).unwrap()).await.unwrap())
+            } else {
+                let (session, sequence) = (SessionId(number("raft-session")), number("raft-sequence"));
+                let command = from_value(check["body"].clone()).unwrap();
+                let retry = SessionCommand::InSession { session, sequence, lowest_awaited: 1, command };
+                let output = service.node().write_to(ShardId(number("raft-shard") as u32), retry).await;
+                let Ok(SessionOutput::Output(output)) = output else { panic!("{output:?}") };
+                json!(output)
+            };
+            assert_eq!(found, check["response"], "from snapshot {snapshot}: {}", check["body"]);
+        }
+        service.groups().shutdown().await;
     }
 }

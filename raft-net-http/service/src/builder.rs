@@ -62,7 +62,7 @@ impl<M: BatchStateMachine> CustomService<M> {
 }
 
 /// Ends the process. An `ExitCode` does not reveal its number.
-fn exit(code: ExitCode) -> ! {
+pub(crate) fn exit(code: ExitCode) -> ! {
     let number: Option<u8> =
         [0, EXIT_FAILED, EXIT_PORT_BUSY].into_iter().find(|number| ExitCode::from(*number) == code);
     process::exit(number.unwrap_or(EXIT_REFUSED).into())
@@ -143,7 +143,9 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
                 "the setting `witness` is on, but a witness has no state; call `serve_witness`".into()
             );
         }
-        let mut builder = settings.configure(Node::builder(settings.node_id, Sessions::new(self.machine)))?;
+        let mut builder = settings
+            .configure(Node::builder(settings.node_id, Sessions::new(self.machine)))?
+            .transport(settings.transport().with_sharding(false));
         if !self.has_storage {
             builder = builder.storage(storage::open_log(&settings)?);
         }

@@ -1,6 +1,6 @@
 //! The client for a service in other processes.
 
-use raft_actor::{ClientError, SerdeMachine, StateMachine};
+use raft_actor::{ClientError, ReadError, SerdeMachine, Sharded, StateMachine};
 use raft_actor_client::ConnectOptions;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -10,6 +10,10 @@ pub type Client<S> = raft_actor::Client<SerdeMachine<S>>;
 
 /// A [`Client`] whose session has a name, and survives a restart of the client.
 pub type Producer<S> = raft_actor::Producer<SerdeMachine<S>>;
+
+/// A client of a [`ShardedService`](crate::ShardedService) whose shards have the state `S`. It retries writes
+/// in one session per shard.
+pub type ShardClient<S> = raft_actor::ShardClient<SerdeMachine<S>>;
 
 /// Opens a session on the cluster whose nodes have these addresses (`host:port`). One running node is enough.
 ///
@@ -36,4 +40,21 @@ pub async fn connect_named<S: StateMachine<Command: Clone> + Serialize + Deseria
     options: impl Into<ConnectOptions>,
 ) -> Result<Producer<S>, ClientError> {
     raft_actor_client::connect_named(addresses, name, options).await
+}
+
+/// Does the same as [`connect`] for a [`ShardedService`](crate::ShardedService).
+///
+/// For a [`CustomShardedService`](crate::CustomShardedService), use [`raft_actor_client::connect_sharded`].
+///
+/// # Errors
+///
+/// The same as [`raft_actor_client::connect_sharded`].
+pub async fn connect_sharded<S>(
+    addresses: impl IntoIterator<Item = impl AsRef<str>>,
+    options: impl Into<ConnectOptions>,
+) -> Result<ShardClient<S>, ReadError>
+where
+    SerdeMachine<S>: Sharded,
+{
+    raft_actor_client::connect_sharded::<SerdeMachine<S>>(addresses, options).await
 }

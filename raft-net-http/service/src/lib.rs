@@ -10,6 +10,8 @@ mod logging;
 mod server;
 mod service;
 mod session;
+mod sharded;
+mod sharded_builder;
 mod storage;
 mod strict_json;
 mod witness;
@@ -21,7 +23,7 @@ pub use {
     actix_web::{self, web},
     raft_actor::{
         self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Position, Queries, SerdeMachine,
-        SnapshotView, StateMachine, StateMachineError,
+        Sharded, SnapshotView, StateMachine, StateMachineError,
     },
     raft_actor_admin,
     raft_actor_client::{
@@ -34,11 +36,13 @@ pub use {
 
 pub use self::{
     builder::ServiceBuilder,
-    client::{Client, Producer, connect, connect_named},
+    client::{Client, Producer, ShardClient, connect, connect_named, connect_sharded},
     error::Error,
     leading::Leading,
     service::{CustomService, Service},
     session::Session,
+    sharded::{CustomShardedService, ShardedService},
+    sharded_builder::ShardedServiceBuilder,
     strict_json::StrictJson,
     witness::serve_witness,
 };

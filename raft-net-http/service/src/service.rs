@@ -6,7 +6,7 @@ use raft_actor::{BatchStateMachine, Consistency, Node, Queries, SerdeMachine, Se
 use raft_actor_admin::Admin;
 use raft_net_http::{Api, Endpoint, Settings, api::submit_in};
 
-use crate::{error::Error, leading::Leading, session::Session};
+use crate::{error::Error, leading::Leading, server::ServerParts, session::Session};
 
 /// A handle to a running node whose state is `S`. [`Service::start`] returns it.
 ///
@@ -17,24 +17,17 @@ use crate::{error::Error, leading::Leading, session::Session};
 pub struct Service<S, M: BatchStateMachine = SerdeMachine<S>> {
     node: Node<Sessions<M>>,
     state: fn(&M) -> &S,
-    pub(crate) server: Arc<ServerParts<M>>,
+    pub(crate) server: Arc<ServerParts<Api<M>>>,
 }
 
 /// A service that runs its state machine as it is, with its own encoding and snapshots. See
 /// [`Service::custom`].
 pub type CustomService<M> = Service<M, M>;
 
-/// What [`Service::serve`] needs besides the node.
-pub(crate) struct ServerParts<M: BatchStateMachine> {
-    pub(crate) settings: Settings,
-    pub(crate) endpoint: Endpoint,
-    pub(crate) api: Api<M>,
-    pub(crate) admin: Admin,
-}
-
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     pub(crate) fn new(node: Node<Sessions<M>>, state: fn(&M) -> &S, settings: Settings) -> Service<S, M> {
-        let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox());
+        let endpoint =
+            Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
         let api: Api<M> = Api::without_queries(&node, &endpoint).with_guard(settings.admin_guard());
         let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
         Service { node, state, server: Arc::new(ServerParts { settings, endpoint, api, admin }) }

@@ -7,16 +7,33 @@ use std::{
 };
 
 use raft_net_http::{Settings, settings::SettingsError};
-use raft_storage_file::{FileLog, FileSnapshots, Identity, layout::is_foreign};
+use raft_storage_file::{FileGroupStorage, FileLog, FileSnapshots, Identity, layout::is_foreign};
+
+/// The log of the shard map, which every sharded node has.
+const MAP_LOG: &str = "group0/raft";
 
 /// Runs the checks of `--check-config`: those of every node, and those of [`open_log`].
 pub(crate) fn check(settings: &Settings) -> Result<(), SettingsError> {
     let is_new: bool = FileLog::is_new(settings.data.join("raft"));
-    let mut problems: Vec<String> =
-        settings.check_one_group(is_new).err().map(|error| error.problems).unwrap_or_default();
-    let checked: Result<(), Box<dyn Error>> =
+    let data: Result<(), Box<dyn Error>> =
         log_directory(settings).and_then(|directory| Ok(identity(settings).check_folder(directory)?));
-    problems.extend(checked.err().map(|error| format!("data: {error}")));
+    all_problems(settings.check_one_group(is_new), data)
+}
+
+/// Does the same as [`check`] for a sharded node. Without `uses_files`, it leaves out [`group_storage`].
+pub(crate) fn check_sharded(settings: &Settings, uses_files: bool) -> Result<(), SettingsError> {
+    let is_new: bool = FileLog::is_new(settings.data.join(MAP_LOG));
+    let data: Result<(), Box<dyn Error>> =
+        if uses_files { group_storage(settings).map(drop) } else { Ok(()) };
+    all_problems(settings.check_sharded(is_new), data)
+}
+
+fn all_problems(
+    settings: Result<(), SettingsError>,
+    data: Result<(), Box<dyn Error>>,
+) -> Result<(), SettingsError> {
+    let mut problems: Vec<String> = settings.err().map(|error| error.problems).unwrap_or_default();
+    problems.extend(data.err().map(|error| format!("data: {error}")));
     if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
 }
 
@@ -30,9 +47,9 @@ pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
 /// start empty, and could form a second cluster.
 fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
     let directory: PathBuf = settings.data.join("raft");
-    let is_new: bool =
-        entries(&directory).all(|path| is_foreign(&path.file_name().unwrap_or_default().to_string_lossy()));
-    if is_new && let Some(other) = find_log(settings) {
+    if let Some(other) = logs_next_to(&directory, settings).first() {
+        // This error has better advice if the other log is that of a sharded node.
+        identity(settings).check_folder(&directory)?;
         return Err(format!(
             "{} contains a log, but this program keeps its log in {}; move the log there if the earlier \
              program used `Sessions` and one Raft group, and otherwise move it out of the data directory",
@@ -44,18 +61,40 @@ fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
     Ok(directory)
 }
 
-/// Looks for a log of this node in the data directory, its subdirectories, and the directories of groups.
-fn find_log(settings: &Settings) -> Option<PathBuf> {
+/// Returns the storage of a sharded node, and changes nothing. Like [`log_directory`], it refuses to create a
+/// shard map next to another log.
+pub(crate) fn group_storage(settings: &Settings) -> Result<FileGroupStorage, Box<dyn Error>> {
+    let directory: PathBuf = settings.data.join(MAP_LOG);
+    identity(settings).check_folder(&directory)?;
+    let is_of_group = |log: &Path| {
+        let name: Option<&str> = log.strip_prefix(&settings.data).ok().and_then(Path::to_str);
+        name.is_some_and(|name| name.starts_with("group") && name.ends_with("/raft"))
+    };
+    // A node that has lost only its copy of the map gets a new one from the cluster.
+    match logs_next_to(&directory, settings).iter().find(|log| !(settings.join && is_of_group(log))) {
+        None => Ok(FileGroupStorage::new(&settings.data, identity(settings))),
+        Some(other) => Err(format!(
+            "{} contains a log, but {} has no shard map; if this sharded node has lost that directory, set \
+             `join` and replace the node, and otherwise use an empty data directory",
+            other.display(),
+            directory.display()
+        )
+        .into()),
+    }
+}
+
+/// If the log in `directory` would be new, returns the logs of this node in the data directory, its
+/// subdirectories, and the directories of groups.
+fn logs_next_to(directory: &Path, settings: &Settings) -> Vec<PathBuf> {
+    if !entries(directory).all(|path| is_foreign(&path.file_name().unwrap_or_default().to_string_lossy())) {
+        return Vec::new();
+    }
     // An earlier program may have kept its log in a hidden directory.
     let is_other = |name: &str| ["snapshots", "lost+found"].contains(&name) || name.contains(".set-aside-");
     let below = entries(&settings.data)
         .filter(|path| !is_other(&path.file_name().unwrap_or_default().to_string_lossy()));
-    let mut places = below.flat_map(|path| [path.join("raft"), path]).chain([settings.data.clone()]);
-    places.find(|path| match Identity::of_folder(path) {
-        Ok(owner) => owner.is_some_and(|owner| owner.node_id == settings.node_id),
-        // A damaged log is still a log. Any other file or directory may be unreadable.
-        Err(_) => path.join("META").exists(),
-    })
+    let places = below.flat_map(|path| [path.join("raft"), path]).chain([settings.data.clone()]);
+    places.filter(|path| identity(settings).has_log_in(path)).collect()
 }
 
 /// Returns nothing if the directory is missing.

@@ -18,7 +18,7 @@ pub async fn serve_witness(settings: &Settings) -> ExitCode {
         Ok(node) => node,
         Err(error) => return cannot_start(error),
     };
-    let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox());
+    let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
     let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
     run(&node, &endpoint, settings, move |app| admin.routes()(app)).await
 }
@@ -26,6 +26,7 @@ pub async fn serve_witness(settings: &Settings) -> ExitCode {
 async fn start(settings: &Settings) -> Result<Node<Witness>, Box<dyn Error>> {
     let builder = settings
         .configure(Node::witness(settings.node_id))?
+        .transport(settings.transport().with_sharding(false))
         .storage(storage::open_log(settings)?)
         .snapshots(storage::open_snapshots(settings)?);
     Ok(builder.start().await?)

@@ -7,4 +7,6 @@ mod migration;
 #[path = "../../tests/ports.rs"]
 mod ports;
 mod remote;
+mod sharded;
+mod sharded_data;
 mod support;

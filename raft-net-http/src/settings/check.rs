@@ -24,7 +24,7 @@ impl Settings {
     ///
     /// This method does not know the storage of the program. So it checks `restore` and `members` until the
     /// data directory has a snapshot, and accepts the backups of groups, `<restore>.<group>`.
-    /// [`Settings::check_one_group`] is more precise.
+    /// [`Settings::check_one_group`] and [`Settings::check_sharded`] are more precise.
     ///
     /// # Errors
     ///
@@ -42,6 +42,27 @@ impl Settings {
     /// The error lists every problem.
     pub fn check_one_group(&self, is_new: bool) -> Result<(), SettingsError> {
         self.check_start(is_new, false)
+    }
+
+    /// Does the same as [`Settings::check_one_group`], for a sharded program. It also reports the settings
+    /// that [`Settings::configure_sharded`] refuses. `is_new` refers to the log of group 0.
+    ///
+    /// # Errors
+    ///
+    /// The error lists every problem.
+    pub fn check_sharded(&self, is_new: bool) -> Result<(), SettingsError> {
+        let unsupported: [(&str, bool); 4] = [
+            ("trace", self.trace.is_some()),
+            ("witness", self.witness),
+            ("witnesses", !self.witnesses.is_empty()),
+            ("priorities", !self.priorities.is_empty()),
+        ];
+        let refuse = |(name, is_set): (&str, bool)| {
+            is_set.then(|| format!("a sharded node does not support the setting `{name}`; remove it"))
+        };
+        let mut problems: Vec<String> = unsupported.into_iter().filter_map(refuse).collect();
+        problems.extend(self.check_start(is_new, false).err().into_iter().flat_map(|error| error.problems));
+        if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
     }
 
     fn check_start(&self, is_new: bool, may_have_groups: bool) -> Result<(), SettingsError> {

@@ -1,0 +1,142 @@
+//! The handle to a running sharded service.
+
+use std::{fmt, marker::PhantomData, sync::Arc};
+
+use raft_actor::{
+    Consistency, Groups, SerdeMachine, ShardId, Sharded, ShardedNode, shards::shard_of_query, status::Alarm,
+};
+use raft_actor_admin::Admin;
+use raft_net_http::{Endpoint, Settings, ShardApi, api::submit_sharded};
+
+use crate::{error::Error, server::ServerParts, session::Session};
+
+/// A handle to a running node of a sharded application. Each shard has a state `S`, which implements
+/// [`Sharded`]. [`ShardedService::start`] returns the handle.
+///
+/// Every node accepts requests for every shard. Like a [`Service`](crate::Service), the handle is cheap to
+/// clone, and is an extractor for actix-web. With axum, make it the state of the router.
+///
+/// `M` is the state machine around `S`. Only a [`CustomShardedService`] changes it.
+pub struct ShardedService<S, M: Sharded = SerdeMachine<S>> {
+    node: ShardedNode<M>,
+    groups: Groups,
+    pub(crate) server: Arc<ServerParts<ShardApi<M>>>,
+    state: PhantomData<fn() -> S>,
+}
+
+/// A sharded service that runs its state machine as it is, with its own encoding and snapshots. See
+/// [`ShardedService::custom`].
+pub type CustomShardedService<M> = ShardedService<M, M>;
+
+impl<S: 'static, M: Sharded> ShardedService<S, M> {
+    pub(crate) fn new(node: ShardedNode<M>, groups: Groups, settings: Settings) -> ShardedService<S, M> {
+        let endpoint: Endpoint =
+            Endpoint::new(settings.cluster_id, settings.node_id, groups.inbox()).with_sharding(true);
+        let api: ShardApi<M> = ShardApi::new(&node, &endpoint).with_guard(settings.admin_guard());
+        let admin: Admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
+        let server: ServerParts<ShardApi<M>> = ServerParts { settings, endpoint, api, admin };
+        ShardedService { node, groups, server: Arc::new(server), state: PhantomData }
+    }
+
+    /// Adds a source of alarms for `raftctl`, the metrics and the dashboard. See [`Admin::with_alarms`].
+    pub fn with_alarms<F: Future<Output = Vec<Alarm>> + 'static>(
+        self,
+        check: impl Fn() -> F + Send + Sync + 'static,
+    ) -> ShardedService<S, M> {
+        // All clones of an `Admin` share their alarms.
+        self.server.admin.clone().with_alarms(check);
+        self
+    }
+
+    /// Submits a command to its shard, and returns its output once it is committed and applied.
+    ///
+    /// # Errors
+    ///
+    /// See [`ShardedNode::write`]. [`Error::done`] says whether the command may have been applied.
+    pub async fn write(&self, command: M::Command) -> Result<M::Output, Error> {
+        self.write_in(Session::default(), command).await
+    }
+
+    /// Does the same as [`ShardedService::write`] in the session of a request. The command is applied once,
+    /// however often the client retries, even if the shard moves. If the request names no session, this is a
+    /// plain write.
+    ///
+    /// A session belongs to one shard, which the request names in the header `raft-shard`. A session
+    /// identifies a write by its sequence number, so call this at most once per request.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedService::write`], or the header is missing or names another shard, or the session
+    /// has expired or no longer has the output.
+    pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
+        Ok(submit_sharded(&self.node, session.0, session.1, command).await?)
+    }
+
+    /// Sends a query to its shard, and returns the answer. The read is linearizable.
+    ///
+    /// # Errors
+    ///
+    /// See [`ShardedNode::query`]. You can repeat a query after any error.
+    pub async fn query(&self, query: M::Query) -> Result<M::Answer, Error> {
+        self.query_with(Consistency::Linearizable, query).await
+    }
+
+    /// Does the same as [`ShardedService::query`] with another consistency level.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedService::query`].
+    pub async fn query_with(&self, consistency: Consistency, query: M::Query) -> Result<M::Answer, Error> {
+        let shards: u32 = self.node.shard_count().await?;
+        let shard: ShardId = shard_of_query::<M>(&query, shards)?;
+        Ok(self.node.query_in(shard, consistency, query).await?)
+    }
+
+    /// Sends a query to one shard after the other, and returns their answers. Each read is linearizable, but
+    /// the answers come from different moments. A query with a routing key goes only to its own shard.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedService::query`], for the first shard that fails.
+    pub async fn query_all(&self, query: M::Query) -> Result<Vec<M::Answer>, Error> {
+        let count: u32 = self.node.shard_count().await?;
+        let shards: Vec<ShardId> = match shard_of_query::<M>(&query, count) {
+            Ok(shard) => vec![shard],
+            Err(_) => (0..count).map(ShardId).collect(),
+        };
+        let mut answers: Vec<M::Answer> = Vec::new();
+        for shard in shards {
+            let query: M::Query = query.clone();
+            answers.push(self.node.query_in(shard, Consistency::Linearizable, query).await?);
+        }
+        Ok(answers)
+    }
+
+    /// Returns the node, to read and change the shard map.
+    pub fn node(&self) -> &ShardedNode<M> {
+        &self.node
+    }
+
+    /// Returns the Raft groups of this process, for their status and to shut them down.
+    pub fn groups(&self) -> &Groups {
+        &self.groups
+    }
+
+    /// Returns the settings of the node.
+    pub fn settings(&self) -> &Settings {
+        &self.server.settings
+    }
+}
+
+impl<S, M: Sharded> Clone for ShardedService<S, M> {
+    fn clone(&self) -> ShardedService<S, M> {
+        let ShardedService { node, groups, server, state } = self;
+        ShardedService { node: node.clone(), groups: groups.clone(), server: server.clone(), state: *state }
+    }
+}
+
+impl<S, M: Sharded> fmt::Debug for ShardedService<S, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ShardedService({})", self.node.id())
+    }
+}

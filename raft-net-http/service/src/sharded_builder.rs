@@ -1,0 +1,161 @@
+//! Starts a sharded service from its parts.
+
+use std::{error::Error, marker::PhantomData, num::NonZero, sync::Arc, thread};
+
+use raft_actor::{
+    ActixRuntime, Groups, SerdeMachine, Sharded, ShardedNode,
+    runtime::{Runtime, SharedRuntime},
+    shards::ShardedNodeBuilder,
+    storage::GroupStorage,
+    transport::Transport,
+};
+use raft_net_http::{Settings, cannot_start};
+
+use crate::{
+    builder::exit,
+    logging,
+    sharded::{CustomShardedService, ShardedService},
+    storage,
+};
+
+/// More groups use more cores, but each has its own log to fsync. Operators can add groups later.
+const INITIAL_GROUPS: u32 = 4;
+
+const SHARDS: u32 = 256;
+
+impl<S: 'static> ShardedService<S>
+where
+    SerdeMachine<S>: Sharded,
+{
+    /// Starts the node of this process, like [`Service::start`](crate::Service::start). `S` implements
+    /// `StateMachine`, `Queries`, [`Sharded`], `Serialize` and `Deserialize`. `Default` is an empty shard.
+    ///
+    /// A new cluster has 256 shards in 4 data groups. Group 7 keeps its files in the directory `group7` of
+    /// the data directory.
+    ///
+    /// If the node can't start, this function logs the reason and ends the process with the exit code of
+    /// [`cannot_start`].
+    pub async fn start() -> ShardedService<S> {
+        Self::builder().start_or_exit().await
+    }
+
+    /// Returns a builder with the defaults of [`ShardedService::start`].
+    pub fn builder() -> ShardedServiceBuilder<S> {
+        ShardedServiceBuilder::new()
+    }
+}
+
+impl<M: Sharded> CustomShardedService<M> {
+    /// Returns a builder that runs `M` as it is, with its own encoding and snapshots. Its nodes can share a
+    /// cluster with those of a program that composes a [`ShardedNode`] itself.
+    pub fn custom() -> ShardedServiceBuilder<M, M> {
+        ShardedServiceBuilder::new()
+    }
+}
+
+/// A transport of any type, which becomes the groups once the settings and the runtime are known.
+type WithTransport = Box<dyn FnOnce(&Settings, SharedRuntime) -> Groups + Send>;
+
+/// A storage of any type, which becomes the builder of the node once the groups exist.
+type WithStorage<M> = Box<dyn FnOnce(&Groups) -> ShardedNodeBuilder<M> + Send>;
+
+/// Replaces parts of a [`ShardedService`], and starts it. Each part defaults to that of
+/// [`ShardedService::start`].
+#[must_use = "a builder does nothing until you call `start`"]
+pub struct ShardedServiceBuilder<S, M: Sharded = SerdeMachine<S>> {
+    initial_groups: u32,
+    shards: u32,
+    settings: Option<Settings>,
+    runtime: Option<SharedRuntime>,
+    transport: Option<WithTransport>,
+    storage: Option<WithStorage<M>>,
+    state: PhantomData<fn() -> S>,
+}
+
+impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
+    fn new() -> ShardedServiceBuilder<S, M> {
+        ShardedServiceBuilder {
+            initial_groups: INITIAL_GROUPS,
+            shards: SHARDS,
+            settings: None,
+            runtime: None,
+            transport: None,
+            storage: None,
+            state: PhantomData,
+        }
+    }
+
+    /// Sets the number of data groups of a new cluster, from 1 to 256. An existing cluster ignores this
+    /// number. Default: 4.
+    pub fn initial_groups(self, initial_groups: u32) -> ShardedServiceBuilder<S, M> {
+        ShardedServiceBuilder { initial_groups, ..self }
+    }
+
+    /// Sets the number of shards of a new cluster, from 1 to 4,096. An existing cluster ignores this number.
+    /// Default: 256.
+    pub fn shards(self, shards: u32) -> ShardedServiceBuilder<S, M> {
+        ShardedServiceBuilder { shards, ..self }
+    }
+
+    /// Sets the settings. Default: [`Settings::of_this_process`], which exits if they are invalid.
+    pub fn settings(self, settings: Settings) -> ShardedServiceBuilder<S, M> {
+        ShardedServiceBuilder { settings: Some(settings), ..self }
+    }
+
+    /// Sets the storage for the logs and snapshots of all groups. Default: files in the data directory.
+    pub fn storage(mut self, storage: impl GroupStorage) -> ShardedServiceBuilder<S, M> {
+        self.storage = Some(Box::new(move |groups: &Groups| ShardedNode::<M>::builder(groups, storage)));
+        self
+    }
+
+    /// Sets the transport for Raft messages. Deliver incoming messages to [`Groups::inbox`]. The admin routes
+    /// still reach the other nodes over HTTP. Default: [`Settings::transport`].
+    pub fn transport(mut self, transport: impl Transport) -> ShardedServiceBuilder<S, M> {
+        self.transport = Some(Box::new(move |settings: &Settings, runtime: SharedRuntime| {
+            settings.groups_with(transport, runtime)
+        }));
+        self
+    }
+
+    /// Sets the runtime of the actors. Default: one actix arbiter per core.
+    pub fn runtime(mut self, runtime: impl Runtime) -> ShardedServiceBuilder<S, M> {
+        self.runtime = Some(Arc::new(runtime));
+        self
+    }
+
+    /// Starts the logger and the node. The other nodes can reach it once [`ShardedService::serve`] runs.
+    ///
+    /// # Errors
+    ///
+    /// The data directory belongs to another node or kind of program, a sharded node does not support a
+    /// setting, or [`ShardedNodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit
+    /// code for it.
+    pub async fn start(self) -> Result<ShardedService<S, M>, Box<dyn Error>> {
+        let uses_files: bool = self.storage.is_none();
+        let settings: Settings = self.settings.unwrap_or_else(|| {
+            Settings::of_this_process_with(|settings| storage::check_sharded(settings, uses_files))
+        });
+        logging::start();
+        let runtime: SharedRuntime = match self.runtime {
+            Some(runtime) => runtime,
+            None => Arc::new(ActixRuntime::new(thread::available_parallelism().map_or(1, NonZero::get))?),
+        };
+        let groups: Groups = match self.transport {
+            Some(with_transport) => with_transport(&settings, runtime),
+            None => settings.groups_with(settings.transport().with_sharding(true), runtime),
+        };
+        let builder: ShardedNodeBuilder<M> = match self.storage {
+            Some(with_storage) => with_storage(&groups),
+            None => ShardedNode::<M>::builder(&groups, storage::group_storage(&settings)?),
+        };
+        let builder: ShardedNodeBuilder<M> =
+            settings.configure_sharded(builder.initial_groups(self.initial_groups).shards(self.shards))?;
+        let node: ShardedNode<M> = builder.start().await?;
+        Ok(ShardedService::<S, M>::new(node, groups, settings))
+    }
+
+    /// Does the same as [`ShardedServiceBuilder::start`], but logs an error and ends the process.
+    pub async fn start_or_exit(self) -> ShardedService<S, M> {
+        self.start().await.unwrap_or_else(|error| exit(cannot_start(error)))
+    }
+}
