@@ -180,7 +180,7 @@ async fn a_route_of_a_sharded_service_applies_a_retry_once_although_the_shard_mo
 
 #[test]
 fn a_sharded_service_has_256_shards_in_4_groups_under_actix_and_keeps_them() {
-    raft_service::actix_web::rt::System::new().block_on(async {
+    actix_web::rt::System::new().block_on(async {
         let directory = tempfile::tempdir().unwrap();
         let builder = || ShardedService::<Counters>::builder().settings(settings(directory.path(), &[]));
         for (count, builder) in [(1, builder()), (2, builder().initial_groups(1).shards(3))] {
@@ -348,10 +348,13 @@ async fn a_sharded_node_and_a_node_with_one_group_reject_each_other() {
     }
     // Both nodes listen, so they would elect a leader in this time if either accepted the other.
     sleep(first.raft.election_timeout_max * 2).await;
-    for status in [single.node().status().await, sharded.groups().status().await.remove(&GroupId(0)).unwrap()]
-    {
-        assert_eq!((status.leader, status.last_log_id.index.0, status.unreachable.len()), (None, 1, 1));
-    }
+    until(async || {
+        let statuses =
+            [single.node().status().await, sharded.groups().status().await.remove(&GroupId(0)).unwrap()];
+        assert!(statuses.iter().all(|status| status.leader.is_none() && status.last_log_id.index.0 == 1));
+        statuses.iter().all(|status| status.unreachable.len() == 1)
+    })
+    .await;
     single.node().shutdown().await;
     sharded.groups().shutdown().await;
 }
