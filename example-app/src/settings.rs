@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use raft_actor::backup::BackupReader;
 use raft_actor_client::normalize_log_filter;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
 use raft_storage_file::{FileLog, Identity};
@@ -75,14 +76,21 @@ impl Settings {
         values.finish().map(|()| settings)
     }
 
-    /// Runs the checks of `serve` that have no side effects.
+    /// Runs the checks of `serve` that have no side effects, or those of `serve-sharded` if the data or the
+    /// backup is sharded.
     pub(crate) fn check(&self) -> Result<(), SettingsError> {
-        let is_new: bool = FileLog::is_new(self.log_directory());
-        let mut problems: Vec<String> =
-            self.node.check_one_group(is_new).err().map(|error| error.problems).unwrap_or_default();
+        let map_log: PathBuf = self.node.data.join("group0").join(LOG_DIRECTORY);
+        let has_shards =
+            |file: &PathBuf| BackupReader::open(file).is_ok_and(|backup| backup.shards().is_some());
+        let is_sharded: bool = FileLog::is_new(self.log_directory())
+            && (!FileLog::is_new(&map_log) || self.node.restore.as_ref().is_some_and(has_shards));
+        let (checked, log): (Result<(), SettingsError>, PathBuf) = match is_sharded {
+            true => (self.node.check_sharded(FileLog::is_new(&map_log)), map_log),
+            false => (self.node.check_one_group(FileLog::is_new(self.log_directory())), self.log_directory()),
+        };
+        let mut problems: Vec<String> = checked.err().map(|error| error.problems).unwrap_or_default();
         let identity: Identity = Identity { cluster_id: self.node.cluster_id, node_id: self.node.node_id };
-        problems
-            .extend(identity.check_folder(self.log_directory()).err().map(|error| format!("data: {error}")));
+        problems.extend(identity.check_folder(log).err().map(|error| format!("data: {error}")));
         if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
     }
 

@@ -304,16 +304,8 @@ impl Settings {
             self.warn_about_cluster_id(file);
             builder = builder.restore(file);
         }
-        let unsupported = [
-            ("trace", self.trace.is_some()),
-            ("witness", self.witness),
-            ("witnesses", !self.witnesses.is_empty()),
-            ("priorities", !self.priorities.is_empty()),
-        ];
-        match unsupported.iter().find(|(_, is_set)| *is_set) {
-            Some((name, _)) => {
-                Err(format!("a sharded node does not support the setting `{name}`; remove it").into())
-            }
+        match self.unsupported_by_shards().into_iter().next() {
+            Some(problem) => Err(problem.into()),
             None => Ok(builder.joins(self.join).config(self.raft.clone())),
         }
     }
@@ -331,8 +323,17 @@ impl Settings {
     /// Prepares several Raft groups, which run on the threads of `runtime`. Pass the builder of each group to
     /// [`Settings::configure`].
     pub fn groups(&self, runtime: impl Runtime) -> Groups {
+        self.groups_with(self.transport(), runtime)
+    }
+
+    /// Does the same as [`Settings::groups`] with another transport.
+    pub fn groups_with(
+        &self,
+        transport: impl raft_actor::transport::Transport,
+        runtime: impl Runtime,
+    ) -> Groups {
         crate::run::catch_sighup();
-        Groups::new(self.node_id, self.addresses(), self.transport(), runtime)
+        Groups::new(self.node_id, self.addresses(), transport, runtime)
     }
 
     /// Returns the transport that [`Settings::configure`] and [`Settings::groups`] use.

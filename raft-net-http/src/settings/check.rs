@@ -24,14 +24,14 @@ impl Settings {
     ///
     /// This method does not know the storage of the program. So it checks `restore` and `members` until the
     /// data directory has a snapshot, and accepts the backups of groups, `<restore>.<group>`.
-    /// [`Settings::check_one_group`] is more precise.
+    /// [`Settings::check_one_group`] and [`Settings::check_sharded`] are more precise.
     ///
     /// # Errors
     ///
     /// The error lists every problem.
     pub fn check(&self) -> Result<(), SettingsError> {
         let is_snapshot = |name: &Path| name.extension().is_some_and(|extension| extension == "snap");
-        self.check_start(!contains(&self.data, DEPTH_MAX, &is_snapshot), true)
+        self.check_start(!contains(&self.data, DEPTH_MAX, &is_snapshot), None)
     }
 
     /// Does the same as [`Settings::check`], for a program with one Raft group. `is_new` says that the node
@@ -41,10 +41,37 @@ impl Settings {
     ///
     /// The error lists every problem.
     pub fn check_one_group(&self, is_new: bool) -> Result<(), SettingsError> {
-        self.check_start(is_new, false)
+        self.check_start(is_new, Some(false))
     }
 
-    fn check_start(&self, is_new: bool, may_have_groups: bool) -> Result<(), SettingsError> {
+    /// Does the same as [`Settings::check_one_group`], for a sharded program. It also reports the settings
+    /// that [`Settings::configure_sharded`] refuses. `is_new` refers to the log of group 0.
+    ///
+    /// # Errors
+    ///
+    /// The error lists every problem.
+    pub fn check_sharded(&self, is_new: bool) -> Result<(), SettingsError> {
+        let mut problems: Vec<String> = self.unsupported_by_shards();
+        problems
+            .extend(self.check_start(is_new, Some(true)).err().into_iter().flat_map(|error| error.problems));
+        if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
+    }
+
+    pub(super) fn unsupported_by_shards(&self) -> Vec<String> {
+        let unsupported: [(&str, bool); 4] = [
+            ("trace", self.trace.is_some()),
+            ("witness", self.witness),
+            ("witnesses", !self.witnesses.is_empty()),
+            ("priorities", !self.priorities.is_empty()),
+        ];
+        let refuse = |(name, is_set): (&str, bool)| {
+            is_set.then(|| format!("a sharded node does not support the setting `{name}`; remove it"))
+        };
+        unsupported.into_iter().filter_map(refuse).collect()
+    }
+
+    /// `is_sharded` is `None` for an unknown kind of program.
+    fn check_start(&self, is_new: bool, is_sharded: Option<bool>) -> Result<(), SettingsError> {
         let results: [(&str, Result<(), String>); 6] = [
             ("address", self.check_exposure(&self.address)),
             ("peer_address", self.peer_address.as_deref().map_or(Ok(()), |it| self.check_exposure(it))),
@@ -56,7 +83,7 @@ impl Settings {
                 self.restore
                     .as_deref()
                     .filter(|_| is_new)
-                    .map_or(Ok(()), |it| self.check_backup(it, may_have_groups)),
+                    .map_or(Ok(()), |it| self.check_backup(it, is_sharded)),
             ),
             (
                 "members",
@@ -84,7 +111,7 @@ impl Settings {
         ))
     }
 
-    fn check_backup(&self, file: &Path, may_have_groups: bool) -> Result<(), String> {
+    fn check_backup(&self, file: &Path, is_sharded: Option<bool>) -> Result<(), String> {
         if self.join {
             return Err("a node that joins a cluster receives its data from there; remove one of `restore` \
                         and `join`"
@@ -96,8 +123,13 @@ impl Settings {
             name.file_stem() == file.file_name() && group.is_some_and(|group| group.parse::<u32>().is_ok())
         };
         match BackupReader::open(file) {
-            Err(error) if !(may_have_groups && entries(parent(file)).any(is_of_group)) => {
+            Err(error) if !(is_sharded.is_none() && entries(parent(file)).any(is_of_group)) => {
                 Err(format!("cannot restore the backup {}: {error}", file.display()))
+            }
+            Ok(backup) if is_sharded == Some(backup.shards().is_none()) => {
+                let kind: &str =
+                    if backup.shards().is_some() { "a sharded cluster" } else { "one Raft group" };
+                Err(format!("{} is the backup of {kind}, which this program cannot restore", file.display()))
             }
             _ => Ok(()),
         }
