@@ -67,7 +67,9 @@ impl Identity {
         let data: &Path = folder.ancestors().nth(depth).unwrap_or(folder);
         for (name, kind) in others {
             let other: PathBuf = data.join(name);
-            if self.has_log_in(&other) {
+            // A program can run nodes of two clusters in one directory.
+            let is_of_other_cluster: bool = matches!(Identity::of_folder(&other), Ok(Some(it)) if it != self);
+            if self.has_log_in(&other) && !is_of_other_cluster {
                 return Err(StorageError::Refused(format!(
                     "{} contains a log, but this program keeps its log in {}: the data directory belongs to \
                      a program with {kind}, and cannot be converted; start that program again, or start a \

@@ -106,4 +106,8 @@ fn the_map_has_the_released_bytes() {
     check(MapCommand::Balanced { revision: 5 }, &[5, 5]);
     check(MapCommand::GiveUp { group, targets: vec![GroupId(5)] }, &[6, 7, 1, 5]);
     check(MapCommand::Restored { shard: ShardId(9), generation: 5 }, &[7, 9, 5]);
+    check(
+        MapCommand::Diverted { shard: ShardId(9), generation: 5, group, frozen_for: GroupId(6) },
+        &[8, 9, 5, 7, 6],
+    );
 }

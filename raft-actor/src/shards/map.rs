@@ -94,7 +94,8 @@ pub struct Placement {
     pub generation: u64,
     /// The next group of the shard, if a move is in progress.
     pub moving_to: Option<GroupId>,
-    /// Whether the shard is unavailable until its data has been copied from a backup.
+    /// Whether the shard is unavailable until its data has been copied from a backup. For a moving shard, this
+    /// shows at the end of the move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", with = "text_only")]
     pub awaits_backup: bool,
 }
@@ -170,6 +171,14 @@ pub(super) enum MapCommand {
         shard: ShardId,
         generation: u64,
     },
+    /// Replaces `Moved` for a shard that was moving to a lost group. If it was frozen for another group than
+    /// the one that has opened it now, the backup can have later writes.
+    Diverted {
+        shard: ShardId,
+        generation: u64,
+        group: GroupId,
+        frozen_for: GroupId,
+    },
 }
 
 impl ShardMap {
@@ -236,10 +245,14 @@ impl ShardMap {
             MapCommand::Moved { shard, generation } => {
                 let placement = self.placement(shard)?;
                 if let Some(group) = placement.moving_to
-                    && placement.generation + 1 == generation
+                    && !placement.awaits_backup
                 {
-                    self.shards[shard.0 as usize] = placement.after_move(group);
-                    self.remove_if_drained(placement.group);
+                    self.end_move(shard, generation, group, false);
+                }
+            }
+            MapCommand::Diverted { shard, generation, group, frozen_for } => {
+                if self.placement(shard)?.moving_to == Some(group) {
+                    self.end_move(shard, generation, group, frozen_for != group);
                 }
             }
             MapCommand::Balanced { revision } => self.is_balancing &= revision != self.revision,
@@ -253,6 +266,14 @@ impl ShardMap {
         }
         self.revision += 1;
         Ok(())
+    }
+
+    fn end_move(&mut self, shard: ShardId, generation: u64, group: GroupId, awaits_backup: bool) {
+        let placement: Placement = self.shards[shard.0 as usize];
+        if placement.generation + 1 == generation {
+            self.shards[shard.0 as usize] = Placement { awaits_backup, ..placement }.after_move(group);
+            self.remove_if_drained(placement.group);
+        }
     }
 
     fn create(&mut self, index: LogIndex, shards: u32, groups: u32, members: &BTreeSet<NodeId>) {

@@ -85,12 +85,12 @@ impl<S: Sharded> Migrations<S> {
         for (shard, placement) in map.placements().filter(|(_, shard)| shard.moving_to == Some(group)) {
             let (from, generation) = (placement.group, placement.generation + 1);
             let failed = |error| Error::from(format!("cannot pull shard {shard} from group {from}: {error}"));
+            let owner = Owner { generation: placement.generation, group: from };
+            let source = Target { shard, owner, waits: false };
             if !self.leading.read(move |shards| shards.has_opened(shard, generation)).await? {
                 if unavailable.contains(&from) {
                     continue;
                 }
-                let owner = Owner { generation: placement.generation, group: from };
-                let source = Target { shard, owner, waits: false };
                 match self.freeze(source).await {
                     // The shard is unavailable now. If the copy fails, retry it before freezing more shards.
                     Ok(transfer) => self.copy(transfer, source).await.map_err(failed)?,
@@ -101,7 +101,17 @@ impl<S: Sharded> Migrations<S> {
                     }
                 }
             }
-            self.router.map_node.write(MapCommand::Moved { shard, generation }).await??;
+            let mut moved: MapCommand = MapCommand::Moved { shard, generation };
+            if placement.awaits_backup {
+                match self.router.frozen_for(source).await {
+                    Ok(frozen_for) => moved = MapCommand::Diverted { shard, generation, group, frozen_for },
+                    Err(error) => {
+                        result = Err(failed(error.into()));
+                        continue;
+                    }
+                }
+            }
+            self.router.map_node.write(moved).await??;
         }
         result
     }

@@ -27,10 +27,10 @@ use super::{
 use crate::{
     backup::{BackupReader, SavedShard},
     error::WriteError,
-    node::{AnyNode, Leading},
+    node::{AnyNode, Consistency, Leading},
     runtime::{on_worker, sleep},
     state_machine::guarded,
-    types::{GroupId, NodeId, Role, ShardId, Time},
+    types::{GroupId, NodeId, Role, ShardId},
 };
 
 /// The delay before a shard is sent again, and how often that happens before the file is opened again.
@@ -182,23 +182,42 @@ impl<S: Sharded> Router<S> {
         !replica.has_stopped() && replica.status().await.role == Role::Leader
     }
 
-    /// Returns whether one of these nodes leads a group, now or after an election. A leader without a quorum
-    /// steps down. Reads would not tell, because they also fail if the group is overloaded.
+    /// Returns whether a member can serve a linearizable read, or leads the group. Reads also fail if the group
+    /// is overloaded, and this node may have no connection to the leader.
     async fn has_quorum(&self, group: GroupId, responding: &[NodeId]) -> Result<bool, MapError> {
+        // No group has this shard, so the member takes no copy.
+        let nothing: Target =
+            Target { shard: ShardId(u32::MAX), owner: Owner { generation: 0, group }, waits: false };
+        let read: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
         let members: Vec<NodeId> =
             self.members(group).into_iter().filter(|it| responding.contains(it)).collect();
-        let deadline: Time = self.runtime().now().after(self.config.request_timeout);
-        while !members.is_empty() && self.runtime().now() < deadline {
-            for &node in &members {
-                match self.send_to_node(node, Target::NODE, Request::Leads(group)).await {
-                    Ok(Reply::Leads(true)) => return Ok(true),
-                    Ok(Reply::Leads(false)) => {}
-                    other => return Err(unreachable(format!("node {node}: {}", problem(other))).into()),
-                }
+        for &node in &members {
+            if self.send_to_node(node, nothing, Request::Backup(read.clone())).await.is_ok() {
+                return Ok(true);
             }
-            sleep(self.runtime(), RETRY_AFTER).await;
+        }
+        for node in members {
+            match self.send_to_node(node, Target::NODE, Request::Leads(group)).await {
+                Ok(Reply::Leads(true)) => return Ok(true),
+                Ok(Reply::Leads(false)) => {}
+                other => return Err(unreachable(format!("node {node}: {}", problem(other))).into()),
+            }
         }
         Ok(false)
+    }
+
+    /// Returns the group for which a shard was frozen.
+    pub(super) async fn frozen_for(&self, source: Target) -> Result<GroupId, String> {
+        let look: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Local };
+        for node in self.members(source.owner.group) {
+            if let Ok(Reply::Copy(copy)) =
+                self.send_to_node(node, source, Request::Backup(look.clone())).await
+                && let Some(group) = copy.frozen_for.filter(|_| copy.generation == source.owner.generation)
+            {
+                return Ok(group);
+            }
+        }
+        Err("no member of that group reports the frozen shard".to_owned())
     }
 }
 

@@ -184,7 +184,7 @@ impl<S: Sharded> Router<S> {
             // The map is right about its generation. A redirect can name a group that was given up.
             let owner = redirect.filter(|it| it.generation > owner.generation).unwrap_or(owner);
             let target = Target { shard, owner, waits: redirect.is_some() };
-            let outcome: Outcome<S> = match placement.awaits_backup {
+            let outcome: Outcome<S> = match placement.awaits_backup && placement.moving_to.is_none() {
                 true => Err(unreachable(format!("shard {shard} awaits its data from a backup"))),
                 false => self.send_to_group(target, request.clone()).await,
             };

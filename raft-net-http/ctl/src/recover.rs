@@ -54,7 +54,8 @@ pub(crate) fn run(
     }
     check_backup(operator, &map, &file, flags.get_flag("other-cluster"))?;
     if !flags.get_flag(CONFIRMATION) {
-        let count: usize = map.shards.iter().filter(|it| it.group == group || it.awaits_backup).count();
+        let is_lost = |it: &&Placement| it.group == group || it.awaits_backup && it.moving_to.is_none();
+        let count: usize = map.shards.iter().filter(is_lost).count();
         return Err(Failure::Refused(format!(
             "{} is complete. The shards that would return to its state: {count} of {}. Nothing was changed; \
              if the majority of group {group} is gone for good, add --{CONFIRMATION}",
