@@ -24,6 +24,7 @@ mod member_changes;
 mod membership;
 mod mistakes;
 mod operate;
+mod placement;
 #[path = "../../raft-net-http/tests/ports.rs"]
 mod ports;
 mod restarts;

@@ -81,6 +81,11 @@ impl Operator {
         Operator { http: self.http.with_group(group), ..self }
     }
 
+    /// Returns one operator for each address, which sends its requests only there.
+    pub fn each_node(&self) -> Vec<Operator> {
+        self.http.each_node().map(|http| Operator { http, timeout: self.timeout }).collect()
+    }
+
     /// Returns the state of all Raft groups, or `None` if the program has a single group.
     ///
     /// # Errors

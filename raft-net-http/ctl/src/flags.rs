@@ -103,12 +103,17 @@ pub(crate) fn node_ids(flags: &ArgMatches, name: &str) -> Result<Vec<NodeId>, Fa
 /// Returns the argument `address` as `host:port`, which nodes of every release accept.
 pub(crate) fn member_address(flags: &ArgMatches) -> Result<String, Failure> {
     let Ok(Some(text)) = flags.try_get_one::<String>("address") else { return Ok(String::new()) };
+    parse_member_address(flags, text)
+}
+
+/// Does the same for any text.
+pub(crate) fn parse_member_address(flags: &ArgMatches, text: &str) -> Result<String, Failure> {
     let has_certificates: bool = optional_path(flags, "certs", CERTS_VARIABLE)?.is_some();
     let address: Result<Address, ParseError> =
         Address::parse(text).and_then(|address| address.with_certificates(has_certificates)?.for_member());
     address.map(|address| address.to_string()).map_err(|error| Failure::Refused(format!("address: {error}")))
 }
 
-fn invalid(name: &str, cause: &dyn Display) -> Failure {
+pub(crate) fn invalid(name: &str, cause: &dyn Display) -> Failure {
     clap::Error::raw(ErrorKind::ValueValidation, format!("{name}: {cause}\n")).into()
 }

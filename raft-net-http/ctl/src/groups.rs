@@ -13,7 +13,7 @@ use crate::{Failure, table::table};
 
 /// How many groups a command changes at the same time. This also limits the snapshots that a new node
 /// receives at the same time.
-const AT_ONCE: usize = 4;
+pub(crate) const AT_ONCE: usize = 4;
 
 /// Prints the totals of each node, and the groups that have problems.
 pub(crate) fn show(

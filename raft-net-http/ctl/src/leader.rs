@@ -1,6 +1,9 @@
 //! The commands `leader move` and `leader balance`.
 
-use std::{collections::BTreeMap, io::Write};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    io::Write,
+};
 
 use clap::ArgMatches;
 use raft_actor::types::{GroupId, NodeId};
@@ -48,7 +51,7 @@ pub(crate) fn balance(
 }
 
 /// Returns the voters that respond, have caught up, and have the highest priority among such voters.
-fn candidates(group: &Cluster) -> Vec<NodeId> {
+pub(crate) fn candidates(group: &Cluster) -> Vec<NodeId> {
     let priority = |node: &NodeId| group.members.priorities.get(node).copied().unwrap_or(1);
     let responds = |node: &NodeId| group.nodes.get(node).is_some_and(|node| node.status.is_some());
     let mut voters = group.members.voters.clone();
@@ -61,7 +64,7 @@ fn candidates(group: &Cluster) -> Vec<NodeId> {
 }
 
 /// Takes the leader and the candidates of each group, and returns the groups that should get another leader.
-fn plan(groups: &BTreeMap<GroupId, (NodeId, Vec<NodeId>)>) -> BTreeMap<GroupId, NodeId> {
+pub(crate) fn plan(groups: &BTreeMap<GroupId, (NodeId, Vec<NodeId>)>) -> BTreeMap<GroupId, NodeId> {
     let mut leaders: BTreeMap<GroupId, NodeId> =
         groups.iter().map(|(group, (leader, _))| (*group, *leader)).collect();
     loop {
@@ -73,11 +76,38 @@ fn plan(groups: &BTreeMap<GroupId, (NodeId, Vec<NodeId>)>) -> BTreeMap<GroupId, 
             .map(|(group, to)| (count(&leaders[group]).saturating_sub(count(to)), *group, *to))
             .max();
         // With a difference of 1, the two nodes would only swap their counts.
-        let Some((2.., group, to)) = best else { break };
-        leaders.insert(group, to);
+        if let Some((2.., group, to)) = best {
+            leaders.insert(group, to);
+            continue;
+        }
+        let Some(chain) = counts.keys().find_map(|from| chain(groups, &leaders, *from, count)) else { break };
+        leaders.extend(chain);
     }
     leaders.retain(|group, leader| groups[group].0 != *leader);
     leaders
+}
+
+/// Returns the shortest chain of transfers that takes one leadership from `from`, and gives one to a node
+/// that has at least two fewer. The nodes in between keep their counts.
+fn chain(
+    groups: &BTreeMap<GroupId, (NodeId, Vec<NodeId>)>,
+    leaders: &BTreeMap<GroupId, NodeId>,
+    from: NodeId,
+    count: impl Fn(&NodeId) -> usize,
+) -> Option<Vec<(GroupId, NodeId)>> {
+    let mut seen: BTreeSet<NodeId> = [from].into();
+    let mut queue: VecDeque<(NodeId, Vec<(GroupId, NodeId)>)> = [(from, Vec::new())].into();
+    while let Some((node, transfers)) = queue.pop_front() {
+        if count(&node) + 2 <= count(&from) {
+            return Some(transfers);
+        }
+        for (group, _) in leaders.iter().filter(|(_, leader)| **leader == node) {
+            for to in groups[group].1.iter().filter(|to| seen.insert(**to)) {
+                queue.push_back((*to, [transfers.as_slice(), &[(*group, *to)]].concat()));
+            }
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -99,6 +129,11 @@ mod tests {
         let all: &[u64] = &[1, 2, 3];
         assert_eq!(new_leaders(&[(1, all); 7]), [2, 2, 3, 3]);
         assert!(new_leaders(&[(1, all), (1, all), (2, all), (3, all)]).is_empty());
+    }
+
+    #[test]
+    fn leadership_reaches_a_node_that_shares_no_group_with_the_busiest_one() {
+        assert_eq!(new_leaders(&[(1, &[1, 2]), (1, &[1, 2]), (2, &[2, 3])]), [2, 3]);
     }
 
     #[test]

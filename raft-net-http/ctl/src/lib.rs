@@ -13,6 +13,7 @@ mod flags;
 mod groups;
 mod leader;
 mod members;
+mod placement;
 mod preflight;
 mod progress;
 mod replace;

@@ -113,14 +113,14 @@ fn select(mut seen: Groups, map: Option<&ShardMap>, scope: Scope) -> (Groups, BT
     (groups, problems)
 }
 
-fn can_commit(group: &Cluster) -> bool {
+pub(crate) fn can_commit(group: &Cluster) -> bool {
     let leader = group.leader.and_then(|leader| group.nodes.get(&leader)?.status.as_ref());
     let voters = &group.members.voters;
     leader.is_some_and(|status| status.role == Role::Leader)
         && voters.iter().filter(|node| works(group, **node)).count() > voters.len() / 2
 }
 
-fn works(group: &Cluster, node: NodeId) -> bool {
+pub(crate) fn works(group: &Cluster, node: NodeId) -> bool {
     group.nodes.get(&node).is_some_and(|node| node.status.is_some())
         && !matches!(group.problem(node), Some(Problem::Silent | Problem::Failed | Problem::Rejected))
 }

@@ -94,7 +94,7 @@ impl Progress {
     }
 }
 
-fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> String {
+pub(crate) fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> String {
     let report = cluster.nodes.get(&node);
     let error = report.and_then(|report| match &report.status {
         Some(it) => it.failure.as_ref().or(it.refusal.as_ref()).or(it.replication_error.as_ref()),

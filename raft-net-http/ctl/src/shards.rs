@@ -63,6 +63,7 @@ pub(crate) fn command() -> Command {
                 .args([number("shard", "Number of the shard"), group("Id of its new group")]),
         )
         .subcommand(change("balance", "Spread the shards evenly over the groups"))
+        .subcommands(crate::placement::commands())
 }
 
 pub(crate) fn run(
@@ -75,6 +76,7 @@ pub(crate) fn run(
     let number = |name| flags.get_one::<u32>(name).copied().unwrap_or_default();
     let change = match command {
         "list" => return list(&operator.shard_map()?, json, out),
+        "spread" | "drain" | "rebuild" => return crate::placement::run(operator, command, flags, json, out),
         "find" => {
             let key = flags.get_one::<String>("key").map_or("", String::as_str);
             return find(&operator.shard_map()?, key, json, out);
@@ -107,7 +109,7 @@ pub(crate) fn run(
 }
 
 /// Describes an unfinished change. The cluster plans the moves only after a new group has started.
-fn progress(map: &ShardMap) -> String {
+pub(crate) fn progress(map: &ShardMap) -> String {
     let moving: usize = map.shards.iter().filter(|shard| shard.moving_to.is_some()).count();
     match map.groups.iter().find(|(_, group)| group.state == GroupState::Starting) {
         _ if moving > 0 => format!("shards left to move: {moving}"),

@@ -20,6 +20,7 @@ pub mod events;
 pub mod groups;
 mod outcome;
 mod parse;
+mod placeholder;
 mod reason;
 pub mod requests;
 pub mod status;
@@ -46,5 +47,6 @@ pub use parse::{
     quantity::{parse_duration, parse_duration_in, parse_integer, parse_size},
     words::{is_variable_on, normalize_log_filter, parse_bool, parse_consistency, parse_list},
 };
+pub use placeholder::Placeholder;
 pub use reason::Reason;
 pub use status::NodeStatus;

@@ -7,7 +7,10 @@ use raft_actor::{
     types::NodeId,
 };
 
-use crate::describe::phrases::{list, number};
+use crate::{
+    describe::phrases::{list, number},
+    placeholder::Placeholder,
+};
 
 /// Returns what the node itself says about a cause.
 pub(crate) fn detail(cause: Cause, status: &Status) -> Option<String> {
@@ -25,7 +28,13 @@ pub(crate) fn detail(cause: Cause, status: &Status) -> Option<String> {
 }
 
 /// `can_replace` says whether the groups of the node can commit a membership change.
-pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool) -> String {
+pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool, is_sharded: bool) -> String {
+    if let Some(Placeholder { node, .. }) = Placeholder::of(node).filter(|_| cause == Cause::Silent) {
+        return format!(
+            "It is a placeholder for node {node}. Run `raftctl shard rebuild {node}`, unless that command \
+             is still running."
+        );
+    }
     let step = match cause {
         Cause::Silent => "Start it, or check its address and the network",
         Cause::NotStarted => "If this lasts, read its log",
@@ -50,10 +59,16 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool) -> String 
     };
     let mut advice = format!("{step}. Then run `raftctl health --wait 5m`.");
     if can_replace && matches!(cause, Cause::Silent | Cause::LostData) {
-        advice += &format!(
-            " If its data is lost, start a new node with `--join`, and run `raftctl member replace {node} \
-             NEW_ID ADDRESS`."
-        );
+        advice += &match is_sharded {
+            true => format!(
+                " If its data is lost, start it with an empty directory and `--join`, and run `raftctl shard \
+                 rebuild {node}`. To continue without it, run `raftctl shard drain {node}`."
+            ),
+            false => format!(
+                " If its data is lost, start a new node with `--join`, and run `raftctl member replace \
+                 {node} NEW_ID ADDRESS`."
+            ),
+        };
     }
     advice
 }

@@ -78,6 +78,7 @@ impl HealthReport {
             problems.push(Finding::new("no_quorum", Vec::new(), &message));
         }
         problems.extend(comparisons(health));
+        let is_sharded: bool = evidence.values().any(|node| node.layout.is_some());
         for ((cause, node), groups) in
             causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged)
         {
@@ -87,7 +88,7 @@ impl HealthReport {
             let detail = status.and_then(|status| advice::detail(cause, status));
             let detail =
                 detail.map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
-            let advice = advice::for_node(cause, node, can_replace);
+            let advice = advice::for_node(cause, node, can_replace, is_sharded);
             let message = format!("Node {node} {}{detail}. {advice}", phrases(cause).0);
             problems.push(Finding::new(cause.name(), vec![node], &message));
         }

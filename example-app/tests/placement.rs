@@ -1,0 +1,195 @@
+//! `raftctl shard spread`, `drain` and `rebuild`, with real processes.
+
+use std::{
+    collections::BTreeMap,
+    fs, thread,
+    time::{Duration, Instant},
+};
+
+use actix_web::rt;
+use raft_actor::{ClientConfig, GroupId, NodeId, shards::ShardMap};
+use raft_actor_client::{Operator, Placeholder, changes::MembersChange, connect_sharded};
+use serde_json::{Value, json};
+
+use crate::{
+    harness::{Cluster, wait_until},
+    sharded::{addresses, raftctl, repeat, start, use_store},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn operator(cluster: &Cluster) -> Operator {
+    Operator::new(addresses(cluster), TIMEOUT)
+}
+
+/// Runs a command through one node. A failure has the exit code and the message.
+fn through(address: &str, command: &str) -> Result<String, (u8, String)> {
+    let (line, mut out) = (format!("raftctl --node {address} {command}"), Vec::new());
+    let outcome = raftctl::commands::run(line.split(' ').map(Into::into), &mut out);
+    outcome.map(|()| String::from_utf8(out).unwrap()).map_err(|it| (it.exit_code(), it.to_string()))
+}
+
+fn spread(cluster: &Cluster, nodes: &[usize]) -> String {
+    nodes.iter().fold("shard spread".to_owned(), |line, it| format!("{line} {it}={}", cluster.address(*it)))
+}
+
+/// Returns the voters and the learners of each group, according to a node.
+fn roles(cluster: &Cluster, node: usize) -> BTreeMap<u32, (Vec<u64>, Vec<u64>)> {
+    let overview = Operator::new([cluster.address(node)], TIMEOUT).groups().unwrap().unwrap();
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    overview
+        .groups
+        .iter()
+        .map(|(id, it)| (id.0, (ids(&it.members.voters), ids(&it.members.learners))))
+        .collect()
+}
+
+fn write_keys(address: &str) {
+    for key in 0..16 {
+        through(address, &format!("write {}", json!({ "put": { "key": key.to_string(), "value": "v" } })))
+            .unwrap();
+    }
+}
+
+fn check_keys(address: &str) {
+    for key in (0..16).map(|key| key.to_string()) {
+        let answer = Operator::new([address], TIMEOUT).query(&json!({ "get": { "key": key } })).unwrap();
+        assert_eq!(answer["values"][&key], "v", "key {key}");
+    }
+}
+
+#[test]
+fn a_cluster_grows_after_an_interruption_and_then_leaves_its_first_machines() {
+    let mut cluster = start(3, 3, 1);
+    let (first, last) = (cluster.address(1), cluster.address(6));
+    repeat(&cluster, "health");
+    write_keys(&first);
+    let (before, command) = (roles(&cluster, 1), spread(&cluster, &[4, 5, 6]));
+    let (code, message) = through(&first, "shard drain 3").unwrap_err();
+    assert!(code == 1 && message.contains("the number of nodes would fall to 2"), "{message}");
+    for (bad, code) in
+        [("spread 4", 2), ("drain 2 2", 2), ("drain 0", 2), ("spread 2=127.0.0.1:1", 1), ("rebuild 9", 1)]
+    {
+        assert_eq!(through(&first, &format!("shard {bad}")).unwrap_err().0, code, "{bad}");
+    }
+    let plan: Value =
+        serde_json::from_str(&through(&first, &format!("{command} --dry-run --json")).unwrap()).unwrap();
+    assert_eq!(plan["steps"][1], json!({ "step": "start_group", "group": 2, "members": [4, 5, 6] }));
+    assert_eq!(roles(&cluster, 1), before);
+
+    // An interrupted command has left these learners.
+    for group in [0, 1] {
+        repeat(&cluster, &format!("member add 4 {} --learner --group {group}", cluster.address(4)));
+    }
+    println!("{}", through(&first, &command).unwrap());
+    let (old, new) = (vec![1, 2, 3], vec![4, 5, 6]);
+    let expected = [(0, (old.clone(), new.clone())), (1, (old, vec![])), (2, (new.clone(), vec![]))];
+    assert_eq!(roles(&cluster, 1), expected.into());
+    let map: ShardMap = operator(&cluster).shard_map().unwrap();
+    assert_eq!(map.shards.iter().filter(|shard| shard.group == GroupId(2)).count(), 16);
+    assert_eq!(through(&first, &command).unwrap(), "there is nothing to do\n");
+
+    // One of the nodes is dead, the command talks to another one, and node 4 has old files of group 1.
+    cluster.kill(3);
+    println!("{}", through(&first, "shard drain 1 2 3").unwrap());
+    cluster.nodes().for_each(|node| cluster.kill(node));
+    (4..=6).for_each(|node| cluster.start(node));
+    through(&last, "health --wait 60s").unwrap();
+    assert_eq!(roles(&cluster, 6), [0, 1, 2].map(|group| (group, (new.clone(), vec![]))).into());
+    assert!(through(&last, "shard drain 1 2 3").unwrap().ends_with("there is nothing to do\n"));
+    check_keys(&last);
+}
+
+#[test]
+fn a_new_node_that_does_not_run_changes_nothing() {
+    let mut cluster = start(1, 1, 1);
+    cluster.kill(2);
+    let before = roles(&cluster, 1);
+    let (code, message) = through(&cluster.address(1), &spread(&cluster, &[2])).unwrap_err();
+    assert!(code == 1 && message.contains("waiting for node 2"), "{message}");
+    assert_eq!(roles(&cluster, 1), before);
+}
+
+#[test]
+fn a_node_with_a_new_disk_gets_its_groups_and_roles_back() {
+    let mut cluster = start(3, 1, 4);
+    repeat(&cluster, &spread(&cluster, &[4]));
+    write_keys(&cluster.address(1));
+    let before = roles(&cluster, 1);
+    // Node 2 starts without `join`, and votes in group 0. Node 4 is a learner there.
+    for node in [2, 4] {
+        cluster.kill(node);
+        fs::remove_dir_all(cluster.data(node)).unwrap();
+        cluster.start(node);
+        let command = format!("shard rebuild {node}");
+        let reports = |words: &str| through(&cluster.address(1), "status").is_ok_and(|it| it.contains(words));
+        wait_until(TIMEOUT, "the advice", || reports("wrong data directory") && reports(&command));
+        if node == 4 {
+            // An interrupted command has removed the node from one group.
+            let group = before.iter().find(|(_, (voters, _))| voters.contains(&4)).unwrap().0;
+            let placeholder = Placeholder::id(NodeId(4), true, 1).unwrap();
+            let learners = [(placeholder, cluster.address(4))].into();
+            let change = MembersChange { remove: vec![NodeId(4)], learners, ..MembersChange::default() };
+            operator(&cluster).with_group(GroupId(*group)).change_members(&change).unwrap();
+            assert!(reports("It is a placeholder for node 4. Run `raftctl shard rebuild 4`"));
+            assert!(raftctl(&cluster, "shard spread").unwrap_err().contains(&command));
+        }
+        println!("{}", raftctl(&cluster, &command).unwrap());
+        assert_eq!(roles(&cluster, 1), before);
+        raftctl(&cluster, "health --wait 60s").unwrap();
+        assert!(raftctl(&cluster, &command).unwrap().ends_with("there is nothing to do\n"));
+        check_keys(&cluster.address(node));
+    }
+}
+
+/// Runs a command, and kills one node after the other until it has succeeded. Returns the number of kills.
+fn with_kills(cluster: &mut Cluster, command: &str) -> usize {
+    let (nodes, began, mut kills) = (addresses(cluster).join(","), Instant::now(), 0);
+    thread::scope(|scope| {
+        let operator = scope.spawn(|| {
+            // The command refuses to begin while a node is down.
+            while let Err((code, message)) = through(&nodes, command) {
+                assert!(code == 1 && began.elapsed() < TIMEOUT, "{command}: {message}");
+            }
+        });
+        loop {
+            thread::sleep(Duration::from_millis(fastrand::u64(200..1200)));
+            if operator.is_finished() && kills > 0 {
+                break;
+            }
+            let victim = fastrand::usize(cluster.nodes());
+            cluster.kill(victim);
+            kills += 1;
+            thread::sleep(Duration::from_millis(fastrand::u64(..500)));
+            cluster.start(victim);
+            // An election takes up to 2.5 seconds here.
+            thread::sleep(Duration::from_millis(fastrand::u64(..3000)));
+        }
+    });
+    println!("{command}: {kills} kills in {:?}", began.elapsed());
+    kills
+}
+
+#[test]
+fn nothing_is_lost_or_stale_while_three_machines_grow_to_six_and_shrink_to_three_with_kills() {
+    let mut cluster = start(3, 3, 5);
+    let (system, config) = (rt::System::new(), ClientConfig::default().with_deadline(2 * TIMEOUT));
+    let client = system.block_on(connect_sharded(addresses(&cluster), config)).unwrap();
+    thread::scope(|scope| {
+        let operator = scope.spawn(|| {
+            let command = spread(&cluster, &[4, 5, 6]);
+            with_kills(&mut cluster, &command);
+            repeat(&cluster, "health");
+            let groups = roles(&cluster, 1);
+            for node in 1..=6 {
+                assert_eq!(groups.values().skip(1).filter(|(voters, _)| voters.contains(&node)).count(), 3);
+            }
+            with_kills(&mut cluster, "shard drain 3 5 6");
+            [3, 5, 6].into_iter().for_each(|node| cluster.kill(node));
+        });
+        let (puts, applied) = system.block_on(use_store(client, || operator.is_finished()));
+        assert_eq!(applied, puts, "each put was applied exactly once");
+    });
+    repeat(&cluster, "health");
+    assert_eq!(roles(&cluster, 1), (0..=6).map(|group| (group, (vec![1, 2, 4], vec![]))).collect());
+}

@@ -1,0 +1,319 @@
+//! Turns a layout and a goal into steps. The planner is a pure function, and never changes the number of
+//! voters of a group.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use raft_actor::{GroupId, NodeId, shards::MAP_GROUP};
+use raft_actor_client::Placeholder;
+
+use super::{
+    layout::{Group, Layout, Replica, name_nodes, owner},
+    step::Step,
+};
+use crate::groups::lines;
+
+/// The shard map refuses further groups.
+const GROUPS_MAX: usize = 256;
+
+#[derive(Clone, Debug)]
+pub(super) enum Goal {
+    /// Contains the new nodes and their addresses.
+    Spread(BTreeMap<NodeId, String>),
+    Drain(BTreeSet<NodeId>),
+    Rebuild(BTreeSet<NodeId>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) steps: Vec<Step>,
+    /// What the plan leaves out, and why.
+    pub(super) notes: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    /// An election or a restart can remove the cause.
+    #[error("{0}")]
+    NotNow(String),
+    #[error("{0}")]
+    Impossible(String),
+}
+
+pub(super) fn plan(layout: &Layout, goal: &Goal) -> Result<Plan, Refusal> {
+    match goal {
+        Goal::Spread(new) => spread(layout, new),
+        Goal::Drain(nodes) => drain(layout, nodes),
+        Goal::Rebuild(nodes) => rebuild(layout, nodes),
+    }
+}
+
+fn spread(layout: &Layout, new: &BTreeMap<NodeId, String>) -> Result<Plan, Refusal> {
+    check_groups(layout, |_| true)?;
+    check_placeholders(layout, &BTreeSet::new())?;
+    let added: BTreeMap<NodeId, String> = nodes_to_add(layout, new)?;
+    let nodes: BTreeSet<NodeId> = layout.nodes().into_iter().chain(new.keys().copied()).collect();
+    check_nodes(layout, nodes.iter().filter(|node| !added.contains_key(node)))?;
+
+    let mut plan: Plan = Plan::default();
+    plan.steps.extend((!added.is_empty()).then_some(Step::AddNodes { nodes: added }));
+    let voters: Voters = layout.lasting_groups().map(|(id, group)| (id, group.voters.clone())).collect();
+    let mut target: Target = Target { layout, nodes, voters };
+    let tolerances: BTreeSet<usize> = target.voters.values().map(|it| it.len().div_ceil(2)).collect();
+    if tolerances.len() > 1 {
+        plan.notes.push(
+            "the shards stay in their groups, because some groups tolerate fewer failures than others; add \
+             voters with `raftctl member add --group`"
+                .to_owned(),
+        );
+    } else {
+        let started: Vec<Step> = target.start_groups();
+        let moves_shards: bool =
+            !started.is_empty() || !layout.has_even_shards() || layout.map_change.is_some();
+        plan.steps.extend(started.into_iter().chain(moves_shards.then_some(Step::BalanceShards)));
+    }
+    target.even_out(|_, _| true);
+    plan.steps.extend(layout.lasting_groups().filter_map(|(id, _)| target.step(id)));
+    if !plan.steps.is_empty() || !layout.leader_transfers().is_empty() {
+        plan.steps.push(Step::BalanceLeaders);
+    }
+    Ok(plan)
+}
+
+/// Returns the named nodes that have not joined yet, or that an interrupted command still waited for.
+fn nodes_to_add(
+    layout: &Layout,
+    new: &BTreeMap<NodeId, String>,
+) -> Result<BTreeMap<NodeId, String>, Refusal> {
+    for (node, address) in new {
+        if let Some(known) = layout.addresses.get(node).filter(|known| *known != address) {
+            return Err(Refusal::Impossible(format!(
+                "node {node} is already a member, at {known}; use another id, or `raftctl member move`"
+            )));
+        }
+        let mut all = layout.addresses.iter().chain(new);
+        if let Some((other, _)) = all.find(|(other, known)| *other != node && *known == address) {
+            let message: String = format!("nodes {other} and {node} would have the same address, {address}");
+            return Err(Refusal::Impossible(message));
+        }
+    }
+    let mut added: BTreeMap<NodeId, String> = new.clone();
+    added.retain(|node, _| {
+        layout.map_group().replicas.get(node) != Some(&Replica::Ready)
+            && layout.groups.values().all(|group| !group.voters.contains(node))
+    });
+    Ok(added)
+}
+
+fn drain(layout: &Layout, drained: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
+    let leaves = |member: &NodeId| drained.contains(&owner(*member));
+    let is_affected = |group: &Group| group.replicas.keys().any(leaves);
+    check_groups(layout, is_affected)?;
+    let mut plan: Plan = Plan::default();
+    let is_member =
+        |node: &NodeId| layout.groups.values().any(|it| it.replicas.keys().any(|it| owner(*it) == *node));
+    let strangers = drained.iter().filter(|node| !is_member(node));
+    plan.notes.extend(strangers.map(|node| format!("node {node} is not a member of the cluster")));
+    if plan.notes.len() == drained.len() {
+        return Ok(plan);
+    }
+    check_placeholders(layout, drained)?;
+
+    let staying: BTreeSet<NodeId> = &layout.nodes() - drained;
+    let nodes: BTreeSet<NodeId> =
+        staying.iter().copied().filter(|it| !layout.unfit.contains_key(it)).collect();
+    let kept = |group: &Group| group.voters.iter().copied().filter(|node| !leaves(node)).collect();
+    let voters: Voters = layout.data_groups().map(|(id, group)| (id, kept(group))).collect();
+    let mut target: Target = Target { layout, nodes, voters };
+    for (id, group) in layout.data_groups() {
+        target.fill(id, group, &staying)?;
+    }
+    target.even_out(|group, node| !group.voters.contains(&node));
+    let movable = layout.data_groups().filter(|(_, group)| group.obstacle.is_none());
+    plan.steps.extend(movable.filter_map(|(id, _)| target.step(id)));
+    plan.steps.extend((!plan.steps.is_empty()).then_some(Step::BalanceLeaders));
+
+    // This comes last, and removes all nodes at once, because the command may talk to one of them.
+    target.voters.insert(MAP_GROUP, kept(layout.map_group()));
+    target.fill(MAP_GROUP, layout.map_group(), &staying)?;
+    if let Some(Step::MoveReplicas { group, moves, mut remove }) = target.step(MAP_GROUP) {
+        remove.retain(leaves);
+        plan.steps.push(Step::MoveReplicas { group, moves, remove });
+    }
+    Ok(plan)
+}
+
+fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
+    check_groups(layout, |group| group.replicas.keys().any(|member| nodes.contains(&owner(*member))))?;
+    let (mut plan, mut copies): (Plan, Vec<Step>) = (Plan::default(), Vec::new());
+    for node in nodes {
+        match layout.map_group().replicas.get(node) {
+            None if !layout.addresses.contains_key(node) => {
+                return Err(Refusal::Impossible(format!(
+                    "node {node} is not a member of the cluster; add it with `raftctl shard spread \
+                     {node}=ADDRESS`"
+                )));
+            }
+            Some(Replica::Down(problem)) => {
+                return Err(Refusal::NotNow(format!(
+                    "{problem}\nif node {node} has lost its data, start it with an empty directory and \
+                     `--join`"
+                )));
+            }
+            _ => {}
+        }
+    }
+    // The group of the map forgets a disk last, because only that group shows the loss.
+    for (id, group) in layout.data_groups().chain([(MAP_GROUP, layout.map_group())]) {
+        let (mut moves, mut remove): (BTreeMap<NodeId, NodeId>, BTreeSet<NodeId>) = Default::default();
+        for &node in nodes {
+            let (existing, is_voter): (Option<NodeId>, bool) =
+                (group.placeholder_for(node), group.voters.contains(&node));
+            if group.replicas.get(&node) == Some(&Replica::Lost) {
+                let placeholder: Option<NodeId> =
+                    existing.or(Placeholder::id(node, is_voter, group.priority(node)));
+                let placeholder: NodeId = placeholder.ok_or_else(|| {
+                    Refusal::Impossible(format!(
+                        "the id {node} has over nine digits; use `raftctl member replace`"
+                    ))
+                })?;
+                plan.steps.push(Step::ForgetDisk { group: id, node, placeholder });
+                moves.insert(placeholder, node);
+            } else if is_voter {
+                remove.extend(existing);
+            } else {
+                moves.extend(existing.map(|placeholder| (placeholder, node)));
+            }
+        }
+        if !moves.is_empty() || !remove.is_empty() {
+            copies.push(Step::MoveReplicas { group: id, moves, remove });
+        }
+    }
+    // A node starts its data groups only after it has received the map.
+    copies.sort_by_key(Step::group);
+    plan.steps.extend(copies);
+    match plan.steps.is_empty() {
+        true => plan.notes.push(format!("no group reports a lost disk on {}", name_nodes(nodes))),
+        false => plan.steps.push(Step::BalanceLeaders),
+    }
+    Ok(plan)
+}
+
+/// Checks that the group of the map, and each affected group, can change its members.
+fn check_groups(layout: &Layout, is_affected: impl Fn(&Group) -> bool) -> Result<(), Refusal> {
+    let groups = layout.groups.iter().filter(|(id, group)| **id == MAP_GROUP || is_affected(group));
+    let problems: Vec<String> = lines(groups.filter_map(|(id, group)| Some((*id, group.obstacle.clone()?))));
+    if problems.is_empty() { Ok(()) } else { Err(Refusal::NotNow(problems.join("\n"))) }
+}
+
+fn check_nodes<'a>(layout: &Layout, nodes: impl Iterator<Item = &'a NodeId>) -> Result<(), Refusal> {
+    let problems: Vec<String> = nodes.filter_map(|node| layout.unfit.get(node).cloned()).collect();
+    if problems.is_empty() { Ok(()) } else { Err(Refusal::NotNow(problems.join("\n"))) }
+}
+
+/// Refuses to plan around an unfinished rebuild, unless its node is drained.
+fn check_placeholders(layout: &Layout, drained: &BTreeSet<NodeId>) -> Result<(), Refusal> {
+    let members = layout.groups.values().flat_map(|group| group.replicas.keys());
+    match members.filter_map(|member| Placeholder::of(*member)).find(|it| !drained.contains(&it.node)) {
+        Some(Placeholder { node, .. }) => Err(Refusal::Impossible(format!(
+            "the rebuild of node {node} is unfinished; run `raftctl shard rebuild {node}`, or drain that node"
+        ))),
+        None => Ok(()),
+    }
+}
+
+type Voters = BTreeMap<GroupId, BTreeSet<NodeId>>;
+
+/// The placement that a plan leads to.
+struct Target<'a> {
+    layout: &'a Layout,
+    /// The nodes that can take more replicas.
+    nodes: BTreeSet<NodeId>,
+    voters: Voters,
+}
+
+impl Target<'_> {
+    /// Returns the number of replicas on each node.
+    fn loads(&self) -> BTreeMap<NodeId, usize> {
+        let load = |node: &NodeId| self.voters.values().filter(|voters| voters.contains(node)).count();
+        self.nodes.iter().map(|node| (*node, load(node))).collect()
+    }
+
+    /// Starts groups until each node can have the same number of replicas, or can lead a group.
+    fn start_groups(&mut self) -> Vec<Step> {
+        let size: usize = self.voters.values().map(BTreeSet::len).min().unwrap_or(1);
+        let shards: usize = self.layout.data_groups().map(|(_, group)| group.shards).sum();
+        let room: usize = GROUPS_MAX.saturating_sub(self.layout.data_groups().count());
+        let mut steps: Vec<Step> = Vec::new();
+        for group in (self.layout.next_group.0..u32::MAX).map(GroupId).take(room) {
+            let replicas: usize = self.voters.values().map(BTreeSet::len).sum();
+            if replicas.is_multiple_of(self.nodes.len()) || self.voters.len() >= self.nodes.len().min(shards)
+            {
+                break;
+            }
+            let mut nodes: Vec<(NodeId, usize)> = self.loads().into_iter().collect();
+            nodes.sort_by_key(|(_, load)| *load);
+            let members: BTreeSet<NodeId> = nodes.into_iter().take(size).map(|(node, _)| node).collect();
+            self.voters.insert(group, members.clone());
+            steps.push(Step::StartGroup { group, members });
+        }
+        steps
+    }
+
+    /// Gives a group as many voters as it had. A learner comes first, because it already has the data.
+    fn fill(&mut self, id: GroupId, group: &Group, staying: &BTreeSet<NodeId>) -> Result<(), Refusal> {
+        let size: usize = group.replicas.keys().filter(|member| group.has_vote(**member)).count();
+        while self.voters[&id].len() < size {
+            let free = self.loads().into_iter().filter(|(node, _)| !self.voters[&id].contains(node));
+            let Some((node, _)) = free.min_by_key(|(node, load)| (!group.contains(*node), *load)) else {
+                if staying.len() >= size {
+                    check_nodes(self.layout, staying.difference(&self.voters[&id]))?;
+                }
+                return Err(Refusal::Impossible(format!(
+                    "group {id} needs a node for each of its voters ({size}), but the number of nodes would \
+                     fall to {}; add nodes with `raftctl shard spread`, or accept fewer voters with \
+                     `raftctl member remove`",
+                    staying.len()
+                )));
+            };
+            self.voters.entry(id).or_default().insert(node);
+        }
+        Ok(())
+    }
+
+    /// Moves replicas of existing groups from the fullest nodes to the emptiest ones, while that helps.
+    fn even_out(&mut self, can_move: impl Fn(&Group, NodeId) -> bool) {
+        loop {
+            let loads: BTreeMap<NodeId, usize> = self.loads();
+            let mut moves: Vec<(_, GroupId, NodeId, NodeId)> = Vec::new();
+            for (id, voters) in &self.voters {
+                let Some(group) = self.layout.groups.get(id) else { continue };
+                let sources =
+                    loads.iter().filter(|(node, _)| voters.contains(node) && can_move(group, **node));
+                let Some((from, most)) = sources.max_by_key(|(_, load)| **load) else { continue };
+                let moved: usize = voters.difference(&group.voters).count();
+                for (to, load) in
+                    loads.iter().filter(|(to, load)| !voters.contains(to) && **load + 2 <= *most)
+                {
+                    // Among equal moves, finish an interrupted one, or else take a group with few moves.
+                    moves.push(((Reverse(most - load), !group.contains(*to), moved), *id, *from, *to));
+                }
+            }
+            let Some((_, id, from, to)) = moves.into_iter().min() else { return };
+            let voters: &mut BTreeSet<NodeId> = self.voters.entry(id).or_default();
+            voters.remove(&from);
+            voters.insert(to);
+        }
+    }
+
+    /// Returns the step that leaves a group with its target voters, and with no other members.
+    fn step(&self, id: GroupId) -> Option<Step> {
+        let (group, voters): (&Group, &BTreeSet<NodeId>) = (&self.layout.groups[&id], &self.voters[&id]);
+        let (old, remove): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+            (&group.members() - voters).into_iter().partition(|member| group.has_vote(*member));
+        let moves: BTreeMap<NodeId, NodeId> = old.into_iter().zip(voters - &group.voters).collect();
+        (!moves.is_empty() || !remove.is_empty()).then_some(Step::MoveReplicas { group: id, moves, remove })
+    }
+}
