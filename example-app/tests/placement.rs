@@ -104,6 +104,7 @@ fn a_cluster_grows_after_an_interruption_and_then_leaves_its_first_machines() {
 fn a_new_node_that_does_not_run_changes_nothing() {
     let mut cluster = start(1, 1, 1);
     cluster.kill(2);
+    repeat(&cluster, "health");
     let before = roles(&cluster, 1);
     let (code, message) = through(&cluster.address(1), &spread(&cluster, &[2])).unwrap_err();
     assert!(code == 1 && message.contains("waiting for node 2"), "{message}");
@@ -142,8 +143,8 @@ fn a_node_with_a_new_disk_gets_its_groups_and_roles_back() {
     }
 }
 
-/// Runs a command, and kills one node after the other until it has succeeded. Returns the number of kills.
-fn with_kills(cluster: &mut Cluster, command: &str) -> usize {
+/// Runs a command, and kills one node after the other until it has succeeded.
+fn with_kills(cluster: &mut Cluster, command: &str) {
     let (nodes, began, mut kills) = (addresses(cluster).join(","), Instant::now(), 0);
     thread::scope(|scope| {
         let operator = scope.spawn(|| {
@@ -167,7 +168,6 @@ fn with_kills(cluster: &mut Cluster, command: &str) -> usize {
         }
     });
     println!("{command}: {kills} kills in {:?}", began.elapsed());
-    kills
 }
 
 #[test]

@@ -115,7 +115,10 @@ impl Executor<'_> {
             match step.next(layout) {
                 Next::Done => self.complete(&step),
                 Next::Send(more) => {
-                    self.report(format!("{step} (requests left: {})", more.len()));
+                    self.report(match step {
+                        Step::BalanceLeaders => format!("leaders left to move: {}", more.len()),
+                        _ => step.to_string(),
+                    });
                     requests.extend(more);
                 }
                 Next::Copy(progress) => {

@@ -13,8 +13,8 @@ pub(super) struct Layout {
     pub(super) addresses: BTreeMap<NodeId, String>,
     /// The nodes that can't take more replicas, each with the cause and the remedy.
     pub(super) unfit: BTreeMap<NodeId, String>,
-    /// An id above that of every group that the cluster has ever had.
-    pub(super) next_group: GroupId,
+    /// The ids that no new group can have, apart from those in `groups`.
+    pub(super) former_groups: BTreeSet<GroupId>,
     /// Describes the unfinished change of the shard map, if there is one.
     pub(super) map_change: Option<String>,
 }

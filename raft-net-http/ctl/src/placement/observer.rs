@@ -7,7 +7,7 @@ use std::{
 };
 
 use raft_actor::{
-    GroupId, NodeId,
+    NodeId,
     shards::{GroupState, MAP_GROUP, ShardMap},
     status::Cause,
 };
@@ -135,8 +135,7 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
     for finding in health.problems.iter().filter(|it| UNFIT.iter().any(|cause| cause.name() == it.name)) {
         layout.unfit.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
     }
-    let last: Option<&GroupId> = map.groups.keys().chain(&map.former_groups).max();
-    layout.next_group = GroupId(last.map_or(1, |last| last.0.saturating_add(1)));
+    layout.former_groups.clone_from(&map.former_groups);
     layout.map_change = (!map.is_settled()).then(|| shards::progress(map));
     layout
 }
@@ -148,7 +147,7 @@ fn group(cluster: Option<&Cluster>, listed: &BTreeSet<NodeId>) -> Group {
         let known = cluster.iter().flat_map(|it| it.members.addresses.keys());
         let voters: BTreeSet<NodeId> = known.chain(listed).copied().collect();
         let obstacle: String = format!(
-            "no leader with a quorum responds; start {} first, and keep the files",
+            "no leader with a quorum responds; if this lasts, start {}, and keep the files",
             name_nodes(&voters)
         );
         let replicas = voters.iter().map(|node| (*node, Replica::Down(obstacle.clone()))).collect();

@@ -247,7 +247,9 @@ impl Target<'_> {
         let shards: usize = self.layout.data_groups().map(|(_, group)| group.shards).sum();
         let room: usize = GROUPS_MAX.saturating_sub(self.layout.data_groups().count());
         let mut steps: Vec<Step> = Vec::new();
-        for group in (self.layout.next_group.0..u32::MAX).map(GroupId).take(room) {
+        let layout: &Layout = self.layout;
+        let is_unused = |id: &GroupId| !layout.groups.contains_key(id) && !layout.former_groups.contains(id);
+        for group in (1..).map(GroupId).filter(is_unused).take(room) {
             let replicas: usize = self.voters.values().map(BTreeSet::len).sum();
             if replicas.is_multiple_of(self.nodes.len()) || self.voters.len() >= self.nodes.len().min(shards)
             {

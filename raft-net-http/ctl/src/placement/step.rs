@@ -111,7 +111,7 @@ fn add_nodes(group: &Group, nodes: &BTreeMap<NodeId, String>) -> Next {
 }
 
 fn start_group(layout: &Layout, group: GroupId, members: &BTreeSet<NodeId>) -> Next {
-    if group < layout.next_group || !members.is_subset(&layout.nodes()) {
+    if layout.former_groups.contains(&group) || !members.is_subset(&layout.nodes()) {
         return Next::Replan;
     }
     change_map(layout, MapChange::Join { group, members: members.clone() })
@@ -192,10 +192,11 @@ fn move_replicas(
         return send(id, change);
     }
     wait_for(group, moves.values()).unwrap_or_else(|| {
-        change.promote = moves.iter().filter(|(from, _)| group.has_vote(**from)).map(|(_, to)| *to).collect();
+        let votes = moves.iter().filter(|(from, _)| group.has_vote(**from));
+        let promote: Vec<NodeId> = votes.map(|(_, to)| *to).collect();
         // The group of the map would refuse to remove a placeholder that data groups have, too.
-        change.force = remove.iter().all(|node| Placeholder::of(*node).is_some());
-        send(id, guarded(group, MembersChange { remove, ..change }))
+        let force: bool = remove.iter().all(|node| Placeholder::of(*node).is_some());
+        send(id, guarded(group, MembersChange { promote, remove, force, ..MembersChange::default() }))
     })
 }
 

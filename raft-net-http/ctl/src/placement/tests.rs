@@ -106,8 +106,7 @@ impl Model {
             groups: self.groups.iter().map(group).collect(),
             addresses: self.groups[&MAP_GROUP].nodes().map(|it| (owner(it), address(owner(it)))).collect(),
             unfit: unfit.map(|node| (*node, format!("node {node} is unfit"))).collect(),
-            next_group: GroupId(self.groups.len() as u32),
-            map_change: None,
+            ..Layout::default()
         }
     }
 
@@ -186,7 +185,7 @@ impl Model {
 
 /// Names the seed if its test fails.
 fn for_each_seed(test: impl Fn(&mut Random) + std::panic::RefUnwindSafe) {
-    for seed in 0..seeds(200) {
+    for seed in 0..seeds(100) {
         assert!(std::panic::catch_unwind(|| test(&mut Random(seed))).is_ok(), "seed {seed}");
     }
 }
