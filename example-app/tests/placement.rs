@@ -1,40 +1,35 @@
 //! `raftctl shard spread`, `drain` and `rebuild`, with real processes.
 
-use std::{
-    collections::BTreeMap,
-    fs, thread,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, fs, time::Duration};
 
-use actix_web::rt;
-use raft_actor::{ClientConfig, GroupId, NodeId, shards::ShardMap};
-use raft_actor_client::{Operator, Placeholder, changes::MembersChange, connect_sharded};
+use raft_actor::{GroupId, NodeId, shards::ShardMap};
+use raft_actor_client::{Operator, Placeholder, changes::MembersChange};
 use serde_json::{Value, json};
 
 use crate::{
     harness::{Cluster, wait_until},
-    sharded::{addresses, raftctl, repeat, start, use_store},
+    sharded::{addresses, raftctl, repeat, start},
 };
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn operator(cluster: &Cluster) -> Operator {
     Operator::new(addresses(cluster), TIMEOUT)
 }
 
 /// Runs a command through one node. A failure has the exit code and the message.
-fn through(address: &str, command: &str) -> Result<String, (u8, String)> {
+pub(crate) fn through(address: &str, command: &str) -> Result<String, (u8, String)> {
     let (line, mut out) = (format!("raftctl --node {address} {command}"), Vec::new());
     let outcome = raftctl::commands::run(line.split(' ').map(Into::into), &mut out);
     outcome.map(|()| String::from_utf8(out).unwrap()).map_err(|it| (it.exit_code(), it.to_string()))
 }
 
-fn spread(cluster: &Cluster, nodes: &[usize]) -> String {
+pub(crate) fn spread(cluster: &Cluster, nodes: &[usize]) -> String {
     nodes.iter().fold("shard spread".to_owned(), |line, it| format!("{line} {it}={}", cluster.address(*it)))
 }
 
 /// Returns the voters and the learners of each group, according to a node.
-fn roles(cluster: &Cluster, node: usize) -> BTreeMap<u32, (Vec<u64>, Vec<u64>)> {
+pub(crate) fn roles(cluster: &Cluster, node: usize) -> BTreeMap<u32, (Vec<u64>, Vec<u64>)> {
     let overview = Operator::new([cluster.address(node)], TIMEOUT).groups().unwrap().unwrap();
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     overview
@@ -141,55 +136,4 @@ fn a_node_with_a_new_disk_gets_its_groups_and_roles_back() {
         assert!(raftctl(&cluster, &command).unwrap().ends_with("there is nothing to do\n"));
         check_keys(&cluster.address(node));
     }
-}
-
-/// Runs a command, and kills one node after the other until it has succeeded.
-fn with_kills(cluster: &mut Cluster, command: &str) {
-    let (nodes, began, mut kills) = (addresses(cluster).join(","), Instant::now(), 0);
-    thread::scope(|scope| {
-        let operator = scope.spawn(|| {
-            // The command refuses to begin while a node is down.
-            while let Err((code, message)) = through(&nodes, command) {
-                assert!(code == 1 && began.elapsed() < TIMEOUT, "{command}: {message}");
-            }
-        });
-        loop {
-            thread::sleep(Duration::from_millis(fastrand::u64(200..1200)));
-            if operator.is_finished() && kills > 0 {
-                break;
-            }
-            let victim = fastrand::usize(cluster.nodes());
-            cluster.kill(victim);
-            kills += 1;
-            thread::sleep(Duration::from_millis(fastrand::u64(..500)));
-            cluster.start(victim);
-            // An election takes up to 2.5 seconds here.
-            thread::sleep(Duration::from_millis(fastrand::u64(..3000)));
-        }
-    });
-    println!("{command}: {kills} kills in {:?}", began.elapsed());
-}
-
-#[test]
-fn nothing_is_lost_or_stale_while_three_machines_grow_to_six_and_shrink_to_three_with_kills() {
-    let mut cluster = start(3, 3, 5);
-    let (system, config) = (rt::System::new(), ClientConfig::default().with_deadline(2 * TIMEOUT));
-    let client = system.block_on(connect_sharded(addresses(&cluster), config)).unwrap();
-    thread::scope(|scope| {
-        let operator = scope.spawn(|| {
-            let command = spread(&cluster, &[4, 5, 6]);
-            with_kills(&mut cluster, &command);
-            repeat(&cluster, "health");
-            let groups = roles(&cluster, 1);
-            for node in 1..=6 {
-                assert_eq!(groups.values().skip(1).filter(|(voters, _)| voters.contains(&node)).count(), 3);
-            }
-            with_kills(&mut cluster, "shard drain 3 5 6");
-            [3, 5, 6].into_iter().for_each(|node| cluster.kill(node));
-        });
-        let (puts, applied) = system.block_on(use_store(client, || operator.is_finished()));
-        assert_eq!(applied, puts, "each put was applied exactly once");
-    });
-    repeat(&cluster, "health");
-    assert_eq!(roles(&cluster, 1), (0..=6).map(|group| (group, (vec![1, 2, 4], vec![]))).collect());
 }

@@ -2,6 +2,7 @@
 
 mod clients;
 mod connections;
+mod growth;
 mod hanging;
 mod killed_leaders;
 mod lease_reads;
