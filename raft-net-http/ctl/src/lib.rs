@@ -14,6 +14,7 @@ mod groups;
 mod leader;
 mod members;
 mod meter;
+mod placement;
 mod preflight;
 mod progress;
 mod recover;

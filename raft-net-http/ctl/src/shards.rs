@@ -64,6 +64,7 @@ pub(crate) fn command() -> Command {
         )
         .subcommand(change("balance", "Spread the shards evenly over the groups"))
         .subcommand(crate::recover::command())
+        .subcommands(crate::placement::commands())
 }
 
 pub(crate) fn run(
@@ -77,6 +78,7 @@ pub(crate) fn run(
     let change = match command {
         "list" => return list(&operator.shard_map()?, json, out),
         "recover" => return crate::recover::run(operator, flags, json, out),
+        "spread" | "drain" | "rebuild" => return crate::placement::run(operator, command, flags, json, out),
         "find" => {
             let key = flags.get_one::<String>("key").map_or("", String::as_str);
             return find(&operator.shard_map()?, key, json, out);
@@ -109,7 +111,7 @@ pub(crate) fn run(
 }
 
 /// Describes an unfinished change. The cluster plans the moves only after a new group has started.
-fn progress(map: &ShardMap) -> String {
+pub(crate) fn progress(map: &ShardMap) -> String {
     let moving: usize = map.shards.iter().filter(|shard| shard.moving_to.is_some()).count();
     match map.groups.iter().find(|(_, group)| group.state == GroupState::Starting) {
         _ if moving > 0 => format!("shards left to move: {moving}"),
