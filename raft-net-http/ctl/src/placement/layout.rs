@@ -17,6 +17,8 @@ pub(super) struct Layout {
     pub(super) former_groups: BTreeSet<GroupId>,
     /// Describes the unfinished change of the shard map, if there is one.
     pub(super) map_change: Option<String>,
+    /// Whether a restore or a recovery is unfinished.
+    pub(super) awaits_backup: bool,
 }
 
 #[derive(Clone, Debug, Default)]

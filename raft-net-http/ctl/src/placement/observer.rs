@@ -11,7 +11,7 @@ use raft_actor::{
     shards::{GroupState, MAP_GROUP, ShardMap},
     status::Cause,
 };
-use raft_actor_client::{ClientError, Cluster, HealthReport, Operator, groups::Overview};
+use raft_actor_client::{ClientError, Cluster, HealthReport, Operator, cluster::Problem, groups::Overview};
 
 use super::layout::{Group, Layout, Replica, name_nodes, owner};
 use crate::{
@@ -136,6 +136,7 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
         layout.unfit.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
     }
     layout.former_groups.clone_from(&map.former_groups);
+    layout.awaits_backup = map.awaiting_backup().next().is_some();
     layout.map_change = (!map.is_settled()).then(|| shards::progress(map));
     layout
 }
@@ -153,7 +154,9 @@ fn group(cluster: Option<&Cluster>, listed: &BTreeSet<NodeId>) -> Group {
         let replicas = voters.iter().map(|node| (*node, Replica::Down(obstacle.clone()))).collect();
         return Group { voters, replicas, obstacle: Some(obstacle), ..Group::default() };
     };
-    let replica = |node: NodeId| match works(cluster, node) {
+    let is_stuck =
+        |node: NodeId| matches!(cluster.problem(node), Some(Problem::CannotReplicate | Problem::DiskStalled));
+    let replica = |node: NodeId| match works(cluster, node) && !is_stuck(node) {
         true if cluster.leader == Some(node) || has_caught_up(cluster, node) => Replica::Ready,
         true => Replica::Behind(progress(cluster, node, true)),
         false => Replica::Down(problem(cluster, node)),
@@ -172,8 +175,14 @@ fn group(cluster: Option<&Cluster>, listed: &BTreeSet<NodeId>) -> Group {
 
 fn problem(cluster: &Cluster, node: NodeId) -> String {
     let cause: Option<&String> = cluster.nodes.get(&node).and_then(|report| match &report.status {
-        Some(status) => status.failure.as_ref().or(status.refusal.as_ref()),
+        Some(status) => {
+            status.failure.as_ref().or(status.refusal.as_ref()).or(status.replication_error.as_ref())
+        }
         None => report.error.as_ref(),
     });
-    format!("waiting for node {node}: {}", cause.map_or("it does not respond to the leader", String::as_str))
+    let otherwise: &str = match cluster.problem(node) {
+        Some(Problem::DiskStalled) => "its disk does not respond",
+        _ => "it does not respond to the leader",
+    };
+    format!("waiting for node {node}: {}", cause.map_or(otherwise, String::as_str))
 }

@@ -51,6 +51,11 @@ pub(super) fn plan(layout: &Layout, goal: &Goal) -> Result<Plan, Refusal> {
 }
 
 fn spread(layout: &Layout, new: &BTreeMap<NodeId, String>) -> Result<Plan, Refusal> {
+    if layout.awaits_backup {
+        let cause: &str = "shards await their data from a backup; wait for the restore, or repeat `raftctl \
+                           shard recover`";
+        return Err(Refusal::NotNow(cause.to_owned()));
+    }
     check_groups(layout, |_| true)?;
     check_placeholders(layout, &BTreeSet::new())?;
     let added: BTreeMap<NodeId, String> = nodes_to_add(layout, new)?;
@@ -159,7 +164,7 @@ fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
             Some(Replica::Down(problem)) => {
                 return Err(Refusal::NotNow(format!(
                     "{problem}\nif node {node} has lost its data, start it with an empty directory and \
-                     `--join`"
+                     `--join`; with release 9cbe1214, use a new id and `raftctl member replace`"
                 )));
             }
             _ => {}
@@ -181,6 +186,9 @@ fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
                 })?;
                 plan.steps.push(Step::ForgetDisk { group: id, node, placeholder });
                 moves.insert(placeholder, node);
+            } else if let (Some(Replica::Down(problem)), None) = (group.replicas.get(&node), existing) {
+                // A replica shows that it is empty only after it has started.
+                return Err(Refusal::NotNow(format!("group {id}: {problem}")));
             } else if is_voter {
                 remove.extend(existing);
             } else {

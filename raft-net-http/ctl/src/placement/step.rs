@@ -125,12 +125,13 @@ fn balance_shards(layout: &Layout) -> Next {
     }
 }
 
-/// Waits for all nodes first, because a shard must not move to a group that tolerates fewer failures.
+/// Waits for all nodes and voters first, because a shard must not move to a group that tolerates fewer failures.
 fn change_map(layout: &Layout, change: MapChange) -> Next {
-    match layout.nodes().iter().find_map(|node| layout.unfit.get(node)) {
-        Some(problem) => Next::Wait(problem.clone()),
-        None => Next::Send(vec![Request::Map(change)]),
+    if let Some(problem) = layout.nodes().iter().find_map(|node| layout.unfit.get(node)) {
+        return Next::Wait(problem.clone());
     }
+    let wait: Option<Next> = layout.lasting_groups().find_map(|(_, it)| wait_for(it, it.voters.iter()));
+    wait.unwrap_or(Next::Send(vec![Request::Map(change)]))
 }
 
 fn balance_leaders(layout: &Layout) -> Next {
@@ -169,7 +170,15 @@ fn move_replicas(
 ) -> Next {
     let remove: Vec<NodeId> = moves.keys().chain(learners).copied().collect();
     if !remove.iter().any(|node| group.contains(*node)) {
-        return if group.map_lags { Next::Wait("waiting for the shard map".to_owned()) } else { Next::Done };
+        let lacks_vote = |(from, to): (&NodeId, &NodeId)| {
+            Placeholder::of(*from).is_none_or(|it| it.is_voter) && !group.voters.contains(to)
+        };
+        return match moves.iter().any(lacks_vote) {
+            // Another command has removed the old member.
+            true => Next::Replan,
+            false if group.map_lags => Next::Wait("waiting for the shard map".to_owned()),
+            false => Next::Done,
+        };
     }
     // The other nodes reach the replicas of a node only while it is in the group of the map.
     let is_needed =

@@ -292,3 +292,47 @@ fn shards_do_not_move_between_groups_that_tolerate_different_numbers_of_failures
     assert!(!plan.steps.iter().any(|step| matches!(step, Step::BalanceShards | Step::StartGroup { .. })));
     assert!(plan.notes[0].starts_with("the shards stay"));
 }
+
+/// Returns a cluster whose two data groups run on three of its five nodes, and have uneven shards.
+fn five_nodes() -> Model {
+    let (mut model, three) = (Model::default(), membership(&[1, 2, 3].map(NodeId).into()));
+    let all = [4, 5].map(NodeId).into_iter().fold(three.clone(), |all, it| all.with_learner(it, address(it)));
+    for (id, members, shards) in [(0, all, 0), (1, three.clone(), 30), (2, three, 2)] {
+        model.groups.insert(GroupId(id), members);
+        model.leaders.insert(GroupId(id), NodeId(1));
+        model.shards.insert(GroupId(id), shards);
+    }
+    model
+}
+
+#[test]
+fn a_move_is_not_done_if_another_node_has_got_the_vote() {
+    let mut model = five_nodes();
+    let (moves, remove) = ([(NodeId(3), NodeId(5))].into(), BTreeSet::new());
+    let step = Step::MoveReplicas { group: GroupId(1), moves, remove };
+    let members = membership(&[1, 2, 4].map(NodeId).into()).with_learner(NodeId(5), address(NodeId(5)));
+    model.groups.insert(GroupId(1), members);
+    assert!(matches!(step.next(&model.layout()), Next::Replan));
+}
+
+#[test]
+fn shards_wait_for_a_voter_that_is_behind() {
+    let mut model = five_nodes();
+    assert!(matches!(Step::BalanceShards.next(&model.layout()), Next::Send(_)));
+    model.behind.insert((GroupId(2), NodeId(3)));
+    assert!(matches!(Step::BalanceShards.next(&model.layout()), Next::Copy(_)));
+}
+
+#[test]
+fn plans_wait_for_replicas_that_have_not_started_and_for_a_backup() {
+    let mut layout = five_nodes().layout();
+    layout
+        .groups
+        .get_mut(&GroupId(2))
+        .unwrap()
+        .replicas
+        .insert(NodeId(3), Replica::Down("starts".to_owned()));
+    assert_eq!(plan(&layout, &Goal::Rebuild([NodeId(3)].into())).unwrap_err().to_string(), "group 2: starts");
+    layout.awaits_backup = true;
+    assert!(plan(&layout, &spread_with(6..7)).unwrap_err().to_string().contains("shard recover"));
+}
