@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use raft_actor::{Position, SnapshotView, StateMachine, StateMachineError};
+use raft_actor::{Position, Queries, Sharded, SnapshotView, StateMachine, StateMachineError};
 use raft_actor_testkit::{
     Chance, Coverage, FaultKind, Faults, Operation, Simulation, Workload, simulation::coverage,
 };
@@ -96,4 +96,31 @@ fn the_coverage_reaches_its_minimum() {
     let minimum = [(coverage::ACKNOWLEDGED, 100), (FaultKind::Crash.name(), 5)];
     assert_eq!(total.below(&minimum), Vec::<String>::new());
     // ANCHOR_END: coverage
+}
+
+impl Queries for Bank {
+    type Query = String;
+    type Answer = Option<u64>;
+
+    fn answer(&self, account: String) -> Option<u64> {
+        self.balances.get(&account).copied()
+    }
+}
+
+impl Sharded for Bank {
+    fn command_key((account, _): &(String, u64)) -> Option<impl AsRef<[u8]>> {
+        Some(account)
+    }
+
+    fn query_key(account: &String) -> Option<impl AsRef<[u8]>> {
+        Some(account)
+    }
+}
+
+#[test]
+#[should_panic(expected = "a snapshot omits data")]
+fn the_sharded_simulation_finds_the_missing_field() {
+    // ANCHOR: sharded
+    Simulation::new(Customers).sharded().shards(4).check(1..=3);
+    // ANCHOR_END: sharded
 }

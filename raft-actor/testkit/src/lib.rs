@@ -24,7 +24,7 @@ pub use self::{
     memory::{MemoryGroupStorage, MemoryLog, MemorySnapshots},
     network::{Network, NetworkTransport},
     release::Release,
-    simulation::{Chance, Coverage, FaultKind, Faults, Operation, Simulation, Workload},
+    simulation::{Chance, Coverage, FaultKind, Faults, Operation, ShardedSimulation, Simulation, Workload},
     simulator::{SimNode, SimRuntime},
     trace_hash::TraceHash,
 };

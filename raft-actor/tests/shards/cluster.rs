@@ -31,7 +31,7 @@ use raft_actor_testkit::{
 };
 use tokio::sync::oneshot;
 
-use super::counters::{APPLIED, Command, Counters, TAGGED};
+use super::counters::{APPLIED, Command, Counters};
 
 pub(crate) const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
 pub(super) const SHARDS: u32 = 8;
@@ -105,7 +105,6 @@ impl Cluster {
     /// Creates the machines without starting their nodes.
     pub(crate) fn new(simulator: &SimRuntime) -> Cluster {
         APPLIED.take();
-        TAGGED.take();
         let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
         let machines = NODES.map(|id| {
             let tasks = simulator.node(&format!("machine {id}"));

@@ -1,5 +1,6 @@
 //! Tests sharded applications, in virtual time.
 
+mod accounts;
 pub(crate) mod cluster;
 mod counters;
 mod formats;
@@ -9,5 +10,6 @@ mod moves;
 mod operations;
 mod random;
 mod releases;
+mod simulation;
 mod upgrades;
 mod versions;

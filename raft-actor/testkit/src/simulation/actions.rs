@@ -110,7 +110,10 @@ impl<W: Workload> Run<W> {
             | Fault::Cut { .. }
             | Fault::UnreliableNetwork { .. }
             | Fault::TornLinks { .. }
-            | Fault::SlowLink { .. } => self.inject_network_fault(fault).await,
+            | Fault::SlowLink { .. } => {
+                let ids: Vec<NodeId> = self.ids().into_keys().collect();
+                self.network_faults().inject(fault, ids, |target| self.pick_id(target)).await
+            }
             Fault::Transfer { target, to } => {
                 let node = self.pick_node(target)?;
                 let to = to.and_then(|to| self.pick_id(to));
@@ -268,59 +271,6 @@ impl<W: Workload> Run<W> {
         Some(())
     }
 
-    async fn inject_network_fault(self: &Arc<Self>, fault: Fault) -> Option<()> {
-        let ids: Vec<NodeId> = self.ids().into_keys().collect();
-        match fault {
-            Fault::Partition { sides, lasts } => {
-                let is_left = |id: NodeId| sides >> (id.0 % 64) & 1 == 1;
-                let pairs = ids.iter().flat_map(|one| ids.iter().map(|other| (*one, *other)));
-                let cut: Vec<_> = pairs.filter(|(one, other)| is_left(*one) != is_left(*other)).collect();
-                self.cut_for(&cut, lasts).await?;
-            }
-            Fault::Cut { one, other, both, everyone, lasts } => {
-                let (one, other) = (self.pick_id(one)?, self.pick_id(other)?);
-                let others = if everyone { ids } else { vec![other] };
-                let mut cut: Vec<_> = others.iter().map(|other| (one, *other)).collect();
-                if both {
-                    cut.extend(others.iter().map(|other| (*other, one)));
-                }
-                cut.retain(|(one, other)| one != other);
-                self.cut_for(&cut, lasts).await?;
-            }
-            Fault::UnreliableNetwork { loss, duplicate, reorder, delay, lasts } => {
-                self.network.loss(loss as f64 / 100.0);
-                self.network.duplicate(duplicate as f64 / 100.0);
-                self.network.reorder(reorder as f64 / 100.0);
-                self.network.delay(Duration::ZERO..=delay);
-                self.sleep(lasts).await;
-                self.reset_network();
-            }
-            Fault::TornLinks { percent, lasts } => {
-                self.network.tear(percent as f64 / 100.0);
-                self.sleep(lasts).await;
-                self.network.tear(0.0);
-            }
-            Fault::SlowLink { one, other, by, lasts } => {
-                let (one, other) = (self.pick_id(one)?, self.pick_id(other)?);
-                self.network.slow(one, other, by);
-                self.sleep(lasts).await;
-                self.network.slow(one, other, Duration::ZERO);
-            }
-            _ => {}
-        }
-        Some(())
-    }
-
-    async fn cut_for(&self, cut: &[(NodeId, NodeId)], lasts: Duration) -> Option<()> {
-        if cut.is_empty() {
-            return None;
-        }
-        cut.iter().for_each(|(from, to)| self.network.cut(*from, *to));
-        self.sleep(lasts).await;
-        cut.iter().for_each(|(from, to)| self.network.repair(*from, *to));
-        Some(())
-    }
-
     /// Replaces a node's disk with an old copy of itself.
     async fn restore_old_copy(
         self: &Arc<Self>,
@@ -362,7 +312,7 @@ impl<W: Workload> Run<W> {
         let id = self.on_machine(reserved.index, |machine| machine.id)?;
         let others: Vec<NodeId> = self.ids().into_keys().filter(|other| *other != id).collect();
         let links: Vec<_> = others.iter().flat_map(|other| [(id, *other), (*other, id)]).collect();
-        self.cut_for(&links, Duration::from_secs(5)).await;
+        self.network_faults().cut_for(&links, Duration::from_secs(5)).await;
         self.shut_down(reserved.index).await;
         let disk = self.on_machine(reserved.index, |machine| machine.disk.clone());
         if !disk.inject(DiskFault::BitFlips, chance) {

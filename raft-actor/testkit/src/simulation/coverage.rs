@@ -56,6 +56,22 @@ pub const PRIORITIES: &str = "priority changes";
 pub const REPAIRED_LOGS: &str = "repaired logs";
 /// Nodes that vote again after they have received the entries that they had lost.
 pub const FENCES_LIFTED: &str = "fences lifted";
+/// Shards that have arrived in another group.
+pub const MOVES: &str = "shards moved";
+/// Data groups that have joined a sharded cluster.
+pub const GROUPS_JOINED: &str = "groups joined";
+/// Data groups that have left a sharded cluster.
+pub const GROUPS_LEFT: &str = "groups left";
+/// Sharded clusters that have put the version of the new release in force.
+pub const UPGRADES: &str = "rolling upgrades";
+/// Acknowledged writes of a sharded cluster that need the version of the new release.
+pub const NEW_COMMANDS: &str = "writes of the new version";
+/// Backups of a sharded cluster that were completed during the faults.
+pub const BACKUPS: &str = "backups completed";
+/// Sharded clusters that have started from a backup.
+pub const RESTORES: &str = "backups restored";
+/// Writes that were repeated after a restore, in a session from the backup.
+pub const OLD_RETRIES: &str = "retries after a restore";
 /// Planned faults that were impossible at their time.
 pub const SKIPPED: &str = "faults skipped";
 

@@ -19,6 +19,8 @@
 //!
 //! A run that breaks a rule returns a [`Failure`] with the seed, the violation, and the faults before it.
 //! [`Simulation::shrink`] removes the faults that are not needed to reproduce it.
+//!
+//! [`Simulation::sharded`] runs the same workload on sharded clusters.
 
 mod actions;
 mod answers;
@@ -28,8 +30,11 @@ mod deadlines;
 mod faults;
 mod misbehaviour;
 mod monitor;
+mod network_faults;
 mod producers;
 mod run;
+mod sharded;
+mod shrinking;
 mod storage;
 mod upgrades;
 mod workload;
@@ -39,6 +44,7 @@ use std::{fmt, sync::Arc, time::Duration};
 pub use self::{
     coverage::Coverage,
     faults::{FaultKind, Faults, PlannedFault},
+    sharded::{Releases, ShardedSimulation, ShardedWorkload},
     storage::{Disk, DiskFault, MemoryDisk, Storages},
     workload::{Call, Chance, Command, Operation, Outcome, Output, Workload},
 };
@@ -74,6 +80,10 @@ pub const STAYS_UP: &str = "Nodes stay up";
 pub const CONVERGES: &str = "The cluster converges";
 /// No code panics.
 pub const NO_PANIC: &str = "No code panics";
+/// A request has the same routing key in every release, and a query has the routing key of its data.
+pub const ROUTING: &str = "Routing keys";
+/// A restored shard has a prefix of its history with every write from before the backup, and its sessions.
+pub const BACKUPS_WORK: &str = "Backups work";
 
 /// A simulation of clusters that run a workload. Cheap to clone.
 pub struct Simulation<W: Workload> {
@@ -86,6 +96,7 @@ pub struct Simulation<W: Workload> {
     sizes: Vec<u64>,
     config: Option<Config>,
     has_databases: bool,
+    has_default_disks: bool,
 }
 
 impl<W: Workload> Clone for Simulation<W> {
@@ -160,6 +171,7 @@ impl<W: Workload> Simulation<W> {
             sizes: vec![3, 3, 5],
             config: None,
             has_databases: false,
+            has_default_disks: true,
         }
     }
 
@@ -167,6 +179,7 @@ impl<W: Workload> Simulation<W> {
     /// Default: [`MemoryDisk`].
     pub fn disks(mut self, disks: impl Fn(u64) -> Arc<dyn Disk> + Send + Sync + 'static) -> Simulation<W> {
         self.disks = Arc::new(disks);
+        self.has_default_disks = false;
         self
     }
 
@@ -259,38 +272,7 @@ impl<W: Workload> Simulation<W> {
     /// Repeats a failing run with fewer and fewer faults. Returns the run with the fewest faults that still
     /// breaks the same invariant. Makes at most `runs_max` runs.
     pub fn shrink(&self, failure: Failure, runs_max: usize) -> Failure {
-        let mut shortest = failure;
-        let mut runs = 0;
-        let mut parts = 2;
-        while !shortest.faults.is_empty() && runs < runs_max {
-            let numbers = shortest.numbers();
-            let size = numbers.len().div_ceil(parts).max(1);
-            let mut found = None;
-            for part in numbers.chunks(size) {
-                if runs == runs_max {
-                    break;
-                }
-                runs += 1;
-                let rest: Vec<usize> =
-                    numbers.iter().copied().filter(|number| !part.contains(number)).collect();
-                let again = self.replay(shortest.seed, &rest);
-                if let Err(failure) = again
-                    && failure.violation.invariant == shortest.violation.invariant
-                {
-                    found = Some(failure);
-                    break;
-                }
-            }
-            match found {
-                Some(failure) => {
-                    shortest = failure;
-                    parts = parts.saturating_sub(1).max(2);
-                }
-                None if size == 1 => break,
-                None => parts *= 2,
-            }
-        }
-        shortest
+        shrinking::shrink(failure, runs_max, |seed, faults| self.replay(seed, faults))
     }
 
     fn config_of(&self, chance: &mut Chance) -> Config {

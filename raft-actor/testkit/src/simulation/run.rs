@@ -21,6 +21,7 @@ use super::{
     coverage,
     faults::{FaultKind, PlannedFault, describe},
     monitor::{CoreObserver, Monitor, MonitoredStateMachine},
+    network_faults::NetworkFaults,
     storage::{Disk, DiskSpeed, MonitoredLog, MonitoredSnapshots, NodeContext},
     workload::{Call, Chance, Operation, Workload, stream_seed},
 };
@@ -72,10 +73,21 @@ pub(super) fn run<W: Workload>(
     let monitor = run.monitor.clone();
     let work = simulate(run, plan.clone());
     let outcome = catch_unwind(AssertUnwindSafe(|| simulator.run_until(monitor.until_violation(work))));
+    conclude(seed, &simulator, &monitor, plan, outcome)
+}
+
+/// Turns the outcome of a run, which may be a panic, into its report or its failure.
+pub(super) fn conclude(
+    seed: u64,
+    simulator: &SimRuntime,
+    monitor: &Monitor,
+    mut plan: Vec<PlannedFault>,
+    outcome: std::thread::Result<Result<(), Violation>>,
+) -> Result<Report, Failure> {
     let at = Duration::from_nanos(simulator.now().0);
     let outcome =
         outcome.unwrap_or_else(|panic| Err(Violation { invariant: NO_PANIC, what: panic_message(&*panic) }));
-    let coverage = coverage_of(&monitor, at);
+    let coverage = coverage_of(monitor, at);
     match outcome {
         Ok(()) => Ok(Report { seed, hash: simulator.trace_hash() ^ monitor.hash(), coverage }),
         Err(violation) => {
@@ -118,7 +130,7 @@ async fn simulate<W: Workload>(run: Arc<Run<W>>, plan: Vec<PlannedFault>) -> Res
         run.sleep(Duration::from_millis(100)).await;
     }
     run.network.heal();
-    run.reset_network();
+    run.network_faults().reset();
     run.converge().await;
     run.complete_upgrade().await;
     run.is_ending.store(true, Ordering::Relaxed);
@@ -184,7 +196,7 @@ async fn compare_nodes<W: Workload>(
 }
 
 /// Returns the message of a panic.
-fn panic_message(panic: &(dyn Any + Send)) -> String {
+pub(super) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message").to_owned()
 }
@@ -290,7 +302,7 @@ impl<W: Workload> Run<W> {
             generation: 0,
         };
         *run.machines() = (1..=size + SPARE_MACHINES).map(machine).collect();
-        run.reset_network();
+        run.network_faults().reset();
         Arc::new(run)
     }
 
@@ -311,14 +323,8 @@ impl<W: Workload> Run<W> {
         NodeId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Sets the network to normal: no lost, duplicated or reordered messages, no broken connections, and
-    /// short delays.
-    pub(super) fn reset_network(&self) {
-        self.network.loss(0.0);
-        self.network.duplicate(0.0);
-        self.network.reorder(0.0);
-        self.network.tear(0.0);
-        self.network.delay(Duration::from_micros(100)..=Duration::from_millis(2));
+    pub(super) fn network_faults(&self) -> NetworkFaults<'_> {
+        NetworkFaults { network: &self.network, runtime: &*self.runtime }
     }
 
     pub(super) async fn sleep(&self, duration: Duration) {

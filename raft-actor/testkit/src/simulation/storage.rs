@@ -242,7 +242,7 @@ impl DiskSpeed {
         self.with(|delays| delays.stalled_until = until);
     }
 
-    async fn delay(&self, runtime: &SharedRuntime) {
+    pub(super) async fn delay(&self, runtime: &SharedRuntime) {
         let (max, stalled_until) = self.with(|delays| (delays.usual + delays.extra, delays.stalled_until));
         if stalled_until > runtime.now() {
             sleep_until(&**runtime, stalled_until).await;

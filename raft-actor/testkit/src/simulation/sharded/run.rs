@@ -1,0 +1,138 @@
+//! One run: a sharded cluster from its first start to the final checks, and the restore of its backup.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::{join_all, join3, join5};
+
+use super::{
+    ShardedSimulation,
+    backups::{self, Backup},
+    clients::Sent,
+    cluster::{Cluster, World},
+    histories::Histories,
+    releases::{ShardedWorkload, encode_query},
+    server::Settings,
+};
+use crate::{
+    invariants::Violation,
+    simulation::{
+        Call, Chance, Failure, FaultKind, Operation, PlannedFault, Report, Simulation, WORKLOAD, coverage,
+        monitor::Monitor, run::conclude, workload::stream_seed,
+    },
+    simulator::SimRuntime,
+};
+use raft_actor::{BatchStateMachine, Config, runtime::Runtime, shards::ShardMap};
+
+/// The maximum number of queries that compare the replicas after the run.
+const QUERIES_MAX: usize = 30;
+
+/// Runs one seed. With `only`, the run has only the planned faults with these numbers.
+pub(super) fn run<W: ShardedWorkload>(
+    sharded: &ShardedSimulation<W>,
+    seed: u64,
+    only: Option<&[usize]>,
+) -> Result<Report, Failure> {
+    let simulation: &Simulation<W> = &sharded.simulation;
+    let has_previous: bool = simulation.workload.previous_machine().is_some();
+    let is_possible = |kind: FaultKind| match kind {
+        FaultKind::BitFlip | FaultKind::LostDatabase | FaultKind::OldCopy | FaultKind::Misbehaviour => false,
+        FaultKind::Upgrade => has_previous,
+        _ => true,
+    };
+    let mut plan: Vec<PlannedFault> =
+        simulation.faults.plan(&mut Chance::stream(seed, "faults", 0), simulation.duration, is_possible);
+    plan.retain(|planned| only.is_none_or(|only| only.contains(&planned.number)));
+
+    let monitor: Arc<Monitor> = Arc::default();
+    let histories: Rc<Histories<W>> = Histories::install(monitor.clone(), sharded.shards);
+    let simulator: SimRuntime = SimRuntime::new(stream_seed(seed, "scheduling", 0));
+    let world: World<'_, W> =
+        World { simulation, simulator: &simulator, seed, monitor: &monitor, histories: &histories };
+    let outcome: std::thread::Result<Result<(), Violation>> = catch_unwind(AssertUnwindSafe(|| {
+        let work = Box::pin(simulate(&world, settings(sharded, seed), &plan, has_previous));
+        simulator.run_until(monitor.until_violation(work))
+    }));
+    conclude(seed, &simulator, &monitor, plan, outcome)
+}
+
+fn settings<W: ShardedWorkload>(sharded: &ShardedSimulation<W>, seed: u64) -> Settings {
+    let simulation: &Simulation<W> = &sharded.simulation;
+    let mut chance: Chance = Chance::stream(seed, "cluster", 0);
+    let nodes: u64 = *chance.pick(&simulation.sizes);
+    let mut config: Config = simulation.config_of(&mut chance);
+    if simulation.config.is_none() && !chance.once_in(4) {
+        // With these limits, a shard moves in several parts, and snapshots catch it in every stage.
+        config.command_bytes_max = 128 + 2 * largest_request(simulation, &mut chance) + chance.below(500);
+        (config.snapshot_entries, config.trailing_entries) = (10 + chance.below(40), chance.below(10));
+    }
+    Settings { config, nodes, groups: sharded.groups, shards: sharded.shards, restore: None }
+}
+
+/// Estimates the size of the workload's largest request, in bytes.
+fn largest_request<W: ShardedWorkload>(simulation: &Simulation<W>, chance: &mut Chance) -> u64 {
+    let clients: u64 = simulation.clients;
+    let sizes = (0..clients).flat_map(|client| (0..100).map(move |number| (client, number))).filter_map(
+        |(client, number)| match simulation.workload.next(client, number, chance) {
+            Operation::Write(command) => W::Current::encode_command(&command).ok(),
+            Operation::Read(query) => encode_query::<W::Current>(&query).ok(),
+        },
+    );
+    sizes.map(|bytes| bytes.len() as u64).max().unwrap_or(0)
+}
+
+async fn simulate<'a, W: ShardedWorkload>(
+    world: &'a World<'a, W>,
+    settings: Settings,
+    plan: &[PlannedFault],
+    has_previous: bool,
+) -> Result<(), Violation> {
+    let cluster: Cluster<'a, W> = Cluster::new(world, settings.clone(), !has_previous);
+    join_all(cluster.machines.all().iter().map(|machine| cluster.boot(machine))).await;
+    cluster.mark_shards().await;
+
+    let chance = |name: &str| Chance::stream(world.seed, name, 0);
+    let faults = async {
+        let rest: Duration =
+            world.simulation.duration.saturating_sub(Duration::from_nanos(world.simulator.now().0));
+        join3(cluster.cause_faults(plan), cluster.upgrade(chance("upgrade")), cluster.sleep(rest)).await;
+        cluster.is_ending.set(true);
+    };
+    let ((calls, sent), backup, ..): ((Vec<Call<W>>, Sent), Option<Backup>, (), (), ()) = join5(
+        cluster.run_clients("client"),
+        cluster.take_backups(chance("backups")),
+        cluster.move_shards(chance("moves")),
+        cluster.change_groups(chance("groups")),
+        faults,
+    )
+    .await;
+
+    let queries = calls.iter().rev().filter_map(|call| match &call.operation {
+        Operation::Read(query) => Some(query.clone()),
+        Operation::Write(_) => None,
+    });
+    let queries: Vec<W::Query> = queries.take(QUERIES_MAX).collect();
+    let map: ShardMap = cluster.converge(&queries).await;
+    let moves: u64 = map.shards.iter().map(|placement| placement.generation - 1).sum();
+    (0..moves).for_each(|_| world.monitor.note(coverage::MOVES));
+    map.former_groups.iter().for_each(|_| world.monitor.note(coverage::GROUPS_LEFT));
+    if has_previous {
+        world.monitor.note(coverage::UPGRADES);
+    }
+    world.histories.check_routing(&queries)?;
+    world.simulation.workload.check(&calls).map_err(|what| Violation { invariant: WORKLOAD, what })?;
+
+    let backup: Backup = match backup {
+        Some(backup) => backup,
+        None => cluster.repeat("a backup", async || cluster.take_backup(Duration::ZERO).await).await,
+    };
+    drop(cluster);
+    backups::restore(world, settings, backup, &sent, &queries).await;
+    // The monitor reports a violation from the last step only when it polls again.
+    raft_actor::runtime::sleep(world.simulator, Duration::from_millis(1)).await;
+    Ok(())
+}
