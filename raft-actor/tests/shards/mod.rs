@@ -1,6 +1,7 @@
 //! Tests sharded applications, in virtual time.
 
 mod accounts;
+mod backups;
 pub(crate) mod cluster;
 mod counters;
 mod formats;
