@@ -232,20 +232,23 @@ impl StateMachine for Bank {
             return Ok(postcard::to_allocvec(&(BINARY, order))?.into());
         }
         let (account, number) = (order.account.clone(), order.number);
-        OldBank::encode_command(&match order.action {
+        let json = OldBank::encode_command(&match order.action {
             Action::Deposit => OldCommand::Deposit { account, amount: number },
             Action::Pay => OldCommand::Pay { account, amount: number },
             Action::Promise => OldCommand::Promise { account, milliseconds: number },
-        })
+        })?;
+        Ok(if has(Bug::RejectsOldCommands) { [&json[..], b"\n"].concat().into() } else { json })
     }
 
     fn decode_command(bytes: &Bytes) -> Result<Order, StateMachineError> {
         if let [BINARY, rest @ ..] = &bytes[..] {
             return Ok(postcard::from_bytes(rest)?);
         }
+        if has(Bug::RejectsOldCommands) && !bytes.ends_with(b"\n") {
+            return Err("the command is incomplete".into());
+        }
         let (action, account, number) = match OldBank::decode_command(bytes)? {
             OldCommand::Deposit { account, amount } => (Action::Deposit, account, amount),
-            OldCommand::Pay { .. } if has(Bug::RejectsOldCommands) => return Err("unknown command".into()),
             OldCommand::Pay { account, amount } => (Action::Pay, account, amount),
             OldCommand::Promise { account, milliseconds } => (Action::Promise, account, milliseconds),
         };

@@ -53,7 +53,7 @@ fn a_query_with_another_routing_key_than_its_commands_is_found() {
 
 #[test]
 fn a_release_that_cannot_read_old_commands_is_found() {
-    assert_found(Bug::RejectsOldCommands, true, ENCODABLE, "the current release can't decode");
+    assert_found(Bug::RejectsOldCommands, true, ENCODABLE, "in a log of the previous release");
 }
 
 #[test]

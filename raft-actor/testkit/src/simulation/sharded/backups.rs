@@ -76,7 +76,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         }
     }
 
-    /// Repeats the last write of each session that the backup contains. The session must still have its output.
+    /// Repeats the last write of each session that the backup contains. It must return the same output.
     async fn retry_old_writes(&self, sent: &Sent) {
         let restored = sent.iter().filter(|((shard, ..), tag)| self.world.histories.contains(*shard, **tag));
         let last: BTreeMap<(ShardId, SessionId), (u64, u64)> =

@@ -126,8 +126,12 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
             Ok(Ok(output)) => {
                 histories.report(histories.acknowledged(shard, tag, &output));
                 monitor.note(coverage::ACKNOWLEDGED);
-                session.inspect(|_| monitor.note(coverage::IN_SESSIONS));
-                is_new.then(|| monitor.note(coverage::NEW_COMMANDS));
+                if session.is_some() {
+                    monitor.note(coverage::IN_SESSIONS);
+                }
+                if is_new {
+                    monitor.note(coverage::NEW_COMMANDS);
+                }
                 Outcome::Written(output)
             }
             Ok(Err(())) => self.fail(ANSWERS, format!("{command:?} returns no output")).await,

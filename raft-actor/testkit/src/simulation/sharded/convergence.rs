@@ -94,8 +94,9 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
                 let Status { id, role, term, leader, last_log_id, commit_index, applied_index, .. } = &status;
                 let _ = write!(
                     text,
-                    "\n  node {id} in group {group}: {role} of term {term}, leader {leader:?}, log to {last_log_id}, \
-                     commit {commit_index}, applied {applied_index}, voters {:?}, learners {:?}",
+                    "\n  node {id} in group {group}: {role} of term {term}, leader {leader:?}, \
+                     log to {last_log_id}, commit {commit_index}, applied {applied_index}, voters {:?}, \
+                     learners {:?}",
                     status.membership.voters(),
                     status.membership.learners(),
                 );

@@ -21,7 +21,7 @@ use crate::{
     invariants::{STATE_MACHINE_SAFETY, Violation, ensure},
     simulation::{
         ACKNOWLEDGED_IS_KEPT, BACKUPS_WORK, Command, EXACTLY_ONCE, LINEARIZABLE, Output, SAME_STATE,
-        monitor::Monitor,
+        coverage, monitor::Monitor,
     },
 };
 use raft_actor::{
@@ -29,8 +29,8 @@ use raft_actor::{
     state_machine::{BatchEntry, BatchSource, RecordChange},
 };
 
-const CAUSES: &str = "either `apply` is not deterministic (a clock, random numbers, the order of a hash map), a \
-                      snapshot omits data, or the releases differ";
+const CAUSES: &str = "either `apply` is not deterministic (a clock, random numbers, the order of a hash \
+                      map), a snapshot omits data, or the releases differ";
 
 thread_local! {
     /// `Default` creates the shards, so they can't receive a handle. All tasks of a run share its thread.
@@ -164,8 +164,8 @@ impl<W: ShardedWorkload> Histories<W> {
         if let (Some(output), Some(expected)) = (&replica.output, &first.output) {
             ensure(output == expected, STATE_MACHINE_SAFETY, || {
                 format!(
-                    "in shard {shard}, a replica with {release} answered {} with {output:?}, but a copy without \
-                     faults with {expected:?}; {CAUSES}",
+                    "in shard {shard}, a replica with {release} answered {} with {output:?}, but a copy \
+                     without faults with {expected:?}; {CAUSES}",
                     describe(first)
                 )
             })?;
@@ -197,6 +197,7 @@ impl<W: ShardedWorkload> Histories<W> {
         }
         let output: Option<Output<W>> = self.apply(&mut history.reference, next)?;
         let digest: Option<u64> = digest_of(&mut history.reference)?;
+        self.monitor.note(coverage::COMMITTED);
         history.entries.push(Applied {
             at,
             tag: next.tag,
@@ -300,8 +301,8 @@ impl<W: ShardedWorkload> Histories<W> {
         };
         ensure(*answer == expected, LINEARIZABLE, || {
             format!(
-                "shard {shard} answered {query:?} with {answer:?}, but a copy without faults with {expected:?}; \
-                 {CAUSES}"
+                "shard {shard} answered {query:?} with {answer:?}, but a copy without faults with \
+                 {expected:?}; {CAUSES}"
             )
         })
     }

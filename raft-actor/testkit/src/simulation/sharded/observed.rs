@@ -25,8 +25,8 @@ use raft_actor::{
 
 /// A command with a tag that identifies its write.
 ///
-/// Without a command, it is a *mark*, and the tag is its routing key. The first entry of each shard is a mark,
-/// which tells the wrapper its shard.
+/// Without a command, it is a *mark*, and the tag is its routing key. The first entry of each shard is a
+/// mark, which tells the wrapper its shard.
 pub(super) type Tagged<C> = (u64, Option<C>);
 
 /// The output of a [`Tagged`] command. A mark has none.
@@ -41,7 +41,7 @@ pub(super) fn mark<C>(shard: ShardId, shards: u32) -> Tagged<C> {
 /// The shard, its number of entries, their last version, and the floor of a `raise_counters` after them.
 type Progress = (Option<ShardId>, usize, u32, Option<u64>);
 
-/// Precedes a snapshot: the progress, whether the current release has written it, and the digest of the state.
+/// Precedes a snapshot: the progress, whether the current release has written it, and the state's digest.
 type Header = (Progress, bool, Option<u64>);
 
 /// A shard of the workload `W` on a node with the release `S`.
@@ -96,7 +96,20 @@ impl<W: ShardedWorkload, S: Sharded> Observed<W, S> {
             },
         ));
         (self.entries, self.version) = (self.entries + 1, at.version);
+        if !is_current::<W, S>() && self.entries.is_power_of_two() {
+            // An upgrade and a downgrade of this state. `restore` reports what it can't read.
+            let _ = self.copy::<W::Current>().and_then(|mut upgraded| upgraded.copy::<S>());
+        }
         Ok(output)
+    }
+
+    /// Returns what the release `T` restores from a snapshot of this shard.
+    fn copy<T: Sharded>(&mut self) -> Result<Observed<W, T>, StateMachineError> {
+        let mut bytes: Vec<u8> = Vec::new();
+        self.snapshot()?.ok_or("the state machine has no snapshots")?(&mut bytes)?;
+        let mut copy: Observed<W, T> = Observed::default();
+        copy.restore(&Records::new(), &mut bytes.as_slice())?;
+        Ok(copy)
     }
 
     /// Reports if the application fails to read a snapshot that it must be able to read.
@@ -194,7 +207,8 @@ impl<W: ShardedWorkload, S: Sharded> BatchStateMachine for Observed<W, S> {
         let is_same: bool = by_current != is_current::<W, S>() || digest == digest_of(&mut self.machine)?;
         Histories::<W>::current().report(ensure(is_same, SNAPSHOTS_WORK, || {
             format!(
-                "with {}, {} has another digest after `restore` than before `snapshot`; the snapshot omits data",
+                "with {}, {} has another digest after `restore` than before `snapshot`; the snapshot \
+                 omits data",
                 name(by_current),
                 describe(self.shard)
             )

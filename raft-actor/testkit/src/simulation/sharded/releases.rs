@@ -97,21 +97,21 @@ pub(super) fn version_of<S: Sharded>() -> u32 {
     S::default().version()
 }
 
-/// Returns the command that `To` reads from a log entry of `From`.
-pub(super) fn convert_command<From: Sharded, To: Sharded>(
-    command: &From::Command,
-) -> Result<To::Command, StateMachineError> {
-    To::decode_command(&From::encode_command(command)?)
+/// Returns the command that `Reader` reads from a log entry of `Writer`.
+pub(super) fn convert_command<Writer: Sharded, Reader: Sharded>(
+    command: &Writer::Command,
+) -> Result<Reader::Command, StateMachineError> {
+    Reader::decode_command(&Writer::encode_command(command)?)
 }
 
 pub(super) fn encode_query<S: Sharded>(query: &S::Query) -> Result<Bytes, StateMachineError> {
     S::ENCODING.encode_request(query)
 }
 
-pub(super) fn convert_query<From: Sharded, To: Sharded>(
-    query: &From::Query,
-) -> Result<To::Query, StateMachineError> {
-    To::ENCODING.decode_request(&encode_query::<From>(query)?)
+pub(super) fn convert_query<Writer: Sharded, Reader: Sharded>(
+    query: &Writer::Query,
+) -> Result<Reader::Query, StateMachineError> {
+    Reader::ENCODING.decode_request(&encode_query::<Writer>(query)?)
 }
 
 /// Returns the output that a client reads from the response of release `S`.

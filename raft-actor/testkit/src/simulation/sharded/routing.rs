@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt::Debug};
 
-use super::releases::{ShardedWorkload, convert_command, convert_query, name_of, version_of};
+use super::releases::{ShardedWorkload, convert_command, convert_query, is_current, name_of, version_of};
 use crate::{
     invariants::{Violation, ensure},
     simulation::{Command, ENCODABLE, Operation, ROUTING},
@@ -27,11 +27,12 @@ pub(super) fn check_operation<W: ShardedWorkload, S: Sharded>(
     match operation {
         Operation::Write(command) if W::Current::since(command) <= version_of::<S>() => {
             let unreadable = |what: String| Violation { invariant: ENCODABLE, what };
+            let advice: &str = match is_current::<W, S>() {
+                true => "`decode_command` must read what `encode_command` writes",
+                false => "a command with a new format needs a higher `since`",
+            };
             let theirs: S::Command = convert_command::<W::Current, S>(command).map_err(|error| {
-                unreadable(format!(
-                    "{release} can't decode {command:?}: {error}; a command with a new format needs a higher \
-                     `since`"
-                ))
+                unreadable(format!("{release} can't decode {command:?}: {error}; {advice}"))
             })?;
             convert_command::<S, W::Current>(&theirs).map_err(|error| {
                 unreadable(format!(
@@ -51,8 +52,8 @@ pub(super) fn check_operation<W: ShardedWorkload, S: Sharded>(
 fn check_keys(request: &dyn Debug, sent: &Key, release: &str, read: &Key) -> Result<(), Violation> {
     ensure(sent == read, ROUTING, || {
         format!(
-            "{request:?} has the routing key {} in the client, but {} on a node with {release}; a routing key \
-             must never change",
+            "{request:?} has the routing key {} in the client, but {} on a node with {release}; a routing \
+             key must never change",
             show(sent),
             show(read)
         )
@@ -62,8 +63,8 @@ fn check_keys(request: &dyn Debug, sent: &Key, release: &str, read: &Key) -> Res
 /// Checks that a query does not miss its data in another shard.
 ///
 /// An answer may also describe a whole shard. So this fails only if no command has the routing key of the
-/// query, its own shard has data but answers like an empty one, and exactly one other shard answers otherwise.
-/// `shards` contains the state of each shard, and the routing keys of its commands.
+/// query, its own shard has data but answers like an empty one, and exactly one other shard answers
+/// otherwise. `shards` contains the state of each shard, and the routing keys of its commands.
 pub(super) fn check_query<W: ShardedWorkload>(
     query: &W::Query,
     shards: &[(&W::Current, BTreeSet<Key>)],
@@ -82,7 +83,8 @@ pub(super) fn check_query<W: ShardedWorkload>(
             invariant: ROUTING,
             what: format!(
                 "the query {query:?} has the routing key {}, so shard {own} answers {empty:?}, but shard \
-                 {other} has {answer:?}; `query_key` must return the key of the commands that write this data",
+                 {other} has {answer:?}; `query_key` must return the key of the commands that write this \
+                 data",
                 show(&key)
             ),
         }),
