@@ -3,15 +3,14 @@
 
 use std::{env, time::Duration};
 
-use raft_actor_testkit::{FaultKind, Faults, ShardedSimulation, Simulation, seeds, simulation::coverage};
+use raft_actor_testkit::{FaultKind, Faults, Simulation, seeds, simulation::coverage};
 
 use super::accounts::Customers;
 use crate::replay::assert_replays;
 
-fn simulation(seconds: u64) -> ShardedSimulation<Customers> {
+fn simulation() -> Simulation<Customers> {
     let faults = Faults::default().with(FaultKind::LostDisk, 6).every(Duration::from_millis(1500));
-    let simulation = Simulation::new(Customers { upgrades: true }).faults(faults).clients(6);
-    simulation.duration(Duration::from_secs(seconds)).sharded()
+    Simulation::new(Customers { upgrades: true }).faults(faults).clients(6)
 }
 
 /// `TEST_FIRST_SEED` repeats a seed, or divides the seeds among several processes.
@@ -19,7 +18,7 @@ fn simulation(seconds: u64) -> ShardedSimulation<Customers> {
 fn no_write_is_lost_or_repeated_and_no_read_is_stale() {
     let first =
         env::var("TEST_FIRST_SEED").map_or(0, |seed| seed.parse().expect("TEST_FIRST_SEED is a number"));
-    let total = simulation(20).check(first..first + seeds(4));
+    let total = simulation().sharded().check(first..first + seeds(4));
     println!("{total}");
     let minimum = [
         (coverage::IN_SESSIONS, seeds(100)),
@@ -39,5 +38,7 @@ fn no_write_is_lost_or_repeated_and_no_read_is_stale() {
 
 #[test]
 fn the_same_seed_gives_the_same_run_in_another_process() {
-    assert_replays(|seed| simulation(8).run(seed).unwrap_or_else(|failure| panic!("{failure}")).hash);
+    // With five nodes, some requests must choose a member of another group.
+    let simulation = simulation().sizes([5]).duration(Duration::from_secs(10)).sharded();
+    assert_replays(|seed| simulation.run(seed).unwrap_or_else(|failure| panic!("{failure}")).hash);
 }
