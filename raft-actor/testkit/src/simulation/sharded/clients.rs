@@ -11,16 +11,21 @@ use futures_util::future::join_all;
 
 use super::{
     cluster::Cluster,
+    histories::Histories,
     machine::{Machine, Machines},
     observed::{Observed, Tagged, TaggedOutput},
     releases::{ShardedWorkload, version_of},
     routing::check_operation,
     server::{Seen, Write, Written},
 };
-use crate::simulation::{ANSWERS, Call, Chance, Command, Operation, Outcome, Output, coverage};
+use crate::{
+    invariants::ensure,
+    simulation::{ANSWERS, Call, Chance, Command, EXACTLY_ONCE, Operation, Outcome, Output, coverage},
+};
 use raft_actor::{
     BatchStateMachine, ClientConfig, ClientError, Consistency, NodeId, ShardClient, ShardId, WriteError,
     client::Connection,
+    error::SessionError,
     sessions::{SessionCommand, SessionId, SessionOutput},
     shards::{shard_of_command, shard_of_query},
     types::Time,
@@ -57,7 +62,13 @@ impl<W: ShardedWorkload> Connection<Current<W>> for Remote<W> {
                 .insert((self.shard, *session, *sequence), *tag);
         }
         let machine: Arc<Machine<W>> = self.machines.pick(self.number).ok_or(WriteError::Stopped)?;
-        machine.write(self.shard, write).await
+        let written: Written<W> = machine.write(self.shard, write).await;
+        // The client would hide the loss of a session by opening another one.
+        let is_lost: bool = matches!(written, Ok(SessionOutput::Refused(SessionError::SessionExpired)));
+        Histories::<W>::current().report(ensure(!is_lost, EXACTLY_ONCE, || {
+            format!("a session of shard {} has expired, but nothing has ended it", self.shard)
+        }));
+        written
     }
 }
 
