@@ -116,6 +116,37 @@ fn a_node_that_lost_its_disk_is_rejected_until_it_is_added_again() {
 }
 
 #[test]
+fn a_member_catches_up_although_it_has_missed_the_replacement_of_the_leaders_disk() {
+    simulate(11, async |simulator| {
+        let mut test = TestCluster::identified(&simulator).await;
+        test.start_with(4, &[]).await;
+        test.node(1).add_learner(NodeId(4), "node 4".to_owned()).await.expect("the learner is added");
+        assert_eq!(test.sum_on(4).await, 0);
+        test.cluster.sleep(Duration::from_secs(5)).await;
+        test.crash(4);
+
+        test.node(1).remove_member(NodeId(3)).await.expect("the member is removed");
+        test.lose_disk(3);
+        test.start_with(3, &[]).await;
+        test.cluster.sleep(Duration::from_secs(5)).await;
+        test.node(1).add_voter(NodeId(3), "node 3".to_owned()).await.expect("the new node is added");
+        test.write(1, 5).await;
+        let leader = test.cluster.leader().await;
+        test.node(leader.0).transfer_leadership(Some(NodeId(3))).await.expect("the new node leads");
+        test.cluster.sleep(Duration::from_secs(5)).await;
+        assert_eq!(test.cluster.leader().await, NodeId(3));
+
+        test.start_with(4, &[]).await;
+        test.cluster.sleep(Duration::from_secs(10)).await;
+        assert_eq!(test.sum_on(4).await, 5);
+        let term = test.node(4).status().await.term;
+        test.cluster.sleep(Duration::from_secs(30)).await;
+        assert_eq!(test.node(4).status().await.term, term, "the successor stays");
+        test.cluster.shutdown().await;
+    });
+}
+
+#[test]
 fn late_messages_from_a_lost_disk_do_not_affect_the_new_node() {
     for is_overtaken in [false, true] {
         replace_while_messages_are_late(is_overtaken);

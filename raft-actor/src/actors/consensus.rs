@@ -15,6 +15,7 @@ mod effects;
 mod forwarding;
 mod identity;
 mod metering;
+mod outdated_members;
 pub(crate) mod peers;
 mod reads;
 mod rejections;
@@ -33,6 +34,7 @@ use self::{
     digests::Digests,
     forwarding::{ChangeClient, Forwarding, accept_writes},
     metering::Metering,
+    outdated_members::OutdatedMembers,
     peers::Peers,
     reads::Reads,
     rejections::Rejections,
@@ -74,6 +76,7 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     peers: Peers,
     stalled_peers: StalledPeers,
     rejections: Rejections,
+    outdated_members: OutdatedMembers,
 
     screening: Screening<S>,
     writes: Writes<S>,
@@ -159,6 +162,7 @@ impl<S: BatchStateMachine> Consensus<S> {
     ) -> Consensus<S> {
         Consensus {
             rejections: Rejections::new(&config),
+            outdated_members: OutdatedMembers::new(&config),
             digests: Digests::new(config.digest_interval),
             screening: Screening::new(config.election_timeout_min, run),
             config,

@@ -64,6 +64,9 @@ impl<S: BatchStateMachine> Consensus<S> {
         now: Time,
     ) {
         self.rejections.received(from, reason.clone(), &self.raft, now);
+        if let Some(to) = self.outdated_members.successor(from, identity, &reason, &self.raft, now) {
+            self.inputs.push(Input::Transfer { to: Some(to) });
+        }
         if self.raft.is_empty() && !self.raft.has_yielded() {
             self.inputs.push(Input::Receive { from, identity, message: Message::IdentityMismatch(reason) });
         }
