@@ -142,14 +142,20 @@ impl Sharded for Visits {
     }
 }
 
+#[derive(Default)]
 struct Visitors {
     want_tickets: bool,
+    upgrades: bool,
 }
 
 impl Workload for Visitors {
     type Machine = SerdeMachine<Visits>;
     type Query = Option<String>;
     type Answer = (Option<u64>, usize);
+
+    fn previous_machine(&self) -> Option<Self::Machine> {
+        self.upgrades.then(SerdeMachine::default)
+    }
 
     fn machine(&self) -> Self::Machine {
         SerdeMachine::default()
@@ -171,7 +177,7 @@ impl Workload for Visitors {
 
 #[test]
 fn a_serde_state_machine_runs_with_requests_that_have_no_routing_key() {
-    let simulation = short(Visitors { want_tickets: false }).faults(Faults::default());
+    let simulation = short(Visitors::default()).faults(Faults::default());
     let total = simulation.sharded().shards(5).initial_groups(3).check(0..raft_actor_testkit::seeds(1));
     let minimum =
         [(coverage::ACKNOWLEDGED, 20), (coverage::REJECTED, 1), (coverage::READS, 20), (coverage::MOVES, 1)];
@@ -180,7 +186,13 @@ fn a_serde_state_machine_runs_with_requests_that_have_no_routing_key() {
 
 #[test]
 fn a_field_that_all_replicas_lose_in_a_move_is_found_without_a_digest_of_it() {
-    let failure = short(Visitors { want_tickets: true }).sharded().run(1).unwrap_err();
+    let failure = short(Visitors { want_tickets: true, upgrades: false }).sharded().run(1).unwrap_err();
     assert_eq!(failure.violation.invariant, STATE_MACHINE_SAFETY);
     assert!(failure.violation.what.contains("but a copy without faults with"), "{failure}");
+}
+
+#[test]
+fn a_previous_release_of_the_same_type_is_refused() {
+    let failure = short(Visitors { want_tickets: false, upgrades: true }).sharded().run(1).unwrap_err();
+    assert!(failure.violation.what.contains("combine them with `Release`"), "{failure}");
 }

@@ -15,18 +15,22 @@ use super::{
     clients::Sent,
     cluster::{Cluster, World},
     histories::Histories,
-    releases::{ShardedWorkload, encode_query},
+    releases::{ShardedWorkload, encode_query, is_current},
     server::Settings,
 };
 use crate::{
-    invariants::Violation,
+    invariants::{Violation, ensure},
     simulation::{
-        Call, Chance, Failure, FaultKind, Operation, PlannedFault, Report, Simulation, WORKLOAD, coverage,
-        monitor::Monitor, run::conclude, workload::stream_seed,
+        Call, Chance, Failure, FaultKind, Operation, PlannedFault, Report, Simulation, VERSIONS, WORKLOAD,
+        coverage, monitor::Monitor, run::conclude, workload::stream_seed,
     },
     simulator::SimRuntime,
 };
-use raft_actor::{BatchStateMachine, Config, runtime::Runtime, shards::ShardMap};
+use raft_actor::{
+    BatchStateMachine, Config,
+    runtime::{Runtime, sleep},
+    shards::ShardMap,
+};
 
 /// The maximum number of queries that compare the replicas after the run.
 const QUERIES_MAX: usize = 30;
@@ -91,6 +95,10 @@ async fn simulate<'a, W: ShardedWorkload>(
     plan: &[PlannedFault],
     has_previous: bool,
 ) -> Result<(), Violation> {
+    ensure(!has_previous || !is_current::<W, W::Previous>(), VERSIONS, || {
+        "`Default` creates the shards, so the two releases need different types; combine them with `Release`"
+            .to_owned()
+    })?;
     let cluster: Cluster<'a, W> = Cluster::new(world, settings.clone(), !has_previous);
     join_all(cluster.machines.all().iter().map(|machine| cluster.boot(machine))).await;
     cluster.mark_shards().await;
@@ -133,6 +141,6 @@ async fn simulate<'a, W: ShardedWorkload>(
     drop(cluster);
     backups::restore(world, settings, backup, &sent, &queries).await;
     // The monitor reports a violation from the last step only when it polls again.
-    raft_actor::runtime::sleep(world.simulator, Duration::from_millis(1)).await;
+    sleep(world.simulator, Duration::from_millis(1)).await;
     Ok(())
 }
