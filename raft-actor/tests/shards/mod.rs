@@ -1,5 +1,6 @@
 //! Tests sharded applications, in virtual time.
 
+mod accounts;
 mod backups;
 pub(crate) mod cluster;
 mod counters;
@@ -10,5 +11,6 @@ mod moves;
 mod operations;
 mod random;
 mod releases;
+mod simulation;
 mod upgrades;
 mod versions;
