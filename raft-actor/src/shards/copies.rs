@@ -144,8 +144,8 @@ impl<S: Sharded> Router<S> {
         let _unused: Vec<(u64, Held)> = self.routes().copies.extract_if(.., is_unused).collect();
     }
 
-    /// Returns the step for the first part of a shard. A shard that was moving to a lost group has arrived here
-    /// instead, and stays unless the backup has seen later writes in the lost group.
+    /// Returns the step for the first part of a shard. A shard that was moving to a lost group has arrived
+    /// here instead, and stays unless the backup has seen later writes in the lost group.
     async fn first_step(
         &self,
         replica: &Node<Shards<S>>,

@@ -86,8 +86,8 @@ impl Groups {
         Some(extension.downcast_ref::<ShardExtension>()?.layout.get().0.members.keys().copied().collect())
     }
 
-    /// Does the same as [`ShardedNode::backup`](super::ShardedNode::backup), for tools that don't know the type
-    /// of the state machine.
+    /// Does the same as [`ShardedNode::backup`](super::ShardedNode::backup), for tools that don't know the
+    /// type of the state machine.
     ///
     /// # Errors
     ///

@@ -94,8 +94,8 @@ pub struct Placement {
     pub generation: u64,
     /// The next group of the shard, if a move is in progress.
     pub moving_to: Option<GroupId>,
-    /// Whether the shard is unavailable until its data has been copied from a backup. For a moving shard, this
-    /// shows at the end of the move.
+    /// Whether the shard is unavailable until its data has been copied from a backup. For a moving shard,
+    /// this shows at the end of the move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", with = "text_only")]
     pub awaits_backup: bool,
 }
@@ -285,7 +285,8 @@ impl ShardMap {
         let in_turn = self.groups.keys().copied().cycle();
         self.shards = match self.restores {
             None => in_turn.take(shards.min(SHARDS_MAX) as usize).map(|it| Placement::new(it, 1)).collect(),
-            // A restored group 0 has skipped its indexes, so this generation is above those of the old cluster.
+            // A restored group 0 has skipped its indexes, so this generation is above those of the old
+            // cluster.
             Some(_) => in_turn.take(self.shards.len()).map(|it| Placement::awaiting(it, index.0)).collect(),
         };
     }
@@ -419,7 +420,8 @@ impl Placement {
     }
 }
 
-/// Leaves a field out of binary formats, which may have no names. So they keep the layout of release 9cbe1214.
+/// Leaves a field out of binary formats, which may have no names. So they keep the layout of release
+/// 9cbe1214.
 mod text_only {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

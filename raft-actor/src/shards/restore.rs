@@ -182,8 +182,8 @@ impl<S: Sharded> Router<S> {
         !replica.has_stopped() && replica.status().await.role == Role::Leader
     }
 
-    /// Returns whether a member can serve a linearizable read, or leads the group. Reads also fail if the group
-    /// is overloaded, and this node may have no connection to the leader.
+    /// Returns whether a member can serve a linearizable read, or leads the group. Reads also fail if the
+    /// group is overloaded, and this node may have no connection to the leader.
     async fn has_quorum(&self, group: GroupId, responding: &[NodeId]) -> Result<bool, MapError> {
         // No group has this shard, so the member takes no copy.
         let nothing: Target =
@@ -274,8 +274,8 @@ impl<S: Sharded> ShardedNode<S> {
         self.0.install(target, is_first, part).await
     }
 
-    /// Starts serving a shard whose parts are all [installed](ShardedNode::install_shard). The other arguments
-    /// come from its [`SavedShard`]. Does nothing for a shard that awaits no backup.
+    /// Starts serving a shard whose parts are all [installed](ShardedNode::install_shard). The other
+    /// arguments come from its [`SavedShard`]. Does nothing for a shard that awaits no backup.
     ///
     /// # Errors
     ///

@@ -57,12 +57,10 @@ impl StateMachine for Queue {
 }
 
 impl Queries for Queue {
-    type Query = ();
-    type Answer = usize;
+    type Query = u8;
+    type Answer = ();
 
-    fn answer(&self, (): ()) -> usize {
-        self.0.len()
-    }
+    fn answer(&self, _: u8) {}
 }
 
 impl Sharded for Queue {
@@ -70,7 +68,7 @@ impl Sharded for Queue {
         Some(command.to_le_bytes())
     }
 
-    fn query_key((): &()) -> Option<impl AsRef<[u8]>> {
+    fn query_key(_: &u8) -> Option<impl AsRef<[u8]>> {
         None::<[u8; 0]>
     }
 }

@@ -6,7 +6,7 @@ use std::{
     thread,
 };
 
-use raft_actor::{ClientConfig, Queries, error::ClientError as AsyncError};
+use raft_actor::{ClientConfig, error::ClientError as AsyncError};
 use raft_actor_client::{
     ApiError, ClientError, HttpClient, connect,
     error::{Done, ErrorKind},
@@ -101,11 +101,4 @@ async fn the_response_of_a_proxy_proves_nothing_about_a_write() {
             assert_eq!(both(status, &body).await, [Done::Maybe; 2], "{status} {body}");
         }
     }
-}
-
-impl Queries for Queue {
-    type Query = u8;
-    type Answer = ();
-
-    fn answer(&self, _: u8) {}
 }

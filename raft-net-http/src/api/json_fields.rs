@@ -118,7 +118,8 @@ struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    /// `again` is null if `input` is missing, too. `tag` is the name of `input`, if that can be an enum's tag.
+    /// `again` is null if `input` is missing, too. `tag` is the name of `input`, if that can be an enum's
+    /// tag.
     fn find(&mut self, input: &'a Value, again: &Value, tag: Option<&str>) {
         for (index, item) in input.as_array().into_iter().flatten().enumerate() {
             self.path.push(Step::Index(index));

@@ -110,7 +110,8 @@ impl Executor<'_> {
         let first: &Step = &self.pending[0];
         let overlapping: usize = self.pending.iter().take_while(|step| first.can_overlap(step)).count();
         let mut requests: Vec<Request> = Vec::new();
-        for step in self.pending[..overlapping.clamp(1, AT_ONCE)].to_vec() {
+        let steps: Vec<Step> = self.pending[..overlapping.clamp(1, AT_ONCE)].to_vec();
+        for step in steps {
             let prefix: String = step.group().map(|group| format!("group {group}: ")).unwrap_or_default();
             match step.next(layout) {
                 Next::Done => self.complete(&step),

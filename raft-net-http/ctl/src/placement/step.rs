@@ -125,7 +125,8 @@ fn balance_shards(layout: &Layout) -> Next {
     }
 }
 
-/// Waits for all nodes and voters first, because a shard must not move to a group that tolerates fewer failures.
+/// Waits for all nodes and voters first, because a shard must not move to a group that tolerates fewer
+/// failures.
 fn change_map(layout: &Layout, change: MapChange) -> Next {
     if let Some(problem) = layout.nodes().iter().find_map(|node| layout.unfit.get(node)) {
         return Next::Wait(problem.clone());

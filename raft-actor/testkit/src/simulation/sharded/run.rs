@@ -110,7 +110,7 @@ async fn simulate<'a, W: ShardedWorkload>(
         join3(cluster.cause_faults(plan), cluster.upgrade(chance("upgrade")), cluster.sleep(rest)).await;
         cluster.is_ending.set(true);
     };
-    let ((calls, sent), backup, ..): ((Vec<Call<W>>, Sent), Option<Backup>, (), (), ()) = join5(
+    let (clients, backup, ..): (_, Option<Backup>, (), (), ()) = join5(
         cluster.run_clients("client"),
         cluster.take_backups(chance("backups")),
         cluster.move_shards(chance("moves")),
@@ -118,6 +118,7 @@ async fn simulate<'a, W: ShardedWorkload>(
         faults,
     )
     .await;
+    let (calls, sent): (Vec<Call<W>>, Sent) = clients;
 
     let queries = calls.iter().rev().filter_map(|call| match &call.operation {
         Operation::Read(query) => Some(query.clone()),
