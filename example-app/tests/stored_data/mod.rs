@@ -14,10 +14,11 @@ use std::{collections::BTreeMap, path::Path};
 
 use crc_fast::CrcAlgorithm;
 
-const CHECKSUMS: [(&str, u32); 7] = [
+const CHECKSUMS: [(&str, u32); 8] = [
     ("first-cluster", 0x4bc6_4448),
     ("first-store", 0xc90e_13e3),
     ("later-versions", 0x02ab_301f),
+    ("restored-shards", 0x66ce_3537),
     ("second-database", 0xdf4e_15a9),
     ("second-shards", 0x458d_1cbe),
     ("second-store", 0xb829_83e3),
