@@ -118,3 +118,25 @@ fn one_command_recovers_a_lost_group() {
     repeat(&cluster, "member remove 2");
     raftctl(&cluster, "health --wait 30s").unwrap();
 }
+
+#[test]
+fn the_survivors_of_a_group_provide_its_last_state() {
+    let (mut cluster, directory) = (start(1, 3, 1), tempfile::tempdir().unwrap());
+    for node in 2..=4 {
+        repeat(&cluster, &format!("member add {node} {} --learner --group 0", cluster.address(node)));
+    }
+    repeat(&cluster, "shard join 2 --members 1,2,3,4");
+    (0..KEYS).for_each(|n| put(&cluster, n));
+    // Node 1 has applied all writes once it has served a read of each key.
+    (0..KEYS).for_each(|key| assert_eq!(get(&cluster, key), key));
+    [3, 4].into_iter().for_each(|node| cluster.kill(node));
+    let lacks_leader =
+        || raftctl(&cluster, "status").is_ok_and(|it| it.contains("1 of 3 groups has no leader"));
+    wait_until(Duration::from_secs(60), "the loss of the quorum", lacks_leader);
+    let file = directory.path().join("rest.backup").display().to_string();
+    raftctl(&cluster, &format!("backup save --stale {file}")).unwrap();
+    raftctl(&cluster, &format!("shard recover 2 {file} --yes-i-know-that-writes-may-be-lost")).unwrap();
+    (0..KEYS).for_each(|key| assert_eq!(get(&cluster, key), key));
+    raftctl(&cluster, "shard drain 3 4").unwrap();
+    raftctl(&cluster, "health --wait 30s").unwrap();
+}

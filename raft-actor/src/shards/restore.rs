@@ -30,7 +30,7 @@ use crate::{
     node::{AnyNode, Consistency, Leading},
     runtime::{on_worker, sleep},
     state_machine::guarded,
-    types::{GroupId, NodeId, Role, ShardId},
+    types::{GroupId, NodeId, Role, ShardId, Time},
 };
 
 /// The delay before a shard is sent again, and how often that happens before the file is opened again.
@@ -191,19 +191,26 @@ impl<S: Sharded> Router<S> {
         let read: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
         let members: Vec<NodeId> =
             self.members(group).into_iter().filter(|it| responding.contains(it)).collect();
+        let deadline: Time = self.runtime().now().after(self.config.request_timeout);
         for &node in &members {
             if self.send_to_node(node, nothing, Request::Backup(read.clone())).await.is_ok() {
                 return Ok(true);
             }
         }
-        for node in members {
-            match self.send_to_node(node, Target::NODE, Request::Leads(group)).await {
-                Ok(Reply::Leads(true)) => return Ok(true),
-                Ok(Reply::Leads(false)) => {}
-                other => return Err(unreachable(format!("node {node}: {}", problem(other))).into()),
+        loop {
+            for &node in &members {
+                match self.send_to_node(node, Target::NODE, Request::Leads(group)).await {
+                    Ok(Reply::Leads(true)) => return Ok(true),
+                    Ok(Reply::Leads(false)) => {}
+                    other => return Err(unreachable(format!("node {node}: {}", problem(other))).into()),
+                }
             }
+            // A read that was rejected has not waited for an election.
+            if members.is_empty() || self.runtime().now() >= deadline {
+                return Ok(false);
+            }
+            sleep(self.runtime(), RETRY_AFTER).await;
         }
-        Ok(false)
     }
 
     /// Returns the group for which a shard was frozen.

@@ -13,7 +13,7 @@ use crate::{
         CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
         optional_path, path, switch,
     },
-    leader, members, shards, snapshot, status, tokens, trace, watch,
+    leader, members, recover, shards, snapshot, status, tokens, trace, watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -73,7 +73,11 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             json,
             out,
         ),
-        "shard" => shards::run(&operator, flags, json, out),
+        "shard" => match flags.subcommand_matches("recover") {
+            // Before it gives up a group, the node waits for each survivor of each group without a leader.
+            Some(own) => recover::run(&operator, &self::operator(flags, 60 * TIMEOUT)?, own, json, out),
+            None => shards::run(&operator, flags, json, out),
+        },
         "member" => members::run(&operator, flags, json, out),
         "leader" if flags.subcommand_name() == Some("balance") => {
             leader::balance(&operator, flags, json, out)

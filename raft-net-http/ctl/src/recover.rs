@@ -42,6 +42,7 @@ pub(crate) fn command() -> Command {
 
 pub(crate) fn run(
     operator: &Operator,
+    with_long_timeout: &Operator,
     flags: &ArgMatches,
     json: bool,
     out: &mut dyn Write,
@@ -63,7 +64,7 @@ pub(crate) fn run(
             map.shard_count()
         )));
     }
-    operator.give_up_group(group)?;
+    with_long_timeout.give_up_group(group)?;
     let unfinished = format!("group {group} was given up; run the command again to restore the rest");
     let restored: usize = restore(operator, &file, json).map_err(|failure| failure.after(&unfinished))?;
     if json {

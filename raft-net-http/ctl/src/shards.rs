@@ -77,7 +77,6 @@ pub(crate) fn run(
     let number = |name| flags.get_one::<u32>(name).copied().unwrap_or_default();
     let change = match command {
         "list" => return list(&operator.shard_map()?, json, out),
-        "recover" => return crate::recover::run(operator, flags, json, out),
         "spread" | "drain" | "rebuild" => return crate::placement::run(operator, command, flags, json, out),
         "find" => {
             let key = flags.get_one::<String>("key").map_or("", String::as_str);

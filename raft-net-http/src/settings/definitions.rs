@@ -82,7 +82,8 @@ pub const DEFINITIONS: &[Definition] = &[
         "orders.backup",
         "Backup from `raftctl backup save`. If the data directory is empty, the node starts a new cluster\n\
          with the data of this file. Use the same file, and a new `cluster_id`, on all initial members.\n\
-         After that, this setting has no effect, so you can leave it on.",
+         After that, this setting has no effect, so you can leave it on. A sharded node needs the file\n\
+         until `raftctl health` succeeds.",
     ),
     Definition::new(
         "witness",

@@ -13,7 +13,8 @@ const PART_BYTES: usize = 256 << 10;
 
 impl Operator {
     /// Calls [`ShardedNode::give_up_group`](raft_actor::ShardedNode::give_up_group), **which loses the writes
-    /// of the group since the last backup**.
+    /// of the group since the last backup**. Use a timeout of minutes: the node waits for `request_timeout`
+    /// on each survivor of a group without a leader.
     ///
     /// # Errors
     ///
