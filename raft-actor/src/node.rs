@@ -15,7 +15,10 @@ use std::{
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
-pub(crate) use crate::actors::messages::{Impairment, ImpairmentWatch};
+pub(crate) use crate::{
+    actors::messages::{Impairment, ImpairmentWatch},
+    core::counter_floor,
+};
 use crate::{
     actors::{
         consensus::peers::ExpectedPeers,

@@ -97,7 +97,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         modules: &["shards"],
-        imports: &[DATA, TRAITS, &["node", "groups", "sessions", "client"]],
+        imports: &[DATA, TRAITS, BACKUP, &["node", "groups", "sessions", "client"]],
         reason: "shards are an application of groups, and know nothing about Raft",
     },
     Layer {

@@ -139,9 +139,23 @@ fn a_backup_of_shards_restores_and_a_restored_cluster_opens() {
     let (files, directory) = (fixture("restored-shards"), tempfile::tempdir().unwrap());
     let path = directory.path().join("backup");
     fs::write(&path, &files["/backup"]).unwrap();
-    let cluster = crate::sharded_backup::restore(&path, 1);
-    for request in checks(&files) {
-        assert_eq!(post(&cluster, &request), request["response"]);
+    let mut restored = Cluster::new(PROGRAM, 1);
+    restored.subcommand = "serve-sharded";
+    restored.flags = ["--segment-bytes", "131072"].map(str::to_owned).to_vec();
+    for (path, bytes) in below(&files, "/data/") {
+        let path = restored.data(1).join(path);
+        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
     }
-    open(&files, 0, &["group0", "group1", "group2"]);
+    restored.start(1);
+    for cluster in [restored, crate::sharded_backup::restore(&path, 1)] {
+        for request in checks(&files) {
+            let (mut found, expected) = (post(&cluster, &request), &request["response"]);
+            // A restore raises the revision that reads return. A retry returns the stored one.
+            if request["path"] == "/raft/v1/query" {
+                assert!(found["revision"].as_u64() > expected["revision"].as_u64());
+                found["revision"] = expected["revision"].clone();
+            }
+            assert_eq!(&found, expected, "{request}");
+        }
+    }
 }

@@ -49,7 +49,8 @@ fn encode_prefix(shards: u32) -> [u8; PREFIX_BYTES] {
 pub(super) fn decode_prefix(prefix: &[u8; PREFIX_BYTES]) -> io::Result<Option<u32>> {
     let shards: u32 = u32_at(prefix, 8);
     let expected: [u8; PREFIX_BYTES] = encode_prefix(shards);
-    if prefix[..6] != expected[..6] {
+    // The header of one group has the length of its body in the bytes 12 to 15.
+    if prefix[..6] != expected[..6] || u32_at(prefix, 12) != 0 {
         return Ok(None);
     }
     if shards == 0 || checksum_of([&prefix[..16]]) != u32_at(prefix, 16) {

@@ -12,9 +12,8 @@ use super::{
     shard::Shard,
 };
 use crate::{
-    core::counter_floor,
     error::WriteError,
-    node::{Consistency, Node},
+    node::{Consistency, Node, counter_floor},
     runtime::on_worker,
     state_machine::guarded,
     types::{GroupId, ShardId, Time},

@@ -21,7 +21,7 @@ const ADMIN: Layers = &[
     &["state"],
     &["rpc"],
     &["survey"],
-    &["target"],
+    &["overview", "target"],
     &["routes"],
     &["responder"],
     &["lib"],

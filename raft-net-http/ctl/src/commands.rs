@@ -13,7 +13,7 @@ use crate::{
         CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
         optional_path, path, switch,
     },
-    leader, members, recover, shards, snapshot, status, tokens, trace, watch,
+    leader, members, placement, recover, shards, snapshot, status, tokens, trace, watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -73,10 +73,15 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             json,
             out,
         ),
-        "shard" => match flags.subcommand_matches("recover") {
+        "shard" => match flags.subcommand() {
+            Some((name @ ("spread" | "drain" | "rebuild"), own)) => {
+                placement::run(&operator, name, own, json, out)
+            }
             // Before it gives up a group, the node waits for each survivor of each group without a leader.
-            Some(own) => recover::run(&operator, &self::operator(flags, 60 * TIMEOUT)?, own, json, out),
-            None => shards::run(&operator, flags, json, out),
+            Some(("recover", own)) => {
+                recover::run(&operator, &self::operator(flags, 60 * TIMEOUT)?, own, json, out)
+            }
+            _ => shards::run(&operator, flags, json, out),
         },
         "member" => members::run(&operator, flags, json, out),
         "leader" if flags.subcommand_name() == Some("balance") => {
@@ -134,7 +139,7 @@ pub fn command_line() -> Command {
         )
         .subcommand(member_command())
         .subcommand(leader_command())
-        .subcommand(shards::command())
+        .subcommand(shards::command().subcommands(placement::commands()).subcommand(recover::command()))
         .subcommand(Command::new("snapshot").about("Take a snapshot on every node and shorten its log"))
         .subcommand(Command::new("compare").about("Check that all replicas have the same state"))
         .subcommand(backup::command())

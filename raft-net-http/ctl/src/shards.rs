@@ -63,8 +63,6 @@ pub(crate) fn command() -> Command {
                 .args([number("shard", "Number of the shard"), group("Id of its new group")]),
         )
         .subcommand(change("balance", "Spread the shards evenly over the groups"))
-        .subcommand(crate::recover::command())
-        .subcommands(crate::placement::commands())
 }
 
 pub(crate) fn run(
@@ -77,7 +75,6 @@ pub(crate) fn run(
     let number = |name| flags.get_one::<u32>(name).copied().unwrap_or_default();
     let change = match command {
         "list" => return list(&operator.shard_map()?, json, out),
-        "spread" | "drain" | "rebuild" => return crate::placement::run(operator, command, flags, json, out),
         "find" => {
             let key = flags.get_one::<String>("key").map_or("", String::as_str);
             return find(&operator.shard_map()?, key, json, out);

@@ -8,6 +8,7 @@ mod error;
 mod leading;
 mod logging;
 mod server;
+mod server_parts;
 mod service;
 mod session;
 mod sharded;

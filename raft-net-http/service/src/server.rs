@@ -6,32 +6,11 @@ use std::{
     process::ExitCode,
 };
 
-use actix_web::{FromRequest, HttpRequest, HttpResponse, dev::Payload, error::ErrorInternalServerError, web};
+use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Sharded};
-use raft_actor_admin::Admin;
-use raft_net_http::{Endpoint, Settings, run};
+use raft_net_http::run;
 
 use crate::{service::Service, sharded::ShardedService};
-
-/// What a server needs besides the node. `A` has the routes of the client API.
-pub(crate) struct ServerParts<A> {
-    pub(crate) settings: Settings,
-    pub(crate) endpoint: Endpoint,
-    pub(crate) api: A,
-    pub(crate) admin: Admin,
-}
-
-impl<A> ServerParts<A> {
-    /// Adds the admin routes, and then those of the application. The client API must be mounted already.
-    fn mount(&self, app: &mut web::ServiceConfig, routes: impl FnOnce(&mut web::ServiceConfig)) {
-        app.app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max))
-            .configure(self.admin.routes())
-            // The guard requires a lower role for these paths. A route of the application with a wildcard
-            // must not receive them.
-            .service(web::scope("/raft").default_service(web::to(HttpResponse::NotFound)))
-            .configure(routes);
-    }
-}
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Serves your actix-web routes, the other nodes, the client API, the admin routes, the metrics and the

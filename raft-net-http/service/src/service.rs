@@ -6,7 +6,7 @@ use raft_actor::{BatchStateMachine, Consistency, Node, Queries, SerdeMachine, Se
 use raft_actor_admin::Admin;
 use raft_net_http::{Api, Endpoint, Settings, api::submit_in};
 
-use crate::{error::Error, leading::Leading, server::ServerParts, session::Session};
+use crate::{error::Error, leading::Leading, server_parts::ServerParts, session::Session};
 
 /// A handle to a running node whose state is `S`. [`Service::start`] returns it.
 ///

@@ -8,7 +8,7 @@ use raft_actor::{
 use raft_actor_admin::Admin;
 use raft_net_http::{Endpoint, Settings, ShardApi, api::submit_sharded};
 
-use crate::{error::Error, server::ServerParts, session::Session};
+use crate::{error::Error, server_parts::ServerParts, session::Session};
 
 /// A handle to a running node of a sharded application. Each shard has a state `S`, which implements
 /// [`Sharded`]. [`ShardedService::start`] returns the handle.

@@ -62,7 +62,8 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool, is_sharded
         advice += &match is_sharded {
             true => format!(
                 " If its data is lost, start it with an empty directory and `--join`, and run `raftctl shard \
-                 rebuild {node}`. To continue without it, run `raftctl shard drain {node}`."
+                 rebuild {node}`. For a node with a new id, run `raftctl member replace {node} NEW_ID \
+                 ADDRESS`. To continue without it, run `raftctl shard drain {node}`."
             ),
             false => format!(
                 " If its data is lost, start a new node with `--join`, and run `raftctl member replace \
