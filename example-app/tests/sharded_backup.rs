@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use raft_actor::GroupId;
+use raft_actor_client::Operator;
 use serde_json::{Value, json};
 
 use crate::{
@@ -44,6 +46,7 @@ pub(crate) fn restore(file: &Path, nodes: usize) -> Cluster {
     cluster.flags = flags.split(' ').map(str::to_owned).collect();
     cluster.nodes().for_each(|node| cluster.start(node));
     raftctl(&cluster, "health --wait 60s --ignore-warnings").unwrap();
+    assert!(!repeat(&cluster, "shard list").contains("await"), "a healthy cluster has all its shards");
     cluster
 }
 
@@ -111,6 +114,13 @@ fn one_command_recovers_a_lost_group() {
         question.contains("16 of 32") && repeat(&cluster, "shard list").lines().count() == 3,
         "{question}"
     );
+
+    // An interrupted command has given the group up.
+    Operator::new([cluster.address(1)], Duration::from_secs(60)).give_up_group(GroupId(2)).unwrap();
+    let reports =
+        || repeat(&cluster, "status").contains("Alarm: shards await backup. 16 shards are unavailable.");
+    wait_until(Duration::from_secs(60), "the alarm", reports);
+    assert!(raftctl(&cluster, "health").is_err());
 
     assert!(raftctl(&cluster, &recover(&file)).unwrap().ends_with(": 16\n"));
     assert!(raftctl(&cluster, &recover(&file)).unwrap().ends_with(": 0\n"));

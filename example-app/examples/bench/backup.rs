@@ -51,6 +51,7 @@ pub(crate) fn round(
 
     let (acknowledged, processes): (u64, Vec<u32>) = (next.get(), old.cluster.processes());
     let (operator, is_saved): (&Operator, AtomicBool) = (&old.operator, AtomicBool::new(false));
+    let alone: f64 = memory_for_backup(&old, &file)?;
     let start: Instant = Instant::now();
     let (saved, moves, growth, written) = thread::scope(|scope| {
         let moves = scope.spawn(|| move_until(operator, &is_saved));
@@ -68,6 +69,7 @@ pub(crate) fn round(
         ("moves meanwhile", f64::from(moves.map_err(|_| panicked)??)),
         ("puts meanwhile", (next.get() - acknowledged) as f64),
         ("MiB more in a node", growth.map_err(|_| panicked)?),
+        ("the same without puts and moves", alone),
     ];
     report.add(sample("save from 3 nodes, 8 groups".to_owned(), round, &figures));
     drop(old);
@@ -90,6 +92,19 @@ pub(crate) fn round(
 
 fn save(operator: &Operator, file: &Path) -> Result<u64, Failure> {
     Ok(io::copy(&mut operator.backup(false)?, &mut File::create(file)?)?)
+}
+
+/// Puts and moves need memory of their own, for the logs and the snapshots of the groups.
+fn memory_for_backup(setup: &Setup, file: &Path) -> Result<f64, Failure> {
+    // The groups are still writing snapshots for a moment.
+    thread::sleep(Duration::from_secs(10));
+    let (processes, is_saved): (Vec<u32>, AtomicBool) = (setup.cluster.processes(), AtomicBool::new(false));
+    thread::scope(|scope| {
+        let growth = scope.spawn(|| memory_growth(&processes, &is_saved));
+        let saved: Result<u64, Failure> = save(&setup.operator, file);
+        is_saved.store(true, Ordering::Relaxed);
+        saved.and_then(|_| Ok(growth.join().map_err(|_| "a thread has panicked")?))
+    })
 }
 
 /// Moves one shard after the other, and returns their number.
@@ -115,5 +130,7 @@ fn memory_growth(processes: &[u32], is_over: &AtomicBool) -> f64 {
 
 fn restore(stage: &Stage, file: &Path) -> Result<Setup, Failure> {
     let flags: [&str; 6] = ["--groups", "5", "--cluster-id", "2", "--restore", &file.display().to_string()];
-    Setup::of(stage.cluster(System::Ours, 2, &flags)?, 5)
+    let setup: Setup = Setup::of(stage.cluster(System::Ours, 2, &flags)?, 5)?;
+    setup.cluster.wait("all shards", || setup.operator.shard_map().is_ok_and(|map| map.is_settled()))?;
+    Ok(setup)
 }

@@ -58,7 +58,8 @@ impl Health {
     /// Returns how many nodes can stop now, whichever they are, so that every group stays writable. Returns
     /// `None` if the cluster already rejects some writes.
     pub fn failures_tolerated(&self) -> Option<usize> {
-        if self.lacks_map || self.alarms.keys().any(|alarm| alarm.impact > Impact::Warning) {
+        let lacks_data: bool = self.lacks_map || !self.unavailable_shards.is_empty();
+        if lacks_data || self.alarms.keys().any(|alarm| alarm.impact > Impact::Warning) {
             return None;
         }
         self.groups.values().map(GroupHealth::failures_tolerated).min().flatten()

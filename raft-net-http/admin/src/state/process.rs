@@ -87,7 +87,7 @@ impl Process {
         // The alarms can take a while, and the statuses must be fresh.
         let alarms = self.alarms.current().await;
         let mut evidence = self.nodes.evidence().await;
-        evidence.alarms = alarms;
+        evidence.alarms.extend(alarms);
         evidence
     }
 
