@@ -10,13 +10,20 @@ use raft_actor::{
     types::GroupId,
 };
 
-use crate::{FileLog, FileSnapshots, Identity, Options, error::io_error, layout::is_foreign};
+use crate::{
+    FileLog, FileSnapshots, Identity, Options,
+    error::io_error,
+    layout::{GroupLayout, is_foreign},
+};
 
 /// Stores each group in a directory of its own. Group 7 has its log in `group7/raft`, and its snapshots in
 /// `group7/snapshots`. Group 0 refuses to start empty in the data directory of a program with one group.
+///
+/// Each group has a thread, and flushes on its own. [`SharedGroupStorage`](crate::SharedGroupStorage) is
+/// faster.
 #[derive(Clone, Debug)]
 pub struct FileGroupStorage {
-    folder: PathBuf,
+    layout: GroupLayout,
     identity: Identity,
     options: Options,
 }
@@ -24,31 +31,30 @@ pub struct FileGroupStorage {
 impl FileGroupStorage {
     /// Uses `folder` for all groups of one node. The first group creates the folder if it is missing.
     pub fn new(folder: impl Into<PathBuf>, identity: Identity) -> FileGroupStorage {
-        FileGroupStorage { folder: folder.into(), identity, options: Options::default() }
+        FileGroupStorage { layout: GroupLayout::of(&folder.into()), identity, options: Options::default() }
     }
 
     /// Sets the options of each log.
     pub fn with_options(self, options: Options) -> FileGroupStorage {
         FileGroupStorage { options, ..self }
     }
-
-    fn folder_of(&self, group: GroupId) -> PathBuf {
-        self.folder.join(format!("group{group}"))
-    }
 }
 
 impl GroupStorage for FileGroupStorage {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
-        let folder = self.folder_of(group);
-        let log = FileLog::open_with(folder.join("raft"), self.identity, self.options.clone())?;
-        let snapshots = FileSnapshots::open(folder.join("snapshots"), self.identity)?;
+        let log = FileLog::open_with(self.layout.log(group), self.identity, self.options.clone())?;
+        let snapshots = FileSnapshots::open(self.layout.snapshots(group), self.identity)?;
         Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
-        let folder = self.folder_of(group);
-        unless_missing(remove_own(&folder)).map_err(io_error("delete", &folder))
+        remove_folder(&self.layout.group(group))
     }
+}
+
+/// Deletes a directory, if it exists.
+pub(crate) fn remove_folder(folder: &Path) -> Result<(), StorageError> {
+    unless_missing(remove_own(folder)).map_err(io_error("delete", folder))
 }
 
 fn unless_missing(removed: io::Result<()>) -> io::Result<()> {

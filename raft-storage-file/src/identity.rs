@@ -8,14 +8,14 @@ use std::{
 
 use raft_actor::{
     storage::StorageError,
-    types::{ClusterId, NodeId},
+    types::{ClusterId, GroupId, NodeId},
 };
 
 use crate::{
     disk::{Disk, DiskFile, RealDisk},
     encoding::{crc32c, is_zero, u32_at, u64_at, u128_at},
     error::{ADVICE, corrupt, io_error, unknown_format},
-    layout::{FORMAT_MAJOR, FORMAT_MINOR, Layout, is_foreign},
+    layout::{FORMAT_MAJOR, FORMAT_MINOR, GroupLayout, Layout, SHARED_FOLDER, is_foreign},
 };
 
 const MAGIC: u32 = 0x544d_5246;
@@ -25,6 +25,11 @@ const RECORD_BYTES: usize = 64;
 /// Older releases would misread such a log, and their repair could truncate it. They refuse this version
 /// instead.
 const MIXED_MAJOR: u16 = 2;
+/// The major version of META in a shared log, and in the directories of its groups.
+const SHARED_MAJOR: u16 = 3;
+/// The [`Contents`] in a META with this version.
+const RECORDS: u8 = 1;
+const MEMBER: u8 = 2;
 /// The minor version of META if the log can contain a pending promotion.
 const PROMOTIONS_MINOR: u16 = 1;
 
@@ -83,12 +88,35 @@ impl Identity {
     }
 
     /// Returns whether a directory contains a log of this node, in any cluster, or a log whose owner is
-    /// unreadable. Changes nothing.
+    /// unreadable. A shared log does not count, but the directories of its groups do. Changes nothing.
     pub fn has_log_in(self, folder: impl AsRef<Path>) -> bool {
-        match Identity::of_folder(&folder) {
-            Ok(owner) => owner.is_some_and(|owner| owner.node_id == self.node_id),
+        match Meta::read_from(&RealDisk, &Layout::of(folder.as_ref()).meta()) {
+            Ok(meta) => {
+                meta.is_some_and(|it| it.identity.node_id == self.node_id && it.contents != Contents::Records)
+            }
             // A damaged log is still a log. Any other file or directory may be unreadable.
             Err(_) => Layout::of(folder.as_ref()).meta().exists(),
+        }
+    }
+}
+
+/// What a directory with a META contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Contents {
+    /// The entries and the vote of one group.
+    Own,
+    /// The shared log.
+    Records,
+    /// Nothing else, because this group is in the shared log.
+    Member(GroupId),
+}
+
+impl Contents {
+    fn describe(self) -> String {
+        match self {
+            Contents::Own => "the log of one Raft group".to_owned(),
+            Contents::Records => "the shared log of several groups".to_owned(),
+            Contents::Member(group) => format!("group {group} of a shared log"),
         }
     }
 }
@@ -102,13 +130,53 @@ pub(crate) struct Meta {
     pub(crate) incarnation: u128,
     /// Whether the creation of the directory is complete. Before that, the node has acknowledged nothing.
     pub(crate) is_complete: bool,
-    /// Whether META has the version [`MIXED_MAJOR`].
+    pub(crate) contents: Contents,
+    /// Whether META has the version [`MIXED_MAJOR`]. For a member of a shared log: whether it has retired.
     pub(crate) is_mixed: bool,
     /// Whether META has at least the version [`PROMOTIONS_MINOR`].
     pub(crate) has_promotions: bool,
 }
 
 impl Meta {
+    /// Returns the META of a directory that is being created.
+    pub(crate) fn new(identity: Identity, incarnation: u128, contents: Contents) -> Meta {
+        Meta { identity, incarnation, is_complete: false, contents, is_mixed: false, has_promotions: false }
+    }
+
+    /// Returns the incarnation as other nodes know it.
+    pub(crate) fn short_incarnation(&self) -> u64 {
+        shorten(self.incarnation)
+    }
+
+    /// Returns the data directory around `folder`, which belongs to a shared log and contains this META.
+    pub(crate) fn data_around(&self, folder: &Path) -> GroupLayout {
+        let (tail, depth): (String, usize) = match self.contents {
+            Contents::Member(group) => (format!("group{group}/raft"), 2),
+            Contents::Own | Contents::Records => (SHARED_FOLDER.to_owned(), 1),
+        };
+        // A group's directory can be a link to another disk, so resolve a path only if it lacks the names.
+        let folder: PathBuf = match folder.ends_with(tail) {
+            true => folder.to_owned(),
+            false => folder.canonicalize().unwrap_or_else(|_| folder.to_owned()),
+        };
+        GroupLayout::of(folder.ancestors().nth(depth).unwrap_or(&folder))
+    }
+
+    /// Returns an error if the directory has other contents.
+    pub(crate) fn check_contents(&self, wanted: Contents, folder: &Path) -> Result<(), StorageError> {
+        let advice: &str = match (self.contents, wanted) {
+            (found, wanted) if found == wanted => return Ok(()),
+            (Contents::Member(_), Contents::Own) => {
+                "use `SharedGroupStorage`, or run `raft-storage convert --to separate` on the data directory"
+            }
+            _ => "move the directory back, or use another one",
+        };
+        let (folder, found, wanted) = (folder.display(), self.contents.describe(), wanted.describe());
+        Err(StorageError::Refused(format!(
+            "the directory {folder} contains {found}, and not {wanted}; {advice}"
+        )))
+    }
+
     /// Reads META, and restores a damaged copy from the other one. Returns `None` if there is no META.
     pub(crate) fn read(disk: &dyn Disk, layout: &Layout) -> Result<Option<Meta>, StorageError> {
         let names = disk.list(layout.folder()).map_err(io_error("list", layout.folder()))?;
@@ -198,7 +266,18 @@ impl Meta {
         let mut bytes = vec![0; COPY_BYTES];
         let mut put = |at: usize, value: &[u8]| bytes[at..at + value.len()].copy_from_slice(value);
         put(0, &MAGIC.to_le_bytes());
-        put(8, &if self.is_mixed { MIXED_MAJOR } else { FORMAT_MAJOR }.to_le_bytes());
+        match self.contents {
+            Contents::Own => put(8, &if self.is_mixed { MIXED_MAJOR } else { FORMAT_MAJOR }.to_le_bytes()),
+            Contents::Records => {
+                put(8, &SHARED_MAJOR.to_le_bytes());
+                put(48, &[RECORDS]);
+            }
+            Contents::Member(group) => {
+                put(8, &SHARED_MAJOR.to_le_bytes());
+                put(48, &[MEMBER, self.is_mixed.into()]);
+                put(52, &group.0.to_le_bytes());
+            }
+        }
         put(10, &if self.has_promotions { PROMOTIONS_MINOR } else { FORMAT_MINOR }.to_le_bytes());
         put(12, &u32::from(self.is_complete).to_le_bytes());
         put(16, &self.incarnation.to_le_bytes());
@@ -220,14 +299,22 @@ fn check_version(file: &dyn DiskFile, path: &Path) -> Result<(), StorageError> {
     for bytes in copies.iter().flatten() {
         let major = major_of(bytes);
         let is_intact = copies[0] == copies[1] || u32_at(bytes, 4) == crc32c(&bytes[8..]);
-        if is_intact && ![FORMAT_MAJOR, MIXED_MAJOR].contains(&major) {
+        let is_known: bool = [FORMAT_MAJOR, MIXED_MAJOR].contains(&major)
+            || (major == SHARED_MAJOR && [RECORDS, MEMBER].contains(&bytes[48]));
+        if is_intact && !is_known {
             let detail = format!(
-                "it has format {major}, but this program reads format {FORMAT_MAJOR} and {MIXED_MAJOR}"
+                "it has format {major}, but this program reads format {FORMAT_MAJOR} and {MIXED_MAJOR}, and \
+                 the shared log of format {SHARED_MAJOR}"
             );
             return Err(unknown_format(path, detail));
         }
     }
     Ok(())
+}
+
+/// Half of the random bits are enough. 0 means "no incarnation", so avoid it.
+pub(crate) fn shorten(incarnation: u128) -> u64 {
+    (incarnation as u64).max(1)
 }
 
 fn major_of(bytes: &[u8]) -> u16 {
@@ -242,11 +329,17 @@ fn decode(bytes: &[u8]) -> Option<Meta> {
     {
         return None;
     }
+    let is_shared: bool = major_of(bytes) == SHARED_MAJOR;
     Some(Meta {
         identity: Identity { cluster_id: ClusterId(u64_at(bytes, 32)), node_id: NodeId(u64_at(bytes, 40)) },
         incarnation: u128_at(bytes, 16),
         is_complete: u32_at(bytes, 12) != 0,
-        is_mixed: major_of(bytes) == MIXED_MAJOR,
+        contents: match (is_shared, bytes[48]) {
+            (false, _) => Contents::Own,
+            (true, RECORDS) => Contents::Records,
+            (true, _) => Contents::Member(GroupId(u32_at(bytes, 52))),
+        },
+        is_mixed: major_of(bytes) == MIXED_MAJOR || (is_shared && bytes[49] != 0),
         has_promotions: is_later_minor,
     })
 }

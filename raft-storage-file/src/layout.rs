@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_actor::types::LogIndex;
+use raft_actor::types::{GroupId, LogIndex};
 
 /// The size of a block in bytes. Headers and frames start at a multiple of this size, so a block with
 /// acknowledged data is never written again.
@@ -14,6 +14,8 @@ pub const FORMAT_MAJOR: u16 = 1;
 /// The minor version of the file format. It increases with changes that older versions of this crate can
 /// ignore.
 pub const FORMAT_MINOR: u16 = 0;
+
+pub(crate) const SHARED_FOLDER: &str = "wal";
 
 /// The paths of all files in the directory of a log.
 #[derive(Clone, Debug)]
@@ -70,6 +72,46 @@ impl Layout {
     /// A prepared file for the next segment.
     pub fn spare(&self, number: u64) -> PathBuf {
         self.log().join(format!("spare-{number}"))
+    }
+}
+
+/// The directories in the data directory of a node with several groups.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupLayout {
+    folder: PathBuf,
+}
+
+impl GroupLayout {
+    pub(crate) fn of(folder: &Path) -> GroupLayout {
+        let is_empty: bool = folder.as_os_str().is_empty();
+        GroupLayout { folder: if is_empty { ".".into() } else { folder.to_owned() } }
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// The directory of the shared log.
+    pub(crate) fn shared(&self) -> PathBuf {
+        self.folder.join(SHARED_FOLDER)
+    }
+
+    pub(crate) fn group(&self, group: GroupId) -> PathBuf {
+        self.folder.join(format!("group{group}"))
+    }
+
+    pub(crate) fn log(&self, group: GroupId) -> PathBuf {
+        self.group(group).join("raft")
+    }
+
+    pub(crate) fn snapshots(&self, group: GroupId) -> PathBuf {
+        self.group(group).join("snapshots")
+    }
+
+    /// Returns the group whose directory has this name.
+    pub(crate) fn parse(name: &str) -> Option<GroupId> {
+        let group: GroupId = GroupId(name.strip_prefix("group")?.parse().ok()?);
+        (name == format!("group{group}")).then_some(group)
     }
 }
 

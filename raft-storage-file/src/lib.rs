@@ -2,10 +2,12 @@
 //!
 //! # How it is built
 //!
-//! * [`FileLog`] and [`FileSnapshots`] are what a node uses. [`FileGroupStorage`] opens them for each group
-//!   of a sharded application. Everything else supports them.
+//! * [`FileLog`] and [`FileSnapshots`] are what a node uses. [`SharedGroupStorage`] keeps all groups of a
+//!   sharded application in one log, and [`FileGroupStorage`] gives each its own. Everything else supports
+//!   them.
 //! * [`inspect`] checks a directory, and [`repair`] repairs it. [`survivor`] turns one surviving node into a
-//!   new cluster. The command `raft-storage` uses all three.
+//!   new cluster, and [`convert`] moves groups into a shared log or out of it. The command `raft-storage`
+//!   uses all four.
 //! * [`disk`] is the trait for all file access. Tests replace it with a disk in memory.
 //! * [`layout`] contains the names of all files. The page "File format" of the book describes their content.
 //!
@@ -22,6 +24,7 @@ mod groups;
 mod identity;
 pub mod layout;
 mod log;
+mod shared;
 mod snapshots;
 #[cfg(feature = "testkit")]
 mod testing;
@@ -30,7 +33,8 @@ mod tools;
 pub use groups::FileGroupStorage;
 pub use identity::Identity;
 pub use log::{file_log::FileLog, options::Options};
+pub use shared::storage::SharedGroupStorage;
 pub use snapshots::FileSnapshots;
 #[cfg(feature = "testkit")]
 pub use testing::{simulated_disk, simulation};
-pub use tools::{inspect, repair, survivor};
+pub use tools::{convert, inspect, repair, survivor};

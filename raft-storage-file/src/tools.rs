@@ -1,6 +1,9 @@
 //! What the command `raft-storage` does with the directory of a stopped node.
 
+pub mod convert;
+mod data_folder;
 pub mod inspect;
 mod read_only_disk;
 pub mod repair;
+mod shared_log;
 pub mod survivor;

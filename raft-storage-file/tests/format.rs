@@ -25,7 +25,7 @@ fn entry(index: u64, term: u64, payload: Payload) -> Entry {
     Entry::new(LogId::new(Term(term), LogIndex(index)), payload)
 }
 
-fn steps() -> Vec<Step> {
+pub(crate) fn steps() -> Vec<Step> {
     let members = Membership::new([(NodeId(1), "one:1".to_owned()), (NodeId(2), "two:2".to_owned())]);
     let command = |text: &'static str| Payload::Command(Bytes::from_static(text.as_bytes()));
     vec![
@@ -57,7 +57,7 @@ fn example() -> (SimulatedDisk, Model) {
 }
 
 /// Formats the files as lines of 16 bytes with their offsets. Leaves out lines that contain only zeros.
-fn dump(disk: &SimulatedDisk) -> String {
+pub(crate) fn dump(disk: &SimulatedDisk) -> String {
     let mut text = String::new();
     for path in disk.paths() {
         let bytes = disk.bytes(&path).unwrap();
@@ -78,7 +78,7 @@ fn dump(disk: &SimulatedDisk) -> String {
     text
 }
 
-fn compare(found: &str, golden: &str) {
+pub(crate) fn compare(found: &str, golden: &str) {
     if std::env::var_os("UPDATE").is_some() && !Path::new(golden).exists() {
         std::fs::write(golden, found).unwrap();
     }

@@ -17,6 +17,7 @@ mod reading;
 mod repair;
 mod restore;
 mod scrub;
+mod shared;
 mod simulator;
 mod skip_command;
 mod snapshots;

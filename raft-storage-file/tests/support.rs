@@ -119,17 +119,17 @@ impl Model {
     }
 
     /// Carries out a step on the log, and adds it to the model.
-    pub(crate) fn run(&mut self, log: &mut FileLog, step: Step) {
+    pub(crate) fn run(&mut self, log: &mut dyn LogStorage, step: Step) {
         run(log, &step).unwrap_or_else(|error| panic!("{step:?}: {error}"));
         self.apply(&step);
     }
 
-    pub(crate) fn write(&mut self, log: &mut FileLog, writes: &[LogWrite]) {
+    pub(crate) fn write(&mut self, log: &mut dyn LogStorage, writes: &[LogWrite]) {
         self.run(log, Step::Write(writes.to_vec()));
     }
 
     /// Reads the complete content of a log.
-    pub(crate) fn read(log: &mut FileLog, state: &LogState) -> Result<Model, StorageError> {
+    pub(crate) fn read(log: &mut dyn LogStorage, state: &LogState) -> Result<Model, StorageError> {
         let mut entries = Vec::new();
         if state.last().index > state.purged().index {
             let read = log.read(state.purged().index.next(), state.last().index, u64::MAX);
@@ -146,7 +146,7 @@ impl Model {
 }
 
 /// Carries out a step on an open log. A restart does nothing here.
-pub(crate) fn run(log: &mut FileLog, step: &Step) -> Result<(), StorageError> {
+pub(crate) fn run(log: &mut dyn LogStorage, step: &Step) -> Result<(), StorageError> {
     match step {
         Step::Write(writes) => block_on(log.write(writes)),
         Step::Purge(through) => block_on(log.purge(*through)),

@@ -9,7 +9,7 @@ use std::{error::Error, process::ExitCode, thread};
 use raft_actor::{ActixRuntime, ShardedNode};
 use raft_actor_admin::Admin;
 use raft_net_http::{Endpoint, ShardApi, run};
-use raft_storage_file::{FileGroupStorage, Identity, Options};
+use raft_storage_file::{Identity, Options, SharedGroupStorage};
 
 pub use self::store::{Answer, Command, Output, Query, Store, Text};
 use crate::settings::Settings;
@@ -23,7 +23,7 @@ pub async fn serve(
     let options = Options::default().with_segment_bytes(settings.segment_bytes);
     let settings = &settings.node;
     let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
-    let storage = FileGroupStorage::new(&settings.data, identity).with_options(options);
+    let storage = SharedGroupStorage::new(&settings.data, identity).with_options(options);
     let groups = settings.groups(ActixRuntime::new(thread::available_parallelism()?.get())?);
     let builder =
         ShardedNode::<Store>::builder(&groups, storage).initial_groups(initial_groups).shards(shards);

@@ -30,8 +30,8 @@ where
     /// Starts the node of this process, like [`Service::start`](crate::Service::start). `S` implements
     /// `StateMachine`, `Queries`, [`Sharded`], `Serialize` and `Deserialize`. `Default` is an empty shard.
     ///
-    /// A new cluster has 256 shards in 4 data groups. Group 7 keeps its files in the directory `group7` of
-    /// the data directory.
+    /// A new cluster has 256 shards in 4 data groups. They share one log in the data directory, as
+    /// `SharedGroupStorage` describes.
     ///
     /// If the node can't start, this function logs the reason and ends the process with the exit code of
     /// [`cannot_start`].

@@ -7,7 +7,7 @@ use std::{
 };
 
 use raft_net_http::{Settings, settings::SettingsError};
-use raft_storage_file::{FileGroupStorage, FileLog, FileSnapshots, Identity, layout::is_foreign};
+use raft_storage_file::{FileLog, FileSnapshots, Identity, SharedGroupStorage, layout::is_foreign};
 
 /// The log of the shard map, which every sharded node has.
 const MAP_LOG: &str = "group0/raft";
@@ -63,7 +63,7 @@ fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
 
 /// Returns the storage of a sharded node, and changes nothing. Like [`log_directory`], it refuses to create a
 /// shard map next to another log.
-pub(crate) fn group_storage(settings: &Settings) -> Result<FileGroupStorage, Box<dyn Error>> {
+pub(crate) fn group_storage(settings: &Settings) -> Result<SharedGroupStorage, Box<dyn Error>> {
     let directory: PathBuf = settings.data.join(MAP_LOG);
     identity(settings).check_folder(&directory)?;
     let is_of_group = |log: &Path| {
@@ -72,7 +72,7 @@ pub(crate) fn group_storage(settings: &Settings) -> Result<FileGroupStorage, Box
     };
     // A node that has lost only its copy of the map gets a new one from the cluster.
     match logs_next_to(&directory, settings).iter().find(|log| !(settings.join && is_of_group(log))) {
-        None => Ok(FileGroupStorage::new(&settings.data, identity(settings))),
+        None => Ok(SharedGroupStorage::new(&settings.data, identity(settings))),
         Some(other) => Err(format!(
             "{} contains a log, but {} has no shard map; if this sharded node has lost that directory, set \
              `join` and replace the node, and otherwise use an empty data directory",

@@ -16,6 +16,7 @@ use raft_actor::{
     types::{LogIndex, NodeId},
 };
 use raft_storage_file::{
+    convert::{Direction, convert},
     disk::{Disk, RealDisk},
     inspect::{Damage, LogReport, Record, Report, SegmentReport, SnapshotReport, Verdict, dump, inspect},
     repair::{repair, set_aside, skip_command},
@@ -41,6 +42,7 @@ fn main() -> ExitCode {
         Some(("skip-command", flags)) => skip_one(&disk, flags, &mut out),
         Some(("set-aside", flags)) => set_one_aside(&disk, flags, &mut out),
         Some(("recover", flags)) => recover_cluster(flags, &mut out),
+        Some(("convert", flags)) => convert_groups(&disk, flags, &mut out),
         _ => Ok(UNKNOWN),
     };
     match done {
@@ -170,6 +172,16 @@ pub(crate) fn command_line() -> Command {
             .arg(yes()),
         )
         .subcommand(recover_command())
+        .subcommand(convert_command().arg(yes()))
+}
+
+fn convert_command() -> Command {
+    let about: &str = "Move the groups of a sharded node into one shared log, or give each a log of its own";
+    let to: Arg = Arg::new("to").long("to").required(true).value_parser(["shared", "separate"]);
+    with_folder(Command::new("convert").about(about))
+        .mut_arg("directory", |directory| directory.help("Data directory of the node"))
+        .after_help("You can interrupt this command and run it again. The node also starts in between")
+        .arg(to.help("`shared` is faster. Release 9cbe1214 and `FileGroupStorage` need `separate`"))
 }
 
 fn recover_command() -> Command {
@@ -322,6 +334,9 @@ fn print_record(record: &Record, out: &mut dyn Write) -> io::Result<()> {
         Record::Entry { index, term, kind, payload, .. } => {
             writeln!(out, "  {index}@{term} {kind} {payload}")
         }
+        Record::Group { group, hard_state, purged, last, .. } => {
+            writeln!(out, " group {group}, term {}, entries after {purged} up to {last}", hard_state.term)
+        }
         Record::Damage { file, offset, bytes, what } => {
             writeln!(out, "{} {offset}: {bytes} bytes are damaged: {what}", file.display())
         }
@@ -338,7 +353,12 @@ fn repair_one(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> 
         writeln!(out, "{} {is} the damaged file, or a copy of it", path.display())?;
     }
     let (purged, last) = done.kept;
-    writeln!(out, "entries after {purged} up to {last} {are} kept")?;
+    match done.is_shared_log {
+        true => {
+            writeln!(out, "the records of the shared log up to {} {are} kept, for all groups", last.index)?
+        }
+        false => writeln!(out, "entries after {purged} up to {last} {are} kept")?,
+    }
     if let Some(fence) = done.hard_state.fence {
         let term = done.hard_state.term;
         writeln!(
@@ -400,6 +420,24 @@ fn skip_one(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Re
         "do the same on every node of the cluster before you start any of them; otherwise, their data will \
          differ"
     )?;
+    Ok(0)
+}
+
+fn convert_groups(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed> {
+    let (direction, place): (Direction, &str) = match flags.get_one::<String>("to").map(String::as_str) {
+        Some("shared") => (Direction::ToShared, "in the shared log"),
+        _ => (Direction::ToSeparate, "in a log of its own"),
+    };
+    let really: bool = flags.get_flag("yes");
+    let groups = convert(disk, folder(flags), direction, really)?;
+    for group in &groups {
+        writeln!(out, "group {group} {} {place}", if really { "is now" } else { "would be" })?;
+    }
+    match (groups.is_empty(), really) {
+        (true, _) => writeln!(out, "every group is already {place}")?,
+        (false, true) => writeln!(out, "next: start the node as usual")?,
+        (false, false) => writeln!(out, "nothing was changed; add `--yes` to do it")?,
+    }
     Ok(0)
 }
 

@@ -6,7 +6,7 @@
 //! In a simulator, there is no thread. Each caller does the file work itself, and a task writes the marks in
 //! virtual time.
 
-mod log_scrub;
+pub(crate) mod log_scrub;
 
 use std::{
     fmt,
@@ -35,7 +35,7 @@ use crate::{
     disk::{Disk, RealDisk},
     error::io_error,
     identity::Identity,
-    identity::Meta,
+    identity::{Contents, Meta},
     layout::Layout,
 };
 
@@ -136,10 +136,17 @@ impl FileLog {
     }
 
     /// Returns whether no node has stored a term in this directory, even if a failed start has created the
-    /// files. Changes nothing, so the node may be running. An unreadable log counts as new.
+    /// files. Changes nothing, so the node may be running. An unreadable log counts as new. For a group in a
+    /// shared log, the terms of all groups count.
     pub fn is_new(folder: impl AsRef<Path>) -> bool {
         let layout: Layout = Layout::of(folder.as_ref());
         let Ok(Some(meta)) = Meta::read_from(&RealDisk, &layout.meta()) else { return true };
+        if let Contents::Member(_) = meta.contents {
+            let shared: Layout = Layout::of(&meta.data_around(layout.folder()).shared());
+            let meta: Option<Meta> = Meta::read_from(&RealDisk, &shared.meta()).ok().flatten();
+            return meta.is_none_or(|meta| meta.contents != Contents::Records)
+                || FileLog::is_new(shared.folder());
+        }
         !RealDisk.open(&layout.hard_state()).is_ok_and(|file| has_term(&*file, meta.incarnation))
     }
 }
@@ -188,16 +195,23 @@ impl LogStorage for FileLog {
 }
 
 /// Access to a log that does not keep it open.
-pub(crate) struct WeakLog(Link);
+pub(crate) trait StoreAccess: Send + 'static {
+    /// Runs `work` between two calls of the log, and blocks until then. Returns `None` if the log is closed.
+    fn with_store<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Store) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<Option<T>, StorageError>;
+}
+
+struct WeakLog(Link);
 
 enum Link {
     Thread(Weak<Sender<Work>>),
     Simulated(Weak<Mutex<TimedLog>>),
 }
 
-impl WeakLog {
-    /// Runs `work` between two calls of the log, and blocks until then. Returns `None` if the log is closed.
-    pub(crate) fn with_store<T: Send + 'static>(
+impl StoreAccess for WeakLog {
+    fn with_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Store) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<Option<T>, StorageError> {
@@ -235,7 +249,7 @@ impl OpenLog {
         options: Options,
     ) -> Result<OpenLog, StorageError> {
         let idle_mark_after = options.idle_mark_after;
-        let locked = LockedLog::open(disk, folder, identity, options)?;
+        let locked = LockedLog::open(disk, folder, identity, options, Contents::Own)?;
         Ok(OpenLog { state: State::Locked(locked), idle_mark_after })
     }
 

@@ -288,7 +288,7 @@ fn put_payload(bytes: &mut [u8], payload: &Payload) -> (u8, usize) {
     }
 }
 
-fn membership_bytes(membership: &Membership) -> Vec<u8> {
+pub(crate) fn membership_bytes(membership: &Membership) -> Vec<u8> {
     postcard::to_allocvec(membership)
         .expect("a membership consists of sets and strings, which Postcard can always encode")
 }

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use raft_actor::{
     entry::TermMap,
+    storage::StorageError,
     types::{LogId, LogIndex},
 };
 
@@ -52,6 +53,27 @@ impl FrameIndex {
     /// Returns the last entry. If there is none, returns the entry before the first one.
     pub(crate) fn last(&self) -> LogId {
         self.terms.last()
+    }
+
+    /// Returns an error unless the log contains the entries from `first` to `last`.
+    pub(crate) fn check_read(&self, first: LogIndex, last: LogIndex) -> Result<(), StorageError> {
+        let (purged, end) = (self.purged, self.last());
+        if first <= purged.index || first > last || last > end.index {
+            return Err(StorageError::Contract(format!(
+                "read of {first} to {last}, but the log contains the entries after {purged} up to {end}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns an error if the log has another entry in the place of `through`.
+    pub(crate) fn check_purge(&self, through: LogId) -> Result<(), StorageError> {
+        match self.terms.term_at(through.index) {
+            Some(term) if term != through.term => Err(StorageError::Contract(format!(
+                "purge up to {through}, but the entry at this index has term {term}"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Removes the entry at `from` and all later ones. `from` must be after `base`.

@@ -28,12 +28,7 @@ impl Store {
         last: LogIndex,
         bytes_max: u64,
     ) -> Result<Entries, StorageError> {
-        let (purged, end) = (self.index.purged, self.index.last());
-        if first <= purged.index || first > last || last > end.index {
-            return Err(StorageError::Contract(format!(
-                "read of {first} to {last}, but the log contains the entries after {purged} up to {end}"
-            )));
-        }
+        self.index.check_read(first, last)?;
         let frames = &self.index.frames;
         let start = frames.partition_point(|frame| frame.last() < first);
         let behind = frames.get(frames.partition_point(|frame| frame.first <= last));
@@ -72,10 +67,29 @@ impl Store {
         if first > last { Ok(Entries::empty()) } else { self.read(first, last, u64::MAX) }
     }
 
+    /// Returns the segment and the frame of an entry that the log contains.
+    pub(crate) fn place_of(&self, index: LogIndex) -> (&Segment, IndexedFrame) {
+        let frames = &self.index.frames;
+        let frame: IndexedFrame = frames[frames.partition_point(|frame| frame.last() < index)];
+        (self.segment_of(&frame), frame)
+    }
+
     fn segment_of(&self, frame: &IndexedFrame) -> &Segment {
         let found = self.segments.binary_search_by_key(&frame.segment_id, |segment| segment.header.id);
         &self.segments[found.expect("a segment is deleted only after all of its frames")]
     }
+}
+
+/// Reads one entry of a frame.
+pub(crate) fn read_entry(
+    segment: &Segment,
+    frame: &IndexedFrame,
+    index: LogIndex,
+) -> Result<Entry, StorageError> {
+    let mut read: RangeRead =
+        RangeRead { first: index, last: index, bytes_left: u64::MAX, entries: Vec::new(), is_full: false };
+    read.add_frame(segment, frame, &mut ReadBuffer::default(), 0)?;
+    read.entries.pop().ok_or_else(|| damaged(segment, frame, format!("entry {index} is missing")))
 }
 
 /// A read in progress.

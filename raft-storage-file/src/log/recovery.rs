@@ -30,7 +30,7 @@ use crate::{
     disk::{Disk, Lock},
     encoding::is_zero,
     error::{ADVICE, corrupt, io_error, unreadable},
-    identity::{Identity, Meta, check_set_aside},
+    identity::{Contents, Identity, Meta, check_set_aside, shorten},
     layout::{BLOCK_BYTES, Layout, LogName, SECTOR_BYTES, is_foreign},
 };
 
@@ -51,23 +51,18 @@ impl LockedLog {
         folder: &Path,
         identity: Identity,
         options: Options,
+        contents: Contents,
     ) -> Result<LockedLog, StorageError> {
         let layout = Layout::of(folder);
         disk.create_folder(folder).map_err(io_error("create directory", folder))?;
         let lock = lock(&*disk, &layout)?;
         let meta = Meta::read(&*disk, &layout)?;
         match &meta {
-            Some(meta) => meta.check(identity, folder)?,
+            Some(meta) => meta.check(identity, folder).and(meta.check_contents(contents, folder))?,
             None => check_set_aside(&*disk, &layout, identity)?,
         }
         let mut random = options.seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed);
-        let meta = meta.unwrap_or_else(|| Meta {
-            identity,
-            incarnation: random.u128(..),
-            is_complete: false,
-            is_mixed: false,
-            has_promotions: false,
-        });
+        let meta = meta.unwrap_or_else(|| Meta::new(identity, random.u128(..), contents));
         let folder = LogFolder { disk, layout, options, incarnation: meta.incarnation };
         if !meta.is_complete {
             create(&folder, meta)?;
@@ -126,7 +121,7 @@ pub(crate) fn lock(disk: &dyn Disk, layout: &Layout) -> Result<Lock, StorageErro
 
 /// Creates a log. META records whether the creation is complete, so that an interrupted creation is not
 /// mistaken for lost files.
-fn create(folder: &LogFolder, mut meta: Meta) -> Result<(), StorageError> {
+pub(crate) fn create(folder: &LogFolder, mut meta: Meta) -> Result<(), StorageError> {
     let (disk, layout) = (&*folder.disk, &folder.layout);
     meta.write(disk, layout)?;
     disk.create_folder(&layout.log()).map_err(io_error("create directory", &layout.log()))?;
@@ -335,8 +330,7 @@ impl CheckedLog {
         let CheckedLog { folder, lock, hard_state, segments, scan, end } = self;
         let Scan { index, last_seq, memberships, .. } = scan;
         let mut state = LogState {
-            // Half of the random bits are enough. 0 means "no incarnation", so avoid it.
-            incarnation: (folder.incarnation as u64).max(1),
+            incarnation: shorten(folder.incarnation),
             hard_state: hard_state.newest.hard_state,
             terms: index.terms.clone(),
             memberships,

@@ -261,11 +261,7 @@ impl Store {
         if through.index <= self.index.purged.index {
             return Ok(());
         }
-        if let Some(term) = self.index.terms.term_at(through.index)
-            && term != through.term
-        {
-            return refuse(format!("purge up to {through}, but the entry at this index has term {term}"));
-        }
+        self.index.check_purge(through)?;
         self.index.purge(through);
         self.mark()?;
         self.remove_segments()
@@ -316,10 +312,10 @@ impl Store {
 
 /// The combined effect of several writes.
 #[derive(Debug, Default)]
-struct WriteGroup {
-    hard_state: Option<HardState>,
-    truncate_from: Option<LogIndex>,
-    entries: Vec<Entries>,
+pub(crate) struct WriteGroup {
+    pub(crate) hard_state: Option<HardState>,
+    pub(crate) truncate_from: Option<LogIndex>,
+    pub(crate) entries: Vec<Entries>,
     /// Whether a membership among the entries announces commands in the first layout.
     has_first_layout: bool,
     has_promotions: bool,
@@ -328,7 +324,7 @@ struct WriteGroup {
 impl WriteGroup {
     /// Combines the writes in order. Returns an error if one of them breaks the contract, before any file is
     /// changed.
-    fn new(
+    pub(crate) fn new(
         index: &FrameIndex,
         hard_state: HardState,
         writes: &[LogWrite],

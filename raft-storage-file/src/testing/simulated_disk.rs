@@ -224,7 +224,7 @@ fn not_found(path: &Path) -> io::Error {
 
 impl Disk for SimulatedDisk {
     fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        Arc::make_mut(&mut self.state().image.folders).insert(folder.to_owned());
+        Arc::make_mut(&mut self.state().image.folders).extend(folder.ancestors().map(Path::to_owned));
         Ok(())
     }
 

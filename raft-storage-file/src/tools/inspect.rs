@@ -12,26 +12,32 @@ use std::{
 use raft_actor::{
     entry::{Entry, Payload},
     storage::StorageError,
-    types::{ClusterId, HardState, LogId, LogIndex, NodeId, Term},
+    types::{ClusterId, GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
 use serde::Serialize;
 
-use super::read_only_disk::ReadOnlyDisk;
+use super::{data_folder::DataFolder, read_only_disk::ReadOnlyDisk, shared_log};
 use crate::{
     disk::Disk,
     encoding::is_zero,
-    error::{io_error, unreadable},
-    identity::{Identity, Meta},
-    layout::{BLOCK_BYTES, Layout, LogName, is_foreign},
+    error::unreadable,
+    identity::{Contents, Identity, Meta},
+    layout::{BLOCK_BYTES, Layout, LogName},
     log::{
         frame::{EntryError, FrameHeader, HEADER_BYTES, Kind, decode_entries},
         recovery::{LockedLog, LogEnd},
         segment::Segment,
     },
+    shared::{
+        member::Member,
+        record::{self, Key},
+        store::{SharedStore, unknown_record},
+    },
     snapshots::snapshot_file::SnapshotFile,
 };
 
-/// Checks a data directory, or only its log or its snapshots.
+/// Checks a data directory, or only its log or its snapshots. The directory of a group includes its shared
+/// log.
 ///
 /// # Errors
 ///
@@ -39,25 +45,36 @@ use crate::{
 /// if it cannot be listed.
 pub fn inspect(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Report, StorageError> {
     let DataFolder { logs, snapshots } = DataFolder::find(&**disk, folder)?;
-    let logs = logs.iter().map(|log| inspect_log(disk, log)).collect();
+    let (members, logs): (Vec<Member>, Vec<PathBuf>) = shared_log::split(disk, logs);
+    let mut logs: Vec<LogReport> = logs.iter().map(|log| inspect_log(disk, log)).collect();
+    let shared: Option<Result<SharedStore, Verdict>> =
+        members.first().map(|member| shared_log::open_around(disk, member, false).map_err(Verdict::from));
+    logs.extend(shared.iter().flat_map(|shared| members.iter().map(move |it| inspect_member(shared, it))));
     let snapshots = snapshots.iter().map(|path| inspect_snapshot(&**disk, path)).collect();
     Ok(Report { logs, snapshots })
 }
 
-/// Passes every frame and every entry of the logs in a directory to `each`, including damaged places.
+/// Passes every frame and every entry of the logs in a directory to `each`, including damaged places. For
+/// the directory of a group in a shared log, it leaves out the other groups.
 ///
 /// # Errors
 ///
 /// The same as for [`inspect`], and [`StorageError::Refused`] if a file has an unknown format.
 pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -> Result<(), StorageError> {
-    for log in DataFolder::find(&**disk, folder)?.logs {
+    let found: Vec<PathBuf> = DataFolder::find(&**disk, folder)?.logs;
+    let is_one_log: bool = found.len() == 1;
+    let (members, logs): (Vec<Member>, Vec<PathBuf>) = shared_log::split(disk, found);
+    let only: Option<Key> = members.first().filter(|_| is_one_log).map(|member| member.key);
+    for log in logs {
         let disk = ReadOnlyDisk::new(disk);
-        if let Err(error @ StorageError::Refused(_)) = Meta::read_from(&disk, &Layout::of(&log).meta()) {
-            return Err(error);
-        }
+        let view: View = match Meta::read_from(&disk, &Layout::of(&log).meta()) {
+            Err(error @ StorageError::Refused(_)) => return Err(error),
+            Ok(Some(meta)) if meta.contents == Contents::Records => View::Records(only),
+            _ => View::Entries,
+        };
         for (path, name) in segments_of(&disk, &Layout::of(&log)) {
             match Segment::open(&disk, path.clone(), name, None) {
-                Ok(segment) => dump_segment(&segment, &mut each)?,
+                Ok(segment) => dump_segment(&segment, view, &mut each)?,
                 Err(error @ StorageError::Refused(_)) => return Err(error),
                 Err(error) => {
                     each(Record::Damage { file: path, offset: 0, bytes: 0, what: error.to_string() })
@@ -68,48 +85,28 @@ pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -
     Ok(())
 }
 
-/// The logs and snapshots in a directory.
-#[derive(Default)]
-pub(crate) struct DataFolder {
-    pub(crate) logs: Vec<PathBuf>,
-    pub(crate) snapshots: Vec<PathBuf>,
+/// What the entries of a log are.
+#[derive(Clone, Copy)]
+enum View {
+    Entries,
+    /// The records of all groups, or of one.
+    Records(Option<Key>),
 }
 
-impl DataFolder {
-    pub(crate) fn find(disk: &dyn Disk, folder: &Path) -> Result<DataFolder, StorageError> {
-        let mut found = DataFolder::default();
-        let names = disk.list(folder).map_err(io_error("list", folder))?;
-        found.add(folder, &names);
-        // A program can keep its log in a hidden directory, so those are the last resort.
-        for is_hidden in [false, true] {
-            if !found.logs.is_empty() {
-                break;
-            }
-            for name in names.iter().filter(|name| is_foreign(name) == is_hidden && *name != "lost+found") {
-                let below = folder.join(name);
-                // A path that cannot be listed is a file.
-                if let Ok(names) = disk.list(&below) {
-                    found.add(&below, &names);
-                }
-            }
-        }
-        if found.logs.is_empty() && found.snapshots.is_empty() {
-            return Err(StorageError::Refused(format!(
-                "{} contains neither a log nor snapshots; name the data directory of a node, or the \
-                 directory of its log or snapshots",
-                folder.display()
-            )));
-        }
-        Ok(found)
-    }
-
-    fn add(&mut self, folder: &Path, names: &[String]) {
-        if names.iter().any(|name| ["META", "HARDSTATE", "SET-ASIDE"].contains(&name.as_str())) {
-            self.logs.push(folder.to_owned());
-        }
-        let own = names.iter().filter(|name| !is_foreign(name));
-        let snapshots = own.filter(|name| name.ends_with(".snap") || name.ends_with(".part"));
-        self.snapshots.extend(snapshots.map(|name| folder.join(name)));
+/// Describes a group in a shared log.
+fn inspect_member(shared: &Result<SharedStore, Verdict>, member: &Member) -> LogReport {
+    let state = shared.as_ref().map_err(Verdict::clone).and_then(|shared| Ok(shared.log_state(member)?));
+    LogReport {
+        folder: member.layout.folder().to_owned(),
+        owner: Some(member.meta.identity.into()),
+        content: state.as_ref().ok().map(|state| LogContent {
+            hard_state: state.hard_state,
+            purged: state.purged(),
+            last: state.last(),
+        }),
+        verdict: state.err().unwrap_or(Verdict::Valid),
+        segments: Vec::new(),
+        changes: Vec::new(),
     }
 }
 
@@ -348,8 +345,9 @@ fn inspect_segment(segment: &Segment) -> Result<SegmentReport, StorageError> {
 }
 
 /// Passes every frame, entry and damaged place to `each`.
-fn dump_segment(segment: &Segment, each: &mut dyn FnMut(Record)) -> Result<(), StorageError> {
+fn dump_segment(segment: &Segment, view: View, each: &mut dyn FnMut(Record)) -> Result<(), StorageError> {
     let (_, end) = end_of_frames(segment)?;
+    let mut unknown: Option<StorageError> = None;
     for_each_piece(segment, end, &mut |piece| match piece {
         Piece::Frame(offset, header, entries) => {
             each(Record::Frame {
@@ -367,12 +365,28 @@ fn dump_segment(segment: &Segment, each: &mut dyn FnMut(Record)) -> Result<(), S
                 entries: header.entries,
                 purged: header.purged,
             });
-            entries.iter().for_each(|entry| each(record_of(&segment.path, offset, entry)));
+            for entry in &entries {
+                match (view, record::Record::decode(entry)) {
+                    (View::Entries, _) => each(record_of(&segment.path, offset, entry)),
+                    (View::Records(only), Some(record)) if only.is_some_and(|key| key != record.key) => {}
+                    (View::Records(_), Some(record)) => dump_record(&segment.path, offset, &record, each),
+                    (View::Records(_), None) => {
+                        unknown.get_or_insert_with(|| segment.unknown_format(offset, &unknown_record(entry)));
+                    }
+                }
+            }
         }
         Piece::Damage(offset, bytes, what) => {
             each(Record::Damage { file: segment.path.clone(), offset, bytes, what });
         }
-    })
+    })?;
+    unknown.map_or(Ok(()), Err)
+}
+
+fn dump_record(path: &Path, offset: u64, record: &record::Record, each: &mut dyn FnMut(Record)) {
+    let record::State { hard_state, purged, last } = record.state;
+    each(Record::Group { file: path.to_owned(), offset, group: record.key.group, hard_state, purged, last });
+    record.entries.iter().for_each(|entry| each(record_of(path, offset, entry)));
 }
 
 fn record_of(path: &Path, offset: u64, entry: &Entry) -> Record {
@@ -584,7 +598,7 @@ pub enum Record {
         /// The last entry that was purged before this frame was written.
         purged: LogId,
     },
-    /// An entry of the previous frame.
+    /// An entry of the previous frame, or of the previous record.
     Entry {
         file: PathBuf,
         /// The position of its frame.
@@ -604,5 +618,16 @@ pub enum Record {
         bytes: u64,
         /// A description of the damage.
         what: String,
+    },
+    /// A record of a shared log, with the state of its group. The entries of the record follow.
+    Group {
+        file: PathBuf,
+        /// The position of its frame.
+        offset: u64,
+        group: GroupId,
+        hard_state: HardState,
+        /// The group's log consists of the entries after `purged`, up to `last`.
+        purged: LogId,
+        last: LogIndex,
     },
 }

@@ -10,6 +10,11 @@ use std::{
 
 use crate::disk::{Disk, DiskFile, Lock};
 
+/// Returns a disk that discards all changes, unless `really` is true.
+pub(crate) fn disk_for(disk: &Arc<dyn Disk>, really: bool) -> Arc<dyn Disk> {
+    if really { disk.clone() } else { Arc::new(ReadOnlyDisk::new(disk)) }
+}
+
 /// A disk whose files never change. Clones share the list of discarded changes.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadOnlyDisk {

@@ -7,6 +7,8 @@
 //!
 //! Each function can be interrupted at any time, and called again. Nothing is deleted.
 
+mod groups;
+
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -19,14 +21,16 @@ use raft_actor::{
 };
 
 use super::{
-    inspect::{DataFolder, Verdict, inspect, inspect_log, inspect_snapshot, segments_of},
-    read_only_disk::ReadOnlyDisk,
+    data_folder::DataFolder,
+    inspect::{Verdict, inspect, inspect_log, inspect_snapshot, segments_of},
+    read_only_disk::{ReadOnlyDisk, disk_for},
+    shared_log,
 };
 use crate::{
     Options,
     disk::Disk,
     error::io_error,
-    identity::Meta,
+    identity::{Contents, Meta},
     layout::{BLOCK_BYTES, Layout},
     log::{
         frame::{self, FrameHeader, HEADER_BYTES},
@@ -36,6 +40,7 @@ use crate::{
         segment::Segment,
         store::LogFolder,
     },
+    shared::member::Member,
 };
 
 /// How much to copy at once.
@@ -54,6 +59,8 @@ pub struct Repaired {
     pub hard_state: HardState,
     /// The new names of damaged files, and the copies of files that were replaced.
     pub put_aside: Vec<PathBuf>,
+    /// Whether a shared log was damaged. Then `kept` refers to its records, and all groups get `hard_state`.
+    pub is_shared_log: bool,
 }
 
 /// Repairs a data directory: puts damaged files aside, and fences the node. If `really` is false, changes
@@ -64,6 +71,8 @@ pub struct Repaired {
 /// its log. Damaged files are renamed: `.damaged-1` (or `-2` and so on) is added to their names. If the
 /// damage is within a segment, that segment is replaced with a copy that ends before the damage.
 ///
+/// Damage in a shared log fences all its groups.
+///
 /// # Errors
 ///
 /// [`StorageError::Refused`] if nothing is damaged, if the directory is in use, or if the owner or the vote
@@ -72,12 +81,24 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
     let why = inspect(disk, folder)?.verdict();
     let found = DataFolder::find(&**disk, folder)?;
     let refused = |reason: &str| refuse(format!("cannot repair {}: {reason}", folder.display()));
-    let log = match (&why, &found.logs[..]) {
-        (Verdict::Damaged { .. }, [log]) => log,
-        (Verdict::Damaged { .. }, _) => return refused("name the data directory of a single node"),
-        (Verdict::Unknown { detail }, _) => return refused(detail),
-        _ => return refused(NOTHING_DAMAGED),
-    };
+    let is_shared: bool = found.logs.iter().any(|log| shared_log::is_part(disk, log));
+    match (&why, &found.logs[..]) {
+        (Verdict::Damaged { .. }, _) if is_shared => groups::repair(disk, &found, why, really),
+        (Verdict::Damaged { .. }, [log]) => repair_log(disk, log, &found, why, really),
+        (Verdict::Damaged { .. }, _) => refused("name the data directory of a single node, or of one group"),
+        (Verdict::Unknown { detail }, _) => refused(detail),
+        _ => refused(NOTHING_DAMAGED),
+    }
+}
+
+/// Repairs the log in the directory `log`, and the snapshots of `found`.
+fn repair_log(
+    disk: &Arc<dyn Disk>,
+    log: &Path,
+    found: &DataFolder,
+    why: Verdict,
+    really: bool,
+) -> Result<Repaired, StorageError> {
     let is_log_damaged = matches!(inspect_log(disk, log).verdict, Verdict::Damaged { .. });
     let (disk, layout) = (disk_for(disk, really), Layout::of(log));
     let _lock = lock(&*disk, &layout)?;
@@ -88,7 +109,9 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
             log.display()
         ));
     };
-    let (covered, damaged_snapshots) = check_snapshots(&*disk, &found)?;
+    let (covered, damaged_snapshots) = check_snapshots(&*disk, found)?;
+    // A shared log deletes only records that no group needs.
+    let covered: LogIndex = if meta.contents == Contents::Records { LogIndex(u64::MAX) } else { covered };
     let folder = LogFolder { disk, layout, options: Options::for_tools(), incarnation: meta.incarnation };
     let mut repair = Repair::new(folder, covered)?;
     if is_log_damaged || repair.kept.is_empty() {
@@ -99,7 +122,8 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
         repair.put_aside(&snapshot)?;
     }
     let hard_state = repair.hard_state.newest.hard_state;
-    Ok(Repaired { why, kept: repair.kept_entries(), hard_state, put_aside: repair.put_aside })
+    let is_shared_log: bool = meta.contents == Contents::Records;
+    Ok(Repaired { why, kept: repair.kept_entries(), hard_state, put_aside: repair.put_aside, is_shared_log })
 }
 
 const NOTHING_DAMAGED: &str = "nothing is damaged, and the node itself cleans up after a crash";
@@ -111,11 +135,6 @@ fn refuse<T>(sentence: String) -> Result<T, StorageError> {
 /// Reports that the owner or the vote of the node is lost. No other node can restore them.
 fn cannot_repair(error: StorageError) -> StorageError {
     StorageError::Refused(format!("this cannot be repaired, only set aside: {error}"))
-}
-
-/// Returns a disk that discards all changes, unless `really` is true.
-fn disk_for(disk: &Arc<dyn Disk>, really: bool) -> Arc<dyn Disk> {
-    if really { disk.clone() } else { Arc::new(ReadOnlyDisk::new(disk)) }
 }
 
 /// Returns the last index that a valid snapshot covers, and the files of damaged snapshots.
@@ -242,10 +261,10 @@ impl Repair {
         copy_start(last, last.length, &replacement)?;
         replacement.file.sync_data().map_err(io_error("flush", &replacement.path))?;
         let path = last.path.clone();
-        let aside = self.unused_name(&path)?;
-        self.rename(&copy.path, &aside)?;
+        let aside = unused_name(&*self.folder.disk, &path)?;
+        rename(&*self.folder.disk, &copy.path, &aside)?;
         self.put_aside.push(aside);
-        self.rename(&replacement.path, &path)
+        rename(&*self.folder.disk, &replacement.path, &path)
     }
 
     /// Creates a file of zeros. If a crash leaves it behind, the next start deletes it.
@@ -255,31 +274,34 @@ impl Repair {
 
     /// Renames a damaged file.
     fn put_aside(&mut self, path: &Path) -> Result<(), StorageError> {
-        let aside = self.unused_name(path)?;
-        self.rename(path, &aside)?;
-        self.put_aside.push(aside);
+        self.put_aside.push(put_aside(&*self.folder.disk, path)?);
         Ok(())
-    }
-
-    /// Finds an unused name for a damaged file. Nodes ignore files with such names.
-    fn unused_name(&self, path: &Path) -> Result<PathBuf, StorageError> {
-        let (folder, name) = (parent_of(path), path.file_name().unwrap_or_default().to_string_lossy());
-        let taken = self.folder.disk.list(folder).map_err(io_error("list", folder))?;
-        let mut names = (1_u64..).map(|number| format!("{name}.damaged-{number}"));
-        let unused = names.find(|name| !taken.contains(name)).unwrap_or_default();
-        Ok(folder.join(unused))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
-        let disk = &self.folder.disk;
-        disk.rename(from, to).map_err(io_error("rename", from))?;
-        disk.sync_folder(parent_of(to)).map_err(io_error("flush directory", parent_of(to)))
     }
 
     fn kept_entries(&self) -> (LogId, LogId) {
         let index = self.scan.as_ref().map(|scan| &scan.index);
         index.map_or((LogId::ZERO, LogId::ZERO), |index| (index.purged, index.last()))
     }
+}
+
+/// Renames a damaged file, and returns its new name.
+fn put_aside(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StorageError> {
+    let aside: PathBuf = unused_name(disk, path)?;
+    rename(disk, path, &aside).map(|()| aside)
+}
+
+/// Finds an unused name for a damaged file. Nodes ignore files with such names.
+fn unused_name(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StorageError> {
+    let (folder, name) = (parent_of(path), path.file_name().unwrap_or_default().to_string_lossy());
+    let taken = disk.list(folder).map_err(io_error("list", folder))?;
+    let mut names = (1_u64..).map(|number| format!("{name}.damaged-{number}"));
+    let unused = names.find(|name| !taken.contains(name)).unwrap_or_default();
+    Ok(folder.join(unused))
+}
+
+fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
+    disk.rename(from, to).map_err(io_error("rename", from))?;
+    disk.sync_folder(parent_of(to)).map_err(io_error("flush directory", parent_of(to)))
 }
 
 fn parent_of(path: &Path) -> &Path {
@@ -402,32 +424,44 @@ pub fn skip_command(
     let found = DataFolder::find(&**disk, folder)?;
     let [log] = &found.logs[..] else {
         return refuse(format!(
-            "{} does not contain exactly one log; name the data directory of a single node",
+            "{} does not contain exactly one log; name the data directory of a single node, or of one group",
             folder.display()
         ));
     };
+    if let Some(member) = Member::read(&ReadOnlyDisk::new(disk), log)? {
+        return groups::skip_command(disk, &member, &found, index, really);
+    }
     let (disk, layout) = (disk_for(disk, really), Layout::of(log));
     let Some(meta) = Meta::read(&*disk, &layout)?.filter(|meta| meta.is_complete) else {
         return refuse(format!("the log in {} is empty", log.display()));
     };
+    meta.check_contents(Contents::Own, log)?;
     // This locks the directory until the function returns.
     let log = LockedLog::open_for_tool(disk.clone(), log, &meta)?.check()?;
-    let (covered, _) = check_snapshots(&*disk, &found)?;
+    check_skippable(&*disk, &found, index)?;
+    let frames = &log.scan.index.frames;
+    let frame = frames.iter().find(|frame| frame.first <= index && index <= frame.last());
+    let segment = frame.and_then(|frame| log.segments.iter().find(|it| it.header.id == frame.segment_id));
+    let (Some(frame), Some(segment)) = (frame, segment) else {
+        return no_entry(index, log.scan.index.purged.index, log.scan.index.last().index);
+    };
+    let (skipped, bytes) = frame_without_command(segment, frame.offset, index)?;
+    replace_frame(&*disk, &layout, segment, frame.offset, &bytes)?;
+    Ok(skipped)
+}
+
+fn check_skippable(disk: &dyn Disk, found: &DataFolder, index: LogIndex) -> Result<(), StorageError> {
+    let (covered, _) = check_snapshots(disk, found)?;
     if index <= covered {
         return refuse(format!(
             "a snapshot covers all entries up to {covered}, so this node does not apply entry {index} again"
         ));
     }
-    let frames = &log.scan.index.frames;
-    let frame = frames.iter().find(|frame| frame.first <= index && index <= frame.last());
-    let segment = frame.and_then(|frame| log.segments.iter().find(|it| it.header.id == frame.segment_id));
-    let (Some(frame), Some(segment)) = (frame, segment) else {
-        let (first, last) = (log.scan.index.purged.index.next(), log.scan.index.last().index);
-        return refuse(format!("the log has no entry {index}; it contains the entries {first} to {last}"));
-    };
-    let (skipped, bytes) = frame_without_command(segment, frame.offset, index)?;
-    replace_frame(&*disk, &layout, segment, frame.offset, &bytes)?;
-    Ok(skipped)
+    Ok(())
+}
+
+fn no_entry<T>(index: LogIndex, purged: LogIndex, last: LogIndex) -> Result<T, StorageError> {
+    refuse(format!("the log has no entry {index}; it contains the entries {} to {last}", purged.next()))
 }
 
 /// Reads the frame at `offset`, and replaces the command at `index`.

@@ -6,14 +6,15 @@ use std::{path::Path, sync::Arc};
 use raft_actor::{
     membership::Membership,
     node::recovery::{ClusterRecovery, RecoveryError},
-    storage::{SnapshotStorage, StorageError},
+    storage::{GroupStorage, LogStorage, SnapshotStorage, StorageError},
     types::{LogId, Term},
 };
 
-use super::inspect::DataFolder;
+use super::data_folder::DataFolder;
 use crate::{
-    FileLog, FileSnapshots, Identity,
+    FileLog, FileSnapshots, Identity, SharedGroupStorage,
     disk::{Disk, RealDisk},
+    shared::member::Member,
 };
 
 /// The data directory of a surviving node.
@@ -47,15 +48,18 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
     let DataFolder { logs, snapshots } = DataFolder::find(&*disk, folder)?;
     let owner = logs.first().map(Identity::of_folder).transpose()?.flatten();
     let ([log], Some(owner)) = (&logs[..], owner) else {
-        let message = format!("{} does not contain the log of one node", folder.display());
+        let message = format!("{} does not contain the log of one node in one group", folder.display());
         return Err(StorageError::Refused(message).into());
     };
     // This locks the log, so it returns an error if the node is running.
-    let mut log = FileLog::open(log, owner)?;
+    let mut log: Box<dyn LogStorage> = match Member::read(&*disk, log)? {
+        Some(member) => SharedGroupStorage::new(member.data()?.folder(), owner).open(member.key.group)?.log,
+        None => Box::new(FileLog::open(log, owner)?),
+    };
     let snapshots = snapshots.first().and_then(|file| file.parent());
     let snapshots = snapshots.map(|snapshots| FileSnapshots::open(snapshots, owner)).transpose()?;
     let snapshots = snapshots.as_ref().map(|snapshots| snapshots as &dyn SnapshotStorage);
-    let recovery = ClusterRecovery::inspect(&mut log, snapshots).await?;
+    let recovery = ClusterRecovery::inspect(&mut *log, snapshots).await?;
     let mut survivor = Survivor {
         owner,
         last_log_id: recovery.last_log_id(),

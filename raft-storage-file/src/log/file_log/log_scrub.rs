@@ -9,7 +9,7 @@ use raft_actor::{
     types::LogIndex,
 };
 
-use super::WeakLog;
+use super::StoreAccess;
 use crate::{
     error::{scrub_warning, space_warning},
     layout::BLOCK_BYTES,
@@ -19,8 +19,8 @@ use crate::{
 /// After a segment could not be prepared, every this many checks try again.
 const RETRY_EVERY: u64 = 10;
 
-pub(crate) struct LogScrubber {
-    log: WeakLog,
+pub(crate) struct LogScrubber<L> {
+    log: L,
     /// The next frame to verify. It stays at a damaged frame, so that every check sees the current state.
     cursor: Cursor,
     /// The last segment of the current pass. Without it, a pass over a growing log would never end.
@@ -43,7 +43,7 @@ impl Cursor {
     }
 }
 
-impl Scrubber for LogScrubber {
+impl<L: StoreAccess> Scrubber for LogScrubber<L> {
     fn check(&mut self, bytes_max: u64) -> Result<Findings, StorageError> {
         self.checks += 1;
         let retries = self.checks.is_multiple_of(RETRY_EVERY);
@@ -59,8 +59,8 @@ impl Scrubber for LogScrubber {
     }
 }
 
-impl LogScrubber {
-    pub(crate) fn new(log: WeakLog) -> LogScrubber {
+impl<L: StoreAccess> LogScrubber<L> {
+    pub(crate) fn new(log: L) -> LogScrubber<L> {
         LogScrubber { log, cursor: Cursor::default(), last_segment_id: None, is_damaged: false, checks: 0 }
     }
 

@@ -1,0 +1,161 @@
+//! One group's part of the shared log. It checks and encodes writes on the thread of the caller.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use raft_actor::{
+    entry::{Entries, LogState, LogWrite},
+    storage::{LogStorage, Scrubber, StorageError},
+    types::{HardState, LogId, LogIndex},
+};
+
+use super::{
+    member::Member,
+    read::read,
+    record::{Key, OVERHEAD_BYTES, Record, State, records},
+    scrub::{GroupScrubber, Scrub},
+    threads::{Link, SharedLog},
+};
+use crate::{
+    disk::Disk,
+    log::{frame::BODY_BYTES_MAX, frame_index::FrameIndex, store::WriteGroup},
+};
+
+/// The maximum size of one write. The rest of a frame is for other groups, and for copies.
+const WRITE_BYTES_MAX: u64 = BODY_BYTES_MAX / 4 * 3;
+
+pub(super) struct GroupLog {
+    log: Arc<SharedLog>,
+    scrub: Scrub,
+    disk: Arc<dyn Disk>,
+    member: Member,
+    /// The result of `recover`, until that is called.
+    recovered: Option<LogState>,
+    /// The terms of the entries, including those of a write in progress. It has no frames.
+    index: FrameIndex,
+    hard_state: HardState,
+    /// The first error.
+    failure: Option<String>,
+}
+
+impl GroupLog {
+    pub(super) fn new(
+        (log, scrub): (Arc<SharedLog>, Scrub),
+        disk: Arc<dyn Disk>,
+        member: Member,
+        state: LogState,
+    ) -> GroupLog {
+        let index: FrameIndex =
+            FrameIndex { purged: state.purged(), terms: state.terms.clone(), ..FrameIndex::default() };
+        GroupLog {
+            log,
+            scrub,
+            disk,
+            member,
+            index,
+            hard_state: state.hard_state,
+            recovered: Some(state),
+            failure: None,
+        }
+    }
+
+    fn check_usable(&self) -> Result<(), StorageError> {
+        match &self.failure {
+            Some(first) => Err(StorageError::Poisoned { first: first.clone() }),
+            None if self.recovered.is_some() => refuse("the log was used before `recover`; call that first"),
+            None => Ok(()),
+        }
+    }
+
+    fn keep_failure<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+        result.inspect_err(|error| self.failure = Some(error.to_string()))
+    }
+
+    /// Writes the current state, with these entries.
+    async fn store(&mut self, runs: &[Entries]) -> Result<(), StorageError> {
+        let (key, last): (Key, LogIndex) = (self.member.key, self.index.last().index);
+        let state: State = State { hard_state: self.hard_state, purged: self.index.purged, last };
+        let records: Vec<Record> = match runs {
+            [entries] => records(key, state, entries),
+            _ => records(
+                key,
+                state,
+                &runs.iter().flat_map(|run| run.iter().cloned()).collect::<Vec<_>>().into(),
+            ),
+        };
+        let written: Result<(), StorageError> = self.log.write(records).await;
+        self.keep_failure(written)
+    }
+}
+
+fn refuse<T>(sentence: impl Into<String>) -> Result<T, StorageError> {
+    Err(StorageError::Contract(sentence.into()))
+}
+
+#[async_trait]
+impl LogStorage for GroupLog {
+    async fn recover(&mut self) -> Result<LogState, StorageError> {
+        if let Some(state) = self.recovered.take() {
+            return Ok(state);
+        }
+        self.check_usable()?;
+        refuse("`recover` was called twice; call it once, before all other methods")
+    }
+
+    async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
+        self.check_usable()?;
+        let group: WriteGroup = WriteGroup::new(&self.index, self.hard_state, writes)?;
+        let size = |run: &Entries| run.size_bytes() + OVERHEAD_BYTES;
+        let bytes: u64 = group.entries.iter().map(size).sum();
+        if bytes > WRITE_BYTES_MAX {
+            return refuse(format!(
+                "a write of {bytes} bytes is too large; the maximum is {WRITE_BYTES_MAX}"
+            ));
+        }
+        self.hard_state = group.hard_state.unwrap_or(self.hard_state);
+        group.truncate_from.into_iter().for_each(|from| self.index.truncate(from));
+        group.entries.iter().flat_map(|run| run.iter()).for_each(|entry| self.index.terms.push(entry.id));
+        self.store(&group.entries).await
+    }
+
+    async fn read(
+        &mut self,
+        first: LogIndex,
+        last: LogIndex,
+        bytes_max: u64,
+    ) -> Result<Entries, StorageError> {
+        self.check_usable()?;
+        self.index.check_read(first, last)?;
+        let key: Key = self.member.key;
+        let work = move |link: &Link| {
+            read(|next| link.with(move |shared| Ok(shared.find(key, next, last))), first, last, bytes_max)
+        };
+        let entries: Result<Entries, StorageError> = self.log.read(work).await;
+        self.keep_failure(entries)
+    }
+
+    async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
+        self.check_usable()?;
+        if through.index <= self.index.purged.index {
+            return Ok(());
+        }
+        self.index.check_purge(through)?;
+        self.index.purge(through);
+        self.store(&[]).await
+    }
+
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        let (shared, disk) = (self.scrub.clone(), self.disk.clone());
+        let (key, meta) = (self.member.key, self.member.layout.meta());
+        Some(Box::new(GroupScrubber { shared, key, disk, meta, reported: None }))
+    }
+}
+
+impl Drop for GroupLog {
+    fn drop(&mut self) {
+        let key: Key = self.member.key;
+        self.log.later(move |shared| {
+            shared.open.remove(&key);
+        });
+    }
+}

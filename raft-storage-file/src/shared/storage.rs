@@ -1,0 +1,251 @@
+//! The files of several Raft groups that share one log.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        mpsc::{Receiver, channel},
+    },
+};
+
+use raft_actor::{
+    entry::LogState,
+    storage::{GroupStorage, LogStorage, StorageError, Storages},
+    types::GroupId,
+};
+
+use super::{
+    group_log::GroupLog,
+    member::Member,
+    record::{Key, Record, State},
+    scrub::{Scrub, SharedScrub},
+    store::{SharedStore, lacks},
+    threads::SharedLog,
+};
+use crate::{
+    FileLog, FileSnapshots, Identity, Options,
+    disk::{Disk, RealDisk},
+    error::io_error,
+    groups::remove_folder,
+    identity::{Contents, Meta, check_set_aside},
+    layout::{GroupLayout, Layout, is_foreign},
+};
+
+/// Stores the logs of all groups of a node in one shared log, in the directory `wal`. One flush covers the
+/// writes of all groups, and the number of threads does not grow with the groups.
+///
+/// Group 7 has its snapshots in `group7/snapshots`, and a file that identifies it in `group7/raft`. Group 0
+/// refuses to start empty in the data directory of a program with one group. If a write fails, all groups
+/// fail.
+///
+/// A data directory of [`FileGroupStorage`](crate::FileGroupStorage) opens unchanged, and keeps a log for
+/// each group, also for new groups. [`convert`](crate::convert) changes the layout in both directions.
+///
+/// Create one `SharedGroupStorage` for a directory, and clone it if necessary. The directory is locked while
+/// the log of any group is open.
+#[derive(Clone)]
+pub struct SharedGroupStorage {
+    layout: GroupLayout,
+    identity: Identity,
+    options: Options,
+    /// `None` for the real disk.
+    disk: Option<Arc<dyn Disk>>,
+    opened: Arc<Mutex<Option<Opened>>>,
+}
+
+struct Opened {
+    log: Weak<SharedLog>,
+    scrub: Scrub,
+    /// Disconnects when the log has closed its files.
+    closed: Receiver<()>,
+}
+
+impl SharedGroupStorage {
+    /// Uses `folder` for all groups of one node. The first group creates the folder if it is missing.
+    pub fn new(folder: impl Into<PathBuf>, identity: Identity) -> SharedGroupStorage {
+        let layout: GroupLayout = GroupLayout::of(&folder.into());
+        SharedGroupStorage {
+            layout,
+            identity,
+            options: Options::default(),
+            disk: None,
+            opened: Arc::default(),
+        }
+    }
+
+    /// Sets the options of the log. [`Options::tail_bytes`] has no effect on the shared log.
+    pub fn with_options(self, options: Options) -> SharedGroupStorage {
+        SharedGroupStorage { options, ..self }
+    }
+
+    /// Uses your own implementation of [`Disk`]. `remove` then leaves empty directories behind.
+    pub fn with_disk(self, disk: Arc<dyn Disk>) -> SharedGroupStorage {
+        SharedGroupStorage { disk: Some(disk), ..self }
+    }
+
+    fn disk(&self) -> Arc<dyn Disk> {
+        self.disk.clone().unwrap_or_else(|| Arc::new(RealDisk))
+    }
+
+    fn opened(&self) -> MutexGuard<'_, Option<Opened>> {
+        self.opened.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the shared log, and opens it if no group is using it.
+    fn shared_log(&self) -> Result<(Arc<SharedLog>, Scrub), StorageError> {
+        let mut opened = self.opened();
+        if let Some(Opened { log, scrub, closed }) = &*opened {
+            if let Some(log) = log.upgrade() {
+                return Ok((log, scrub.clone()));
+            }
+            let _ = closed.recv();
+        }
+        let store: SharedStore =
+            SharedStore::open(self.disk(), self.layout.clone(), self.identity, self.options.clone())?;
+        let (closing, closed) = channel();
+        let log: Arc<SharedLog> = Arc::new(SharedLog::start(store, closing)?);
+        let scrub: Scrub = SharedScrub::new(log.link());
+        *opened = Some(Opened { log: Arc::downgrade(&log), scrub: scrub.clone(), closed });
+        Ok((log, scrub))
+    }
+
+    fn open_log(&self, group: GroupId) -> Result<Box<dyn LogStorage>, StorageError> {
+        let (disk, folder): (Arc<dyn Disk>, PathBuf) = (self.disk(), self.layout.log(group));
+        if self.disk.is_none() {
+            self.identity.check_layout(&folder)?;
+        }
+        let meta_in = |folder: &Path| Meta::read_from(&*disk, &Layout::of(folder).meta());
+        let meta: Option<Meta> = meta_in(&folder)?;
+        // A new group follows group 0, so that the release that has created the directory can still open it.
+        let model: Option<Meta> = meta.or_else(|| meta_in(&self.layout.log(GroupId(0))).ok().flatten());
+        if model.is_some_and(|model| model.contents == Contents::Own) {
+            return Ok(Box::new(FileLog::open_on(disk, folder, self.identity, self.options.clone())?));
+        }
+        if let Some(meta) = meta {
+            let member: Member = self.check(meta, group)?;
+            // Never create a new log next to a group of the old one.
+            if disk.list(&self.layout.shared()).map_or_else(
+                |error| error.kind() == io::ErrorKind::NotFound,
+                |names| names.iter().all(|name| is_foreign(name)),
+            ) {
+                return Err(lacks(&self.layout, &member));
+            }
+        }
+        Ok(Box::new(self.open_member(group)?))
+    }
+
+    /// Returns an error if a META belongs to another node or group.
+    fn check(&self, meta: Meta, group: GroupId) -> Result<Member, StorageError> {
+        let folder: PathBuf = self.layout.log(group);
+        meta.check(self.identity, &folder)?;
+        meta.check_contents(Contents::Member(group), &folder)?;
+        Ok(Member::new(group, meta, Layout::of(&folder)))
+    }
+
+    fn open_member(&self, group: GroupId) -> Result<GroupLog, StorageError> {
+        // The lock of the shared log also covers the files of its groups.
+        let (log, scrub): (Arc<SharedLog>, Scrub) = self.shared_log()?;
+        let (disk, layout): (Arc<dyn Disk>, Layout) = (self.disk(), Layout::of(&self.layout.log(group)));
+        disk.create_folder(layout.folder()).map_err(io_error("create directory", layout.folder()))?;
+        let (member, is_new): (Member, bool) = match Meta::read(&*disk, &layout)? {
+            Some(meta) => (self.check(meta, group)?, false),
+            None => {
+                check_set_aside(&*disk, &layout, self.identity)?;
+                let seed: Option<u64> = self.options.seed.map(|seed| seed ^ !u64::from(group.0));
+                let mut random = seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed);
+                let meta: Meta = Meta::new(self.identity, random.u128(..), Contents::Member(group));
+                (Member::new(group, Meta { is_complete: true, ..meta }, layout), true)
+            }
+        };
+        let claimed: Member = member.clone();
+        let state: LogState = log.link().with(move |shared| shared.claim(&claimed, is_new))??;
+        let opened: GroupLog = GroupLog::new((log, scrub), disk.clone(), member.clone(), state);
+        // The record comes first, so a META without a record shows damage. An old META may not be flushed
+        // yet.
+        match is_new {
+            true => member.write(&*disk)?,
+            false => {
+                let folder: &Path = member.layout.folder();
+                disk.sync_folder(folder).map_err(io_error("flush directory", folder))?;
+            }
+        }
+        Ok(opened)
+    }
+}
+
+impl SharedStore {
+    /// Marks a replica as open. The outer error is that of the log, and the inner one that of the group.
+    fn claim(
+        &mut self,
+        member: &Member,
+        is_new: bool,
+    ) -> Result<Result<LogState, StorageError>, StorageError> {
+        let group: GroupId = member.key.group;
+        if self.open.range(Key { group, incarnation: 0 }..).next().is_some_and(|key| key.group == group) {
+            let folder = member.layout.folder().display();
+            return Ok(Err(StorageError::Refused(format!(
+                "the directory {folder} is in use by this process; stop group {group} first"
+            ))));
+        }
+        if is_new {
+            self.append(&[Record::without_entries(member.key, State::default())])?;
+        }
+        Ok(self.log_state(member).inspect(|_| {
+            self.open.insert(member.key);
+        }))
+    }
+}
+
+impl GroupStorage for SharedGroupStorage {
+    fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
+        let log: Box<dyn LogStorage> = self.open_log(group)?;
+        let snapshots: FileSnapshots =
+            FileSnapshots::open_on(self.disk(), self.layout.snapshots(group), self.identity)?;
+        Ok(Storages { log, snapshots: Box::new(snapshots) })
+    }
+
+    fn remove(&self, group: GroupId) -> Result<(), StorageError> {
+        match &self.disk {
+            None => remove_folder(&self.layout.group(group))?,
+            Some(disk) => {
+                let log: Layout = Layout::of(&self.layout.log(group));
+                let folders: [PathBuf; 3] =
+                    [self.layout.snapshots(group), log.log(), log.folder().to_owned()];
+                folders
+                    .iter()
+                    .try_for_each(|it| remove_files(&**disk, it).map_err(io_error("delete", it)))?;
+            }
+        }
+        let log: Option<Arc<SharedLog>> = self.opened().as_ref().and_then(|opened| opened.log.upgrade());
+        let forget = move |shared: &mut SharedStore| {
+            let keys = shared.index.replicas.keys().copied();
+            let keys: Vec<Key> =
+                keys.filter(|key| key.group == group && !shared.open.contains(key)).collect();
+            keys.into_iter().for_each(|key| shared.index.forget(key));
+            shared.delete_segments()
+        };
+        log.map_or(Ok(()), |log| log.link().with(forget))
+    }
+}
+
+/// Deletes the files of a directory, but not its directory of segments.
+fn remove_files(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
+    let names: Vec<String> = match disk.list(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        names => names?,
+    };
+    let mut files = names.iter().filter(|name| !is_foreign(name) && *name != "log");
+    files.try_for_each(|name| disk.remove(&folder.join(name)))?;
+    disk.sync_folder(folder)
+}
+
+impl fmt::Debug for SharedGroupStorage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("SharedGroupStorage");
+        fields
+            .field("folder", &self.layout.folder())
+            .field("identity", &self.identity)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,190 @@
+//! The recovered shared log: appends the records of all groups, and keeps their index.
+//!
+//! The term in its HARDSTATE is the highest term of all groups. If a repair removes damaged records, their
+//! votes are lost, but none was in a later term. So a fence at this term protects every group.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use raft_actor::{
+    entry::{Entry, LogState, LogWrite, Payload},
+    storage::StorageError,
+    types::{HardState, LogId, LogIndex, NodeId, Term},
+};
+
+use super::{
+    index::{Index, Replica},
+    member::{Member, groups_in},
+    record::{Key, Record, State},
+};
+use crate::{
+    Identity, Options,
+    disk::Disk,
+    error::{ADVICE, corrupt, unknown_format},
+    identity::Contents,
+    layout::GroupLayout,
+    log::{recovery::LockedLog, store::Store},
+};
+
+/// How much to read at once when the log is opened.
+const SCAN_BYTES: u64 = 1 << 20;
+
+/// The vote of a node that has retired. See [`HardState::is_retired`].
+const RETIRED: NodeId = NodeId(u64::MAX);
+
+#[derive(Debug)]
+pub(crate) struct SharedStore {
+    pub(crate) store: Store,
+    pub(crate) index: Index,
+    pub(crate) layout: GroupLayout,
+    /// The replicas that a node is using.
+    pub(super) open: BTreeSet<Key>,
+    /// The configured size of a segment.
+    pub(super) segment_bytes: u64,
+    /// The records up to this one are in damaged segments, so everything that is needed must leave them.
+    pub(super) damaged_through: LogIndex,
+    /// The needed records that could not be read, with the reason.
+    pub(super) unreadable: BTreeMap<LogIndex, String>,
+    /// The next record to copy.
+    pub(super) cursor: LogIndex,
+}
+
+impl SharedStore {
+    /// Opens and reads the shared log of a data directory, or creates it.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        layout: GroupLayout,
+        identity: Identity,
+        options: Options,
+    ) -> Result<SharedStore, StorageError> {
+        let segment_bytes: u64 = options.segment_bytes;
+        let locked: LockedLog =
+            LockedLog::open(disk, &layout.shared(), identity, options.with_tail_bytes(0), Contents::Records)?;
+        let (store, _) = locked.recover()?;
+        let mut shared: SharedStore = SharedStore {
+            index: read_index(&store)?,
+            store,
+            layout,
+            open: BTreeSet::new(),
+            segment_bytes,
+            damaged_through: LogIndex(0),
+            unreadable: BTreeMap::new(),
+            cursor: LogIndex(0),
+        };
+        shared.fit_segment_size();
+        shared.pass_fence_to_groups()?;
+        Ok(shared)
+    }
+
+    pub(crate) fn disk(&self) -> &dyn Disk {
+        &*self.store.folder.disk
+    }
+
+    /// Writes the records in one frame, and flushes it.
+    pub(crate) fn append(&mut self, records: &[Record]) -> Result<(), StorageError> {
+        let known: HardState = self.store.hard_state.newest.hard_state;
+        let term: Term = records.iter().map(|it| it.state.hard_state.term).max().unwrap_or_default();
+        for record in records.iter().filter(|record| record.state.hard_state.is_retired()) {
+            self.note_retirement(record.key)?;
+        }
+        let entry = |(record, number): (&Record, u64)| {
+            Entry::new(LogId::new(Term(0), LogIndex(number)), Payload::Command(record.bytes.clone()))
+        };
+        let entries: Vec<Entry> =
+            records.iter().zip(self.store.index.last().index.0 + 1..).map(entry).collect();
+        let hard_state: Option<HardState> = (term > known.term).then_some(HardState { term, ..known });
+        self.store.write(&[LogWrite { hard_state, entries: entries.into(), ..LogWrite::default() }])?;
+        records.iter().for_each(|record| self.index.push(record));
+        Ok(())
+    }
+
+    /// Records in the group's META that it has retired, so that no repair brings it back.
+    fn note_retirement(&self, key: Key) -> Result<(), StorageError> {
+        match Member::read(self.disk(), &self.layout.log(key.group))? {
+            Some(mut member) if member.key == key && !member.meta.is_mixed => {
+                member.meta.is_mixed = true;
+                member.write(self.disk())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes a repair: fences every group, and ends its log at the first missing entry.
+    fn pass_fence_to_groups(&mut self) -> Result<(), StorageError> {
+        let fenced: HardState = self.store.hard_state.newest.hard_state;
+        if fenced.fence.is_none() {
+            return Ok(());
+        }
+        let rest = |it: &Replica| State { last: it.last_without_gap(), ..it.state };
+        let mut states: BTreeMap<Key, State> =
+            self.index.replicas.iter().map(|(key, replica)| (*key, rest(replica))).collect();
+        let retired: HardState = HardState { voted_for: Some(RETIRED), ..fenced };
+        for group in groups_in(self.disk(), &self.layout)? {
+            // If META is unreadable, the group does not open.
+            if let Ok(Some(member)) = Member::read(self.disk(), &self.layout.log(group)) {
+                let state: &mut State = states.entry(member.key).or_default();
+                state.hard_state = if member.meta.is_mixed { retired } else { state.hard_state };
+            }
+        }
+        let record = |(key, state): (Key, State)| {
+            let hard_state: HardState = if state.hard_state.is_retired() { retired } else { fenced };
+            Record::without_entries(key, State { hard_state, ..state })
+        };
+        self.append(&states.into_iter().map(record).collect::<Vec<Record>>())?;
+        let hard_state: Option<HardState> = Some(HardState { fence: None, ..fenced });
+        self.store.write(&[LogWrite { hard_state, ..LogWrite::default() }])
+    }
+
+    /// Returns the content of a group's log.
+    ///
+    /// # Errors
+    ///
+    /// If this log lacks the group, or some of its entries.
+    pub(crate) fn log_state(&self, member: &Member) -> Result<LogState, StorageError> {
+        match self.index.replicas.get(&member.key) {
+            Some(replica) if replica.last_without_gap() == replica.state.last => {
+                Ok(replica.log_state(member.key))
+            }
+            _ => Err(lacks(&self.layout, member)),
+        }
+    }
+}
+
+/// Reports that the shared log lacks a group, or does not exist.
+pub(crate) fn lacks(layout: &GroupLayout, member: &Member) -> StorageError {
+    let detail: String = format!(
+        "the entries and the vote of group {} belong in {}, but are missing there; the two directories must \
+         stay together, so move the original back, or replace the node",
+        member.key.group,
+        layout.shared().display()
+    );
+    corrupt(&member.layout.meta(), 16, detail)
+}
+
+fn read_index(store: &Store) -> Result<Index, StorageError> {
+    let (mut next, last): (LogIndex, LogIndex) = (store.index.purged.index.next(), store.index.last().index);
+    let mut index: Index = Index::starting_at(next);
+    while next <= last {
+        for entry in store.read(next, last, SCAN_BYTES)?.iter() {
+            let record: Record = decode(store, entry)?;
+            if record.state.hard_state.term > store.hard_state.newest.hard_state.term {
+                let detail: String = format!("group {} has a higher term; {ADVICE}", record.key.group);
+                return Err(corrupt(store.hard_state.path(), 16, detail));
+            }
+            index.push(&record);
+            next = next.next();
+        }
+    }
+    Ok(index)
+}
+
+pub(super) fn decode(store: &Store, entry: &Entry) -> Result<Record, StorageError> {
+    let unknown = || unknown_format(&store.folder.layout.log(), unknown_record(entry));
+    Record::decode(entry).ok_or_else(unknown)
+}
+
+pub(crate) fn unknown_record(entry: &Entry) -> String {
+    format!("record {} has an unknown layout", entry.id.index)
+}

@@ -1,0 +1,220 @@
+//! The two threads of the shared log. One owns the log and writes. The other one reads old entries, so that
+//! no write waits for a read.
+//!
+//! Records that arrive during a flush go into the next frame.
+
+use std::{
+    path::Path,
+    sync::{
+        Arc, Weak,
+        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use raft_actor::storage::StorageError;
+use tokio::sync::oneshot;
+
+use super::{record::Record, store::SharedStore};
+use crate::{
+    error::io_error,
+    log::{file_log::StoreAccess, store::Store},
+};
+
+/// A frame takes no further records once it has this size.
+const FRAME_BYTES: u64 = 8 << 20;
+
+type Reply = oneshot::Sender<Result<(), StorageError>>;
+
+enum Message {
+    Write(Vec<Record>, Reply),
+    Work(Box<dyn FnOnce(&mut Writer) + Send>),
+}
+
+type Reading = Box<dyn FnOnce(&Link) + Send>;
+
+/// An open shared log. Dropping it waits for calls in progress, and closes the files.
+pub(super) struct SharedLog {
+    // Fields are dropped in this order. Each thread ends when its sender is gone.
+    reads: Sender<Reading>,
+    _reader: Joined,
+    messages: Arc<Sender<Message>>,
+    _writer: Joined,
+    _closed: Sender<()>,
+}
+
+struct Joined(Option<JoinHandle<()>>);
+
+impl Drop for Joined {
+    fn drop(&mut self) {
+        // If the thread has panicked, its callers have already received an error.
+        let _ = self.0.take().map(JoinHandle::join);
+    }
+}
+
+impl SharedLog {
+    /// Starts the threads. `closed` is dropped when the directory is free again.
+    pub(super) fn start(store: SharedStore, closed: Sender<()>) -> Result<SharedLog, StorageError> {
+        let folder = store.layout.shared();
+        let ((messages, received), (reads, readings)) = (channel::<Message>(), channel::<Reading>());
+        let messages: Arc<Sender<Message>> = Arc::new(messages);
+        let link: Link = Link(Arc::downgrade(&messages));
+        let reader: JoinHandle<()> =
+            spawn("raft-log-read", &folder, move || readings.iter().for_each(|read| read(&link)))?;
+        let writer: JoinHandle<()> =
+            spawn("raft-log-shared", &folder, move || Writer { store, failure: None }.run(&received))?;
+        let (_reader, _writer): (Joined, Joined) = (Joined(Some(reader)), Joined(Some(writer)));
+        Ok(SharedLog { reads, _reader, messages, _writer, _closed: closed })
+    }
+
+    /// Starts to write the records. The future completes when they are flushed.
+    pub(super) fn write(
+        &self,
+        records: Vec<Record>,
+    ) -> impl Future<Output = Result<(), StorageError>> + use<> {
+        let (reply, result) = oneshot::channel();
+        // If the thread has ended, this drops `reply`.
+        let _ = self.messages.send(Message::Write(records, reply));
+        async { result.await.map_err(|_| ended())? }
+    }
+
+    /// Runs `read` on the thread for reads.
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Link) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        let (reply, result) = oneshot::channel();
+        let _ = self.reads.send(Box::new(move |link| drop(reply.send(read(link)))));
+        result.await.map_err(|_| ended())?
+    }
+
+    /// Runs `work` after the writes that have been started, and does not wait for it.
+    pub(super) fn later(&self, work: impl FnOnce(&mut SharedStore) + Send + 'static) {
+        let _ = self.messages.send(Message::Work(Box::new(|writer| work(&mut writer.store))));
+    }
+
+    pub(super) fn link(&self) -> Link {
+        Link(Arc::downgrade(&self.messages))
+    }
+}
+
+fn spawn(
+    name: &str,
+    folder: &Path,
+    run: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, StorageError> {
+    thread::Builder::new().name(name.to_owned()).spawn(run).map_err(io_error("start the thread for", folder))
+}
+
+fn ended() -> StorageError {
+    StorageError::Poisoned { first: "the thread of the log has ended".to_owned() }
+}
+
+/// Access to the shared log that does not keep it open.
+#[derive(Clone)]
+pub(super) struct Link(Weak<Sender<Message>>);
+
+impl Link {
+    /// Runs `work` between two frames, and blocks until then. An error of `work` is final for all groups.
+    /// Returns `None` if the log is closed.
+    pub(super) fn try_with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut SharedStore) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<Option<T>, StorageError> {
+        let (reply, result) = channel();
+        let work: Message = Message::Work(Box::new(move |writer| drop(reply.send(writer.with(work)))));
+        self.0
+            .upgrade()
+            .and_then(|sender| sender.send(work).ok())
+            .and_then(|()| result.recv().ok())
+            .transpose()
+    }
+
+    /// Like [`Link::try_with`], for a log that must be open.
+    pub(super) fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut SharedStore) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        self.try_with(work)?.ok_or_else(ended)
+    }
+}
+
+impl StoreAccess for Link {
+    fn with_store<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Store) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<Option<T>, StorageError> {
+        self.try_with(|shared| work(&mut shared.store))
+    }
+}
+
+struct Writer {
+    store: SharedStore,
+    /// The first error. It is never retried, as in a log of one group.
+    failure: Option<String>,
+}
+
+impl Writer {
+    fn run(mut self, received: &Receiver<Message>) {
+        let idle_mark_after: Duration = self.store.store.folder.options.idle_mark_after;
+        loop {
+            let message: Result<Message, RecvTimeoutError> =
+                match self.failure.is_none() && self.store.store.needs_mark() {
+                    true => received.recv_timeout(idle_mark_after),
+                    false => received.recv().map_err(RecvTimeoutError::from),
+                };
+            // `with` keeps an error, and every later call returns it.
+            match message {
+                Ok(message) => self.handle([message].into_iter().chain(received.try_iter())),
+                Err(RecvTimeoutError::Timeout) => drop(self.with(|shared| shared.store.mark())),
+                Err(RecvTimeoutError::Disconnected) => return drop(self.with(|shared| shared.store.close())),
+            }
+        }
+    }
+
+    /// Writes one frame with the waiting records, and then does the other work.
+    fn handle(&mut self, messages: impl Iterator<Item = Message>) {
+        let (mut records, mut replies, mut bytes): (Vec<Record>, Vec<Reply>, u64) = Default::default();
+        let mut works: Vec<Box<dyn FnOnce(&mut Writer) + Send>> = Vec::new();
+        for message in messages {
+            match message {
+                Message::Work(work) => works.push(work),
+                Message::Write(more, reply) => {
+                    bytes += more.iter().map(|record| record.bytes.len() as u64).sum::<u64>();
+                    records.extend(more);
+                    replies.push(reply);
+                }
+            }
+            if bytes >= FRAME_BYTES {
+                break;
+            }
+        }
+        if !replies.is_empty() {
+            let written: Result<(), StorageError> = self.with(|shared| {
+                shared.append_and_copy(records)?;
+                shared.store.live_files.check_if_due()
+            });
+            // The first group gets the error itself. A caller may have stopped waiting.
+            let mut error: Option<StorageError> = written.err();
+            for reply in replies {
+                let _ = reply.send(error.take().map_or_else(|| self.with(|_| Ok(())), Err));
+            }
+            let _ = self.with(SharedStore::delete_segments);
+        }
+        works.into_iter().for_each(|work| work(self));
+    }
+
+    fn with<T>(
+        &mut self,
+        work: impl FnOnce(&mut SharedStore) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        if let Some(first) = &self.failure {
+            return Err(StorageError::Poisoned { first: first.clone() });
+        }
+        work(&mut self.store).inspect_err(|error| {
+            tracing::error!(%error, "the shared log has failed; it rejects the requests of all groups");
+            self.failure = Some(error.to_string());
+        })
+    }
+}

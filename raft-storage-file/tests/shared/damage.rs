@@ -1,0 +1,217 @@
+//! Damage in the shared log is found at the start or by the scrub, and a repair protects every group.
+
+use std::path::{Path, PathBuf};
+
+use raft_actor::{
+    storage::{Findings, StorageError},
+    types::{HardState, LogIndex, NodeId, Term},
+};
+use raft_actor_testkit::seeds;
+use raft_storage_file::{
+    disk::Disk,
+    inspect::{Verdict, inspect},
+    repair::repair,
+    simulated_disk::{SimulatedDisk, Unflushed},
+};
+
+use super::{Models, Node, last, random_step, segments, shared};
+use crate::support::{BLOCK, FOLDER, Step, some_below};
+
+/// Returns a closed log in which some records were copied, and every state that each group has had.
+fn written(seed: u64) -> (SimulatedDisk, Vec<Models>) {
+    let (disk, mut random) = (SimulatedDisk::new(), fastrand::Rng::with_seed(seed));
+    let mut node = Node::open(&disk, 0..3).unwrap();
+    let mut history = Vec::new();
+    for number in 0..90 {
+        let group = if number < 5 { 0 } else { random.u32(1..3) };
+        node.run(group, random_step(&mut random, group, &node.models[&group]));
+        history.push(node.models.clone());
+    }
+    (disk, history)
+}
+
+#[test]
+fn a_flipped_bit_or_a_missing_file_never_changes_what_a_group_reads() {
+    let (disk, history) = written(1);
+    let (mut random, mut refused) = (fastrand::Rng::with_seed(1), 0);
+    for path in disk.paths() {
+        let size = disk.bytes(&path).unwrap().len() as u64;
+        let flips = (0..seeds(8).min(size)).map(|_| Some(random.u64(..size)));
+        // A group without its META is new.
+        for offset in flips.chain(path.starts_with("/store/wal").then_some(None)) {
+            let copy = disk.crash(Unflushed::Kept);
+            match offset {
+                Some(offset) => copy.flip_bit(&path, offset, 3),
+                None => copy.remove(&path).unwrap(),
+            }
+            let verdict = inspect(&shared(&copy), FOLDER.as_ref()).unwrap().verdict();
+            match Node::open(&copy, 0..3) {
+                Ok(node) => {
+                    assert!(Some(&node.models) == history.last() && verdict.exit_code() < 2, "{path:?}")
+                }
+                Err(error) => {
+                    assert!(matches!(error, StorageError::Corrupt { .. }), "{path:?}: {error}");
+                    assert_eq!(verdict.exit_code(), 2, "{path:?}: {verdict:?}");
+                    refused += 1;
+                }
+            }
+        }
+    }
+    assert!(refused > 20, "{refused}");
+}
+
+fn damaged(disk: &SimulatedDisk, path: &Path, block: usize) -> SimulatedDisk {
+    let copy = disk.crash(Unflushed::Kept);
+    copy.flip_bit(path, (block * BLOCK + 20) as u64, 0);
+    copy
+}
+
+/// Checks that every group is fenced above all its votes, and has the start of a log that it once had.
+fn check_repaired(disk: &SimulatedDisk, history: &[Models]) {
+    let node = Node::open(disk, 0..3).unwrap();
+    for (group, found) in &node.models {
+        let (before, HardState { term, fence, voted_for }) =
+            (history.last().unwrap()[group].hard_state, found.hard_state);
+        assert!(term > before.term && fence >= Some(before.term) && voted_for.is_none(), "{found:?}");
+        let had = |models: &Models| {
+            models[group].purged == found.purged && models[group].entries.starts_with(&found.entries)
+        };
+        assert!(last(found).index == LogIndex(0) || history.iter().any(had), "{found:?}");
+    }
+}
+
+#[test]
+fn a_repair_fences_every_group_above_the_votes_that_it_has_lost() {
+    for seed in 0..seeds(3) {
+        let (disk, history) = written(seed);
+        let incarnations = Node::open(&disk, 0..3).unwrap().incarnations;
+        for path in segments(&disk) {
+            let copy = damaged(&disk, &path, 1);
+            let files =
+                |disk: &SimulatedDisk| Vec::from_iter(disk.paths().iter().map(|path| disk.bytes(path)));
+            let (before, planned) = (files(&copy), repair(&shared(&copy), FOLDER.as_ref(), false).unwrap());
+            assert!(files(&copy) == before && planned.is_shared_log);
+            // Any group's directory names the shared log.
+            assert_eq!(repair(&shared(&copy), "/store/group2".as_ref(), true).unwrap().kept, planned.kept);
+            assert_eq!(inspect(&shared(&copy), FOLDER.as_ref()).unwrap().verdict(), Verdict::Valid);
+            check_repaired(&copy, &history);
+
+            let mut node = Node::open(&copy, 0..3).unwrap();
+            assert_eq!(node.incarnations, incarnations);
+            node.push(1, 1000, 10);
+            node.churn(2, 30);
+            assert_eq!(Node::open(&copy.crash(Unflushed::Dropped), 0..3).unwrap().models, node.models);
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_repair_never_leaves_a_group_without_its_fence() {
+    let (disk, history) = written(2);
+    let path = segments(&disk).into_iter().rev().nth(2).unwrap();
+    let whole = damaged(&disk, &path, 1);
+    repair(&shared(&whole), FOLDER.as_ref(), true).unwrap();
+    for stop in some_below(whole.calls().total()) {
+        let copy = damaged(&disk, &path, 1);
+        copy.fail_after(stop, std::io::ErrorKind::Other);
+        drop(repair(&shared(&copy), FOLDER.as_ref(), true));
+        let crashed = copy.crash(Unflushed::Torn(stop));
+        if Node::open(&crashed, 0..3).is_err() {
+            repair(&shared(&crashed), FOLDER.as_ref(), true).unwrap();
+        }
+        check_repaired(&crashed, &history);
+    }
+}
+
+#[test]
+fn a_repair_does_not_bring_back_a_group_that_has_retired() {
+    let disk = SimulatedDisk::new();
+    let mut node = Node::open(&disk, 0..2).unwrap();
+    let retired = HardState { term: Term(3), voted_for: Some(NodeId(u64::MAX)), fence: Some(Term(3)) };
+    node.run(
+        1,
+        Step::Write(vec![raft_actor::entry::LogWrite { hard_state: Some(retired), ..Default::default() }]),
+    );
+    drop(node);
+    let copy = damaged(&disk, &segments(&disk)[0], 1);
+    repair(&shared(&copy), FOLDER.as_ref(), true).unwrap();
+    let models = Node::open(&copy, 0..2).unwrap().models;
+    assert_eq!([0, 1].map(|group| models[&group].hard_state.is_retired()), [false, true]);
+}
+
+/// Returns a node in which group 1 has written an entry that contains `needle`, and the place of that entry.
+fn with_needle(disk: &SimulatedDisk) -> (Node, PathBuf, u64) {
+    let mut node = Node::open(disk, 0..3).unwrap();
+    (0..3).for_each(|group| node.push(group, 1, 10));
+    node.push(1, 1, 2000);
+    let needle = [(2 * 7 + 1) as u8; 2000];
+    (0..9).for_each(|number| node.push(number % 3, 1, 10));
+    let find = |path: PathBuf| Some((disk.bytes(&path)?.windows(2000).position(|it| it == needle)?, path));
+    let (offset, path) = segments(disk).into_iter().find_map(find).unwrap();
+    (node, path, offset as u64)
+}
+
+fn scrub(node: &mut Node, group: u32) -> Findings {
+    node.log(group).scrubber().unwrap().check(u64::MAX).unwrap()
+}
+
+#[test]
+fn only_a_group_that_needs_a_damaged_record_has_to_purge() {
+    let disk = SimulatedDisk::new();
+    let (mut node, path, offset) = with_needle(&disk);
+    assert_eq!(scrub(&mut node, 0).damage, None);
+    disk.flip_bit(&path, offset + 5, 0);
+    for _ in 0..2 {
+        let findings = [0, 1, 2].map(|group| scrub(&mut node, group));
+        assert!(findings.iter().all(|it| it.damage.as_ref().unwrap().starts_with("group 1 needs")));
+        assert_eq!(findings.map(|it| it.purge_through.0), [0, 2, 0]);
+    }
+    let calls = disk.calls();
+    scrub(&mut node, 0);
+    assert_eq!(disk.calls().writes, calls.writes, "nothing is copied twice");
+    node.run(1, Step::Purge(node.models[&1].entries[1].id));
+    assert_eq!((scrub(&mut node, 1).damage, disk.bytes(&path)), (None, None));
+    assert_eq!(Node::open(&disk.crash(Unflushed::Dropped), 0..3).unwrap().models, node.models);
+}
+
+#[test]
+fn damage_that_no_group_needs_is_healed_by_copying() {
+    let disk = SimulatedDisk::new();
+    let (mut node, path, offset) = with_needle(&disk);
+    node.run(1, Step::Purge(node.models[&1].entries[1].id));
+    disk.flip_bit(&path, offset + 5, 0);
+    let found = scrub(&mut node, 0);
+    assert!(found.damage.is_some() && found.purge_through == LogIndex(0), "{found:?}");
+    assert_eq!((scrub(&mut node, 0).damage, disk.bytes(&path)), (None, None));
+    assert_eq!(Node::open(&disk.crash(Unflushed::Dropped), 0..3).unwrap().models, node.models);
+}
+
+#[test]
+fn a_copy_never_hides_damage_and_the_other_groups_continue() {
+    let disk = SimulatedDisk::new();
+    let (mut node, path, offset) = with_needle(&disk);
+    disk.flip_bit(&path, offset + 5, 0);
+    node.churn(0, 60);
+    assert_eq!(node.log(1).scrubber().unwrap().check(0).unwrap().purge_through, LogIndex(2));
+    let read = crate::support::block_on(node.log(1).read(LogIndex(1), LogIndex(3), u64::MAX));
+    assert!(matches!(read, Err(StorageError::Corrupt { .. })), "{read:?}");
+    // The operator gives the group up.
+    node.groups.remove(&1);
+    disk.remove("/store/group1/raft/META".as_ref()).unwrap();
+    node.push(2, 1, 10);
+    scrub(&mut node, 0);
+    assert_eq!((scrub(&mut node, 0).damage, disk.bytes(&path)), (None, None));
+}
+
+#[test]
+fn a_round_of_checks_reads_the_log_once_for_all_groups() {
+    let disk = SimulatedDisk::new();
+    let (mut node, ..) = with_needle(&disk);
+    let mut scrubbers = [0, 1, 2].map(|group| node.log(group).scrubber().unwrap());
+    scrubbers.iter_mut().for_each(|scrubber| drop(scrubber.check(0)));
+    // Three groups allow one block per round, and the log has 16 frames.
+    let round =
+        |_: &u32| scrubbers.each_mut().map(|it| it.check(1366).unwrap().is_pass_complete).contains(&true);
+    let rounds = (1..100).find(round).unwrap();
+    assert!((14..=20).contains(&rounds), "{rounds}");
+}

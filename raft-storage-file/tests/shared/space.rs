@@ -1,0 +1,107 @@
+//! The log stays within its limit, and keeps what groups need.
+
+use std::path::Path;
+
+use raft_actor::{
+    entry::{Entry, Payload},
+    membership::Membership,
+    storage::GroupStorage,
+    types::{GroupId, LogId, LogIndex, NodeId, Term},
+};
+use raft_storage_file::{
+    disk::Disk,
+    simulated_disk::{SimulatedDisk, Unflushed},
+};
+
+use super::{Node, last, segments, storage};
+use crate::support::{Step, append, block_on, vote};
+
+const SEGMENT_BYTES: usize = 32 << 10;
+
+fn size(disk: &SimulatedDisk) -> usize {
+    segments(disk).iter().filter_map(|path| disk.bytes(path)).map(|bytes| bytes.len()).sum()
+}
+
+#[test]
+fn idle_and_stopped_groups_of_any_size_keep_their_data_but_not_old_segments() {
+    let disk = SimulatedDisk::new();
+    let mut node = Node::open(&disk, 0..4).unwrap();
+    node.run(1, Step::Write(vec![vote(7, 2)]));
+    let members = Membership::new([(NodeId(1), "one:1".to_owned())]).unwrap();
+    let entry = Entry::new(LogId::new(Term(1), LogIndex(1)), Payload::Membership(Box::new(members.clone())));
+    node.run(2, Step::Write(vec![vote(1, 2), append(vec![entry.clone()])]));
+    for number in 0..60 {
+        (2..4).for_each(|group| node.push(group, 1 + number / 25, 5000));
+    }
+    node.groups.remove(&3);
+    let needed = 2 * 60 * 5200;
+    for _ in 0..40 {
+        node.churn(0, 20);
+        // Headers, seals and the ends of segments come on top of the frames.
+        assert!(size(&disk) <= (2 * needed + 6 * SEGMENT_BYTES) * 3 / 2, "{} bytes", size(&disk));
+    }
+    let crashed = disk.crash(Unflushed::Dropped);
+    assert_eq!(Node::open(&crashed, 0..4).unwrap().models, node.models);
+    let state = block_on(storage(&crashed).open(GroupId(2)).unwrap().log.recover()).unwrap();
+    assert_eq!(state.memberships, [(entry.id, members)]);
+    let read = block_on(node.log(2).read(LogIndex(1), LogIndex(61), u64::MAX)).unwrap();
+    assert_eq!(read.to_vec(), node.models[&2].entries);
+}
+
+#[test]
+fn an_idle_log_shrinks_after_a_purge_or_a_removal() {
+    for is_removed in [false, true] {
+        let disk = SimulatedDisk::new();
+        let mut node = Node::open(&disk, 0..2).unwrap();
+        node.push(0, 1, 10);
+        (0..100).for_each(|_| node.push(1, 1, 10_000));
+        if is_removed {
+            node.groups.remove(&1);
+            node.storage.remove(GroupId(1)).unwrap();
+        } else {
+            node.run(1, Step::Purge(last(&node.models[&1])));
+        }
+        assert_eq!(node.log(0).scrubber().unwrap().check(0).unwrap().damage, None);
+        assert!(size(&disk) <= 7 * SEGMENT_BYTES, "{} bytes", size(&disk));
+        assert_eq!(Node::open(&disk.crash(Unflushed::Dropped), [0]).unwrap().models[&0], node.models[&0]);
+    }
+}
+
+#[test]
+fn a_group_whose_directory_is_gone_can_return_until_its_space_is_needed() {
+    let (meta, moved) = (Path::new("/store/group1/raft/META"), Path::new("/store/group1/raft/.moved"));
+    for (writes, returns) in [(1, true), (400, false)] {
+        let disk = SimulatedDisk::new();
+        let mut node = Node::open(&disk, 0..2).unwrap();
+        (0..50).for_each(|_| node.push(1, 1, 10_000));
+        node.groups.clear();
+        disk.rename(meta, moved).unwrap();
+        let mut without = Node::open(&disk, 0..2).unwrap();
+        assert_ne!(without.incarnations[&1], node.incarnations[&1]);
+        without.churn(0, writes);
+        drop(without);
+        assert_eq!(size(&disk) > 500_000, returns);
+        disk.rename(moved, meta).unwrap();
+        match Node::open(&disk, [1]) {
+            Ok(again) => assert!(returns && again.models[&1] == node.models[&1]),
+            Err(error) => assert!(!returns && error.to_string().contains("missing there"), "{error}"),
+        }
+    }
+}
+
+#[test]
+fn reads_return_the_right_entries_while_the_log_moves_them() {
+    let disk = SimulatedDisk::new();
+    let mut node = Node::open(&disk, 0..2).unwrap();
+    (0..30).for_each(|_| node.push(1, 1, 50));
+    let (mut reader, expected) = (node.groups.remove(&1).unwrap(), node.models[&1].entries.clone());
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| node.churn(0, 500));
+        while !writer.is_finished() {
+            assert_eq!(
+                block_on(reader.log.read(LogIndex(1), LogIndex(30), u64::MAX)).unwrap().to_vec(),
+                expected
+            );
+        }
+    });
+}
