@@ -203,6 +203,13 @@ impl Meta {
         }
     }
 
+    /// Reads the first copy without a flush. Returns `None` after any problem.
+    pub(crate) fn peek(disk: &dyn Disk, layout: &Layout) -> Option<Meta> {
+        let mut bytes: [u8; COPY_BYTES] = [0; COPY_BYTES];
+        disk.open(&layout.meta()).ok()?.read_at(0, &mut bytes).ok()?;
+        decode(&bytes)
+    }
+
     /// Reads both copies. At least one of them is valid.
     fn copies(disk: &dyn Disk, path: &Path) -> Result<(Option<Meta>, Option<Meta>), StorageError> {
         let file = disk.open(path).map_err(io_error("open", path))?;
@@ -347,7 +354,7 @@ fn decode(bytes: &[u8]) -> Option<Meta> {
 /// Rejects a directory that has no META but contains other files. Leftovers of an interrupted first start are
 /// allowed, and so are [foreign](is_foreign) entries.
 fn check_unowned_folder(folder: &Path, names: &[String]) -> Result<(), StorageError> {
-    if names.iter().any(|name| name == "HARDSTATE") {
+    if names.iter().any(|name| name == "HARDSTATE" || name == "SHARED") {
         return Err(corrupt(&folder.join("META"), 0, format!("the file is missing; {ADVICE}")));
     }
     match names

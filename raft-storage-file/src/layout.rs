@@ -54,6 +54,11 @@ impl Layout {
         self.folder.join("SET-ASIDE")
     }
 
+    /// The empty file in a group of a shared log. With it, a missing META is damage, and not a new group.
+    pub(crate) fn shared(&self) -> PathBuf {
+        self.folder.join("SHARED")
+    }
+
     /// The file with term and vote.
     pub fn hard_state(&self) -> PathBuf {
         self.folder.join("HARDSTATE")

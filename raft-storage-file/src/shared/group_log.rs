@@ -11,14 +11,14 @@ use raft_actor::{
 
 use super::{
     member::Member,
-    read::read,
+    read::{Place, Read},
     record::{Key, OVERHEAD_BYTES, Record, State, records},
     scrub::{GroupScrubber, Scrub},
-    threads::{Link, SharedLog},
+    threads::SharedLog,
 };
 use crate::{
     disk::Disk,
-    log::{frame::BODY_BYTES_MAX, frame_index::FrameIndex, store::WriteGroup},
+    log::{frame::BODY_BYTES_MAX, frame_index::FrameIndex, live_files::check_in_place, store::WriteGroup},
 };
 
 /// The maximum size of one write. The rest of a frame is for other groups, and for copies.
@@ -26,7 +26,7 @@ const WRITE_BYTES_MAX: u64 = BODY_BYTES_MAX / 4 * 3;
 
 pub(super) struct GroupLog {
     log: Arc<SharedLog>,
-    scrub: Scrub,
+    scrub: Arc<Scrub>,
     disk: Arc<dyn Disk>,
     member: Member,
     /// The result of `recover`, until that is called.
@@ -40,7 +40,7 @@ pub(super) struct GroupLog {
 
 impl GroupLog {
     pub(super) fn new(
-        (log, scrub): (Arc<SharedLog>, Scrub),
+        (log, scrub): (Arc<SharedLog>, Arc<Scrub>),
         disk: Arc<dyn Disk>,
         member: Member,
         state: LogState,
@@ -69,6 +69,20 @@ impl GroupLog {
 
     fn keep_failure<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         result.inspect_err(|error| self.failure = Some(error.to_string()))
+    }
+
+    async fn read_range(
+        &self,
+        first: LogIndex,
+        last: LogIndex,
+        bytes_max: u64,
+    ) -> Result<Entries, StorageError> {
+        let (key, mut read): (Key, Read) = (self.member.key, Read::new(first, last, bytes_max));
+        while let Some(next) = read.next() {
+            let places: Vec<Place> = self.log.ask(move |shared| shared.find(key, next, last)).await?;
+            read = self.log.read(move || read.add(places).map(|()| read)).await?;
+        }
+        Ok(read.entries.into())
     }
 
     /// Writes the current state, with these entries.
@@ -126,11 +140,7 @@ impl LogStorage for GroupLog {
     ) -> Result<Entries, StorageError> {
         self.check_usable()?;
         self.index.check_read(first, last)?;
-        let key: Key = self.member.key;
-        let work = move |link: &Link| {
-            read(|next| link.with(move |shared| Ok(shared.find(key, next, last))), first, last, bytes_max)
-        };
-        let entries: Result<Entries, StorageError> = self.log.read(work).await;
+        let entries: Result<Entries, StorageError> = self.read_range(first, last, bytes_max).await;
         self.keep_failure(entries)
     }
 
@@ -154,8 +164,11 @@ impl LogStorage for GroupLog {
 impl Drop for GroupLog {
     fn drop(&mut self) {
         let key: Key = self.member.key;
-        self.log.later(move |shared| {
+        // The operator is told to move a missing directory back, so its entries must stay.
+        let is_missing: bool = check_in_place(&*self.disk, &self.member.layout.meta(), None).is_err();
+        drop(self.log.ask(move |shared| {
             shared.open.remove(&key);
-        });
+            shared.awaited.extend(is_missing.then_some(key));
+        }));
     }
 }

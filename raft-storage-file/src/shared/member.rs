@@ -62,7 +62,10 @@ impl Member {
     }
 
     pub(crate) fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
-        self.meta.write(disk, &self.layout)
+        self.meta.write(disk, &self.layout)?;
+        let (path, folder) = (self.layout.shared(), self.layout.folder());
+        disk.create(&path).map_err(io_error("create", &path))?;
+        disk.sync_folder(folder).map_err(io_error("flush directory", folder))
     }
 }
 

@@ -41,23 +41,38 @@ impl SharedStore {
         last: LogIndex,
         bytes_max: u64,
     ) -> Result<Entries, StorageError> {
-        read(|next| Ok(self.find(key, next, last)), first, last, bytes_max)
+        let mut read: Read = Read::new(first, last, bytes_max);
+        while let Some(next) = read.next() {
+            read.add(self.find(key, next, last))?;
+        }
+        Ok(read.entries.into())
     }
 }
 
-/// Returns the entries from `first` to `last`, or as many as fit into `bytes_max`, but at least one. `find`
-/// returns the places from an entry on.
-pub(super) fn read(
-    find: impl Fn(LogIndex) -> Result<Vec<Place>, StorageError>,
-    first: LogIndex,
+/// A read in progress. It collects the entries up to `last`, or as many as fit, but at least one.
+pub(super) struct Read {
+    pub(super) entries: Vec<Entry>,
+    next: LogIndex,
     last: LogIndex,
-    bytes_max: u64,
-) -> Result<Entries, StorageError> {
-    let (mut entries, mut bytes_left): (Vec<Entry>, u64) = (Vec::new(), bytes_max);
-    let (mut next, mut failed): (LogIndex, Option<LogIndex>) = (first, None);
-    while next <= last {
-        let places: Vec<Place> = find(next)?;
-        if places.first().is_none_or(|place| place.run.first != next) {
+    bytes_left: u64,
+    is_full: bool,
+    /// The record that could not be read in the last attempt.
+    failed: Option<LogIndex>,
+}
+
+impl Read {
+    pub(super) fn new(first: LogIndex, last: LogIndex, bytes_max: u64) -> Read {
+        Read { entries: Vec::new(), next: first, last, bytes_left: bytes_max, is_full: false, failed: None }
+    }
+
+    /// Returns the entry from which on the read needs places, or `None` if it is complete.
+    pub(super) fn next(&self) -> Option<LogIndex> {
+        (self.next <= self.last && !self.is_full).then_some(self.next)
+    }
+
+    pub(super) fn add(&mut self, places: Vec<Place>) -> Result<(), StorageError> {
+        if places.first().is_none_or(|place| place.run.first != self.next) {
+            let next: LogIndex = self.next;
             return Err(StorageError::Contract(format!(
                 "read of entry {next}, which the log does not contain"
             )));
@@ -65,24 +80,25 @@ pub(super) fn read(
         for place in places {
             let found: Entries = match place.entries() {
                 Ok(found) => found,
-                Err(error) if failed == Some(place.run.record) => return Err(error),
+                Err(error) if self.failed == Some(place.run.record) => return Err(error),
                 // The log may have copied the entries, and reused their segment.
                 Err(_) => {
-                    failed = Some(place.run.record);
-                    break;
+                    self.failed = Some(place.run.record);
+                    return Ok(());
                 }
             };
             for entry in found.iter() {
-                if entry.size_bytes() > bytes_left && !entries.is_empty() {
-                    return Ok(entries.into());
+                self.is_full = entry.size_bytes() > self.bytes_left && !self.entries.is_empty();
+                if self.is_full {
+                    return Ok(());
                 }
-                bytes_left = bytes_left.saturating_sub(entry.size_bytes());
-                entries.push(entry.clone());
+                self.bytes_left = self.bytes_left.saturating_sub(entry.size_bytes());
+                self.entries.push(entry.clone());
             }
-            next = place.run.last().next();
+            self.next = place.run.last().next();
         }
+        Ok(())
     }
-    Ok(entries.into())
 }
 
 impl Place {

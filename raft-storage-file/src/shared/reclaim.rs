@@ -13,11 +13,11 @@ use raft_actor::{
 };
 
 use super::{
-    member::Member,
-    record::{Key, Record, records},
+    member::{Member, groups_in},
+    record::{Key, Record, State, records},
     store::{SharedStore, decode},
 };
-use crate::{error::scrub_warning, log::frame_index::IndexedFrame};
+use crate::{error::scrub_warning, identity::Meta, layout::Layout, log::frame_index::IndexedFrame};
 
 /// The log may have this many segments, in addition to twice the needed data.
 const SPARE_SEGMENTS: u64 = 4;
@@ -146,11 +146,34 @@ impl SharedStore {
         found
     }
 
-    /// Returns whether a replica has certainly lost its META.
-    pub(super) fn is_deleted(&self, key: Key) -> bool {
-        !self.open.contains(&key)
-            && Member::read(self.disk(), &self.layout.log(key.group))
-                .is_ok_and(|member| member.is_none_or(|member| member.key != key))
+    /// Returns whether a replica is certainly gone: its directory is, or has another META. An empty directory
+    /// can be a volume that is not mounted.
+    pub(crate) fn is_deleted(&self, key: Key) -> bool {
+        if self.open.contains(&key) || self.awaited.contains(&key) {
+            return false;
+        }
+        let layout: Layout = Layout::of(&self.layout.log(key.group));
+        match Meta::peek(self.disk(), &layout) {
+            Some(meta) => Member::of(meta, layout).is_none_or(|member| member.key != key),
+            None => groups_in(self.disk(), &self.layout).is_ok_and(|groups| !groups.contains(&key.group)),
+        }
+    }
+
+    /// Ends the log of a stopped replica before its unreadable entries, and fences it. It can't take a
+    /// snapshot, and would keep the log from reclaiming any space.
+    pub(super) fn drop_lost_entries(&mut self, key: Key) -> Result<(), StorageError> {
+        let Some(replica) = self.index.replicas.get(&key).filter(|_| !self.open.contains(&key)) else {
+            return Ok(());
+        };
+        let lost = replica.runs.iter().find(|run| self.unreadable.contains_key(&run.record));
+        let (Some(lost), Some(hard_state)) = (lost, replica.state.hard_state.fenced()) else { return Ok(()) };
+        tracing::warn!(
+            group = %key.group,
+            from = %lost.first,
+            "removing the damaged entries of a stopped group, and fencing it"
+        );
+        let state: State = State { hard_state, last: lost.first.previous(), ..replica.state };
+        self.append(&[Record::without_entries(key, state)])
     }
 
     /// Returns the last unreadable entry of each replica that has one.

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError},
 };
 
 use raft_actor::{
@@ -23,11 +23,15 @@ use crate::{
 /// How many steps of copies one check makes, so that an idle log shrinks and heals too.
 const STEPS_MAX: usize = 64;
 
-pub(super) type Scrub = Arc<Mutex<SharedScrub>>;
+pub(super) struct Scrub {
+    /// Locked during a check. No other group waits for it.
+    checker: Mutex<Checker>,
+    board: Mutex<Board>,
+}
 
-pub(super) struct SharedScrub {
-    link: Link,
-    scrubber: LogScrubber<Link>,
+/// What the groups and the checks tell each other.
+#[derive(Default)]
+struct Board {
     /// The number of checks so far, and the results of the last one.
     checks: u64,
     findings: Findings,
@@ -36,17 +40,46 @@ pub(super) struct SharedScrub {
     allowed_bytes: i128,
 }
 
-impl SharedScrub {
+struct Checker {
+    link: Link,
+    scrubber: LogScrubber<Link>,
+}
+
+impl Scrub {
     pub(super) fn new(link: Link) -> Scrub {
-        let scrubber: LogScrubber<Link> = LogScrubber::new(link.clone());
-        let (findings, lost) = Default::default();
-        Arc::new(Mutex::new(SharedScrub { link, scrubber, checks: 0, findings, lost, allowed_bytes: 0 }))
+        let checker: Checker = Checker { scrubber: LogScrubber::new(link.clone()), link };
+        Scrub { checker: Mutex::new(checker), board: Mutex::default() }
     }
 
-    fn check(&mut self) -> Result<(), StorageError> {
-        let mut findings: Findings =
-            self.scrubber.check(self.allowed_bytes.clamp(0, u64::MAX.into()) as u64)?;
-        self.allowed_bytes = (self.allowed_bytes - i128::from(findings.bytes_read)).min(0);
+    fn board(&self) -> MutexGuard<'_, Board> {
+        self.board.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Checks the log, unless another group is doing so.
+    fn check(&self) -> Result<(), StorageError> {
+        let mut checker: MutexGuard<'_, Checker> = match self.checker.try_lock() {
+            Ok(checker) => checker,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => return Ok(()),
+        };
+        let allowed: i128 = std::mem::take(&mut self.board().allowed_bytes);
+        let was_lost: BTreeMap<Key, LogIndex> = self.board().lost.clone();
+        let (findings, lost) = checker.check(allowed.clamp(0, u64::MAX.into()) as u64, was_lost)?;
+        let mut board: MutexGuard<'_, Board> = self.board();
+        board.allowed_bytes += (allowed - i128::from(findings.bytes_read)).min(0);
+        (board.checks, board.findings, board.lost) = (board.checks + 1, findings, lost);
+        Ok(())
+    }
+}
+
+impl Checker {
+    /// Returns the findings, and the last unreadable entry of each replica that has one.
+    fn check(
+        &mut self,
+        bytes_max: u64,
+        was_lost: BTreeMap<Key, LogIndex>,
+    ) -> Result<(Findings, BTreeMap<Key, LogIndex>), StorageError> {
+        let mut findings: Findings = self.scrubber.check(bytes_max)?;
         let (through, has_space): (LogIndex, bool) = (findings.purge_through, findings.warning.is_none());
         self.link.try_with(move |shared| {
             shared.try_unreadable_again(through);
@@ -61,28 +94,26 @@ impl SharedScrub {
                 break;
             }
         }
-        let unreadable = |shared: &mut SharedStore| {
+        let unreadable = move |shared: &mut SharedStore| {
+            // These records have now failed in two checks.
+            was_lost.into_keys().try_for_each(|key| shared.drop_lost_entries(key))?;
             Ok((shared.lost_entries(), shared.unreadable.values().next().cloned()))
         };
         let (lost, reason) = self.link.try_with(unreadable)?.unwrap_or_default();
         if let (Some(key), Some(reason)) = (lost.keys().next(), reason) {
-            findings.damage = Some(format!("group {} needs a damaged record: {reason}", key.group));
+            findings.damage = Some(format!(
+                "group {} needs a damaged record, so the shared log can't free any space: {reason}",
+                key.group
+            ));
         }
-        (self.checks, self.findings, self.lost) = (self.checks + 1, findings, lost);
-        Ok(())
+        Ok((findings, lost))
     }
 }
 
 impl SharedStore {
-    /// Notes damage up to the record `through`. Since the last attempt, the disk may have recovered, or the
-    /// operator may have deleted a group.
+    /// Notes damage up to the record `through`. The disk may have recovered since the last attempt.
     fn try_unreadable_again(&mut self, through: LogIndex) {
         self.damaged_through = self.damaged_through.max(through);
-        for key in self.lost_entries().into_keys() {
-            if self.is_deleted(key) {
-                self.index.forget(key);
-            }
-        }
         if self.cursor > self.damaged_through
             && let Some(first) = self.unreadable.keys().next()
         {
@@ -92,7 +123,7 @@ impl SharedStore {
 }
 
 pub(super) struct GroupScrubber {
-    pub(super) shared: Scrub,
+    pub(super) shared: Arc<Scrub>,
     pub(super) key: Key,
     pub(super) disk: Arc<dyn Disk>,
     /// The META of the group.
@@ -104,15 +135,17 @@ pub(super) struct GroupScrubber {
 impl Scrubber for GroupScrubber {
     fn check(&mut self, bytes_max: u64) -> Result<Findings, StorageError> {
         check_in_place(&*self.disk, &self.meta, None)?;
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.allowed_bytes += i128::from(bytes_max);
+        let mut board: MutexGuard<'_, Board> = self.shared.board();
+        board.allowed_bytes += i128::from(bytes_max);
         // Only the first group of each round checks the log.
-        if self.reported.is_none_or(|reported| reported == shared.checks) {
-            shared.check()?;
+        if self.reported.is_none_or(|reported| reported == board.checks) {
+            drop(board);
+            self.shared.check()?;
+            board = self.shared.board();
         }
-        self.reported = Some(shared.checks);
-        let mut findings: Findings = shared.findings.clone();
-        findings.purge_through = shared.lost.get(&self.key).copied().unwrap_or_default();
+        self.reported = Some(board.checks);
+        let mut findings: Findings = board.findings.clone();
+        findings.purge_through = board.lost.get(&self.key).copied().unwrap_or_default();
         findings.bytes_read = findings.bytes_read.min(bytes_max);
         Ok(findings)
     }

@@ -19,7 +19,7 @@ use super::{
     group_log::GroupLog,
     member::Member,
     record::{Key, Record, State},
-    scrub::{Scrub, SharedScrub},
+    scrub::Scrub,
     store::{SharedStore, lacks},
     threads::SharedLog,
 };
@@ -56,7 +56,7 @@ pub struct SharedGroupStorage {
 
 struct Opened {
     log: Weak<SharedLog>,
-    scrub: Scrub,
+    scrub: Arc<Scrub>,
     /// Disconnects when the log has closed its files.
     closed: Receiver<()>,
 }
@@ -93,7 +93,7 @@ impl SharedGroupStorage {
     }
 
     /// Returns the shared log, and opens it if no group is using it.
-    fn shared_log(&self) -> Result<(Arc<SharedLog>, Scrub), StorageError> {
+    fn shared_log(&self) -> Result<(Arc<SharedLog>, Arc<Scrub>), StorageError> {
         let mut opened = self.opened();
         if let Some(Opened { log, scrub, closed }) = &*opened {
             if let Some(log) = log.upgrade() {
@@ -105,7 +105,7 @@ impl SharedGroupStorage {
             SharedStore::open(self.disk(), self.layout.clone(), self.identity, self.options.clone())?;
         let (closing, closed) = channel();
         let log: Arc<SharedLog> = Arc::new(SharedLog::start(store, closing)?);
-        let scrub: Scrub = SharedScrub::new(log.link());
+        let scrub: Arc<Scrub> = Arc::new(Scrub::new(log.link()));
         *opened = Some(Opened { log: Arc::downgrade(&log), scrub: scrub.clone(), closed });
         Ok((log, scrub))
     }
@@ -145,7 +145,7 @@ impl SharedGroupStorage {
 
     fn open_member(&self, group: GroupId) -> Result<GroupLog, StorageError> {
         // The lock of the shared log also covers the files of its groups.
-        let (log, scrub): (Arc<SharedLog>, Scrub) = self.shared_log()?;
+        let (log, scrub): (Arc<SharedLog>, Arc<Scrub>) = self.shared_log()?;
         let (disk, layout): (Arc<dyn Disk>, Layout) = (self.disk(), Layout::of(&self.layout.log(group)));
         disk.create_folder(layout.folder()).map_err(io_error("create directory", layout.folder()))?;
         let (member, is_new): (Member, bool) = match Meta::read(&*disk, &layout)? {
@@ -222,6 +222,11 @@ impl GroupStorage for SharedGroupStorage {
             let keys = shared.index.replicas.keys().copied();
             let keys: Vec<Key> =
                 keys.filter(|key| key.group == group && !shared.open.contains(key)).collect();
+            if !keys.is_empty() {
+                // After a power failure, META must not return without its records.
+                let folder: &Path = shared.layout.folder();
+                shared.disk().sync_folder(folder).map_err(io_error("flush directory", folder))?;
+            }
             keys.into_iter().for_each(|key| shared.index.forget(key));
             shared.delete_segments()
         };

@@ -41,6 +41,8 @@ pub(crate) struct SharedStore {
     pub(crate) layout: GroupLayout,
     /// The replicas that a node is using.
     pub(super) open: BTreeSet<Key>,
+    /// The replicas whose directories disappeared while they were open.
+    pub(super) awaited: BTreeSet<Key>,
     /// The configured size of a segment.
     pub(super) segment_bytes: u64,
     /// The records up to this one are in damaged segments, so everything that is needed must leave them.
@@ -68,6 +70,7 @@ impl SharedStore {
             store,
             layout,
             open: BTreeSet::new(),
+            awaited: BTreeSet::new(),
             segment_bytes,
             damaged_through: LogIndex(0),
             unreadable: BTreeMap::new(),
@@ -156,9 +159,10 @@ impl SharedStore {
 pub(crate) fn lacks(layout: &GroupLayout, member: &Member) -> StorageError {
     let detail: String = format!(
         "the entries and the vote of group {} belong in {}, but are missing there; the two directories must \
-         stay together, so move the original back, or replace the node",
+         stay together, so move the original back, or delete {} and replace the node in this group",
         member.key.group,
-        layout.shared().display()
+        layout.shared().display(),
+        layout.group(member.key.group).display()
     );
     corrupt(&member.layout.meta(), 16, detail)
 }

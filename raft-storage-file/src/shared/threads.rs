@@ -32,7 +32,7 @@ enum Message {
     Work(Box<dyn FnOnce(&mut Writer) + Send>),
 }
 
-type Reading = Box<dyn FnOnce(&Link) + Send>;
+type Reading = Box<dyn FnOnce() + Send>;
 
 /// An open shared log. Dropping it waits for calls in progress, and closes the files.
 pub(super) struct SharedLog {
@@ -59,9 +59,8 @@ impl SharedLog {
         let folder = store.layout.shared();
         let ((messages, received), (reads, readings)) = (channel::<Message>(), channel::<Reading>());
         let messages: Arc<Sender<Message>> = Arc::new(messages);
-        let link: Link = Link(Arc::downgrade(&messages));
         let reader: JoinHandle<()> =
-            spawn("raft-log-read", &folder, move || readings.iter().for_each(|read| read(&link)))?;
+            spawn("raft-log-read", &folder, move || readings.iter().for_each(|read| read()))?;
         let writer: JoinHandle<()> =
             spawn("raft-log-shared", &folder, move || Writer { store, failure: None }.run(&received))?;
         let (_reader, _writer): (Joined, Joined) = (Joined(Some(reader)), Joined(Some(writer)));
@@ -82,16 +81,22 @@ impl SharedLog {
     /// Runs `read` on the thread for reads.
     pub(super) async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Link) -> Result<T, StorageError> + Send + 'static,
+        read: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
         let (reply, result) = oneshot::channel();
-        let _ = self.reads.send(Box::new(move |link| drop(reply.send(read(link)))));
+        let _ = self.reads.send(Box::new(move || drop(reply.send(read()))));
         result.await.map_err(|_| ended())?
     }
 
-    /// Runs `work` after the writes that have been started, and does not wait for it.
-    pub(super) fn later(&self, work: impl FnOnce(&mut SharedStore) + Send + 'static) {
-        let _ = self.messages.send(Message::Work(Box::new(|writer| work(&mut writer.store))));
+    /// Queues `work` for the time after the next frame. It also runs if the future is dropped.
+    pub(super) fn ask<T: Send + 'static, F: FnOnce(&mut SharedStore) -> T + Send + 'static>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<T, StorageError>> + use<T, F> {
+        let (reply, result) = oneshot::channel();
+        let work = |writer: &mut Writer| drop(reply.send(writer.with(|shared| Ok(work(shared)))));
+        let _ = self.messages.send(Message::Work(Box::new(work)));
+        async { result.await.map_err(|_| ended())? }
     }
 
     pub(super) fn link(&self) -> Link {

@@ -17,12 +17,12 @@ use super::{
 };
 use crate::{
     Options,
-    disk::{Disk, Lock},
+    disk::Disk,
     error::io_error,
     identity::{Contents, Meta},
     layout::{GroupLayout, Layout, is_foreign},
     log::{
-        recovery::{LockedLog, create, lock},
+        recovery::{LockedLog, create},
         store::{LogFolder, Store},
     },
     shared::{
@@ -82,7 +82,7 @@ pub fn convert(
         members.iter().try_for_each(|member| move_out(&shared, member))?;
     }
     if really {
-        remove_shared_log(&*disk, &Layout::of(&data.shared()))?;
+        remove_shared_log(&disk, &data)?;
     }
     Ok(members.iter().map(|member| member.key.group).collect())
 }
@@ -166,6 +166,7 @@ fn move_out(shared: &SharedStore, member: &Member) -> Result<(), StorageError> {
     let read = |first, last, bytes_max| shared.read(member.key, first, last, bytes_max);
     copy(&log, read, |entries| own.write(&[LogWrite { entries, ..LogWrite::default() }]))?;
     own.close()?;
+    remove_file(&*disk, &member.layout.shared())?;
     // The writes can have raised the version.
     let meta: Meta = Meta::read(&*disk, &member.layout)?.unwrap_or(member.meta);
     Meta { contents: Contents::Own, ..meta }.write(&*disk, &member.layout)
@@ -175,25 +176,28 @@ fn move_out(shared: &SharedStore, member: &Member) -> Result<(), StorageError> {
 fn remove_log(disk: &dyn Disk, layout: &Layout) -> Result<(), StorageError> {
     let names: Vec<String> = disk.list(&layout.log()).unwrap_or_default();
     let segments = names.iter().filter(|name| !is_foreign(name) && !name.contains(".damaged-"));
-    for path in segments.map(|name| layout.log().join(name)).chain([layout.hard_state()]) {
-        match disk.remove(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(io_error("remove", &path)(error));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
+    let mut paths = segments.map(|name| layout.log().join(name)).chain([layout.hard_state()]);
+    paths.try_for_each(|path| remove_file(disk, &path))
 }
 
-/// Empties a shared log that has no groups.
-fn remove_shared_log(disk: &dyn Disk, layout: &Layout) -> Result<(), StorageError> {
-    let Some(meta) = Meta::read_from(disk, &layout.meta())?.filter(|it| it.contents == Contents::Records)
-    else {
+fn remove_file(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+    match disk.remove(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(io_error("remove", path)),
+    }
+}
+
+/// Empties the shared log, unless a group whose directory is unreadable still needs it.
+fn remove_shared_log(disk: &Arc<dyn Disk>, data: &GroupLayout) -> Result<(), StorageError> {
+    let layout: Layout = Layout::of(&data.shared());
+    let meta: Option<Meta> = Meta::read_from(&**disk, &layout.meta())?;
+    let Some(meta) = meta.filter(|meta| meta.contents == Contents::Records) else { return Ok(()) };
+    let shared: SharedStore =
+        SharedStore::open(disk.clone(), data.clone(), meta.identity, Options::for_tools())?;
+    if !shared.index.replicas.keys().all(|key| shared.is_deleted(*key)) {
         return Ok(());
-    };
-    let _lock: Lock = lock(disk, layout)?;
+    }
     // If a crash interrupts this, the log is created again when it is needed.
-    Meta { is_complete: false, ..meta }.write(disk, layout)?;
-    remove_log(disk, layout)
+    Meta { is_complete: false, ..meta }.write(&**disk, &layout)?;
+    remove_log(&**disk, &layout)
 }

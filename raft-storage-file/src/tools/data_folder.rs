@@ -52,7 +52,7 @@ impl DataFolder {
     }
 
     fn add(&mut self, folder: &Path, names: &[String]) {
-        if names.iter().any(|name| ["META", "HARDSTATE", "SET-ASIDE"].contains(&name.as_str())) {
+        if names.iter().any(|name| ["META", "HARDSTATE", "SHARED", "SET-ASIDE"].contains(&name.as_str())) {
             self.logs.push(folder.to_owned());
         }
         let own = names.iter().filter(|name| !is_foreign(name));

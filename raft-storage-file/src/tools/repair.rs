@@ -360,7 +360,8 @@ pub fn set_aside(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Se
     let why = inspect(disk, folder)?.verdict();
     let refused = |reason: &str| refuse(format!("cannot set {} aside: {reason}", folder.display()));
     match &why {
-        Verdict::Damaged { .. } => {}
+        Verdict::Damaged { file, .. } if file.starts_with(folder) => {}
+        Verdict::Damaged { .. } => return refused("the shared log is damaged; name the data directory"),
         Verdict::Unknown { detail } => return refused(detail),
         _ => return refused(NOTHING_DAMAGED),
     }

@@ -37,8 +37,7 @@ fn a_flipped_bit_or_a_missing_file_never_changes_what_a_group_reads() {
     for path in disk.paths() {
         let size = disk.bytes(&path).unwrap().len() as u64;
         let flips = (0..seeds(8).min(size)).map(|_| Some(random.u64(..size)));
-        // A group without its META is new.
-        for offset in flips.chain(path.starts_with("/store/wal").then_some(None)) {
+        for offset in flips.chain([None]) {
             let copy = disk.crash(Unflushed::Kept);
             match offset {
                 Some(offset) => copy.flip_bit(&path, offset, 3),
@@ -195,12 +194,15 @@ fn a_copy_never_hides_damage_and_the_other_groups_continue() {
     assert_eq!(node.log(1).scrubber().unwrap().check(0).unwrap().purge_through, LogIndex(2));
     let read = crate::support::block_on(node.log(1).read(LogIndex(1), LogIndex(3), u64::MAX));
     assert!(matches!(read, Err(StorageError::Corrupt { .. })), "{read:?}");
-    // The operator gives the group up.
+    // The group stops after this error, so it never takes a snapshot.
     node.groups.remove(&1);
-    disk.remove("/store/group1/raft/META".as_ref()).unwrap();
     node.push(2, 1, 10);
-    scrub(&mut node, 0);
+    (0..2).for_each(|_| drop(scrub(&mut node, 0)));
     assert_eq!((scrub(&mut node, 0).damage, disk.bytes(&path)), (None, None));
+    let model = node.models.get_mut(&1).unwrap();
+    model.hard_state = model.hard_state.fenced().unwrap();
+    model.entries.truncate(1);
+    assert_eq!(Node::open(&disk.crash(Unflushed::Dropped), 0..3).unwrap().models, node.models);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The log stays within its limit, and keeps what groups need.
 
-use std::path::Path;
+use std::fs;
 
 use raft_actor::{
     entry::{Entry, Payload},
@@ -9,12 +9,12 @@ use raft_actor::{
     types::{GroupId, LogId, LogIndex, NodeId, Term},
 };
 use raft_storage_file::{
-    disk::Disk,
+    SharedGroupStorage,
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 
 use super::{Node, last, segments, storage};
-use crate::support::{Step, append, block_on, vote};
+use crate::support::{IDENTITY, Step, append, block_on, options, vote};
 
 const SEGMENT_BYTES: usize = 32 << 10;
 
@@ -68,22 +68,27 @@ fn an_idle_log_shrinks_after_a_purge_or_a_removal() {
 }
 
 #[test]
-fn a_group_whose_directory_is_gone_can_return_until_its_space_is_needed() {
-    let (meta, moved) = (Path::new("/store/group1/raft/META"), Path::new("/store/group1/raft/.moved"));
-    for (writes, returns) in [(1, true), (400, false)] {
-        let disk = SimulatedDisk::new();
-        let mut node = Node::open(&disk, 0..2).unwrap();
-        (0..50).for_each(|_| node.push(1, 1, 10_000));
+fn a_missing_directory_keeps_its_entries_unless_it_was_deleted_and_their_space_is_needed() {
+    for (case, writes, returns) in
+        [("stopped", 1, true), ("stopped", 300, false), ("running", 300, true), ("unmounted", 300, true)]
+    {
+        let data = tempfile::tempdir().unwrap();
+        let (group, moved) = (data.path().join("group1"), data.path().join("moved"));
+        let mut node = Node::on(SharedGroupStorage::new(data.path(), IDENTITY).with_options(options()));
+        (0..2).for_each(|group| node.start(group).unwrap());
+        (0..20).for_each(|_| node.push(1, 1, 10_000));
+        let running = node.groups.remove(&1).filter(|_| case == "running");
+        fs::rename(&group, &moved).unwrap();
+        drop(running);
+        if case == "unmounted" {
+            fs::create_dir(&group).unwrap();
+        }
+        node.churn(0, writes);
         node.groups.clear();
-        disk.rename(meta, moved).unwrap();
-        let mut without = Node::open(&disk, 0..2).unwrap();
-        assert_ne!(without.incarnations[&1], node.incarnations[&1]);
-        without.churn(0, writes);
-        drop(without);
-        assert_eq!(size(&disk) > 500_000, returns);
-        disk.rename(moved, meta).unwrap();
-        match Node::open(&disk, [1]) {
-            Ok(again) => assert!(returns && again.models[&1] == node.models[&1]),
+        fs::rename(&moved, &group).unwrap();
+        let expected = node.models[&1].clone();
+        match node.start(1) {
+            Ok(()) => assert!(returns && node.models[&1] == expected, "{case}"),
             Err(error) => assert!(!returns && error.to_string().contains("missing there"), "{error}"),
         }
     }

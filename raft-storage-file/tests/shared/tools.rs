@@ -108,6 +108,7 @@ fn a_node_whose_directory_was_set_aside_does_not_start_with_its_id() {
     fs::rename(data.path(), &path).unwrap();
     fs::remove_file(path.join("wal/HARDSTATE")).unwrap();
     assert!(tool(parent.path(), "repair node --yes").1.contains("only set aside"));
+    assert!(tool(parent.path(), "set-aside node/group1 --yes").1.contains("name the data directory"));
     assert_eq!(tool(parent.path(), "set-aside node --yes").0, 0);
     let error = Node::on(SharedGroupStorage::new(&path, IDENTITY)).start(0).unwrap_err();
     assert!(error.to_string().contains("has lost its data"), "{error}");
