@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The size of each value.
-const VALUE_BYTES: usize = 128;
+pub(crate) const VALUE_BYTES: usize = 128;
 
 /// The connection counts to measure, and the duration of each measurement.
 pub(crate) struct Course {
@@ -60,6 +60,10 @@ fn fill(point: &Point<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
+fn route(kind: &str) -> &'static str {
+    if kind.contains("range") { "/v3/kv/range" } else { "/v3/kv/put" }
+}
+
 /// The conditions of a measurement.
 pub(crate) struct Point<'a> {
     pub(crate) load: &'a Load,
@@ -73,12 +77,17 @@ impl Point<'_> {
     /// Measures requests to the leader over `connections` connections, with the request bodies in the file
     /// `kind`.
     pub(crate) fn take(&self, kind: &str, connections: u64) -> Result<Sample, Failure> {
-        let path = if kind.contains("range") { "/v3/kv/range" } else { "/v3/kv/put" };
-        let leader = self.cluster.wait_for_leader()?;
-        let target = (self.cluster, leader);
+        let target = (self.cluster, self.cluster.wait_for_leader()?);
         // With TLS, each new connection takes some milliseconds.
         let warm_up = if self.cluster.token().is_some() { 1 + connections / 100 } else { 1 };
-        self.load.run(target, path, kind, connections, warm_up)?;
+        self.load.run(target, route(kind), kind, connections, warm_up)?;
+        self.measure(kind, connections)
+    }
+
+    /// Does the same as [`Point::take`] without a warm-up.
+    pub(crate) fn measure(&self, kind: &str, connections: u64) -> Result<Sample, Failure> {
+        let (path, leader) = (route(kind), self.cluster.wait_for_leader()?);
+        let target = (self.cluster, leader);
         let before = self.cluster.revision(leader).ok_or("the leader does not respond")?;
         let clock = machine::Clock::start(&self.cluster.processes());
         let seen = self.load.run(target, path, kind, connections, self.seconds)?;
@@ -87,7 +96,9 @@ impl Point<'_> {
         let applied = u64::try_from(after - before)?;
         // The store contains every acknowledged put. Each connection can add up to two more: one without a
         // response, and one whose response arrived after wrk had stopped counting.
-        if path.ends_with("put") && !(seen.requests..=seen.requests + 2 * connections).contains(&applied) {
+        // The applied index of the template also counts the few entries that the node adds itself.
+        let extra: u64 = 2 * connections + if self.system == System::Template { 4 } else { 0 };
+        if path.ends_with("put") && !(seen.requests..=seen.requests + extra).contains(&applied) {
             return Err(
                 format!("{} puts were acknowledged, but {applied} were applied", seen.requests).into()
             );

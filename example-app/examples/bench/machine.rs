@@ -1,6 +1,13 @@
 //! Reads the resource usage of processes, and of the rest of the machine, from Linux.
 
-use std::fs;
+use std::{
+    fs, io,
+    os::unix::fs::{FileExt, MetadataExt},
+    path::Path,
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
 
 /// Ticks of processor time per second. Linux uses this value for the files in `/proc` on all current
 /// architectures.
@@ -70,11 +77,73 @@ pub(crate) fn mebibytes(process: u32, line: &str) -> f64 {
     figure(process, line) / 1024.0
 }
 
+pub(crate) fn threads(process: u32) -> f64 {
+    figure(process, "Threads")
+}
+
+/// Returns the bytes that a process has caused to be written to disks, or `None` if Linux does not count them.
+pub(crate) fn written_bytes(process: u32) -> Option<f64> {
+    read(format!("/proc/{process}/io").as_ref(), "write_bytes")
+}
+
+/// Returns the disk space of a file, or of a directory with its content, as `du` does.
+pub(crate) fn allocated_bytes(path: &Path) -> io::Result<u64> {
+    let metadata: fs::Metadata = match fs::symlink_metadata(path) {
+        // A running node renames and deletes files.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        result => result?,
+    };
+    let mut bytes: u64 = metadata.blocks() * 512;
+    if metadata.is_dir() {
+        for entry in fs::read_dir(path)? {
+            bytes += allocated_bytes(&entry?.path())?;
+        }
+    }
+    Ok(bytes)
+}
+
+/// Describes this machine and the file system of `directory` in a sentence.
+pub(crate) fn describe(directory: &Path) -> String {
+    let cpus: String = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model =
+        cpus.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(':')?.1.trim()));
+    let kernel: String = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let df = Command::new("df").arg("--output=fstype").arg(directory).output();
+    let df: String = df.map(|df| String::from_utf8_lossy(&df.stdout).into_owned()).unwrap_or_default();
+    format!(
+        "The machine has {} cores ({}) and {:.0} GiB of memory, and runs Linux {}. The file system is {}, \
+         and {}.",
+        thread::available_parallelism().map_or(1, usize::from),
+        model.unwrap_or("unknown model"),
+        read("/proc/meminfo".as_ref(), "MemTotal").unwrap_or_default() / f64::from(1 << 20),
+        kernel.trim(),
+        df.lines().nth(1).unwrap_or("unknown"),
+        match fsync_time(directory) {
+            Ok(time) => format!("overwriting 4 KiB with an fsync takes {:.2} ms", time.as_secs_f64() * 1e3),
+            Err(error) => format!("the time of an fsync is not measured ({error})"),
+        }
+    )
+}
+
+/// Returns the median of 101 attempts.
+fn fsync_time(directory: &Path) -> io::Result<Duration> {
+    let file: fs::File = tempfile::tempfile_in(directory)?;
+    let mut times: Vec<Duration> = Vec::new();
+    for byte in 0..=100 {
+        let start: Instant = Instant::now();
+        file.write_all_at(&[byte; 4096], 0)?;
+        file.sync_data()?;
+        times.push(start.elapsed());
+    }
+    times.sort();
+    Ok(times[times.len() / 2])
+}
+
 fn figure(process: u32, line: &str) -> f64 {
     read(format!("/proc/{process}/status").as_ref(), line).unwrap_or_default()
 }
 
-fn read(file: &std::path::Path, line: &str) -> Option<f64> {
+fn read(file: &Path, line: &str) -> Option<f64> {
     let status = fs::read_to_string(file).ok()?;
     let after = status.lines().find_map(|found| found.strip_prefix(line)?.strip_prefix(':'))?;
     after.split_whitespace().next()?.parse().ok()

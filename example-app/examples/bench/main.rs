@@ -1,6 +1,6 @@
 //! Benchmarks of real processes on this machine, compared with etcd if it is installed.
 //!
-//! `cargo run --release -p example-app --example bench -- http` (`--help` lists the other benchmarks)
+//! `cargo run --release -p example-app --example bench -- headline` (`--help` lists the other benchmarks)
 //!
 //! Every run uses new directories, and flushes to a real disk. Within a round, the systems are measured one
 //! after the other. The table shows medians and ranges. Ratios are calculated within each round, because
@@ -8,14 +8,20 @@
 //! without the features that only tests need.
 
 mod backup;
+mod counters;
 mod failover;
+mod headline;
 mod http;
+mod idle;
+mod idle_node;
 mod leases;
 mod machine;
+mod markdown;
 mod nodes;
 mod report;
 mod shards;
 mod store;
+mod template;
 mod watch;
 mod writers;
 mod wrk;
@@ -33,6 +39,9 @@ use self::{
 type Failure = Box<dyn Error>;
 
 fn main() -> ExitCode {
+    if let Ok(groups) = std::env::var(idle_node::GROUPS_VARIABLE) {
+        return idle_node::main(&groups);
+    }
     let matches = command_line().get_matches();
     let Some((name, flags)) = matches.subcommand() else { return ExitCode::FAILURE };
     match run(name, flags) {
@@ -48,7 +57,10 @@ fn run(name: &str, flags: &ArgMatches) -> Result<(), Failure> {
     let directory: Option<&PathBuf> = flags.get_one("directory");
     let only: Option<&String> = flags.get_one("only");
     let with_tls = name == "http" && flags.get_flag("tls");
-    let stage = Stage::prepare(flags.get_one("program"), directory, only.map(String::as_str), with_tls)?;
+    let mut stage = Stage::prepare(flags.get_one("program"), directory, only.map(String::as_str), with_tls)?;
+    if name == "headline" && headline::has_part(flags, "writes") {
+        stage.add_template(flags.get_one("template-program"))?;
+    }
     let mut report = match flags.get_one::<PathBuf>("json") {
         Some(file) if flags.get_flag("append") => Report::read(file)?,
         _ => Report::default(),
@@ -57,6 +69,7 @@ fn run(name: &str, flags: &ArgMatches) -> Result<(), Failure> {
     let first = report.rounds();
     for round in first..first + rounds {
         match name {
+            "headline" => headline::round(&stage, flags, round, &mut report)?,
             "http" => http::round(&stage, &http::Course::new(flags), round, &mut report)?,
             "watch" => watch::round(&stage, flags, round, &mut report)?,
             "leases" => leases::round(&stage, flags, round, &mut report)?,
@@ -72,7 +85,10 @@ fn run(name: &str, flags: &ArgMatches) -> Result<(), Failure> {
             report.write(file)?;
         }
     }
-    report.print();
+    match name {
+        "headline" => markdown::print(&stage, flags, &report),
+        _ => report.print(),
+    }
     Ok(())
 }
 
@@ -81,6 +97,7 @@ fn command_line() -> Command {
         .about("Measure real nodes on this machine, and compare them with etcd if it is installed")
         .subcommand_required(true)
         .arg_required_else_help(true)
+        .subcommand(with_flags(headline_command()))
         .subcommand(with_flags(
             Command::new("http")
                 .about("Measure writes and reads over HTTP. Needs the program wrk")
@@ -124,6 +141,32 @@ fn command_line() -> Command {
                 .arg(number("keys", "1000000", "Number of keys")),
         ))
         .subcommands(shard_commands().map(with_flags))
+}
+
+fn headline_command() -> Command {
+    Command::new("headline")
+        .about("Measure the headline figures with default settings, and print Markdown. Needs wrk and perf")
+        .arg(
+            Arg::new("parts")
+                .long("parts")
+                .value_delimiter(',')
+                .value_parser([headline::DEFAULT_PARTS.as_slice(), &["endurance"]].concat())
+                .default_values(headline::DEFAULT_PARTS)
+                .help("Parts to measure. The part `endurance` runs only in the first round"),
+        )
+        .arg(list("connections", "1,16,64,256,1024", "Numbers of connections in the part `writes`"))
+        .arg(list("groups", "1,8,64", "Numbers of groups in the part `groups`"))
+        .arg(number("seconds", "2", "Duration of each measurement. Those with a slow start take 1 s more"))
+        .arg(number("idle-groups", "1000", "Number of groups in the part `idle`"))
+        // Tokio ends an unused worker thread after 10 seconds.
+        .arg(number("idle-seconds", "11", "Time without requests in the part `idle`"))
+        .arg(number("endurance-seconds", "600", "Duration of the load in the part `endurance`"))
+        .arg(
+            Arg::new("template-program")
+                .long("template-program")
+                .value_parser(value_parser!(PathBuf))
+                .help("The template application to measure. By default, this command builds it"),
+        )
 }
 
 fn shard_commands() -> [Command; 4] {

@@ -12,12 +12,12 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use raft_actor::types::{ClusterId, NodeId};
-use raft_actor_client::{CallerRole, HttpClient, certificates, tokens};
+use raft_actor_client::{CallerRole, HttpClient, certificates, status::NodeStatus, tokens};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::Failure;
+use crate::{Failure, idle_node, template};
 
 /// The timeout for electing a leader, and for a node to catch up.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -32,6 +32,10 @@ pub(crate) enum System {
     Encrypted,
     /// The `etcd` program on the `PATH`.
     Etcd,
+    /// The application in `example-app/template`.
+    Template,
+    /// This program, as a node with this number of groups.
+    IdleGroups(u64),
 }
 
 impl System {
@@ -40,6 +44,8 @@ impl System {
             System::Ours => "raft-actor",
             System::Encrypted => "raft-actor with TLS",
             System::Etcd => "etcd",
+            System::Template => "template",
+            System::IdleGroups(_) => "idle groups",
         }
     }
 }
@@ -47,6 +53,7 @@ impl System {
 /// The systems to measure, and the directory for their data.
 pub(crate) struct Stage {
     program: PathBuf,
+    template: Option<PathBuf>,
     directory: PathBuf,
     systems: Vec<System>,
 }
@@ -63,14 +70,12 @@ impl Stage {
         let target = here.parent().and_then(Path::parent).ok_or("this program is not in a subdirectory")?;
         let program = match program {
             Some(program) => program.clone(),
-            None => {
-                build()?;
-                target.join("example-app")
-            }
+            None => build(&Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml"), "example-app")?,
         };
         let directory = directory.map_or(target.to_owned(), Clone::clone);
         if with_tls {
-            return Ok(Stage { program, directory, systems: vec![System::Ours, System::Encrypted] });
+            let systems = vec![System::Ours, System::Encrypted];
+            return Ok(Stage { program, template: None, directory, systems });
         }
         let mut systems = vec![System::Ours, System::Etcd];
         systems.retain(|system| only.is_none_or(|only| only == system.name()));
@@ -89,7 +94,22 @@ impl Stage {
         if systems.is_empty() {
             return Err("there is no system to measure: `etcd` is not on the PATH".into());
         }
-        Ok(Stage { program, directory, systems })
+        Ok(Stage { program, template: None, directory, systems })
+    }
+
+    /// Measures the template whenever the example is measured. Builds it if `program` is `None`.
+    pub(crate) fn add_template(&mut self, program: Option<&PathBuf>) -> Result<(), Failure> {
+        if self.systems.contains(&System::Ours) {
+            self.template = Some(program.cloned().map_or_else(template::build_copy, Ok)?);
+            // etcd runs between the two applications, close in time to both.
+            self.systems.push(System::Template);
+        }
+        Ok(())
+    }
+
+    /// Returns the directory for the data of the nodes.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Returns the systems in the order for a round. The order alternates between rounds.
@@ -118,9 +138,14 @@ impl Stage {
             System::Encrypted => Some(create_credentials(directory.path(), nodes)?),
             _ => None,
         };
+        let program: PathBuf = match system {
+            System::Template => self.template.clone().ok_or("the template is not built")?,
+            System::IdleGroups(_) => std::env::current_exe()?,
+            _ => self.program.clone(),
+        };
         Ok(Cluster {
             system,
-            program: self.program.clone(),
+            program,
             subcommand: "serve",
             directory,
             token,
@@ -148,11 +173,23 @@ pub(crate) fn version(program: &str, flag: &str) -> Option<String> {
     String::from_utf8_lossy(&text).lines().next().map(str::to_owned)
 }
 
-fn build() -> Result<(), Failure> {
+/// Returns the target directory of cargo. This program is in its subdirectory `release/examples`.
+pub(crate) fn target_directory() -> Result<PathBuf, Failure> {
+    let here: PathBuf = std::env::current_exe()?;
+    Ok(here.ancestors().nth(3).ok_or("this program is not in a target directory")?.to_owned())
+}
+
+/// Builds a program of a package in release mode, and returns its path.
+pub(crate) fn build(manifest: &Path, program: &str) -> Result<PathBuf, Failure> {
+    let target: PathBuf = target_directory()?;
     let mut command = Command::new(env!("CARGO"));
-    command.args(["build", "--release", "--package", "example-app", "--bin", "example-app"]);
+    command.args(["build", "--release", "--bin", program]);
+    command.arg("--manifest-path").arg(manifest).arg("--target-dir").arg(&target);
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
-    if command.status()?.success() { Ok(()) } else { Err("example-app cannot be built".into()) }
+    if !command.status()?.success() {
+        return Err(format!("{program} cannot be built").into());
+    }
+    Ok(target.join("release").join(program))
 }
 
 /// A cluster of processes. Dropping it kills all processes and deletes their directories.
@@ -214,8 +251,8 @@ impl Cluster {
     /// Starts a node. If it has run before, it uses its existing data directory.
     pub(crate) fn start(&mut self, node: usize) -> Result<(), Failure> {
         let mut command = match self.system {
-            System::Ours | System::Encrypted => self.ours(node),
             System::Etcd => self.etcd(node),
+            _ => self.ours(node),
         };
         let log = File::options().create(true).append(true).open(self.directory.path().join("log"))?;
         command.args(&self.flags).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
@@ -227,7 +264,12 @@ impl Cluster {
         let member = |node| format!("{}={}", node + 1, self.address(node));
         let members: Vec<String> = (0..self.len()).map(member).collect();
         let mut command = Command::new(&self.program);
-        command.args([self.subcommand, "--log", "warn", "--node-id", &(node + 1).to_string()]);
+        match self.system {
+            System::Template => command.env("RUST_LOG", "warn"),
+            System::IdleGroups(count) => command.env(idle_node::GROUPS_VARIABLE, count.to_string()),
+            _ => command.args([self.subcommand, "--log", "warn"]),
+        };
+        command.args(["--node-id", &(node + 1).to_string()]);
         command.args(["--address", &self.address(node), "--members", &members.join(",")]);
         command.arg("--data").arg(self.data(node));
         if self.token.is_some() {
@@ -278,6 +320,16 @@ impl Cluster {
         ask(&self.agent, &format!("http://{}{path}", self.address(node)), body)
     }
 
+    /// Sends a GET request to a node without TLS. Returns `None` if it does not respond or returns an error.
+    pub(crate) fn get(&self, node: usize, path: &str) -> Option<String> {
+        let mut response = self.agent.get(self.url(node) + path).call().ok()?;
+        response.body_mut().read_to_string().ok().filter(|_| response.status() == 200)
+    }
+
+    fn status(&self, node: usize) -> Option<NodeStatus> {
+        serde_json::from_str(&self.get(node, "/raft/v1/status")?).ok()
+    }
+
     /// Sets a key. Returns the revision of the change.
     pub(crate) fn put(&self, node: usize, body: &Value) -> Result<i64, Failure> {
         let answer = self.ask(node, "/v3/kv/put", body).ok_or("a put has failed")?;
@@ -287,6 +339,9 @@ impl Cluster {
     /// Returns the leader, if there is one.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leads = |node: &usize| {
+            if self.system == System::Template {
+                return self.status(*node).is_some_and(|status| status.leader == Some(status.id));
+            }
             let status = self.ask(*node, "/v3/maintenance/status", &json!({}));
             status.is_some_and(|status| {
                 let leader = &status["leader"];
@@ -296,13 +351,16 @@ impl Cluster {
         (0..self.len()).filter(|node| self.processes[*node].is_some()).find(leads)
     }
 
-    /// Waits until there is a leader and a write succeeds.
+    /// Waits until there is a leader and a write succeeds. For the template, a linearizable read suffices.
     pub(crate) fn wait_for_leader(&self) -> Result<usize, Failure> {
         let mut leader = None;
         self.wait("a leader", || {
             leader = self.leader();
             let body = json!({ "key": STANDARD.encode("ready"), "value": "" });
-            leader.is_some_and(|leader| self.ask(leader, "/v3/kv/put", &body).is_some())
+            leader.is_some_and(|leader| match self.system {
+                System::Template => self.get(leader, "/readyz").is_some(),
+                _ => self.ask(leader, "/v3/kv/put", &body).is_some(),
+            })
         })?;
         leader.ok_or_else(|| "no leader".into())
     }
@@ -314,8 +372,11 @@ impl Cluster {
         self.wait("a node to catch up", || self.revision(node).is_some_and(|own| own >= revision))
     }
 
-    /// Returns the revision of a node's own store.
+    /// Returns the revision of a node's own store. For the template, this is the applied index.
     pub(crate) fn revision(&self, node: usize) -> Option<i64> {
+        if self.system == System::Template {
+            return self.status(node)?.applied_index.0.try_into().ok();
+        }
         let key = STANDARD.encode("ready");
         let answer = self.ask(node, "/v3/kv/range", &json!({ "key": key, "serializable": true }))?;
         answer["header"]["revision"].as_str()?.parse().ok()

@@ -23,7 +23,7 @@ pub(crate) struct Report {
 }
 
 /// The sorted values of several rounds. Prints as the median, the minimum and the maximum.
-struct Spread(Vec<f64>);
+pub(crate) struct Spread(Vec<f64>);
 
 impl Spread {
     fn of(mut rounds: Vec<f64>) -> Spread {
@@ -31,7 +31,12 @@ impl Spread {
         Spread(rounds)
     }
 
-    fn median(&self) -> f64 {
+    /// Returns `None` if there are no values.
+    pub(crate) fn of_any(rounds: Vec<f64>) -> Option<Spread> {
+        (!rounds.is_empty()).then(|| Spread::of(rounds))
+    }
+
+    pub(crate) fn median(&self) -> f64 {
         let middle = self.0.len() / 2;
         let lower = if self.0.len() % 2 == 1 { middle } else { middle.saturating_sub(1) };
         self.0.get(lower).zip(self.0.get(middle)).map_or(f64::NAN, |(one, other)| f64::midpoint(*one, *other))
@@ -80,13 +85,7 @@ impl Report {
         let (first, second) = (one.name(), other.name());
         println!("{:<34} | {:<24} | {first:<26} | {second:<26} | {first} / {second}", "measurement", "unit");
         for (point, name) in self.rows() {
-            let values = |system| {
-                let of =
-                    self.samples.iter().filter(|sample| sample.point == point && sample.system == system);
-                let found = of.filter_map(|sample| Some((sample.round, sample.figure(&name)?)));
-                found.collect::<Vec<(u64, f64)>>()
-            };
-            let (ours, theirs) = (values(one), values(other));
+            let (ours, theirs) = (self.values(&point, one, &name), self.values(&point, other, &name));
             // A round can contain several samples, for example if the leader is killed several times. Compare
             // them in order.
             let pairs = ours.iter().zip(&theirs).filter(|(one, other)| one.0 == other.0);
@@ -105,16 +104,32 @@ impl Report {
         }
     }
 
-    /// Returns all points and figures, in the order in which they were added.
-    fn rows(&self) -> Vec<(String, String)> {
-        let mut rows: Vec<(String, String)> = Vec::new();
+    /// Returns the round and the value of a figure, for each sample of a system at a point.
+    pub(crate) fn values(&self, point: &str, system: System, figure: &str) -> Vec<(u64, f64)> {
+        let samples = self.samples.iter().filter(|sample| sample.point == point && sample.system == system);
+        samples.filter_map(|sample| Some((sample.round, sample.figure(figure)?))).collect()
+    }
+
+    /// Returns the values of a figure in all samples.
+    pub(crate) fn all(&self, figure: &str) -> Vec<f64> {
+        self.samples.iter().filter_map(|sample| sample.figure(figure)).collect()
+    }
+
+    /// Returns all points, in the order in which they were added.
+    pub(crate) fn points(&self) -> Vec<&str> {
         let mut points: Vec<&str> = Vec::new();
         for sample in &self.samples {
             if !points.contains(&sample.point.as_str()) {
                 points.push(&sample.point);
             }
         }
-        for point in points {
+        points
+    }
+
+    /// Returns all points and figures, in the order in which they were added.
+    pub(crate) fn rows(&self) -> Vec<(String, String)> {
+        let mut rows: Vec<(String, String)> = Vec::new();
+        for point in self.points() {
             for sample in self.samples.iter().filter(|sample| sample.point == point) {
                 for (name, _) in &sample.figures {
                     let row = (point.to_owned(), name.clone());

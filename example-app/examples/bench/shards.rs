@@ -53,13 +53,24 @@ impl Setup {
     }
 
     /// Lets each writer send one put after the other. Returns the time of each put.
-    fn write(&self, writers: u64, seconds: u64) -> Result<Vec<Duration>, Failure> {
+    pub(crate) fn write(&self, writers: u64, seconds: u64) -> Result<Vec<Duration>, Failure> {
         let end = Instant::now() + Duration::from_secs(seconds);
         self.system.block_on(write_until(&self.client, writers, || Instant::now() >= end))
     }
+
+    /// Fails unless the revisions of all shards add up to the number of acknowledged puts.
+    pub(crate) fn check_applied(&self, acknowledged: u64) -> Result<(), Failure> {
+        let query: Query = Query::Range { prefix: Text::from(""), after: None };
+        let shards = self.system.block_on(self.client.query_all(query))?;
+        let applied: u64 = shards.iter().map(|shard| shard.revision).sum();
+        if applied != acknowledged {
+            return Err(format!("{acknowledged} puts were acknowledged, but {applied} were applied").into());
+        }
+        Ok(())
+    }
 }
 
-fn overview(operator: &Operator) -> Result<Overview, Failure> {
+pub(crate) fn overview(operator: &Operator) -> Result<Overview, Failure> {
     Ok(operator.groups()?.ok_or("the program has only one group")?)
 }
 
@@ -91,7 +102,7 @@ async fn write_until(
 }
 
 /// Returns a percentile in milliseconds.
-fn percentile(times: &mut [Duration], percent: usize) -> f64 {
+pub(crate) fn percentile(times: &mut [Duration], percent: usize) -> f64 {
     times.sort();
     let rank = (times.len() * percent).div_ceil(100);
     times.get(rank.saturating_sub(1)).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
@@ -197,7 +208,6 @@ async fn steady_load(
     Ok((own, others))
 }
 
-/// Counts the elections under full load. Then kills a node while the load continues, and counts the writes.
 pub(crate) fn endurance(
     stage: &Stage,
     flags: &ArgMatches,
@@ -206,11 +216,24 @@ pub(crate) fn endurance(
 ) -> Result<(), Failure> {
     let (groups, writers, seconds) =
         (number(flags, "groups"), number(flags, "writers"), number(flags, "seconds"));
+    report.add(endure(stage, groups, writers, seconds, round)?);
+    Ok(())
+}
+
+/// Counts the elections under full load. Then kills a node while the load continues, and counts the writes.
+pub(crate) fn endure(
+    stage: &Stage,
+    groups: u64,
+    writers: u64,
+    seconds: u64,
+    round: u64,
+) -> Result<Sample, Failure> {
     let mut setup = Setup::start(stage, groups)?;
-    let before = terms(&overview(&setup.operator)?);
+    let before = overview(&setup.operator)?;
     let mut times = setup.write(writers, seconds)?;
     let after = overview(&setup.operator)?;
-    let memory = machine::mebibytes(setup.cluster.processes()[0], "VmHWM");
+    let peaks = setup.cluster.processes().into_iter().map(|id| machine::mebibytes(id, "VmHWM"));
+    let memory: f64 = peaks.fold(0.0, f64::max);
 
     let (&victim, totals) = after.nodes.iter().max_by_key(|(_, node)| node.leads).ok_or("no nodes")?;
     let Setup { cluster, operator, client, system } = &mut setup;
@@ -219,22 +242,27 @@ pub(crate) fn endurance(
         (system.block_on(write_until(client, writers, || failover.is_finished())), failover.join())
     });
     let acknowledged = (times.len() + last_puts?.len()) as u64;
-    let shards = system.block_on(client.query_all(Query::Range { prefix: Text::from(""), after: None }))?;
-    let applied: u64 = shards.iter().map(|shard| shard.revision).sum();
-    if applied != acknowledged {
-        return Err(format!("{acknowledged} puts were acknowledged, but {applied} were applied").into());
-    }
+    setup.check_applied(acknowledged)?;
     let figures = [
-        ("puts, each applied once", applied as f64),
+        ("puts, each applied once", acknowledged as f64),
         ("p99 ms", percentile(&mut times, 99)),
         ("slowest put ms", percentile(&mut times, 100)),
-        ("elections", (terms(&after) - before) as f64),
+        ("elections", elections(&before, &after)? as f64),
         ("MiB of a node", memory),
         ("leaders killed", totals.leads as f64),
         ("ms until all replaced", leaderless.map_err(|_| "the failover has panicked")??.as_secs_f64() * 1e3),
     ];
-    report.add(sample(format!("{groups} groups for {seconds} s"), round, &figures));
-    Ok(())
+    Ok(sample(format!("{groups} groups for {seconds} s"), round, &figures))
+}
+
+/// Returns the number of elections between two overviews. Fails if the second one is incomplete, because a
+/// missing group or node could hide elections.
+pub(crate) fn elections(before: &Overview, after: &Overview) -> Result<u64, Failure> {
+    let has_all_nodes: bool = after.nodes.values().all(|node| node.error.is_none());
+    if !has_all_nodes || !before.groups.keys().eq(after.groups.keys()) {
+        return Err(format!("cannot count the elections: {}", after.summary).into());
+    }
+    Ok(terms(after).checked_sub(terms(before)).ok_or("the term of a group has decreased")?)
 }
 
 /// Returns the sum of the terms of all groups. Every election increases it.

@@ -1,6 +1,7 @@
 //! Generates load with wrk, from prepared requests.
 
 use std::{
+    fmt::Display,
     fs::{self, File},
     io::Write,
     path::{Path, PathBuf},
@@ -18,15 +19,16 @@ use crate::{
 /// The number of keys.
 pub(crate) const KEYS: usize = 10_000;
 
-/// The Lua script for wrk. It reads one request body per line from a file, creates all requests before the
-/// measurement starts, and prints the results in one line.
+/// The Lua script for wrk. It reads one request per line from a file, creates all requests before the
+/// measurement starts, and prints the results in one line. A line is a JSON body, or a method and a path.
 const SCRIPT: &str = r#"
 local requests, count, at = {}, 0, 0
 wrk.headers["Content-Type"] = "application/json"
 function init(arguments)
   for line in io.lines(arguments[2]) do
     count = count + 1
-    requests[count] = wrk.format("POST", arguments[1], nil, line)
+    local method, path = line:match("^(%u+) (/.*)")
+    requests[count] = method and wrk.format(method, path) or wrk.format("POST", arguments[1], nil, line)
   end
 end
 function request()
@@ -78,8 +80,8 @@ impl Load {
         self.directory.path().join(name)
     }
 
-    /// Writes request bodies to the file `name`.
-    pub(crate) fn keep(&self, name: &str, bodies: impl Iterator<Item = Value>) -> Result<(), Failure> {
+    /// Writes request bodies to the file `name`. A line such as `GET /seats/1` is a request without a body.
+    pub(crate) fn keep(&self, name: &str, bodies: impl Iterator<Item = impl Display>) -> Result<(), Failure> {
         let mut file = std::io::BufWriter::new(File::create(self.file(name))?);
         for body in bodies {
             writeln!(file, "{body}")?;

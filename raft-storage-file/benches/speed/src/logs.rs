@@ -33,7 +33,7 @@ pub(crate) trait Log {
 }
 
 /// Returns `count` payloads of random bytes, which cannot be compressed.
-fn payloads(first: u64, count: usize, bytes: usize) -> Vec<Bytes> {
+pub(crate) fn payloads(first: u64, count: usize, bytes: usize) -> Vec<Bytes> {
     let mut all = vec![0; count * bytes];
     fastrand::Rng::with_seed(first).fill(&mut all);
     let all = Bytes::from(all);
@@ -166,7 +166,7 @@ pub(crate) struct Engine {
 /// raft-engine stores protobuf messages. This is the smallest suitable message: bytes that begin with the
 /// index of the entry.
 #[derive(Clone)]
-struct IndexedBytes;
+pub(crate) struct IndexedBytes;
 
 impl MessageExt for IndexedBytes {
     type Entry = BytesValue;

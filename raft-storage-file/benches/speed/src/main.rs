@@ -7,6 +7,7 @@
 //! The three logs run in turn, so that other load on the machine affects all of them. The program prints the
 //! median of all rounds. To test only some operations, pass a part of their names.
 
+mod groups;
 mod logs;
 
 use std::{fs, path::Path, time::Instant};
@@ -42,6 +43,9 @@ fn main() -> Result<(), Error> {
     }
     if "open again".contains(&filter) {
         compare("open again", |log| open_again(&folder, log))?;
+    }
+    if groups::NAME.contains(&filter) {
+        groups::compare(&folder)?;
     }
     Ok(())
 }
