@@ -26,7 +26,7 @@ pub(crate) const CONNECTIONS: u64 = 64;
 pub(crate) const WRITERS: u64 = 256;
 
 /// With more connections, opening them is a noticeable part of a short run. So the measurement takes a second
-/// longer, and there are no counts.
+/// longer.
 pub(crate) const FEW_CONNECTIONS_MAX: u64 = 256;
 
 /// The number of keys that reads ask for.
@@ -115,7 +115,7 @@ fn writes(
     for connections in numbers(flags, "connections") {
         let are_many: bool = connections > FEW_CONNECTIONS_MAX;
         let mut sample: Sample = point(seconds + u64::from(are_many)).measure("put", connections)?;
-        if !are_many {
+        if numbers(flags, "counting").contains(&connections) {
             // The revision also counts the writes whose responses wrk has not waited for.
             sample.figures.extend(counters::per_write(&cluster.processes(), || {
                 let leader: usize = cluster.wait_for_leader()?;

@@ -81,7 +81,7 @@ pub(crate) fn threads(process: u32) -> f64 {
     figure(process, "Threads")
 }
 
-/// Returns the bytes that a process has caused to be written to disks, or `None` if Linux does not count them.
+/// Returns the bytes that a process has sent to disks, or `None` if Linux does not count them.
 pub(crate) fn written_bytes(process: u32) -> Option<f64> {
     read(format!("/proc/{process}/io").as_ref(), "write_bytes")
 }

@@ -155,6 +155,7 @@ fn headline_command() -> Command {
                 .help("Parts to measure. The part `endurance` runs only in the first round"),
         )
         .arg(list("connections", "1,16,64,256,1024", "Numbers of connections in the part `writes`"))
+        .arg(list("counting", "64,256", "Those of them with which to count switches and system calls"))
         .arg(list("groups", "1,8,64", "Numbers of groups in the part `groups`"))
         .arg(number("seconds", "2", "Duration of each measurement. Those with a slow start take 1 s more"))
         .arg(number("idle-groups", "1000", "Number of groups in the part `idle`"))

@@ -51,14 +51,14 @@ pub(crate) fn print(stage: &Stage, flags: &ArgMatches, report: &Report) {
                  succeeds: the node can serve a linearizable read in every group.",
                 number(flags, "idle-seconds")
             );
-            figures(report, point, Spread::to_string);
+            figures(report, point);
         } else if point == ENDURANCE_POINT {
             println!(
                 "\n## Endurance\n\nIn one run, a client keeps {WRITERS} puts in flight to 64 groups for {} \
                  s. Then the node with the most leaders is killed.",
                 number(flags, "endurance-seconds")
             );
-            figures(report, point, |spread| rounded(spread.median()));
+            figures(report, point);
         }
     }
 }
@@ -77,24 +77,36 @@ fn writes(report: &Report, seconds: u64) {
          writes. Memory is the resident size of the largest node after the run. The rows of a round share a \
          cluster.",
         seconds + 1,
-        version("etcd", "--version").unwrap_or_else(|| "not installed".to_owned()),
+        version("etcd", "--version")
+            .map_or("not installed".to_owned(), |it| it.replace("etcd Version: ", "")),
         rounded(KEYS as f64)
     );
     let systems: [System; 3] = [System::Ours, System::Template, System::Etcd];
-    let label = |point: &str| point.replace("put,", "Write,").replace("range,", "Read,");
-    header(&["Requests per second", "Example", "Template", "etcd", "Example / etcd", "Template / etcd"]);
+    let label = |point: &str| {
+        point.replace("put,", "Write |").replace("range,", "Read |").replace(" connections", "")
+    };
+    println!("\nRequests per second:");
+    header(&["Request", "Connections", "Example", "Template", "etcd", "Example / etcd", "Template / etcd"]);
     for point in &points {
         let rates = systems.map(|system| median(report, (point, system), RATE));
         let ratios = [systems[0], systems[1]].map(|ours| ratio(report, (point, ours), (point, System::Etcd)));
         println!("| {} | {} | {} |", label(point), rates.join(" | "), ratios.join(" | "));
     }
-    println!("\nEach cell shows example / template / etcd:");
+    println!("\nEach cell shows example / template / etcd. The last three columns are per request:");
     let all = |point: &str, figure: &str| match systems.map(|system| median(report, (point, system), figure))
     {
         cells if cells.iter().all(|cell| cell == NOT_MEASURED) => NOT_MEASURED.to_owned(),
         cells => cells.join(" / "),
     };
-    header(&["Request", "p99, ms", "Memory, MiB", "CPU time, µs", "Context switches", "System calls"]);
+    header(&[
+        "Request",
+        "Connections",
+        "p99, ms",
+        "Memory, MiB",
+        "CPU time, µs",
+        "Context switches",
+        "System calls",
+    ]);
     for point in &points {
         let cells = [P99, "MiB of the largest node", CPU, SWITCHES, CALLS].map(|figure| all(point, figure));
         println!("| {} | {} |", label(point), cells.join(" | "));
@@ -107,15 +119,15 @@ fn tls(report: &Report, seconds: u64) {
     }
     println!(
         "\n## TLS\n\n`wrk` writes to the example over {CONNECTIONS} connections for {seconds} s. With TLS, \
-         the nodes use mTLS, and `wrk` uses TLS and a token."
+         the nodes use mTLS, and `wrk` uses TLS and a token. The time includes the handshakes of `wrk`."
     );
     let (plain, encrypted): (Series, Series) = ((TLS_POINT, System::Ours), (TLS_POINT, System::Encrypted));
-    header(&["Connections", "Writes per second", "Compared with no TLS", "p99, ms"]);
+    header(&["Encryption", "Writes per second", "Compared with no TLS", "p99, ms"]);
     let row = |name: &str, series: Series, ratio: &str| {
         println!("| {name} | {} | {ratio} | {} |", median(report, series, RATE), median(report, series, P99));
     };
-    row("Without TLS", plain, "");
-    row("With TLS", encrypted, &ratio(report, encrypted, plain));
+    row("None", plain, "");
+    row("TLS", encrypted, &ratio(report, encrypted, plain));
 }
 
 fn groups(report: &Report, seconds: u64) {
@@ -151,12 +163,10 @@ fn groups(report: &Report, seconds: u64) {
 }
 
 /// Prints one row for each figure of a point.
-fn figures(report: &Report, point: &str, show: fn(&Spread) -> String) {
+fn figures(report: &Report, point: &str) {
     header(&["Measurement", "Result"]);
     for (_, figure) in report.rows().into_iter().filter(|(found, _)| found == point) {
-        if let Some(spread) = spread(report, (point, System::Ours), &figure) {
-            println!("| {figure} | {} |", show(&spread));
-        }
+        println!("| {figure} | {} |", median(report, (point, System::Ours), &figure));
     }
 }
 
@@ -164,12 +174,9 @@ fn header(columns: &[&str]) {
     println!("\n| {} |\n|{}", columns.join(" | "), "---|".repeat(columns.len()));
 }
 
-fn spread(report: &Report, (point, system): Series, figure: &str) -> Option<Spread> {
-    Spread::of_any(report.values(point, system, figure).into_iter().map(|(_, value)| value).collect())
-}
-
-fn median(report: &Report, series: Series, figure: &str) -> String {
-    spread(report, series, figure).map_or(NOT_MEASURED.to_owned(), |spread| rounded(spread.median()))
+fn median(report: &Report, (point, system): Series, figure: &str) -> String {
+    let values: Vec<f64> = report.values(point, system, figure).into_iter().map(|(_, value)| value).collect();
+    Spread::of_any(values).map_or(NOT_MEASURED.to_owned(), |spread| rounded(spread.median()))
 }
 
 /// Compares the throughput of two series within each round.

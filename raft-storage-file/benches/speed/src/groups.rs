@@ -55,6 +55,7 @@ pub(crate) fn compare(folder: &Path) -> Result<(), Error> {
             let candidate: usize = (round + position) % CANDIDATES.len();
             empty(folder)?;
             rates[candidate] = entries / CANDIDATES[candidate].1(folder)?.as_secs_f64();
+            eprintln!("round {}, {}: {:.0} entries/s", round + 1, CANDIDATES[candidate].0, rates[candidate]);
         }
     }
     for (candidate, (name, _)) in CANDIDATES.iter().enumerate() {
