@@ -154,7 +154,7 @@ fn number(name: &'static str, default: &'static str, help: &'static str) -> Arg 
 fn with_sharding(command: Command) -> Command {
     let up_to = |max| value_parser!(u32).range(1..=max);
     command
-        .arg(number("groups", "8", "Number of data groups in a new cluster").value_parser(up_to(256)))
+        .arg(number("groups", "8", "Number of data groups in a new cluster").value_parser(up_to(1024)))
         .arg(number("shards", "256", "Number of shards in a new cluster").value_parser(up_to(4096)))
 }
 

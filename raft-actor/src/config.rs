@@ -84,7 +84,8 @@ pub struct Config {
     pub trailing_entries: u64,
     /// Maximum size of the snapshot data in one message, in bytes. At least 1. Default: 1 MiB.
     pub snapshot_chunk_bytes: u64,
-    /// Maximum number of snapshot bytes that a node sends per second. 0 means no limit. Default: 0.
+    /// Maximum number of snapshot bytes that a node sends per second. The groups of a process share this
+    /// rate. 0 means no limit. Default: 0.
     pub snapshot_bytes_per_second: u64,
     /// Maximum number of bytes per second that the background scrub reads to find damaged files. The groups
     /// of a process share this rate. 0 turns the scrub off. Default: 4 MiB.

@@ -41,6 +41,9 @@ const RESPONSIVE: Duration = Duration::from_millis(500);
 /// can't block the others. The shares add half of each limit, or room for one command per group if that is
 /// more.
 ///
+/// Together, the groups write two snapshots at a time. They also share
+/// [`Config::snapshot_bytes_per_second`](crate::config::Config::snapshot_bytes_per_second).
+///
 /// Clones refer to the same groups.
 ///
 /// # Example

@@ -227,6 +227,7 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::SnapshotRejected { .. } => "cannot restore a snapshot".to_owned(),
         Input::ApplyBlocked { .. } => "the state machine is blocked".to_owned(),
         Input::ApplyResumed => "the state machine continues".to_owned(),
+        Input::OtherTransfers { count } => format!("other groups send {count} snapshots"),
         Input::SnapshotDamaged => "the snapshot is damaged".to_owned(),
         Input::LogDamaged { through } => format!("the log is damaged up to {through}"),
         Input::FullSnapshotFailed => "cannot write a snapshot for a peer".to_owned(),

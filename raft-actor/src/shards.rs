@@ -27,6 +27,7 @@
 mod backup;
 mod balance;
 mod client;
+mod concurrent;
 mod copies;
 mod data_group;
 #[cfg(test)]

@@ -144,8 +144,8 @@ pub trait SnapshotStorage: Send + Sync + 'static {
 ///
 /// # Contract
 ///
-/// * The node calls `check` about once per second, on a worker thread. The call may block, but must not make
-///   writes wait for the data that it reads.
+/// * The node calls `check` about once per second, or less often in a process with more than 100 groups. The
+///   call runs on a worker thread. It may block, but must not make writes wait for the data that it reads.
 /// * `check` reports a problem in every call, until the problem is gone. Data that the storage has purged or
 ///   replaced in the meantime is not damaged.
 /// * An error stops the node. Return one if new writes would not survive a restart.
@@ -178,7 +178,7 @@ pub struct Findings {
 ///
 /// # Contract
 ///
-/// * Both methods run on a worker thread, and may block.
+/// * Both methods run on a worker thread, and may block. The node can open several groups at a time.
 /// * `open` returns the data that the group has stored before, or empty storages for a new group.
 /// * `remove` succeeds if the group has no data. The node never opens a removed group again. If a crash
 ///   interrupts `remove`, the node repeats the call.

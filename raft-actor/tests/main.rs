@@ -16,6 +16,7 @@ mod exhaustive;
 mod failures;
 mod first_start;
 mod fuzz;
+mod group_limits;
 mod groups;
 mod health;
 mod identity;

@@ -20,6 +20,7 @@ pub(crate) mod peers;
 mod reads;
 mod rejections;
 mod screening;
+pub(crate) mod snapshot_limits;
 mod stalled_peers;
 mod storage_warnings;
 mod timeouts;
@@ -39,6 +40,7 @@ use self::{
     reads::Reads,
     rejections::Rejections,
     screening::Screening,
+    snapshot_limits::SnapshotShare,
     stalled_peers::StalledPeers,
     storage_warnings::StorageWarnings,
     unusable::UnusableData,
@@ -86,6 +88,8 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     reads: Reads<S>,
     transfer_clients: Vec<oneshot::Sender<Result<(), TransferError>>>,
     snapshot_clients: Vec<oneshot::Sender<Result<SnapshotMeta, SnapshotError>>>,
+    /// `None` unless the node is one of the groups of a process.
+    snapshot_share: Option<SnapshotShare<S>>,
     /// Each task that runs while this node leads watches its term here.
     leader_tasks: Vec<Watch<Option<Term>>>,
     unusable: UnusableData,
@@ -175,6 +179,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             reads: Reads::new(run),
             transfer_clients: Vec::new(),
             snapshot_clients: Vec::new(),
+            snapshot_share: None,
             leader_tasks: Vec::new(),
             unusable: UnusableData::default(),
             next_check: Time(0),
@@ -199,6 +204,11 @@ impl<S: BatchStateMachine> Consensus<S> {
 
     pub(crate) fn with_observers(mut self, observers: Vec<Arc<dyn Observer>>) -> Consensus<S> {
         self.observers = observers;
+        self
+    }
+
+    pub(crate) fn with_snapshot_share(mut self, share: Option<SnapshotShare<S>>) -> Consensus<S> {
+        self.snapshot_share = share;
         self
     }
 }
@@ -308,6 +318,7 @@ impl<S: BatchStateMachine> Consensus<S> {
                 self.unusable.snapshot_rejected(&snapshot, &reason, &self.raft);
                 self.inputs.push(Input::SnapshotRejected { id: snapshot.id });
             }
+            ToConsensus::SnapshotSlot(slot) => self.begin_waiting_snapshot(Some(slot), now),
             ToConsensus::Digested(result) => self.digests.ended(result, self.raft.id()),
             ToConsensus::Scrubbed(storage, findings) => self.scrubbed(storage, *findings),
             ToConsensus::Failed { reason } => self.fail(reason),
@@ -449,6 +460,9 @@ impl<S: BatchStateMachine> Consensus<S> {
                 let reads = std::mem::take(&mut self.new_reads);
                 let deadline = now.after(self.config.request_timeout);
                 self.inputs.extend(self.reads.request(reads, deadline));
+            }
+            if let Some(input) = self.snapshot_share.as_mut().and_then(|it| it.count_transfers(&self.raft)) {
+                self.inputs.push(input);
             }
             if self.inputs.is_empty() {
                 break;

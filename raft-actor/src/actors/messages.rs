@@ -21,7 +21,7 @@ use crate::{
     membership::{ChangeError, MembershipChange, TransferError},
     message::{Envelope, Message},
     meters::Meters,
-    runtime::{Watch, mailbox::Addr},
+    runtime::{Slot, Watch, mailbox::Addr},
     state_machine::BatchStateMachine,
     status::{StateDigest, Status},
     storage::Findings,
@@ -112,6 +112,8 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
         snapshot: Box<SnapshotMeta>,
         reason: String,
     },
+    /// The other groups of the process leave room for the snapshot that waits.
+    SnapshotSlot(Slot),
     /// The result of a `ToApplier::Digest`.
     Digested(Result<StateDigest, DigestError>),
     /// A storage has a problem, or no longer has one.

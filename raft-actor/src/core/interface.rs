@@ -156,6 +156,9 @@ pub enum Input {
     /// The state machine could not take, write or read back the snapshot of an [`Effect::TakeSnapshot`] or an
     /// [`Effect::TakeFullSnapshot`]. The core retries with backoff.
     SnapshotFailed { reason: String },
+    /// The other groups of this process are sending `count` snapshots. All transfers share
+    /// `snapshot_bytes_per_second`.
+    OtherTransfers { count: u64 },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

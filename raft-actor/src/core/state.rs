@@ -272,6 +272,8 @@ pub(super) struct Snapshots {
     /// The snapshots that the storage must keep, as last reported in
     /// [`Effect::RetainSnapshots`](super::Effect::RetainSnapshots).
     pub(super) retained: Vec<u64>,
+    /// The number of snapshots that the other groups of this process are sending.
+    pub(super) other_transfers: u64,
 }
 
 /// Consecutive snapshots that have failed because of the state machine.

@@ -90,6 +90,7 @@ impl Raft {
             Input::SnapshotTaken { snapshot } => self.snapshot_taken(snapshot),
             Input::SnapshotNotTaken => self.snapshot_not_taken(),
             Input::SnapshotFailed { reason } => self.snapshot_failed(reason),
+            Input::OtherTransfers { count } => self.snapshots.other_transfers = count,
             Input::SnapshotGone { id } => self.snapshot_gone(id),
             Input::SnapshotChunkStored { id, next_offset } => self.snapshot_chunk_stored(id, next_offset),
             Input::SnapshotReceived { id } => self.snapshot_received(id),

@@ -18,6 +18,7 @@ use crate::{
         consensus::{
             Actors, Consensus,
             peers::{ExpectedPeers, Peers, StartReplicator},
+            snapshot_limits::SnapshotShare,
         },
         election_timer::ElectionTimer,
         log_store::LogStore,
@@ -496,7 +497,11 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
             write_permits.clone(),
             runtime.random() as u32,
         );
-        let consensus = starter.start("consensus", consensus, actor.with_observers(self.observers));
+        let share: Option<SnapshotShare<S>> = (self.groups.as_ref()).map(|groups| {
+            SnapshotShare::new(groups.snapshot_limits.clone(), runtime.clone(), consensus.clone())
+        });
+        let actor: Consensus<S> = actor.with_observers(self.observers).with_snapshot_share(share);
+        let consensus = starter.start("consensus", consensus, actor);
 
         Node(Arc::new(Shared {
             id,
@@ -555,7 +560,7 @@ impl<S: BatchStateMachine> ActorStarter<S> {
         mailbox
     }
 
-    /// Starts a task for each storage that has a scrubber. All storages of the process share the rate.
+    /// Starts a task for each storage that has a scrubber.
     fn start_scrubs(
         &self,
         log: &dyn LogStorage,
@@ -567,8 +572,7 @@ impl<S: BatchStateMachine> ActorStarter<S> {
         let snapshots = snapshots.and_then(|it| Some((Scrubbed::Snapshots, it.scrubber()?)));
         for scrubber in log.into_iter().chain(snapshots) {
             let (rate, groups) = (config.scrub_bytes_per_second, groups.cloned());
-            let share = move || rate.div_ceil(2 * groups.as_ref().map_or(1, |it| it.count().max(1)) as u64);
-            let task = scrub(self.runtime.clone(), scrubber, share, self.consensus.clone());
+            let task = scrub(self.runtime.clone(), scrubber, rate, groups, self.consensus.clone());
             self.runtime.spawn("scrub", Affinity::Group(self.group), Box::pin(task));
         }
     }

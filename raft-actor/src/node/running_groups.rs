@@ -4,20 +4,28 @@ use std::{
     any::Any,
     collections::BTreeMap,
     sync::{Arc, OnceLock, PoisonError, RwLock},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 
 use super::{AnyNode, Node};
 use crate::{
+    actors::consensus::snapshot_limits::SnapshotLimits,
     error::StartError,
     message::Envelope,
-    runtime::{Shares, Watch},
+    runtime::{Shares, Slots, Watch},
     state_machine::BatchStateMachine,
     status::Evidence,
     transport::Inbox,
     types::{GroupId, NodeId},
 };
+
+/// The number of worker threads that the scrub uses: as many as a single group needs for its two storages.
+const SCRUBS_MAX: usize = 2;
+
+/// If no check of the scrub ends for this long, the next ones begin anyway. The others may hang.
+const SCRUB_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// A layer above the groups that shares their connections.
 pub(crate) trait Extension: Any + Send + Sync {
@@ -45,6 +53,8 @@ pub(crate) struct RunningGroups {
     is_closed: Watch<bool>,
     /// The permits for the writes and for the reads of all groups.
     pub(crate) permits: OnceLock<(Arc<Shares>, Arc<Shares>)>,
+    pub(super) snapshot_limits: Arc<SnapshotLimits>,
+    pub(super) scrub_slots: Slots,
     pub(crate) extension: Watch<Option<Arc<dyn Extension>>>,
 }
 
@@ -54,6 +64,8 @@ impl RunningGroups {
             groups: RwLock::default(),
             is_closed: Watch::default(),
             permits: OnceLock::new(),
+            snapshot_limits: Arc::new(SnapshotLimits::new()),
+            scrub_slots: Slots::new(SCRUBS_MAX, SCRUB_STALL_MAX),
             extension: Watch::default(),
         }
     }

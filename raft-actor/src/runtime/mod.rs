@@ -7,6 +7,7 @@ pub mod actor;
 mod clock;
 pub mod mailbox;
 mod permits;
+mod slots;
 mod time;
 #[cfg(feature = "tokio")]
 pub mod tokio;
@@ -30,6 +31,7 @@ pub use self::actix::ActixRuntime;
 pub use self::tokio::TokioRuntime;
 pub(crate) use self::{
     permits::Shares,
+    slots::{Slot, Slots},
     time::until,
     watch::{Watch, Watcher},
 };

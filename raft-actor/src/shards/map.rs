@@ -16,8 +16,12 @@ use crate::{
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
 
-/// Each group needs a thread and files of its own.
-pub(super) const GROUPS_MAX: u32 = 256;
+/// Each group needs memory, and sends heartbeats.
+pub(super) const GROUPS_MAX: u32 = 1024;
+
+/// The limit of [`MapCommand::Create`] and [`MapChange::Join`], which release 9cbe1214 applies too. More
+/// groups need commands that it can't decode, because it would compute a different map.
+pub(super) const FEW_GROUPS_MAX: u32 = 256;
 
 /// Each node copies the map after every change.
 pub(super) const SHARDS_MAX: u32 = 4096;
@@ -179,6 +183,22 @@ pub(super) enum MapCommand {
         group: GroupId,
         frozen_for: GroupId,
     },
+    /// Replaces `Create` above [`FEW_GROUPS_MAX`].
+    CreateMany {
+        shards: u32,
+        groups: u32,
+        members: BTreeSet<NodeId>,
+    },
+    /// Replaces [`MapChange::Join`] above [`FEW_GROUPS_MAX`].
+    JoinMany {
+        group: GroupId,
+        members: BTreeSet<NodeId>,
+    },
+}
+
+/// Returns why a group can't join a full map.
+pub(super) fn too_many_groups(groups_max: u32) -> String {
+    format!("the cluster has the maximum of {groups_max} groups; remove one first")
 }
 
 impl ShardMap {
@@ -224,8 +244,16 @@ impl ShardMap {
 
     fn apply(&mut self, index: LogIndex, command: MapCommand) -> Result<(), String> {
         match command {
-            MapCommand::Create { shards, groups, members } => self.create(index, shards, groups, &members),
-            MapCommand::Change(MapChange::Join { group, members }) => self.join(group, members)?,
+            MapCommand::Create { shards, groups, members } => {
+                self.create(index, shards, groups.min(FEW_GROUPS_MAX), &members);
+            }
+            MapCommand::CreateMany { shards, groups, members } => {
+                self.create(index, shards, groups.min(GROUPS_MAX), &members);
+            }
+            MapCommand::Change(MapChange::Join { group, members }) => {
+                self.join(group, members, FEW_GROUPS_MAX)?
+            }
+            MapCommand::JoinMany { group, members } => self.join(group, members, GROUPS_MAX)?,
             MapCommand::Change(MapChange::Leave { group }) => self.leave(group)?,
             MapCommand::Change(MapChange::Move { shard, to }) => self.start_move(shard, to)?,
             MapCommand::Change(MapChange::Balance) => self.is_balancing = true,
@@ -281,7 +309,7 @@ impl ShardMap {
             return;
         }
         let group = DataGroup { state: GroupState::Active, members: members.clone(), members_index: None };
-        self.groups = (1..=groups.min(GROUPS_MAX)).map(|id| (GroupId(id), group.clone())).collect();
+        self.groups = (1..=groups).map(|id| (GroupId(id), group.clone())).collect();
         let in_turn = self.groups.keys().copied().cycle();
         self.shards = match self.restores {
             None => in_turn.take(shards.min(SHARDS_MAX) as usize).map(|it| Placement::new(it, 1)).collect(),
@@ -337,7 +365,7 @@ impl ShardMap {
         Ok(())
     }
 
-    fn join(&mut self, id: GroupId, members: BTreeSet<NodeId>) -> Result<(), String> {
+    fn join(&mut self, id: GroupId, members: BTreeSet<NodeId>, groups_max: u32) -> Result<(), String> {
         let existing = self.groups.get(&id);
         if existing.is_some_and(|group| group.members == members && group.state != GroupState::Leaving) {
             return Ok(());
@@ -345,8 +373,8 @@ impl ShardMap {
         if id == MAP_GROUP || existing.is_some() || self.former_groups.contains(&id) {
             return Err(format!("the cluster has or had a group {id}; choose an id that was never used"));
         }
-        if self.groups.len() >= GROUPS_MAX as usize {
-            return Err(format!("the cluster has the maximum of {GROUPS_MAX} groups; remove one first"));
+        if self.groups.len() >= groups_max as usize {
+            return Err(too_many_groups(groups_max));
         }
         self.groups.insert(id, DataGroup { state: GroupState::Starting, members, members_index: None });
         Ok(())

@@ -1,19 +1,19 @@
 //! The task of a data group's leader: it compares the shards of the group with the map, pulls those that are
 //! moving to the group, and deletes those that have left.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{
     Sharded,
     data_group::{GroupCommand, Owner, Reply, Shards, Stage, Step},
-    map::{GroupState, MapCommand, ShardMap},
+    map::{GroupState, MapCommand, Placement, ShardMap},
     routing::{Router, Target},
     transfer::{ShardCopy, Transfer},
 };
 use crate::{
     node::{Leading, Node},
     runtime::Backoff,
-    types::{LogIndex, ShardId},
+    types::{GroupId, LogIndex, ShardId},
 };
 
 /// The limits for the delay after a step has failed.
@@ -35,10 +35,10 @@ impl<S: Sharded> Migrations<S> {
         loop {
             let map = self.router.map.get();
             match self.follow(&map).await.map_err(|error| error.to_string()) {
-                Ok(()) => {
+                Ok(stored) => {
                     backoff.reset();
                     logged = None;
-                    self.router.map_changed(&map).await;
+                    self.wait_for_work(map, &stored).await;
                 }
                 Err(error) => {
                     if logged.replace(error.clone()).as_ref() != Some(&error) {
@@ -50,8 +50,28 @@ impl<S: Sharded> Migrations<S> {
         }
     }
 
-    /// Does everything that the map expects from this group.
-    async fn follow(&self, map: &ShardMap) -> Result<(), Error> {
+    /// Waits for a change of the map that concerns this group. Otherwise, every change would cost a
+    /// linearizable read in every group.
+    async fn wait_for_work(&self, mut known: Arc<ShardMap>, stored: &BTreeSet<ShardId>) {
+        let group: GroupId = self.replica.group();
+        let is_here = |placement: &Placement| placement.group == group || placement.moving_to == Some(group);
+        loop {
+            self.router.map_changed(&known).await;
+            let map: Arc<ShardMap> = self.router.map.get();
+            if map.groups.get(&group) != known.groups.get(&group)
+                || map.shards.len() != known.shards.len()
+                || map.placements().zip(&known.shards).any(|((shard, new), old)| {
+                    new != *old && (is_here(old) || is_here(&new) || stored.contains(&shard))
+                })
+            {
+                return;
+            }
+            known = map;
+        }
+    }
+
+    /// Does everything that the map expects from this group. Returns the shards that the group has stored.
+    async fn follow(&self, map: &ShardMap) -> Result<BTreeSet<ShardId>, Error> {
         let group = self.replica.group();
         // Before the group serves, the map records that it exists. From then on, an empty replica joins it.
         if let Some(initial) = map.groups.get(&group).filter(|group| group.members_index.is_none()) {
@@ -75,7 +95,8 @@ impl<S: Sharded> Migrations<S> {
         if !missing.is_empty() {
             self.leading.write(GroupCommand::Create(missing)).await?;
         }
-        self.pull_all(map).await
+        self.pull_all(map).await?;
+        Ok(stages.into_keys().collect())
     }
 
     /// Pulls one shard at a time, so that the others are served in the meantime.

@@ -1,6 +1,6 @@
 //! The handle to a node of a sharded application, and its builder.
 
-use std::{fmt, marker::PhantomData, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt, marker::PhantomData, path::PathBuf, sync::Arc, time::Duration};
 
 use super::{
     MAP_GROUP, Sharded,
@@ -8,13 +8,16 @@ use super::{
     balance,
     data_group::Reply,
     extension::ShardExtension,
-    map::{GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap},
+    map::{
+        FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap,
+        too_many_groups,
+    },
     replicas::{follow_map, report_members, run_replicas, with_storage},
     restore::{first_map, restore_cluster},
     routing::{Request, Router, read_error},
     shard::Shard,
     shard_of_command, shard_of_query,
-    versions::{allowed_version, follow_versions},
+    versions::{Probe, allowed_version, follow_versions},
 };
 use crate::{
     client::WriteAnswer,
@@ -25,7 +28,7 @@ use crate::{
     runtime::{Affinity, BoxFuture, until},
     sessions::{SessionCommand, SessionOutput},
     storage::GroupStorage,
-    types::{ClusterId, NodeId, ShardId},
+    types::{ClusterId, GroupId, NodeId, ShardId},
 };
 
 /// The delay after a write of the map's leader has failed.
@@ -201,7 +204,26 @@ impl<S: Sharded> ShardedNode<S> {
                 *members = nodes.voters();
             }
         }
-        self.0.map_node.write(MapCommand::Change(change)).await?.map_err(MapError::Refused)
+        match (self.0.map_node.write(MapCommand::Change(change.clone())).await?, change) {
+            (Err(reason), MapChange::Join { group, members })
+                if reason == too_many_groups(FEW_GROUPS_MAX) =>
+            {
+                self.join_many(group, members).await
+            }
+            (result, _) => result.map_err(MapError::Refused),
+        }
+    }
+
+    async fn join_many(&self, group: GroupId, members: BTreeSet<NodeId>) -> Result<(), MapError> {
+        let nodes: Vec<NodeId> = self.0.map_node.membership().await.nodes().collect();
+        for node in nodes {
+            if matches!(self.0.probe(node).await, Probe::Legacy) {
+                let reason: String =
+                    format!("node {node} supports at most {FEW_GROUPS_MAX} groups; upgrade it first");
+                return Err(MapError::Refused(reason));
+            }
+        }
+        self.0.map_node.write(MapCommand::JoinMany { group, members }).await?.map_err(MapError::Refused)
     }
 }
 
@@ -240,7 +262,7 @@ pub struct ShardedNodeBuilder<S> {
 }
 
 impl<S: Sharded> ShardedNodeBuilder<S> {
-    /// Sets the number of data groups of a new cluster, from 1 to 256. They run on all initial nodes, and
+    /// Sets the number of data groups of a new cluster, from 1 to 1,024. They run on all initial nodes, and
     /// their ids start at 1. An existing cluster ignores this number. Default: 1.
     pub fn initial_groups(self, initial_groups: u32) -> ShardedNodeBuilder<S> {
         ShardedNodeBuilder { initial_groups, ..self }
@@ -336,6 +358,9 @@ async fn lead_map(node: Node<MapMachine>, leading: Leading<MapMachine>, shards: 
     loop {
         let members = node.membership().await.voters();
         let next = node.wait_for(move |MapMachine(map)| match map.groups.len() {
+            0 if groups > FEW_GROUPS_MAX => {
+                Some(MapCommand::CreateMany { shards, groups, members: members.clone() })
+            }
             0 => Some(MapCommand::Create { shards, groups, members: members.clone() }),
             _ => balance::next_step(map),
         });

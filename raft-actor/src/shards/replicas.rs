@@ -1,29 +1,40 @@
 //! Keeps this node in line with the shard map: starts and stops its replicas of the data groups, and reports
 //! their members back to the map.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{
     Sharded,
+    concurrent::try_for_each,
     data_group::Shards,
     extension::ShardExtension,
-    map::{DataGroup, MapCommand, ShardMap},
+    map::{DataGroup, MapCommand, MapMachine, ShardMap},
     migration::Migrations,
     routing::Router,
     unreadable,
 };
 use crate::{
-    error::StartError,
+    error::{StartError, WriteError},
     groups::Groups,
-    node::{AnyNode, ImpairmentWatch, NodeBuilder},
+    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder},
     runtime::{Affinity, on_worker, sleep, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
-    types::{GroupId, HardState, LogIndex},
+    types::{GroupId, HardState, LogIndex, NodeId},
 };
 
 /// How often the node checks the members and the leaders of its groups.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// The maximum number of groups per check. More groups take turns.
+const CHECKED_MAX: usize = 128;
+
+/// How many replicas start at a time. Each needs a worker thread.
+const STARTING_MAX: usize = 4;
 
 /// Updates the router's copy of the map.
 pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>, extension: Arc<ShardExtension>) {
@@ -48,6 +59,7 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>, extension: Ar
 
 /// Reports the leaders of the local groups to the router, and changes of their members to the map.
 pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
+    let mut unchecked: Vec<GroupId> = Vec::new();
     loop {
         let node = router.map_node.status().await;
         if (HardState { term: node.term, voted_for: node.voted_for, fence: node.fence }).is_retired() {
@@ -56,19 +68,27 @@ pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
         }
         router.peers.set_nodes(node.membership);
         router.drop_unused_copies();
-        let (map, replicas) = (router.map.get(), router.routes().replicas.clone());
-        for (group, replica) in replicas.into_iter().filter(|(_, replica)| !replica.has_stopped()) {
+        if unchecked.is_empty() {
+            unchecked.extend(router.routes().replicas.keys());
+        }
+        let mut changes: Vec<MapCommand> = Vec::new();
+        for group in unchecked.drain(..unchecked.len().min(CHECKED_MAX)) {
+            let replica: Option<Node<Shards<S>>> = router.routes().replicas.get(&group).cloned();
+            let Some(replica) = replica.filter(|replica| !replica.has_stopped()) else { continue };
             let status = replica.status().await;
             router.set_leader(group, status.leader);
             let (members, index) = (status.membership.nodes().collect(), status.membership_log_id.index);
             let is_new = |known: &DataGroup| known.members != members && known.members_index < Some(index);
             // A replica with an empty log knows no members.
             let is_committed = (LogIndex(1)..=status.commit_index).contains(&index);
-            if is_committed && map.groups.get(&group).is_some_and(is_new) {
-                // If the write fails, the next round repeats it.
-                let _ = router.map_node.write(MapCommand::Members { group, members, index }).await;
+            if is_committed && router.map.get().groups.get(&group).is_some_and(is_new) {
+                changes.push(MapCommand::Members { group, members, index });
             }
         }
+        // If a write fails, the next check of its group repeats it.
+        let map_node: &Node<MapMachine> = &router.map_node;
+        let write = |change: MapCommand| async move { map_node.write(change).await.map(drop) };
+        let _: Result<(), WriteError> = try_for_each(changes, CHECKED_MAX, write).await;
         sleep(router.runtime(), CHECK_EVERY).await;
     }
 }
@@ -106,11 +126,8 @@ impl<S: Sharded> Replicas<S> {
         let runs_here =
             |group: &DataGroup| group.members.contains(&router.groups.id()) || group.members.is_empty();
         let running: BTreeSet<GroupId> = router.routes().replicas.keys().copied().collect();
-        for (&id, group) in &map.groups {
-            if runs_here(group) && !running.contains(&id) && !router.map_node.has_stopped() {
-                self.start(id, group).await.map_err(|error| format!("cannot start group {id}: {error}"))?;
-            }
-        }
+        let missing = map.groups.iter().filter(|(id, group)| runs_here(group) && !running.contains(id));
+        self.start_all(map, missing.map(|(id, _)| *id).collect()).await?;
         // A removed member keeps its files, because the group may already have added it again.
         for id in running.into_iter().filter(|id| !map.groups.get(id).is_some_and(runs_here)) {
             router.routes().replicas.remove(&id);
@@ -129,11 +146,32 @@ impl<S: Sharded> Replicas<S> {
         Ok(())
     }
 
-    async fn start(&self, id: GroupId, group: &DataGroup) -> Result<(), StartError> {
+    /// All nodes start their replicas in the same order, so the first groups have a quorum early.
+    async fn start_all(&self, map: &ShardMap, ids: Vec<GroupId>) -> Result<(), String> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let addresses: &BTreeMap<NodeId, String> = &self.router.map_node.status().await.addresses;
+        let start = |id: GroupId| async move {
+            if self.router.map_node.has_stopped() {
+                return Ok(());
+            }
+            let started: Result<(), StartError> = self.start(id, &map.groups[&id], addresses).await;
+            started.map_err(|error| format!("cannot start group {id}: {error}"))
+        };
+        try_for_each(ids, STARTING_MAX, start).await
+    }
+
+    async fn start(
+        &self,
+        id: GroupId,
+        group: &DataGroup,
+        addresses: &BTreeMap<NodeId, String>,
+    ) -> Result<(), StartError> {
         let router = self.router.clone();
-        let mut addresses = router.map_node.status().await.addresses;
-        let members = group.members.iter().map(|node| (*node, addresses.remove(node).unwrap_or_default()));
-        let members: Vec<_> = members.collect();
+        let address = |node: &NodeId| addresses.get(node).cloned().unwrap_or_default();
+        let members: Vec<(NodeId, String)> =
+            group.members.iter().map(|node| (*node, address(node))).collect();
         let shards: Shards<S> = Shards::default();
         let impairment: ImpairmentWatch = shards.impairment.clone();
         let builder = with_storage(&router.groups, self.storage.clone(), id, shards).await?;

@@ -120,6 +120,8 @@ fn a_replica_without_a_shard_survives_a_snapshot_and_recovers_when_the_shard_lea
         let node = start_with(&cluster, &[3], &[1, 2, 3]).await;
         restart::<TooEarly>(&cluster, &[2, 3]).await;
         assert_eq!(move_to(&cluster, &node, 4).await, 4);
+        // The reply names the leader. Otherwise, node 5 could send its first write to node 1.
+        assert_eq!(node.query(key_in(0)).await, Ok(1));
         cluster.network.detach(NodeId(1));
         for count in 2..50 {
             assert_eq!(increment(&node).await, count);

@@ -85,7 +85,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         }
     }
 
-    /// Sets the number of data groups of a new cluster, from 1 to 256. An existing cluster ignores this
+    /// Sets the number of data groups of a new cluster, from 1 to 1,024. An existing cluster ignores this
     /// number. Default: 4.
     pub fn initial_groups(self, initial_groups: u32) -> ShardedServiceBuilder<S, M> {
         ShardedServiceBuilder { initial_groups, ..self }

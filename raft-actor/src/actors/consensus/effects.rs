@@ -8,6 +8,7 @@ use crate::{
     error::SnapshotError,
     membership::TransferError,
     message::Message,
+    runtime::Slot,
     state_machine::BatchStateMachine,
     types::{LogIndex, NodeId, Role, Term, Time},
 };
@@ -65,12 +66,10 @@ impl<S: BatchStateMachine> Consensus<S> {
                     node = %self.raft.id(), %fence, "the log is complete; this node votes again"
                 );
             }
-            Effect::SkipIndexes { last } => self.actors.applier.send(ToApplier::SkipTo(last)),
+            Effect::SkipIndexes { last } => self.replace_state(ToApplier::SkipTo(last), now),
             Effect::TakeSnapshot => self.take_snapshot(false, now),
             Effect::TakeFullSnapshot => self.take_snapshot(true, now),
-            Effect::RestoreSnapshot { snapshot } => {
-                self.actors.applier.send(ToApplier::Restore(snapshot));
-            }
+            Effect::RestoreSnapshot { snapshot } => self.replace_state(ToApplier::Restore(snapshot), now),
             Effect::SnapshotRefused => {
                 let is_supported = self.actors.snapshotter.is_some();
                 let error = if is_supported { SnapshotError::Busy } else { SnapshotError::Unsupported };
@@ -154,7 +153,26 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
     }
 
+    /// The core expects the view of a snapshot to precede a later restore, so the snapshot can't wait longer.
+    fn replace_state(&mut self, message: ToApplier<S>, now: Time) {
+        self.begin_waiting_snapshot(None, now);
+        self.actors.applier.send(message);
+    }
+
+    /// A snapshot waits here, before it has a view. The applier continues in the meantime.
     fn take_snapshot(&mut self, with_state: bool, now: Time) {
+        if self.snapshot_share.as_mut().is_none_or(|share| share.try_begin(with_state)) {
+            self.begin_snapshot(with_state, now);
+        }
+    }
+
+    pub(super) fn begin_waiting_snapshot(&mut self, slot: Option<Slot>, now: Time) {
+        if let Some(with_state) = self.snapshot_share.as_mut().and_then(|share| share.stop_waiting(slot)) {
+            self.begin_snapshot(with_state, now);
+        }
+    }
+
+    fn begin_snapshot(&mut self, with_state: bool, now: Time) {
         self.metering.snapshot_begun(now);
         // A node with damaged data must keep running, because it could not start again.
         let is_optional = with_state || self.raft.can_heal();
@@ -162,6 +180,9 @@ impl<S: BatchStateMachine> Consensus<S> {
     }
 
     pub(super) fn snapshot_ended(&mut self, result: &Result<SnapshotMeta, SnapshotError>, now: Time) {
+        if let Some(share) = &mut self.snapshot_share {
+            share.snapshot_ended();
+        }
         self.metering.snapshot_ended(result.is_ok(), now);
         self.answer_snapshot_clients(result);
     }

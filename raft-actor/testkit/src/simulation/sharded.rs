@@ -71,7 +71,7 @@ impl<W: ShardedWorkload> ShardedSimulation<W> {
         ShardedSimulation { shards, ..self }
     }
 
-    /// Sets the number of data groups at the start, from 1 to 256. Default: 2.
+    /// Sets the number of data groups at the start, from 1 to 1,024. Default: 2.
     pub fn initial_groups(self, groups: u32) -> ShardedSimulation<W> {
         ShardedSimulation { groups, ..self }
     }

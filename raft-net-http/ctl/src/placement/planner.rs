@@ -16,7 +16,7 @@ use super::{
 use crate::groups::lines;
 
 /// The shard map refuses further groups.
-const GROUPS_MAX: usize = 256;
+const GROUPS_MAX: usize = 1024;
 
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
