@@ -260,7 +260,12 @@ impl Process {
     }
 
     async fn start_sharded(&self, storage: &MemoryGroupStorage, groups: u32) -> ShardedNode<Counter> {
-        ShardedNode::builder(&self.groups, storage.clone()).initial_groups(groups).start().await.unwrap()
+        ShardedNode::builder(&self.groups, storage.clone())
+            .initial_groups(groups)
+            .shards(4)
+            .start()
+            .await
+            .unwrap()
     }
 
     async fn sleep(&self, seconds: u32) {
@@ -443,7 +448,7 @@ fn a_cluster_can_have_1024_groups_and_fewer_shards() {
         assert_eq!(node.map().await.unwrap().shards[0].group, GroupId(2000));
         let calls = process.gauges.get("state machine").total - before;
         assert!(calls < 100, "{calls}");
-        assert!((0..256).all(|shard| node.leader_of(ShardId(shard)) == Some(NodeId(1))));
+        assert!((0..4).all(|shard| node.leader_of(ShardId(shard)) == Some(NodeId(1))));
     });
 }
 
