@@ -22,10 +22,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Leaves `groups` groups idle for `seconds`, and reports the largest figures of the three nodes.
 pub(crate) fn measure(stage: &Stage, groups: u64, seconds: u64, round: u64) -> Result<Sample, Failure> {
-    let mut cluster: Cluster = stage.cluster(System::IdleGroups(groups), 3, &[])?;
+    let mut cluster: Cluster = stage.cluster(System::Ours, 3, &["--groups", &groups.to_string()])?;
+    cluster.subcommand = "serve-sharded";
     let first_start: f64 = restart(&mut cluster, 0..3)?;
     let operator: Operator = Operator::new((0..3).map(|node| cluster.address(node)), Duration::from_secs(10));
-    let is_healthy = |all: Overview| all.is_healthy && all.group_count as u64 == groups;
+    let is_healthy = |all: Overview| all.is_healthy && all.group_count as u64 == groups + 1;
     cluster.wait("all groups", || overview(&operator).is_ok_and(is_healthy))?;
 
     let before: Overview = overview(&operator)?;
@@ -52,7 +53,7 @@ pub(crate) fn measure(stage: &Stage, groups: u64, seconds: u64, round: u64) -> R
 }
 
 /// Kills and starts nodes. Returns the seconds from their start until each can serve a linearizable read in
-/// every group. A node listens only after it has started all groups.
+/// every group.
 fn restart(cluster: &mut Cluster, nodes: Range<usize>) -> Result<f64, Failure> {
     nodes.clone().for_each(|node| cluster.kill(node));
     let start: Instant = Instant::now();

@@ -13,7 +13,6 @@ mod failover;
 mod headline;
 mod http;
 mod idle;
-mod idle_node;
 mod leases;
 mod machine;
 mod markdown;
@@ -39,9 +38,6 @@ use self::{
 type Failure = Box<dyn Error>;
 
 fn main() -> ExitCode {
-    if let Ok(groups) = std::env::var(idle_node::GROUPS_VARIABLE) {
-        return idle_node::main(&groups);
-    }
     let matches = command_line().get_matches();
     let Some((name, flags)) = matches.subcommand() else { return ExitCode::FAILURE };
     match run(name, flags) {

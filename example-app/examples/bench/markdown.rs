@@ -46,7 +46,7 @@ pub(crate) fn print(stage: &Stage, flags: &ArgMatches, report: &Report) {
     for point in report.points() {
         if point.ends_with(idle::POINT) {
             println!(
-                "\n## {point}\n\nThe groups are durable and empty, and stay idle for {} s. Each figure is \
+                "\n## {point}\n\nThe data groups of the sharded store are empty, and stay idle for {} s. Each figure is \
                  the largest of the three nodes.\nA restart follows `kill -9`, and ends when `/readyz` \
                  succeeds: the node can serve a linearizable read in every group.",
                 number(flags, "idle-seconds")

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{Failure, idle_node, template};
+use crate::{Failure, template};
 
 /// The timeout for electing a leader, and for a node to catch up.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -34,8 +34,6 @@ pub(crate) enum System {
     Etcd,
     /// The application in `example-app/template`.
     Template,
-    /// This program, as a node with this number of groups.
-    IdleGroups(u64),
 }
 
 impl System {
@@ -45,7 +43,6 @@ impl System {
             System::Encrypted => "raft-actor with TLS",
             System::Etcd => "etcd",
             System::Template => "template",
-            System::IdleGroups(_) => "idle groups",
         }
     }
 }
@@ -140,7 +137,6 @@ impl Stage {
         };
         let program: PathBuf = match system {
             System::Template => self.template.clone().ok_or("the template is not built")?,
-            System::IdleGroups(_) => std::env::current_exe()?,
             _ => self.program.clone(),
         };
         Ok(Cluster {
@@ -266,7 +262,6 @@ impl Cluster {
         let mut command = Command::new(&self.program);
         match self.system {
             System::Template => command.env("RUST_LOG", "warn"),
-            System::IdleGroups(count) => command.env(idle_node::GROUPS_VARIABLE, count.to_string()),
             _ => command.args([self.subcommand, "--log", "warn"]),
         };
         command.args(["--node-id", &(node + 1).to_string()]);

@@ -229,7 +229,8 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         self
     }
 
-    pub(crate) fn storages(mut self, Storages { log, snapshots }: Storages) -> NodeBuilder<S> {
+    /// Sets both storages, as a [`GroupStorage`](crate::storage::GroupStorage) returns them.
+    pub fn storages(mut self, Storages { log, snapshots }: Storages) -> NodeBuilder<S> {
         (self.storage, self.snapshots) = (Some(log), Some(snapshots.into()));
         self
     }

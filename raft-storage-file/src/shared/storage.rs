@@ -117,6 +117,13 @@ impl SharedGroupStorage {
         }
         let meta_in = |folder: &Path| Meta::read_from(&*disk, &Layout::of(folder).meta());
         let meta: Option<Meta> = meta_in(&folder)?;
+        if meta.is_none() && disk.open(&Layout::of(&self.layout.group(group)).meta()).is_ok() {
+            return Err(StorageError::Refused(format!(
+                "{} contains a log, but this program keeps that of group {group} in {}; move its files there",
+                self.layout.group(group).display(),
+                folder.display()
+            )));
+        }
         // A new group follows group 0, so that the release that has created the directory can still open it.
         let model: Option<Meta> = meta.or_else(|| meta_in(&self.layout.log(GroupId(0))).ok().flatten());
         if model.is_some_and(|model| model.contents == Contents::Own) {

@@ -69,6 +69,8 @@ fn no_program_starts_empty_next_to_a_shared_log_or_without_it() {
     for name in ["raft", "wal"] {
         assert!(matches!(FileLog::open(data.join(name), IDENTITY), Err(StorageError::Refused(_))), "{name}");
     }
+    drop(FileLog::open(data.join("group8"), IDENTITY).unwrap());
+    assert!(refusal(&node.storage, 8).contains("group8 contains a log"));
     let other = SharedGroupStorage::new(data, Identity { node_id: NodeId(9), ..IDENTITY });
     assert!((0..2).all(|group| refusal(&other, group).contains("belongs to node 3")));
     fs::rename(data.join("group0"), data.join("group5")).unwrap();

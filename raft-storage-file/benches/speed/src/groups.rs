@@ -87,7 +87,7 @@ fn time(mut append: impl FnMut(&Phase, &Bytes) -> Result<(), Error>) -> Result<D
 /// One task per group, as in a node.
 fn shared_log(folder: &Path) -> Result<Duration, Error> {
     let identity: Identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(1) };
-    let storage = raft_storage_file::FileGroupStorage::new(folder, identity);
+    let storage = raft_storage_file::SharedGroupStorage::new(folder, identity);
     let runtime = Builder::new_current_thread().build()?;
     let mut logs: Vec<Box<dyn LogStorage>> = Vec::new();
     for group in 1..=GROUPS {
