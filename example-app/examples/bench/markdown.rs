@@ -46,9 +46,9 @@ pub(crate) fn print(stage: &Stage, flags: &ArgMatches, report: &Report) {
     for point in report.points() {
         if point.ends_with(idle::POINT) {
             println!(
-                "\n## {point}\n\nThe data groups of the sharded store are empty, and stay idle for {} s. Each figure is \
-                 the largest of the three nodes.\nA restart follows `kill -9`, and ends when `/readyz` \
-                 succeeds: the node can serve a linearizable read in every group.",
+                "\n## {point}\n\nThe data groups of the sharded store are empty, and stay idle for {} s. \
+                 Each figure is the largest of the three nodes.\nA restart follows `kill -9`, and ends when \
+                 `/readyz` succeeds: the node can serve a linearizable read in every group.",
                 number(flags, "idle-seconds")
             );
             figures(report, point);

@@ -382,6 +382,11 @@ impl SnapshotTransfer {
         !self.is_asking && self.sent < self.snapshot.size_bytes
     }
 
+    /// Like `is_sending`, but until the data has arrived. A small snapshot is sent within one step.
+    pub(super) fn is_under_way(&self) -> bool {
+        !self.is_asking && self.missing_bytes() > 0
+    }
+
     /// Returns whether no data was sent yet and `latest` covers more. Then the leader sends `latest` instead.
     pub(super) fn is_superseded_by(&self, latest: &SnapshotMeta) -> bool {
         self.sent == 0 && self.snapshot.last < latest.last

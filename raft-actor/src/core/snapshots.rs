@@ -220,14 +220,15 @@ impl Raft {
         if self.config.snapshot_bytes_per_second == 0 {
             return 0;
         }
-        let transfers: u64 = count_sending(peers).max(1).saturating_add(self.snapshots.other_transfers);
+        let transfers: u64 =
+            count(peers, SnapshotTransfer::is_sending).max(1).saturating_add(self.snapshots.other_transfers);
         self.config.snapshot_bytes_per_second.div_ceil(transfers)
     }
 
     /// Returns how many transfers of this node share `snapshot_bytes_per_second`, or `None` without a limit.
     pub(crate) fn limited_transfers(&self) -> Option<u64> {
         let peers = self.leadership().into_iter().flat_map(|leadership| leadership.peers.values());
-        (self.config.snapshot_bytes_per_second > 0).then(|| count_sending(peers))
+        (self.config.snapshot_bytes_per_second > 0).then(|| count(peers, SnapshotTransfer::is_under_way))
     }
 
     /// Starts a snapshot transfer if the peer needs purged entries, and sends the next chunks (Raft §7).
@@ -449,8 +450,8 @@ impl Snapshots {
     }
 }
 
-fn count_sending<'a>(peers: impl Iterator<Item = &'a Progress>) -> u64 {
-    peers.filter(|peer| peer.snapshot.as_ref().is_some_and(SnapshotTransfer::is_sending)).count() as u64
+fn count<'a>(peers: impl Iterator<Item = &'a Progress>, counts: fn(&SnapshotTransfer) -> bool) -> u64 {
+    peers.filter(|peer| peer.snapshot.as_ref().is_some_and(counts)).count() as u64
 }
 
 /// Returns whether the request is consistent. For example, the snapshot must contain voters, and its last

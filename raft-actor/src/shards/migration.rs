@@ -61,7 +61,9 @@ impl<S: Sharded> Migrations<S> {
             if map.groups.get(&group) != known.groups.get(&group)
                 || map.shards.len() != known.shards.len()
                 || map.placements().zip(&known.shards).any(|((shard, new), old)| {
-                    new != *old && (is_here(old) || is_here(&new) || stored.contains(&shard))
+                    // A shard that has moved twice can have passed through this group.
+                    let has_skipped: bool = new.generation > old.generation.saturating_add(1);
+                    new != *old && (has_skipped || is_here(old) || is_here(&new) || stored.contains(&shard))
                 })
             {
                 return;

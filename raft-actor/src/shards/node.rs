@@ -217,11 +217,16 @@ impl<S: Sharded> ShardedNode<S> {
     async fn join_many(&self, group: GroupId, members: BTreeSet<NodeId>) -> Result<(), MapError> {
         let nodes: Vec<NodeId> = self.0.map_node.membership().await.nodes().collect();
         for node in nodes {
-            if matches!(self.0.probe(node).await, Probe::Legacy) {
-                let reason: String =
-                    format!("node {node} supports at most {FEW_GROUPS_MAX} groups; upgrade it first");
-                return Err(MapError::Refused(reason));
-            }
+            let reason: String = match self.0.probe(node).await {
+                Probe::Legacy => {
+                    format!("node {node} supports at most {FEW_GROUPS_MAX} groups; upgrade it first")
+                }
+                Probe::Silent if self.0.map.get().groups.len() <= FEW_GROUPS_MAX as usize => {
+                    format!("node {node} is down, and may support only {FEW_GROUPS_MAX} groups; start it")
+                }
+                Probe::Silent | Probe::Known(_) => continue,
+            };
+            return Err(MapError::Refused(reason));
         }
         self.0.map_node.write(MapCommand::JoinMany { group, members }).await?.map_err(MapError::Refused)
     }

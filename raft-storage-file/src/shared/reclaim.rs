@@ -165,7 +165,10 @@ impl SharedStore {
         let Some(replica) = self.index.replicas.get(&key).filter(|_| !self.open.contains(&key)) else {
             return Ok(());
         };
-        let lost = replica.runs.iter().find(|run| self.unreadable.contains_key(&run.record));
+        let is_lost = |record: LogIndex| {
+            self.unreadable.contains_key(&record) && self.store.read(record, record, 0).is_err()
+        };
+        let lost = replica.runs.iter().find(|run| is_lost(run.record));
         let (Some(lost), Some(hard_state)) = (lost, replica.state.hard_state.fenced()) else { return Ok(()) };
         tracing::warn!(
             group = %key.group,

@@ -95,7 +95,7 @@ impl Checker {
             }
         }
         let unreadable = move |shared: &mut SharedStore| {
-            // These records have now failed in two checks.
+            // Give the disk the time between two checks to recover.
             was_lost.into_keys().try_for_each(|key| shared.drop_lost_entries(key))?;
             Ok((shared.lost_entries(), shared.unreadable.values().next().cloned()))
         };

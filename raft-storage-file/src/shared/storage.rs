@@ -150,10 +150,34 @@ impl SharedGroupStorage {
         Ok(Member::new(group, meta, Layout::of(&folder)))
     }
 
+    /// Returns an error if the directory of a group with entries exists, but has nothing of its log. A new
+    /// replica would let the old one go.
+    fn check_mounted(&self, log: &SharedLog, group: GroupId) -> Result<(), StorageError> {
+        let (disk, folder): (Arc<dyn Disk>, PathBuf) = (self.disk(), self.layout.group(group));
+        let has_data = move |shared: &mut SharedStore| {
+            let mut replicas = shared.index.replicas.iter();
+            Ok(replicas.any(|(key, replica)| key.group == group && replica.state != State::default()))
+        };
+        if disk.list(&folder).is_ok()
+            && disk.list(&self.layout.log(group)).is_err()
+            && log.link().with(has_data)?
+        {
+            return Err(StorageError::Refused(format!(
+                "the shared log has data of group {group}, but {} has no directory `raft`; mount its \
+                 volume or move the files back; to give up this replica, create that directory empty",
+                folder.display()
+            )));
+        }
+        Ok(())
+    }
+
     fn open_member(&self, group: GroupId) -> Result<GroupLog, StorageError> {
         // The lock of the shared log also covers the files of its groups.
         let (log, scrub): (Arc<SharedLog>, Arc<Scrub>) = self.shared_log()?;
         let (disk, layout): (Arc<dyn Disk>, Layout) = (self.disk(), Layout::of(&self.layout.log(group)));
+        if Meta::peek(&*disk, &layout).is_none() {
+            self.check_mounted(&log, group)?;
+        }
         disk.create_folder(layout.folder()).map_err(io_error("create directory", layout.folder()))?;
         let (member, is_new): (Member, bool) = match Meta::read(&*disk, &layout)? {
             Some(meta) => (self.check(meta, group)?, false),
@@ -200,6 +224,7 @@ impl SharedStore {
         }
         Ok(self.log_state(member).inspect(|_| {
             self.open.insert(member.key);
+            self.awaited.retain(|key| key.group != group);
         }))
     }
 }

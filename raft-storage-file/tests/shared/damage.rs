@@ -206,6 +206,20 @@ fn a_copy_never_hides_damage_and_the_other_groups_continue() {
 }
 
 #[test]
+fn a_stopped_group_keeps_entries_that_are_readable_again() {
+    let disk = SimulatedDisk::new();
+    let (mut node, path, offset) = with_needle(&disk);
+    node.groups.remove(&1);
+    disk.flip_bit(&path, offset + 5, 0);
+    assert!(scrub(&mut node, 0).damage.unwrap().starts_with("group 1 needs"));
+    disk.flip_bit(&path, offset + 5, 0);
+    // Without space, the scrub copies nothing.
+    disk.set_bytes_max(Some(0));
+    assert!(scrub(&mut node, 0).warning.is_some());
+    assert_eq!(Node::open(&disk.crash(Unflushed::Dropped), 0..3).unwrap().models, node.models);
+}
+
+#[test]
 fn a_round_of_checks_reads_the_log_once_for_all_groups() {
     let disk = SimulatedDisk::new();
     let (mut node, ..) = with_needle(&disk);

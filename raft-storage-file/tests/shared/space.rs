@@ -82,6 +82,7 @@ fn a_missing_directory_keeps_its_entries_unless_it_was_deleted_and_their_space_i
         drop(running);
         if case == "unmounted" {
             fs::create_dir(&group).unwrap();
+            assert!(node.start(1).unwrap_err().to_string().contains("mount its volume"));
         }
         node.churn(0, writes);
         node.groups.clear();
