@@ -1,8 +1,12 @@
 //! The example gives the responses that the release gave, from the log alone and from each snapshot.
 
-use std::{fs, io::Read, path::Path, time::Duration};
+use std::{fs, io::Read, path::Path, sync::Arc, time::Duration};
 
 use raft_actor::backup::BackupReader;
+use raft_storage_file::{
+    convert::{Direction, convert},
+    disk::RealDisk,
+};
 use serde_json::{Value, json};
 
 use super::{Files, below, fixture};
@@ -40,6 +44,10 @@ fn state_in(snapshot: &[u8]) -> Vec<u8> {
 /// Starts with the log and one snapshot, or with none for 0. Returns the state of each group as this version
 /// encodes it.
 fn open(files: &Files, snapshot: u32, groups: &[&str]) -> Vec<Vec<u8>> {
+    open_converted(files, snapshot, groups, &[])
+}
+
+fn open_converted(files: &Files, snapshot: u32, groups: &[&str], directions: &[Direction]) -> Vec<Vec<u8>> {
     let mut cluster = Cluster::new(PROGRAM, 1);
     cluster.flags = ["--segment-bytes", "131072"].map(str::to_owned).to_vec();
     if groups.len() > 1 {
@@ -49,6 +57,10 @@ fn open(files: &Files, snapshot: u32, groups: &[&str]) -> Vec<Vec<u8>> {
     for (path, bytes) in below(files, "/data/").chain(below(files, &format!("/snapshot-{snapshot}/"))) {
         let path = cluster.data(1).join(path);
         fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
+    }
+    for direction in directions {
+        let moved = convert(&(Arc::new(RealDisk) as _), &cluster.data(1), *direction, true).unwrap();
+        assert_eq!(moved.len(), groups.len());
     }
     cluster.start(1);
     let check = |request: &Value| {
@@ -116,6 +128,19 @@ fn the_second_store_opens_and_writes_the_released_snapshot() {
 #[test]
 fn the_shards_open_and_write_the_released_snapshots() {
     check_second("second-shards", &["group0", "group1", "group2"]);
+}
+
+#[test]
+fn the_released_shards_move_into_a_shared_log_and_back() {
+    let (files, groups) = (fixture("second-shards"), ["group0", "group1", "group2"]);
+    let released = |group| state_in(below(&files, &format!("/snapshot-3/{group}")).last().unwrap().1);
+    for (snapshot, directions) in
+        [(0, &[Direction::ToShared][..]), (2, &[Direction::ToShared, Direction::ToSeparate])]
+    {
+        let mut states = open_converted(&files, snapshot, &groups, directions);
+        states[0] = without_started_groups(&states[0]);
+        assert_eq!(states, groups.map(released));
+    }
 }
 
 #[test]

@@ -27,9 +27,11 @@ const FRAME_BYTES: u64 = 8 << 20;
 
 type Reply = oneshot::Sender<Result<(), StorageError>>;
 
+type Work = Box<dyn FnOnce(&mut Writer) + Send>;
+
 enum Message {
     Write(Vec<Record>, Reply),
-    Work(Box<dyn FnOnce(&mut Writer) + Send>),
+    Work(Work),
 }
 
 type Reading = Box<dyn FnOnce() + Send>;
@@ -181,7 +183,7 @@ impl Writer {
     /// Writes one frame with the waiting records, and then does the other work.
     fn handle(&mut self, messages: impl Iterator<Item = Message>) {
         let (mut records, mut replies, mut bytes): (Vec<Record>, Vec<Reply>, u64) = Default::default();
-        let mut works: Vec<Box<dyn FnOnce(&mut Writer) + Send>> = Vec::new();
+        let mut works: Vec<Work> = Vec::new();
         for message in messages {
             match message {
                 Message::Work(work) => works.push(work),

@@ -63,7 +63,7 @@ pub fn convert(
     really: bool,
 ) -> Result<Vec<GroupId>, StorageError> {
     let data: GroupLayout = GroupLayout::of(folder);
-    let (members, separate): (Vec<Member>, Vec<(GroupId, Meta)>) = check_groups(disk, &data)?;
+    let (members, separate): Groups = check_groups(disk, &data)?;
     let disk: Arc<dyn Disk> = disk_for(disk, really);
     if direction == Direction::ToShared {
         if let Some((_, meta)) = separate.first().filter(|_| really) {
@@ -87,12 +87,12 @@ pub fn convert(
     Ok(members.iter().map(|member| member.key.group).collect())
 }
 
-/// Checks that every log opens. Returns the groups in the shared log, and the others.
-fn check_groups(
-    disk: &Arc<dyn Disk>,
-    data: &GroupLayout,
-) -> Result<(Vec<Member>, Vec<(GroupId, Meta)>), StorageError> {
-    let (mut members, mut separate): (Vec<Member>, Vec<(GroupId, Meta)>) = (Vec::new(), Vec::new());
+/// The groups in the shared log, and the others.
+type Groups = (Vec<Member>, Vec<(GroupId, Meta)>);
+
+/// Checks that every log opens.
+fn check_groups(disk: &Arc<dyn Disk>, data: &GroupLayout) -> Result<Groups, StorageError> {
+    let (mut members, mut separate): Groups = (Vec::new(), Vec::new());
     let (read_only, mut first): (Arc<dyn Disk>, Option<Meta>) = (Arc::new(ReadOnlyDisk::new(disk)), None);
     for group in groups_in(&**disk, data)? {
         let layout: Layout = Layout::of(&data.log(group));
