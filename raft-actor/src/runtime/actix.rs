@@ -13,7 +13,11 @@ use std::{
 use actix_rt::{Arbiter, ArbiterHandle, System};
 use tokio::{runtime::Handle, sync::oneshot};
 
-use super::{Affinity, BlockingWork, BoxFuture, Runtime, Timer, clock::Clock};
+use super::{
+    Affinity, BlockingWork, BoxFuture, Runtime, Timer,
+    blocking::{Workers, runtime_for_own_thread},
+    clock::Clock,
+};
 use crate::types::Time;
 
 /// Runs tasks on actix arbiters. This is the default runtime.
@@ -28,9 +32,9 @@ pub struct ActixRuntime {
     started: Started,
     next: AtomicUsize,
     clock: Clock,
-    /// The tokio runtime of the first arbiter, whose thread pool runs blocking work. Unknown before the first
-    /// work, because only code on the arbiter can get this handle.
-    workers: Arc<OnceLock<Handle>>,
+    /// Blocking work runs on the thread pool of the first arbiter. Unknown before the first work, because only
+    /// code on the arbiter can get the handle of that pool.
+    workers: Arc<OnceLock<Workers>>,
 }
 
 /// The threads that the runtime has started and must stop.
@@ -43,7 +47,8 @@ enum Started {
 impl ActixRuntime {
     /// Starts the given number of arbiters, but at least one. If the calling thread belongs to an actix
     /// system, the arbiters run in that system. Otherwise, the runtime starts a system on a thread of its
-    /// own, so this also works in programs without actix.
+    /// own, so this also works in programs without actix. The new threads use
+    /// [batch scheduling](super::use_batch_scheduling).
     ///
     /// # Errors
     ///
@@ -57,7 +62,7 @@ impl ActixRuntime {
         let mut runtime = ActixRuntime::over(Vec::new(), Started::Arbiters);
         for _ in 0..arbiters {
             // Add them one by one: if a later one fails, dropping `runtime` stops the earlier ones.
-            runtime.arbiters.push(Arbiter::try_new()?.handle());
+            runtime.arbiters.push(own_arbiter()?);
         }
         Ok(runtime)
     }
@@ -74,14 +79,21 @@ impl ActixRuntime {
     }
 }
 
+fn own_arbiter() -> io::Result<ArbiterHandle> {
+    Ok(Arbiter::try_with_tokio_rt(runtime_for_own_thread)?.handle())
+}
+
 /// Starts an actix system on a new thread. The first arbiter in the result is the one that belongs to the
 /// system itself.
 fn own_system(arbiters: usize) -> io::Result<(System, Vec<ArbiterHandle>)> {
     let (ready, started) = mpsc::channel();
     thread::Builder::new().name("raft-actor actix".to_owned()).spawn(move || {
-        let runner = System::new();
+        let runner = match runtime_for_own_thread() {
+            Ok(runtime) => System::with_tokio_rt(|| runtime),
+            Err(error) => return drop(ready.send(Err(error))),
+        };
         let system = System::current();
-        let more = (1..arbiters).map(|_| Ok(Arbiter::try_new()?.handle()));
+        let more = (1..arbiters).map(|_| own_arbiter());
         let first = Ok(system.arbiter().clone());
         let all = iter::once(first).chain(more).collect::<io::Result<Vec<_>>>();
         let failed = all.is_err();
@@ -107,20 +119,18 @@ impl Runtime for ActixRuntime {
     }
 
     fn blocking(&self, _name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {
-        // In both cases, an error means that the work has panicked or was dropped. Both are its end.
         if let Some(workers) = self.workers.get() {
-            let work = workers.spawn_blocking(work);
-            return Box::pin(async move { drop(work.await) });
+            return workers.run(work);
         }
         let (workers, (started, start)) = (self.workers.clone(), oneshot::channel());
         self.arbiters[0].spawn(async move {
-            let work = workers.get_or_init(Handle::current).spawn_blocking(work);
+            let work = workers.get_or_init(|| Workers::new(Handle::current())).run(work);
             // The caller may have stopped waiting. That is not an error.
             let _ = started.send(work);
         });
         Box::pin(async move {
             if let Ok(work) = start.await {
-                drop(work.await);
+                work.await;
             }
         })
     }

@@ -3,10 +3,13 @@
 #[cfg(feature = "actix")]
 pub mod actix;
 pub mod actor;
+#[cfg(any(feature = "actix", feature = "tokio"))]
+mod blocking;
 #[cfg(feature = "tokio-time")]
 mod clock;
 pub mod mailbox;
 mod permits;
+mod scheduling;
 mod time;
 #[cfg(feature = "tokio")]
 pub mod tokio;
@@ -35,6 +38,7 @@ pub(crate) use self::{
 };
 pub use self::{
     permits::{Permit, Permits},
+    scheduling::use_batch_scheduling,
     time::{Backoff, sleep, sleep_until, timeout},
     worker::on_worker,
 };

@@ -10,11 +10,15 @@ use std::{
 };
 
 use tokio::{
-    runtime::{Builder, Handle, RuntimeFlavor},
+    runtime::{Handle, RuntimeFlavor},
     sync::oneshot,
 };
 
-use super::{Affinity, BlockingWork, BoxFuture, Runtime, Timer, clock::Clock};
+use super::{
+    Affinity, BlockingWork, BoxFuture, Runtime, Timer,
+    blocking::{Workers, runtime_for_own_thread},
+    clock::Clock,
+};
 use crate::types::Time;
 
 /// Runs tasks on tokio.
@@ -24,6 +28,8 @@ use crate::types::Time;
 /// a busy group.
 pub struct TokioRuntime {
     handles: Vec<Handle>,
+    /// All groups share the thread pool of the first tokio runtime.
+    workers: Workers,
     next: AtomicUsize,
     clock: Clock,
     coalesce: bool,
@@ -49,7 +55,8 @@ impl TokioRuntime {
     }
 
     /// Starts the given number of threads, but at least one, each with its own current-thread runtime. Groups
-    /// are distributed over the threads, and all tasks of one group share a thread.
+    /// are distributed over the threads, and all tasks of one group share a thread. The threads use
+    /// [batch scheduling](super::use_batch_scheduling).
     ///
     /// When the last handle of the runtime is dropped, the threads end, and their remaining tasks are
     /// dropped. Each running actor holds a handle.
@@ -65,7 +72,8 @@ impl TokioRuntime {
 
     fn over(handles: Vec<Handle>, coalesce: bool, threads: Vec<oneshot::Sender<()>>) -> TokioRuntime {
         let next = AtomicUsize::new(0);
-        TokioRuntime { handles, next, clock: Clock::start(), coalesce, _threads: threads }
+        let workers: Workers = Workers::new(handles[0].clone());
+        TokioRuntime { handles, workers, next, clock: Clock::start(), coalesce, _threads: threads }
     }
 }
 
@@ -74,7 +82,7 @@ fn own_thread(number: usize) -> io::Result<(Handle, oneshot::Sender<()>)> {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready, started) = mpsc::channel();
     thread::Builder::new().name(format!("raft-actor tokio {number}")).spawn(move || {
-        match Builder::new_current_thread().enable_all().build() {
+        match runtime_for_own_thread() {
             Ok(runtime) => {
                 if ready.send(Ok(runtime.handle().clone())).is_ok() {
                     // Returns an error when the sender is dropped. This is the signal to end.
@@ -101,11 +109,8 @@ impl Runtime for TokioRuntime {
         self.handles[number % self.handles.len()].spawn(task);
     }
 
-    /// All groups share the thread pool of the first tokio runtime.
     fn blocking(&self, _name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {
-        let work = self.handles[0].spawn_blocking(work);
-        // An error means that the work has panicked or was dropped. Both are the end of the work.
-        Box::pin(async move { drop(work.await) })
+        self.workers.run(work)
     }
 
     fn now(&self) -> Time {

@@ -2,4 +2,7 @@
 
 mod custom;
 mod hosts;
+#[cfg(target_os = "linux")]
+mod scheduling;
 mod simulator;
+mod workers;

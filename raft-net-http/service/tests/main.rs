@@ -7,6 +7,8 @@ mod migration;
 #[path = "../../tests/ports.rs"]
 mod ports;
 mod remote;
+#[cfg(target_os = "linux")]
+mod scheduling;
 mod sharded;
 mod sharded_data;
 mod support;

@@ -9,6 +9,7 @@ use actix_web::{
     rt::net::TcpStream,
     web,
 };
+use raft_actor::runtime::use_batch_scheduling;
 
 use super::{
     admission::{Admission, admit},
@@ -133,6 +134,8 @@ pub(super) async fn start_servers(
     let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
     let (guard, body_bytes_max) = (listen.guard.clone(), listen.body_bytes_max);
     let app = move |for_clients: bool, for_nodes: bool| {
+        // Each worker calls this on its own thread.
+        use_batch_scheduling();
         let app =
             App::new().wrap(guard.clone()).wrap_fn(admit).app_data(web::PayloadConfig::new(body_bytes_max));
         let app = if for_nodes { app.configure(endpoint.routes()) } else { app };

@@ -22,7 +22,7 @@ use std::{
 use async_trait::async_trait;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite},
-    runtime::{Affinity, SharedRuntime, sleep_until},
+    runtime::{Affinity, SharedRuntime, sleep_until, use_batch_scheduling},
     storage::{LogStorage, Scrubber, StorageError},
     types::{LogId, LogIndex, Time},
 };
@@ -348,6 +348,7 @@ impl Drop for LogThread {
 }
 
 fn work_until_closed(mut log: OpenLog, received: &Receiver<Work>) {
+    use_batch_scheduling();
     loop {
         let work = match log.needs_mark() {
             true => received.recv_timeout(log.idle_mark_after),
