@@ -195,7 +195,11 @@ impl Store {
 
 /// Returns the version that was current at `revision`, or `None` if the key did not exist then.
 fn version_at(versions: &Versions, revision: i64) -> Option<&Arc<KeyValue>> {
-    let count = versions.partition_point(|version| version.mod_revision <= revision);
+    // Most callers want the newest version, and each step of a search is a cache miss.
+    let count: usize = match versions.back()?.mod_revision <= revision {
+        true => versions.len(),
+        false => versions.partition_point(|version| version.mod_revision <= revision),
+    };
     versions.get(count.checked_sub(1)?).filter(|version| version.version > 0)
 }
 
