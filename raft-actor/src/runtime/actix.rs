@@ -32,8 +32,8 @@ pub struct ActixRuntime {
     started: Started,
     next: AtomicUsize,
     clock: Clock,
-    /// Blocking work runs on the thread pool of the first arbiter. Unknown before the first work, because only
-    /// code on the arbiter can get the handle of that pool.
+    /// Blocking work runs on the thread pool of the first arbiter. Unknown before the first work, because
+    /// only code on the arbiter can get the handle of that pool.
     workers: Arc<OnceLock<Workers>>,
 }
 

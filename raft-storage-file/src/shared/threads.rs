@@ -109,6 +109,10 @@ fn spawn(
     folder: &Path,
     run: impl FnOnce() + Send + 'static,
 ) -> Result<JoinHandle<()>, StorageError> {
+    let run = move || {
+        raft_actor::runtime::use_batch_scheduling();
+        run();
+    };
     thread::Builder::new().name(name.to_owned()).spawn(run).map_err(io_error("start the thread for", folder))
 }
 
