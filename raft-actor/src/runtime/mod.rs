@@ -10,6 +10,7 @@ mod clock;
 pub mod mailbox;
 mod permits;
 mod scheduling;
+mod slots;
 mod time;
 #[cfg(feature = "tokio")]
 pub mod tokio;
@@ -33,6 +34,7 @@ pub use self::actix::ActixRuntime;
 pub use self::tokio::TokioRuntime;
 pub(crate) use self::{
     permits::Shares,
+    slots::{Slot, Slots},
     time::until,
     watch::{Watch, Watcher},
 };
