@@ -56,7 +56,8 @@ pub(crate) fn round(
         for system in alternate(vec![System::Ours, System::Encrypted], round) {
             let cluster: Cluster = stage.start(system, 3, &[])?;
             let load: Load = etcd_requests()?;
-            let point: Point = Point { load: &load, cluster: &cluster, system, round, seconds: seconds + 1 };
+            let point: Point =
+                Point { load: &load, cluster: &cluster, system, round, seconds: tls_seconds(seconds) };
             report.add(Sample { point: TLS_POINT.to_owned(), ..point.take("put", CONNECTIONS)? });
         }
     }
@@ -74,6 +75,11 @@ pub(crate) fn round(
     }
     eprintln!("round {} took {} s", round + 1, start.elapsed().as_secs());
     Ok(())
+}
+
+/// Each run of wrk begins with its handshakes, which would dominate a short one.
+pub(crate) fn tls_seconds(seconds: u64) -> u64 {
+    seconds.max(10)
 }
 
 fn alternate<T>(mut items: Vec<T>, round: u64) -> Vec<T> {

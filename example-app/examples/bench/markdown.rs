@@ -4,7 +4,7 @@ use clap::ArgMatches;
 
 use crate::{
     counters::{CALLS, SWITCHES},
-    headline::{CONNECTIONS, ENDURANCE_POINT, FEW_CONNECTIONS_MAX, TLS_POINT, WRITERS},
+    headline::{CONNECTIONS, ENDURANCE_POINT, FEW_CONNECTIONS_MAX, TLS_POINT, WRITERS, tls_seconds},
     http::VALUE_BYTES,
     idle, machine,
     nodes::{Stage, System, version},
@@ -41,7 +41,7 @@ pub(crate) fn print(stage: &Stage, flags: &ArgMatches, report: &Report) {
         println!("**The variable `{name}` is set, so the settings may differ from the defaults.**");
     }
     writes(report, seconds);
-    tls(report, seconds + 1);
+    tls(report, tls_seconds(seconds));
     groups(report, seconds + 1);
     for point in report.points() {
         if point.ends_with(idle::POINT) {
