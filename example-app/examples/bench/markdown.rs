@@ -47,8 +47,9 @@ pub(crate) fn print(stage: &Stage, flags: &ArgMatches, report: &Report) {
         if point.ends_with(idle::POINT) {
             println!(
                 "\n## {point}\n\nThe data groups of the sharded store are empty, and stay idle for {} s. \
-                 Each figure is the largest of the three nodes.\nA restart follows `kill -9`, and ends when \
-                 `/readyz` succeeds: the node can serve a linearizable read in every group.",
+                 The first four figures are those of the largest node.\nA restart follows `kill -9`, and \
+                 ends when `/readyz` succeeds: the node can serve a linearizable read in every group. That \
+                 route can be 0.5 s late.",
                 number(flags, "idle-seconds")
             );
             figures(report, point);
@@ -73,9 +74,9 @@ fn writes(report: &Report, seconds: u64) {
         "\n## Writes and reads, compared with etcd\n\n`wrk` sends requests to the leader for {seconds} s, \
          or {} s with more than {FEW_CONNECTIONS_MAX} connections. Reads are linearizable.\nThe example and \
          etcd ({}) receive the same puts to {} keys. The template confirms {SEATS} seats, with the value as \
-         the customer, and keeps no history.\nEach run checks that the leader has applied all acknowledged \
-         writes. Memory is the resident size of the largest node after the run. The rows of a round share a \
-         cluster.",
+         the customer, and keeps no history. Only the example sets `apply_inline`.\nEach run checks that \
+         the leader has applied all acknowledged writes. Memory is the resident size of the largest node \
+         after the run. The rows of a round share a cluster.",
         seconds + 1,
         version("etcd", "--version")
             .map_or("not installed".to_owned(), |it| it.replace("etcd Version: ", "")),

@@ -158,9 +158,10 @@ impl SharedGroupStorage {
             let mut replicas = shared.index.replicas.iter();
             Ok(replicas.any(|(key, replica)| key.group == group && replica.state != State::default()))
         };
-        if disk.list(&folder).is_ok()
-            && disk.list(&self.layout.log(group)).is_err()
-            && log.link().with(has_data)?
+        if disk.list(&self.layout.log(group)).is_ok() || !log.link().with(has_data)? {
+            return Ok(());
+        }
+        if disk.list(self.layout.folder()).is_ok_and(|names| names.iter().any(|name| folder.ends_with(name)))
         {
             return Err(StorageError::Refused(format!(
                 "the shared log has data of group {group}, but {} has no directory `raft`; mount its \
@@ -168,7 +169,11 @@ impl SharedGroupStorage {
                 folder.display()
             )));
         }
-        Ok(())
+        // Both directories appear at once, so that a crash does not lead to the error above.
+        let new: PathBuf = folder.with_extension("new");
+        disk.create_folder(&new.join("raft")).map_err(io_error("create directory", &new))?;
+        disk.rename(&new, &folder).map_err(io_error("rename", &new))?;
+        disk.sync_folder(self.layout.folder()).map_err(io_error("flush directory", self.layout.folder()))
     }
 
     fn open_member(&self, group: GroupId) -> Result<GroupLog, StorageError> {

@@ -96,6 +96,22 @@ fn a_missing_directory_keeps_its_entries_unless_it_was_deleted_and_their_space_i
 }
 
 #[test]
+fn a_deleted_group_starts_empty_also_after_a_crash_during_its_creation() {
+    let data = tempfile::tempdir().unwrap();
+    let mut node = Node::on(SharedGroupStorage::new(data.path(), IDENTITY));
+    for leftover in [None, Some("group1.new"), Some("group1.new/raft"), Some("group1/raft")] {
+        node.start(1).unwrap();
+        node.push(1, 1, 10);
+        node.groups.clear();
+        fs::remove_dir_all(data.path().join("group1")).unwrap();
+        leftover.into_iter().for_each(|path| fs::create_dir_all(data.path().join(path)).unwrap());
+        node.start(1).unwrap();
+        assert!(node.models[&1].entries.is_empty() && !data.path().join("group1.new").exists());
+        node.groups.clear();
+    }
+}
+
+#[test]
 fn reads_return_the_right_entries_while_the_log_moves_them() {
     let disk = SimulatedDisk::new();
     let mut node = Node::open(&disk, 0..2).unwrap();
