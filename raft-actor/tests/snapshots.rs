@@ -194,6 +194,22 @@ fn a_node_catches_up_with_a_snapshot_although_no_client_writes() {
 }
 
 #[test]
+fn a_snapshot_directly_after_the_first_write_contains_it() {
+    for seed in 0..8 {
+        simulate(seed, async |simulator| {
+            let (mut machines, mut config) = (Machines::new(&simulator), config());
+            config.apply_inline = seed % 2 == 0;
+            let runtime = machines.boot(NodeId(1));
+            let mut cluster = Cluster::new(runtime.clone(), 1, config, Store::default);
+            cluster.start_node(NodeId(1), runtime).await.expect("the node starts");
+            let node = cluster.node(NodeId(1));
+            node.write(Command::Add(1)).await.expect("the write waits for the election");
+            assert!(node.snapshot().await.expect("the snapshot succeeds").last.index >= LogIndex(3));
+        });
+    }
+}
+
+#[test]
 fn a_restart_continues_from_a_requested_snapshot() {
     simulate(5, async |simulator| {
         let mut config = config();

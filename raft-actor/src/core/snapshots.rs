@@ -106,7 +106,11 @@ impl Raft {
 
     /// Takes a snapshot because the application has asked for one.
     pub(super) fn take_requested_snapshot(&mut self) {
-        if self.can_take_snapshot() && self.applied_index.0 > 0 && !self.has_lost_state {
+        // The applier answers clients before it reports to the core, and takes the snapshot after its entries.
+        let has_state: bool = self.applied_index.0 > 0
+            || (self.snapshots.dispatched_bytes > 0
+                && !self.log.is_first_layout_after(self.dispatched_index));
+        if self.can_take_snapshot() && has_state && !self.has_lost_state {
             self.take_snapshot(Effect::TakeSnapshot);
         } else if !self.snapshots.is_taking {
             // Otherwise, the snapshot in progress also answers this request.
