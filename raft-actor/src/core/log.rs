@@ -225,10 +225,14 @@ impl Log {
         self.cache.first().unwrap_or_else(|| self.last().index.next()).previous()
     }
 
+    pub(super) fn cached_bytes(&self) -> u64 {
+        self.cache.bytes
+    }
+
     /// Removes the oldest entries from memory until at most `bytes_max` bytes are left. The removed entries
-    /// can be read from disk again. Entries that are not flushed yet always stay in memory.
-    pub(super) fn evict(&mut self, bytes_max: u64) {
-        self.cache.evict(bytes_max, self.flushed);
+    /// can be read from disk again. Entries after `through`, and those that are not flushed yet, stay.
+    pub(super) fn evict(&mut self, bytes_max: u64, through: LogIndex) {
+        self.cache.evict(bytes_max, self.flushed.min(through));
     }
 }
 

@@ -72,6 +72,7 @@ mod cluster_time;
 mod commit;
 mod election;
 mod eligibility;
+mod eviction;
 mod healing;
 mod identity;
 mod readiness;

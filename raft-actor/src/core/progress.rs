@@ -74,7 +74,7 @@ pub(super) struct Progress {
     /// When the leader last received a reply from the peer in this term.
     last_reply: Option<Time>,
     /// Whether the peer is catching up. This begins when entries for it must be read from disk, and ends when
-    /// the leader has sent it the whole log.
+    /// its next entry is in the log cache.
     pub(super) is_catching_up: bool,
     /// Whether the peer has rejected the first entries after the purged part of the log.
     pub(super) needs_snapshot: bool,

@@ -129,7 +129,7 @@ impl Raft {
     /// Sends a peer as many entries as its window allows. Returns whether it sent any.
     fn send_entries(&mut self, to: NodeId, peer: &mut Progress) -> bool {
         let last = self.log.last().index;
-        peer.is_catching_up &= peer.next_index() <= last;
+        peer.is_catching_up &= peer.next_index() <= self.log.last_uncached();
         let mut is_sent = false;
         while peer.next_index() <= last && peer.has_room(&self.config) {
             let first = peer.next_index();

@@ -106,7 +106,8 @@ impl Raft {
 
     /// Takes a snapshot because the application has asked for one.
     pub(super) fn take_requested_snapshot(&mut self) {
-        // The applier answers clients before it reports to the core, and takes the snapshot after its entries.
+        // The applier answers clients before it reports to the core, and takes the snapshot after its
+        // entries.
         let has_state: bool = self.applied_index.0 > 0
             || (self.snapshots.dispatched_bytes > 0
                 && !self.log.is_first_layout_after(self.dispatched_index));

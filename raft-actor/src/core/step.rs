@@ -59,7 +59,7 @@ impl Raft {
         self.persist();
         self.send_messages();
         self.apply_committed();
-        self.log.evict(self.config.log_cache_bytes_max);
+        self.evict_entries();
         mem::swap(&mut self.effects, effects);
     }
 

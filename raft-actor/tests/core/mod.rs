@@ -1,6 +1,7 @@
 //! Tests of the core that scripts can't express: random inputs, random schedules, and single cores whose
 //! disk, clock and peers the test plays. `tests/scripts` has all other tests of the core.
 
+mod cache;
 mod cluster_time;
 mod hostile;
 mod identity;
