@@ -312,19 +312,17 @@ fn groups_take_two_views_at_a_time_and_apply_entries_while_they_wait() {
 }
 
 #[test]
-fn snapshots_that_hang_or_panic_delay_the_others_only_once() {
-    for disk in [HANGS, Disk::Panics] {
-        simulate(2, async |simulator| {
-            let process = Process::alone(&simulator);
-            let nodes = process.start(&[disk, disk, Disk::Takes(1), Disk::Takes(1), Disk::Takes(1)]).await;
-            fill(&nodes).await;
-            process.sleep(50).await;
-            assert_eq!(process.groups_with_snapshots().await, 0);
-            process.sleep(15).await;
-            assert_eq!(process.groups_with_snapshots().await, 3);
-            timeout(&process.machine, SECOND * 2, nodes[2].snapshot()).await.unwrap().unwrap();
-        });
-    }
+fn snapshots_that_hang_delay_the_others_only_once() {
+    simulate(2, async |simulator| {
+        let process = Process::alone(&simulator);
+        let nodes = process.start(&[HANGS, HANGS, Disk::Takes(1), Disk::Takes(1), Disk::Takes(1)]).await;
+        fill(&nodes).await;
+        process.sleep(50).await;
+        assert_eq!(process.groups_with_snapshots().await, 0);
+        process.sleep(15).await;
+        assert_eq!(process.groups_with_snapshots().await, 3);
+        timeout(&process.machine, SECOND * 2, nodes[2].snapshot()).await.unwrap().unwrap();
+    });
 }
 
 #[test]
@@ -332,14 +330,15 @@ fn groups_that_fail_or_stop_leave_their_turns_to_the_others() {
     simulate(3, async |simulator| {
         let process = Process::alone(&simulator);
         let nodes =
-            process.start(&[HANGS, HANGS, HANGS, HANGS, Disk::Fails, Disk::Fails, Disk::Takes(1)]).await;
+            process.start(&[HANGS, HANGS, HANGS, HANGS, Disk::Fails, Disk::Panics, Disk::Takes(1)]).await;
         fill(&nodes).await;
         // Groups 3 and 4 stop while they wait.
         for group in [4, 3, 2, 1] {
             process.groups.remove(GroupId(group)).await;
         }
         process.sleep(2).await;
-        assert!(nodes[4].status().await.failure.is_some() && nodes[5].status().await.failure.is_some());
+        assert!(nodes[4].status().await.failure.unwrap().contains("the disk is broken"));
+        assert!(nodes[5].status().await.failure.unwrap().contains("panicked: a bug in the storage"));
         assert!(nodes[6].status().await.snapshot.is_some());
     });
 }
@@ -482,6 +481,23 @@ fn group_257_joins_only_after_all_nodes_are_upgraded() {
         network.attach(NodeId(2), old.groups.inbox());
         node.change(join).await.unwrap();
         assert_eq!(node.map().await.unwrap().groups.len(), 257);
+    });
+}
+
+#[test]
+fn group_257_does_not_join_while_a_node_is_down() {
+    simulate(10, async |simulator| {
+        let network = network(&simulator);
+        let processes = [1, 2, 3].map(|id| Process::new(&simulator, &network, id, 3));
+        let node = processes[0].start_sharded(&MemoryGroupStorage::new(), 256).await;
+        processes[1].start_sharded(&MemoryGroupStorage::new(), 256).await;
+        processes[2].start_sharded(&MemoryGroupStorage::new(), 256).await;
+        processes[0].await_leaders(2).await;
+        processes[2].groups.shutdown().await;
+        network.detach(NodeId(3));
+        let refused = node.change(MapChange::Join { group: GroupId(257), members: [].into() }).await;
+        let reason = "node 3 is down, and may support only 256 groups; start it".to_owned();
+        assert_eq!(refused, Err(MapError::Refused(reason)));
     });
 }
 

@@ -14,7 +14,7 @@ use crate::{
     message::{InstallSnapshot, Message},
     runtime::{
         Affinity,
-        actor::{Actor, Context},
+        actor::{Actor, Context, catch_panic},
         mailbox::Addr,
     },
     state_machine::BatchStateMachine,
@@ -111,6 +111,13 @@ impl<S: BatchStateMachine> Snapshotter<S> {
                     consensus.send(Input::FullSnapshotFailed.into());
                 }
                 Err(error) => report_failure(&consensus, &error),
+            }
+        };
+        // After an unreported panic, the node would look healthy, but never compact its log again.
+        let consensus: Addr<ToConsensus<S>> = self.consensus.clone();
+        let task = async move {
+            if let Err(message) = catch_panic(task).await {
+                consensus.send(ToConsensus::Failed { reason: format!("snapshots panicked: {message}") });
             }
         };
         context.runtime().spawn("snapshot", Affinity::Any, Box::pin(task));

@@ -110,4 +110,6 @@ fn the_map_has_the_released_bytes() {
         MapCommand::Diverted { shard: ShardId(9), generation: 5, group, frozen_for: GroupId(6) },
         &[8, 9, 5, 7, 6],
     );
+    check(MapCommand::CreateMany { shards: 5, groups: 6, members: members() }, &[9, 5, 6, 1, 8]);
+    check(MapCommand::JoinMany { group, members: members() }, &[10, 7, 1, 8]);
 }

@@ -6,10 +6,14 @@
 
 use std::sync::Arc;
 
-use super::{Sharded, data_group::Shards, routing::Router};
+use super::{
+    Sharded,
+    data_group::Shards,
+    routing::{Router, WAIT_MAX},
+};
 use crate::{
     node::{ImpairmentWatch, Node},
-    runtime::{sleep, until},
+    runtime::{sleep, timeout, until},
     status::Status,
     types::Role,
 };
@@ -25,25 +29,26 @@ pub(super) async fn watch<S: Sharded>(
             impairment.wait_for(Option::is_some).await;
             replica.watch_impairment(impairment.clone());
             while impairment.get().is_some() {
-                react(&replica).await;
+                react(&router, &replica).await;
                 let pause = sleep(router.runtime(), router.config.election_timeout_max);
                 until(impairment.wait_for(Option::is_none), pause).await;
             }
             replica.watch_impairment(impairment.clone());
             // A successful snapshot clears the error in the status.
-            let _ = replica.snapshot().await;
+            timeout(router.runtime(), WAIT_MAX, replica.snapshot()).await;
         }
     };
     let _: Option<()> = until(replica.stopped(), follow).await;
 }
 
-async fn react<S: Sharded>(replica: &Node<Shards<S>>) {
+async fn react<S: Sharded>(router: &Router<S>, replica: &Node<Shards<S>>) {
     let status: Status = replica.status().await;
     if status.role == Role::Leader {
         // The successor responds, and can read all shards. Without such a member, this node keeps leading.
         let _ = replica.transfer_leadership(None).await;
     }
-    report_snapshot_error(replica).await;
+    // The snapshot may wait for those of other groups, which must not delay the next transfer.
+    timeout(router.runtime(), WAIT_MAX, report_snapshot_error(replica)).await;
 }
 
 /// Takes a snapshot that is expected to fail, which puts the reason into the status.
