@@ -44,6 +44,8 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
         Ok(None)
     }
     /// Renames a file within its directory, atomically. Replaces an existing file with the new name.
+    ///
+    /// The tools and [`SharedGroupStorage`](crate::SharedGroupStorage) also rename directories.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Deletes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;

@@ -39,11 +39,7 @@ impl Member {
         Ok(Meta::read_from(disk, &layout.meta())?.and_then(|meta| Member::of(meta, layout)))
     }
 
-    /// Returns the data directory around the group.
-    ///
-    /// # Errors
-    ///
-    /// If the directory of the group has another name than it should.
+    /// Returns the data directory around the group. Fails if the directory of the group was renamed or moved.
     pub(crate) fn data(&self) -> Result<GroupLayout, StorageError> {
         let (data, folder): (GroupLayout, &Path) =
             (self.meta.data_around(self.layout.folder()), self.layout.folder());

@@ -13,11 +13,10 @@ use raft_actor::{
 };
 
 use super::{
-    member::{Member, groups_in},
     record::{Key, Record, State, records},
     store::{SharedStore, decode},
 };
-use crate::{error::scrub_warning, identity::Meta, layout::Layout, log::frame_index::IndexedFrame};
+use crate::{error::scrub_warning, log::frame_index::IndexedFrame};
 
 /// The log may have this many segments, in addition to twice the needed data.
 const SPARE_SEGMENTS: u64 = 4;
@@ -25,9 +24,11 @@ const SPARE_SEGMENTS: u64 = 4;
 /// The size of segments while little data is needed, unless the configured size is smaller.
 const SMALL_SEGMENT_BYTES: u64 = 16 << 20;
 
-/// One step goes through this many bytes of old frames, and through [`SPEED`] times the new data. On average,
-/// half of the old data is not needed, so the log shrinks faster than it grows.
+/// The minimum size of the old frames that one step empties.
 const STEP_BYTES: u64 = 256 << 10;
+
+/// A step also empties this many times the size of the new records. On average, at most half of the old data
+/// is copied, so the log shrinks faster than it grows.
 const SPEED: u64 = 4;
 
 /// Limits the copies in one frame, which all groups have to wait for.
@@ -65,16 +66,20 @@ impl SharedStore {
         self.store.folder.options.segment_bytes = self.segment_bytes.min(fitting);
     }
 
+    /// Returns whether the log is too large for `needed` bytes of data.
+    pub(super) fn exceeds_limit(&self, needed: u64) -> bool {
+        let size: u64 = self.store.segments.iter().map(|segment| segment.length).sum();
+        let capacity: u64 = self.store.folder.capacity(self.store.newest_segment().header.id + 1);
+        size > 2 * needed + SPARE_SEGMENTS * capacity
+    }
+
     /// Returns the records that the next step must copy, within about `bytes` of frames.
     fn due_range(&mut self, bytes: u64) -> Option<(LogIndex, LogIndex)> {
         let uses = &self.index.uses;
         self.unreadable.retain(|record, _| uses.count(*record) > 0);
         let first: LogIndex = self.cursor.max(uses.first);
-        let size: u64 = self.store.segments.iter().map(|segment| segment.length).sum();
-        let capacity: u64 = self.store.folder.capacity(self.store.newest_segment().header.id + 1);
-        let limit: u64 = 2 * uses.bytes + SPARE_SEGMENTS * capacity;
         // While a record is unreadable, no segment after it can go, so copies would only add to the log.
-        let is_too_large: bool = size > limit && self.unreadable.is_empty();
+        let is_too_large: bool = self.exceeds_limit(uses.bytes) && self.unreadable.is_empty();
         if !is_too_large && first > self.damaged_through {
             return None;
         }
@@ -144,19 +149,6 @@ impl SharedStore {
             }
         }
         found
-    }
-
-    /// Returns whether a replica is certainly gone: its directory is, or has another META. An empty directory
-    /// can be a volume that is not mounted.
-    pub(crate) fn is_deleted(&self, key: Key) -> bool {
-        if self.open.contains(&key) || self.awaited.contains(&key) {
-            return false;
-        }
-        let layout: Layout = Layout::of(&self.layout.log(key.group));
-        match Meta::peek(self.disk(), &layout) {
-            Some(meta) => Member::of(meta, layout).is_none_or(|member| member.key != key),
-            None => groups_in(self.disk(), &self.layout).is_ok_and(|groups| !groups.contains(&key.group)),
-        }
     }
 
     /// Ends the log of a stopped replica before its unreadable entries, and fences it. It can't take a

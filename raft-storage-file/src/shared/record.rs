@@ -47,6 +47,11 @@ impl State {
     pub(crate) fn of(log: &LogState) -> State {
         State { hard_state: log.hard_state, purged: log.purged(), last: log.last().index }
     }
+
+    /// Returns whether there are entries, or a vote that still matters.
+    pub(super) fn has_data(&self) -> bool {
+        self.last > LogIndex(0) || !(self.hard_state == HardState::default() || self.hard_state.is_retired())
+    }
 }
 
 #[derive(Clone, Debug)]

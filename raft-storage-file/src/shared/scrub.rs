@@ -83,7 +83,7 @@ impl Checker {
         let (through, has_space): (LogIndex, bool) = (findings.purge_through, findings.warning.is_none());
         self.link.try_with(move |shared| {
             shared.try_unreadable_again(through);
-            Ok(())
+            shared.forget_deleted()
         })?;
         for _ in 0..STEPS_MAX {
             let step = move |shared: &mut SharedStore| {

@@ -18,7 +18,7 @@ use raft_actor::{
 use super::{
     group_log::GroupLog,
     member::Member,
-    record::{Key, Record, State},
+    record::{Record, State},
     scrub::Scrub,
     store::{SharedStore, lacks},
     threads::SharedLog,
@@ -156,7 +156,7 @@ impl SharedGroupStorage {
         let (disk, folder): (Arc<dyn Disk>, PathBuf) = (self.disk(), self.layout.group(group));
         let has_data = move |shared: &mut SharedStore| {
             let mut replicas = shared.index.replicas.iter();
-            Ok(replicas.any(|(key, replica)| key.group == group && replica.state != State::default()))
+            Ok(replicas.any(|(key, replica)| key.group == group && replica.state.has_data()))
         };
         if disk.list(&self.layout.log(group)).is_ok() || !log.link().with(has_data)? {
             return Ok(());
@@ -165,7 +165,8 @@ impl SharedGroupStorage {
         {
             return Err(StorageError::Refused(format!(
                 "the shared log has data of group {group}, but {} has no directory `raft`; mount its \
-                 volume or move the files back; to give up this replica, create that directory empty",
+                 volume or move the files back; to give up this replica, empty the directory of the \
+                 group, and create `raft` in it",
                 folder.display()
             )));
         }
@@ -196,11 +197,13 @@ impl SharedGroupStorage {
         };
         let claimed: Member = member.clone();
         let state: LogState = log.link().with(move |shared| shared.claim(&claimed, is_new))??;
+        // `raft-storage recover` can have ended the retirement that META notes.
+        let meta: Meta = Meta { is_mixed: state.hard_state.is_retired(), ..member.meta };
         let opened: GroupLog = GroupLog::new((log, scrub), disk.clone(), member.clone(), state);
-        // The record comes first, so a META without a record shows damage. An old META may not be flushed
-        // yet.
-        match is_new {
-            true => member.write(&*disk)?,
+        // The record comes first, so a META without a record shows damage. After a crash, an old META may not
+        // be flushed yet, or lack its file SHARED.
+        match is_new || meta != member.meta || disk.open(&member.layout.shared()).is_err() {
+            true => Member { meta, ..member }.write(&*disk)?,
             false => {
                 let folder: &Path = member.layout.folder();
                 disk.sync_folder(folder).map_err(io_error("flush directory", folder))?;
@@ -218,7 +221,7 @@ impl SharedStore {
         is_new: bool,
     ) -> Result<Result<LogState, StorageError>, StorageError> {
         let group: GroupId = member.key.group;
-        if self.open.range(Key { group, incarnation: 0 }..).next().is_some_and(|key| key.group == group) {
+        if self.is_open(group) {
             let folder = member.layout.folder().display();
             return Ok(Err(StorageError::Refused(format!(
                 "the directory {folder} is in use by this process; stop group {group} first"
@@ -254,20 +257,12 @@ impl GroupStorage for SharedGroupStorage {
                     .try_for_each(|it| remove_files(&**disk, it).map_err(io_error("delete", it)))?;
             }
         }
-        let log: Option<Arc<SharedLog>> = self.opened().as_ref().and_then(|opened| opened.log.upgrade());
-        let forget = move |shared: &mut SharedStore| {
-            let keys = shared.index.replicas.keys().copied();
-            let keys: Vec<Key> =
-                keys.filter(|key| key.group == group && !shared.open.contains(key)).collect();
-            if !keys.is_empty() {
-                // After a power failure, META must not return without its records.
-                let folder: &Path = shared.layout.folder();
-                shared.disk().sync_folder(folder).map_err(io_error("flush directory", folder))?;
+        match Meta::peek(&*self.disk(), &Layout::of(&self.layout.shared())) {
+            Some(meta) if meta.is_complete => {
+                self.shared_log()?.0.link().with(move |shared| shared.remove_group(group))
             }
-            keys.into_iter().for_each(|key| shared.index.forget(key));
-            shared.delete_segments()
-        };
-        log.map_or(Ok(()), |log| log.link().with(forget))
+            _ => Ok(()),
+        }
     }
 }
 

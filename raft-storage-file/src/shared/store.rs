@@ -32,7 +32,7 @@ use crate::{
 const SCAN_BYTES: u64 = 1 << 20;
 
 /// The vote of a node that has retired. See [`HardState::is_retired`].
-const RETIRED: NodeId = NodeId(u64::MAX);
+pub(super) const RETIRED: NodeId = NodeId(u64::MAX);
 
 #[derive(Debug)]
 pub(crate) struct SharedStore {
@@ -140,11 +140,7 @@ impl SharedStore {
         self.store.write(&[LogWrite { hard_state, ..LogWrite::default() }])
     }
 
-    /// Returns the content of a group's log.
-    ///
-    /// # Errors
-    ///
-    /// If this log lacks the group, or some of its entries.
+    /// Returns the content of a group's log. Fails if this log lacks the group, or some of its entries.
     pub(crate) fn log_state(&self, member: &Member) -> Result<LogState, StorageError> {
         match self.index.replicas.get(&member.key) {
             Some(replica) if replica.last_without_gap() == replica.state.last => {

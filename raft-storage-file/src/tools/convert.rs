@@ -50,7 +50,8 @@ pub enum Direction {
 /// `really` is false, changes nothing and returns those that would move.
 ///
 /// Every group keeps its entries, vote, snapshots and incarnation, so the other nodes notice nothing. The
-/// disk needs space for a second copy of the entries.
+/// disk needs space for a second copy of the entries. A separate log takes at least 1 MiB, and while it is
+/// small, up to four times the size of its entries.
 ///
 /// # Errors
 ///

@@ -378,7 +378,13 @@ pub fn set_aside(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Se
         let meta = Meta::read(&read_only, &Layout::of(&log)).ok().flatten();
         (log, meta)
     };
-    let owners: Vec<_> = DataFolder::find(&**disk, folder)?.logs.into_iter().map(owner).collect();
+    let mut owners: Vec<_> = DataFolder::find(&**disk, folder)?.logs.into_iter().map(owner).collect();
+    // A node opens the shared log and group 0 first, so the operator need not delete a note in every group.
+    if owners.iter().any(|(_, meta)| meta.is_some_and(|meta| meta.contents == Contents::Records)) {
+        owners.retain(|(_, meta)| {
+            !meta.is_some_and(|meta| matches!(meta.contents, Contents::Member(it) if it.0 > 0))
+        });
+    }
     let id_is_remembered = !owners.is_empty() && owners.iter().all(|(_, meta)| meta.is_some());
     if really {
         disk.rename(folder, &target).map_err(io_error("rename", folder))?;

@@ -123,19 +123,29 @@ fn an_interrupted_repair_never_leaves_a_group_without_its_fence() {
 }
 
 #[test]
-fn a_repair_does_not_bring_back_a_group_that_has_retired() {
+fn a_repair_keeps_a_group_retired_unless_it_was_recovered() {
     let disk = SimulatedDisk::new();
-    let mut node = Node::open(&disk, 0..2).unwrap();
+    let mut node = Node::open(&disk, 0..3).unwrap();
     let retired = HardState { term: Term(3), voted_for: Some(NodeId(u64::MAX)), fence: Some(Term(3)) };
-    node.run(
-        1,
-        Step::Write(vec![raft_actor::entry::LogWrite { hard_state: Some(retired), ..Default::default() }]),
-    );
+    let retire = raft_actor::entry::LogWrite { hard_state: Some(retired), ..Default::default() };
+    (1..3).for_each(|group| node.run(group, Step::Write(vec![retire.clone()])));
+    node.push(2, 4, 10);
     drop(node);
+    drop(Node::open(&disk, 0..3).unwrap());
     let copy = damaged(&disk, &segments(&disk)[0], 1);
     repair(&shared(&copy), FOLDER.as_ref(), true).unwrap();
-    let models = Node::open(&copy, 0..2).unwrap().models;
-    assert_eq!([0, 1].map(|group| models[&group].hard_state.is_retired()), [false, true]);
+    let models = Node::open(&copy, 0..3).unwrap().models;
+    assert_eq!([0, 1, 2].map(|group| models[&group].hard_state.is_retired()), [false, true, false]);
+}
+
+#[test]
+fn a_lost_meta_is_damage_even_after_a_crash_during_the_creation_of_the_group() {
+    let disk = SimulatedDisk::new();
+    drop(Node::open(&disk, [1]).unwrap());
+    disk.remove("/store/group1/raft/SHARED".as_ref()).unwrap();
+    Node::open(&disk, [1]).unwrap().push(1, 1, 10);
+    disk.remove("/store/group1/raft/META".as_ref()).unwrap();
+    assert!(matches!(Node::open(&disk, [1]), Err(StorageError::Corrupt { .. })));
 }
 
 /// Returns a node in which group 1 has written an entry that contains `needle`, and the place of that entry.

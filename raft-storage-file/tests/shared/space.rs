@@ -96,6 +96,58 @@ fn a_missing_directory_keeps_its_entries_unless_it_was_deleted_and_their_space_i
 }
 
 #[test]
+fn an_idle_log_frees_the_space_of_a_deleted_group_unless_that_is_little() {
+    for (entries, is_freed) in [(3, false), (100, true)] {
+        let data = tempfile::tempdir().unwrap();
+        let mut node = Node::on(SharedGroupStorage::new(data.path(), IDENTITY).with_options(options()));
+        (0..3).for_each(|group| node.start(group).unwrap());
+        [0, 2].into_iter().for_each(|group| node.push(group, 1, 10));
+        (0..entries).for_each(|_| node.push(1, 1, 10_000));
+        node.groups.clear();
+        fs::rename(data.path().join("group1"), data.path().join("moved")).unwrap();
+        node.start(0).unwrap();
+        node.log(0).scrubber().unwrap().check(0).unwrap();
+        assert!(fs::read_dir(data.path().join("wal/log")).unwrap().count() <= 8);
+
+        fs::rename(data.path().join("moved"), data.path().join("group1")).unwrap();
+        let expected = node.models.clone();
+        node.start(2).unwrap();
+        assert_eq!((node.start(1).is_err(), &node.models), (is_freed, &expected));
+    }
+}
+
+#[test]
+fn a_removed_group_starts_empty_after_a_restart_although_its_directory_remains() {
+    for is_log_open in [true, false] {
+        let data = tempfile::tempdir().unwrap();
+        let mut node = Node::on(SharedGroupStorage::new(data.path(), IDENTITY));
+        (0..2).for_each(|group| node.start(group).unwrap());
+        node.push(1, 1, 10);
+        fs::write(data.path().join("group1/.keep"), "").unwrap();
+        node.groups.retain(|group, _| is_log_open && *group == 0);
+        node.storage.remove(GroupId(1)).unwrap();
+        node.groups.clear();
+        node.start(1).unwrap();
+        assert!(data.path().join("group1/.keep").exists() && node.models[&1].entries.is_empty());
+    }
+}
+
+#[test]
+fn a_removed_group_is_retired_if_its_directory_returns() {
+    let data = tempfile::tempdir().unwrap();
+    let (group, moved) = (data.path().join("group1"), data.path().join("moved"));
+    let mut node = Node::on(SharedGroupStorage::new(data.path(), IDENTITY));
+    node.start(1).unwrap();
+    node.push(1, 1, 10);
+    node.groups.clear();
+    fs::rename(&group, &moved).unwrap();
+    node.storage.remove(GroupId(1)).unwrap();
+    fs::rename(&moved, &group).unwrap();
+    node.start(1).unwrap();
+    assert!(node.models[&1].hard_state.is_retired());
+}
+
+#[test]
 fn a_deleted_group_starts_empty_also_after_a_crash_during_its_creation() {
     let data = tempfile::tempdir().unwrap();
     let mut node = Node::on(SharedGroupStorage::new(data.path(), IDENTITY));

@@ -7,7 +7,7 @@ use raft_actor_testkit::suite::snapshot_storage::describe;
 use raft_storage_file::SharedGroupStorage;
 
 use super::{Models, Node};
-use crate::support::{IDENTITY, Step, block_on, options};
+use crate::support::{BLOCK, IDENTITY, Step, block_on, options};
 
 fn open(data: &Path) -> Node {
     let mut node = Node::on(SharedGroupStorage::new(data, IDENTITY).with_options(options()));
@@ -110,8 +110,27 @@ fn a_node_whose_directory_was_set_aside_does_not_start_with_its_id() {
     assert!(tool(parent.path(), "repair node --yes").1.contains("only set aside"));
     assert!(tool(parent.path(), "set-aside node/group1 --yes").1.contains("name the data directory"));
     assert_eq!(tool(parent.path(), "set-aside node --yes").0, 0);
-    let error = Node::on(SharedGroupStorage::new(&path, IDENTITY)).start(0).unwrap_err();
-    assert!(error.to_string().contains("has lost its data"), "{error}");
+    for note in ["wal/SET-ASIDE", "group0/raft/SET-ASIDE"].map(|name| path.join(name)) {
+        let error = Node::on(SharedGroupStorage::new(&path, IDENTITY)).start(0).unwrap_err().to_string();
+        assert!(error.contains("has lost its data") && error.contains(note.to_str().unwrap()), "{error}");
+        fs::remove_file(note).unwrap();
+    }
+    assert!(open(&path).models.values().all(|model| model.entries.is_empty()));
+}
+
+#[test]
+fn a_dry_run_names_a_damaged_snapshot_next_to_a_damaged_log() {
+    let (data, _) = written();
+    let first = |folder| fs::read_dir(data.path().join(folder)).unwrap().map(|file| file.unwrap().path());
+    let snapshot = first("group1/snapshots").next().unwrap();
+    fs::write(&snapshot, [7; 2000]).unwrap();
+    let segment =
+        first("wal/log").filter(|path| path.extension().is_some_and(|it| it == "seg")).min().unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[3 * BLOCK + 20] ^= 1;
+    fs::write(segment, bytes).unwrap();
+    let (_, text) = tool(data.path(), "repair .");
+    assert!(text.contains(snapshot.file_name().unwrap().to_str().unwrap()), "{text}");
 }
 
 #[test]

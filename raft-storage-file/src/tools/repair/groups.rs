@@ -11,7 +11,9 @@ use raft_actor::{
     types::{HardState, LogIndex},
 };
 
-use super::{Repaired, Skipped, check_skippable, check_snapshots, no_entry, put_aside, refuse, repair_log};
+use super::{
+    Repaired, Skipped, check_skippable, check_snapshots, no_entry, put_aside, refuse, repair_log, unused_name,
+};
 use crate::{
     disk::Disk,
     shared::{
@@ -53,6 +55,12 @@ pub(super) fn repair(
             results.extend(repair_member(&mut shared, member, &files, &why)?);
         }
         shared.store.close()?;
+    } else if let Some(result) = results.first_mut() {
+        for member in &members {
+            for file in check_snapshots(&**disk, &files_of(found, member.layout.folder()))?.1 {
+                result.put_aside.push(unused_name(&**disk, &file)?);
+            }
+        }
     }
     let all = |mut first: Repaired, next: Repaired| {
         first.put_aside.extend(next.put_aside);
