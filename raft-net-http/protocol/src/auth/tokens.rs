@@ -118,8 +118,10 @@ fn hash(token: &str) -> String {
     hexadecimal(&Sha256::digest(token))
 }
 
+/// Every request with a token calls this, so it avoids `format!`.
 fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
 #[cfg(test)]
