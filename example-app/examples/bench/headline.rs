@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use clap::ArgMatches;
 
 use crate::{
-    Failure, counters,
+    Failure, counters, endurance,
     http::{Point, VALUE_BYTES},
     idle, machine,
     nodes::{Cluster, Stage, System},
     numbers,
     report::{Report, Sample},
-    shards::{self, Setup, number, percentile, sample},
+    shards::{Setup, number, percentile, sample},
     template,
     wrk::{self, KEYS, Load},
 };
@@ -70,7 +70,8 @@ pub(crate) fn round(
         report.add(idle::measure(stage, number(flags, "idle-groups"), number(flags, "idle-seconds"), round)?);
     }
     if has_part(flags, "endurance") && !report.points().contains(&ENDURANCE_POINT) {
-        let figures: Sample = shards::endure(stage, 64, WRITERS, number(flags, "endurance-seconds"), round)?;
+        let figures: Sample =
+            endurance::endure(stage, 64, WRITERS, number(flags, "endurance-seconds"), round)?;
         report.add(Sample { point: ENDURANCE_POINT.to_owned(), ..figures });
     }
     eprintln!("round {} took {} s", round + 1, start.elapsed().as_secs());

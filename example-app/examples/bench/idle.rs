@@ -54,7 +54,7 @@ pub(crate) fn measure(stage: &Stage, groups: u64, seconds: u64, round: u64) -> R
 
 /// Kills and starts nodes. Returns the seconds from their start until each can serve a linearizable read in
 /// every group.
-fn restart(cluster: &mut Cluster, nodes: Range<usize>) -> Result<f64, Failure> {
+pub(crate) fn restart(cluster: &mut Cluster, nodes: Range<usize>) -> Result<f64, Failure> {
     nodes.clone().for_each(|node| cluster.kill(node));
     let start: Instant = Instant::now();
     nodes.clone().try_for_each(|node| cluster.start(node))?;

@@ -9,6 +9,7 @@
 
 mod backup;
 mod counters;
+mod endurance;
 mod failover;
 mod headline;
 mod http;
@@ -74,7 +75,7 @@ fn run(name: &str, flags: &ArgMatches) -> Result<(), Failure> {
             "groups" => shards::throughput(&stage, flags, round, &mut report)?,
             "move" => shards::moves(&stage, flags, round, &mut report)?,
             "backup" => backup::round(&stage, flags, round, &mut report)?,
-            "endurance" => shards::endurance(&stage, flags, round, &mut report)?,
+            "endurance" => endurance::endurance(&stage, flags, round, &mut report)?,
             _ => failover::round(&stage, flags, round, &mut report)?,
         }
         if let Some(file) = flags.get_one::<PathBuf>("json") {
@@ -155,7 +156,6 @@ fn headline_command() -> Command {
         .arg(list("groups", "1,8,64", "Numbers of groups in the part `groups`"))
         .arg(number("seconds", "2", "Duration of each measurement. Those with a slow start take 1 s more"))
         .arg(number("idle-groups", "1000", "Number of groups in the part `idle`"))
-        // Tokio ends an unused worker thread after 10 seconds.
         .arg(number("idle-seconds", "11", "Time without requests in the part `idle`"))
         .arg(number("endurance-seconds", "600", "Duration of the load in the part `endurance`"))
         .arg(

@@ -56,7 +56,7 @@ pub(crate) fn print(stage: &Stage, flags: &ArgMatches, report: &Report) {
         } else if point == ENDURANCE_POINT {
             println!(
                 "\n## Endurance\n\nIn one run, a client keeps {WRITERS} puts in flight to 64 groups for {} \
-                 s. Then the node with the most leaders is killed.",
+                 s. Then the node with the most leaders is killed, and finally all nodes.",
                 number(flags, "endurance-seconds")
             );
             figures(report, point);

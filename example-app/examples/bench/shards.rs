@@ -1,4 +1,4 @@
-//! `bench groups`, `bench move` and `bench endurance`: measure the sharded store on three nodes.
+//! `bench groups` and `bench move`: measure the sharded store on three nodes.
 
 use std::{
     cell::RefCell,
@@ -11,13 +11,13 @@ use clap::ArgMatches;
 use example_app::sharded::{Command, Query, Store, Text};
 use futures_util::future::{join_all, try_join_all};
 use raft_actor::{
-    ClientConfig, ClientError, GroupId, NodeId, ShardClient, ShardId,
+    ClientConfig, ClientError, GroupId, ShardClient, ShardId,
     shards::{MapChange, shard_of},
 };
 use raft_actor_client::{Operator, cluster::NodeReport, connect_sharded, groups::Overview};
 
 use crate::{
-    Failure, machine,
+    Failure,
     nodes::{Cluster, Stage, System},
     numbers,
     report::{Report, Sample},
@@ -84,7 +84,7 @@ pub(crate) async fn put(
     Ok(start.elapsed())
 }
 
-async fn write_until(
+pub(crate) async fn write_until(
     client: &ShardClient<Store>,
     writers: u64,
     is_over: impl Fn() -> bool,
@@ -208,53 +208,6 @@ async fn steady_load(
     Ok((own, others))
 }
 
-pub(crate) fn endurance(
-    stage: &Stage,
-    flags: &ArgMatches,
-    round: u64,
-    report: &mut Report,
-) -> Result<(), Failure> {
-    let (groups, writers, seconds) =
-        (number(flags, "groups"), number(flags, "writers"), number(flags, "seconds"));
-    report.add(endure(stage, groups, writers, seconds, round)?);
-    Ok(())
-}
-
-/// Counts the elections under full load. Then kills a node while the load continues, and counts the writes.
-pub(crate) fn endure(
-    stage: &Stage,
-    groups: u64,
-    writers: u64,
-    seconds: u64,
-    round: u64,
-) -> Result<Sample, Failure> {
-    let mut setup = Setup::start(stage, groups)?;
-    let before = overview(&setup.operator)?;
-    let mut times = setup.write(writers, seconds)?;
-    let after = overview(&setup.operator)?;
-    let peaks = setup.cluster.processes().into_iter().map(|id| machine::mebibytes(id, "VmHWM"));
-    let memory: f64 = peaks.fold(0.0, f64::max);
-
-    let (&victim, totals) = after.nodes.iter().max_by_key(|(_, node)| node.leads).ok_or("no nodes")?;
-    let Setup { cluster, operator, client, system } = &mut setup;
-    let (last_puts, leaderless) = thread::scope(|scope| {
-        let failover = scope.spawn(|| failover(cluster, operator, victim).map_err(|error| error.to_string()));
-        (system.block_on(write_until(client, writers, || failover.is_finished())), failover.join())
-    });
-    let acknowledged = (times.len() + last_puts?.len()) as u64;
-    setup.check_applied(acknowledged)?;
-    let figures = [
-        ("puts, each applied once", acknowledged as f64),
-        ("p99 ms", percentile(&mut times, 99)),
-        ("slowest put ms", percentile(&mut times, 100)),
-        ("elections", elections(&before, &after)? as f64),
-        ("MiB of a node", memory),
-        ("leaders killed", totals.leads as f64),
-        ("ms until all replaced", leaderless.map_err(|_| "the failover has panicked")??.as_secs_f64() * 1e3),
-    ];
-    Ok(sample(format!("{groups} groups for {seconds} s"), round, &figures))
-}
-
 /// Returns the number of elections between two overviews. Fails if the second one is incomplete, because a
 /// missing group or node could hide elections.
 pub(crate) fn elections(before: &Overview, after: &Overview) -> Result<u64, Failure> {
@@ -269,15 +222,4 @@ pub(crate) fn elections(before: &Overview, after: &Overview) -> Result<u64, Fail
 fn terms(all: &Overview) -> u64 {
     let term = |node: &NodeReport| Some(node.status.as_ref()?.term.0);
     all.groups.values().filter_map(|group| group.nodes.values().filter_map(term).max()).sum()
-}
-
-/// Kills a node, and returns the time until every group has a leader again.
-fn failover(cluster: &mut Cluster, operator: &Operator, victim: NodeId) -> Result<Duration, Failure> {
-    thread::sleep(Duration::from_secs(1));
-    let start = Instant::now();
-    cluster.kill(victim.0 as usize - 1);
-    let all_lead =
-        |all: Overview| all.groups.values().all(|it| it.leader.is_some_and(|leader| leader != victim));
-    cluster.wait("new leaders", || overview(operator).is_ok_and(all_lead))?;
-    Ok(start.elapsed())
 }
