@@ -1,11 +1,15 @@
 //! Rolling upgrades under load. `OLD_EXAMPLE_APP` names the binary of the last release.
 
-use std::{env, fs, path::PathBuf, thread, time::Duration};
+use std::{env, fs, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use actix_web::rt::System;
 use example_app::sharded::{Query, Store};
 use raft_actor::{ClientConfig, Role, shards::shard_of};
 use raft_actor_client::{NodeStatus, connect_sharded};
+use raft_storage_file::{
+    convert::{Direction, convert},
+    disk::RealDisk,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -94,6 +98,10 @@ impl Upgrade {
         self.cluster.restart();
         self.wait_until_healthy();
         self.write_with_leader(2);
+        self.check_session();
+    }
+
+    fn check_session(&self) {
         for (sequence, revision) in (1..).zip(&self.revisions) {
             assert_eq!(self.write(sequence % 3 + 1, sequence), *revision, "write {sequence} is remembered");
         }
@@ -277,6 +285,41 @@ fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
         system.block_on(all).expect("the node serves reads")
     });
     assert!(first == second && first == third, "all nodes have the same data");
+}
+
+#[test]
+#[ignore = "needs the binary of the last release"]
+fn the_last_release_opens_a_shared_log_only_after_it_was_converted_back() {
+    let mut upgrade = Upgrade::start(true);
+    let convert = |cluster: &Cluster, node, direction| {
+        let moved = convert(&(Arc::new(RealDisk) as _), &cluster.data(node), direction, true);
+        assert!(moved.expect("the directory converts").len() >= 3);
+    };
+    upgrade.write_with_leader(1);
+    for node in 1..=3 {
+        upgrade.cluster.signal(node, "TERM");
+        convert(&upgrade.cluster, node, Direction::ToShared);
+        upgrade.start_node(node, Release::New);
+        upgrade.write_with_leader(node);
+    }
+    // This group begins in the shared log.
+    repeat(&upgrade.cluster, "shard join 3");
+    repeat(&upgrade.cluster, &format!("shard move {} 3", upgrade.shard.unwrap()));
+    upgrade.write_through_each_node();
+
+    // All nodes stop at once, so none can get lost entries from another.
+    (1..=3).for_each(|node| _ = upgrade.cluster.signal(node, "KILL"));
+    upgrade.cluster.program = Release::Old.program();
+    for node in 1..=3 {
+        upgrade.cluster.start(node);
+        assert!(upgrade.cluster.wait_for_end(node, TIMEOUT).is_ok_and(|code| code != Some(0)));
+        assert!(upgrade.cluster.log(node).contains("format 3"), "{}", upgrade.cluster.log(node));
+        convert(&upgrade.cluster, node, Direction::ToSeparate);
+    }
+    (1..=3).for_each(|node| upgrade.cluster.start(node));
+    upgrade.wait_until_healthy();
+    upgrade.write_through_each_node();
+    upgrade.check_session();
 }
 
 #[test]
