@@ -8,8 +8,8 @@
 //! shared log. This META alone decides whether the group exists. Records without one are deleted when their
 //! space is needed, so a removed replica never returns.
 
-pub(crate) mod deletion;
-mod group_log;
+mod deletion;
+pub(crate) mod group_log;
 pub(crate) mod index;
 pub(crate) mod member;
 pub(crate) mod read;
