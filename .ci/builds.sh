@@ -25,7 +25,7 @@ step_versions() {
 }
 
 step_lints() {
-    cargo clippy --workspace --all-targets --all-features --locked -- -D warnings
+    cargo clippy --workspace --all-targets --test slow --all-features --locked -- -D warnings
 }
 
 step_features() {

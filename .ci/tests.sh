@@ -8,7 +8,7 @@ cargo_test() {
 
 # With `--package`, the dependencies would get other features, and cargo would build them again.
 long_tests() {
-    cargo_test --workspace --locked --features example-app/long-tests --test cluster "$@"
+    cargo_test --workspace --locked --test slow "$@"
 }
 
 # Runs exactly what the README tells its readers to run.
@@ -37,7 +37,7 @@ step_alerts() {
 step_long_tests() {
     need_program strace strace
     need_etcd_clients
-    long_tests -- --include-ignored long:: --skip ::as_root:: --skip long::upgrade::
+    long_tests -- --include-ignored --skip ::as_root:: --skip long::upgrade::
 }
 
 step_root_tests() {

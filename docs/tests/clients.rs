@@ -12,12 +12,12 @@ use std::{
 use raft_service::{Client, ClientConfig, ConnectOptions, connect, connect_named};
 // ANCHOR_END: imports
 use raft_actor_client::{HttpClient, requests::QUERY_PATH};
+use raft_harness::any_program::Cluster;
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
 use crate::{
     book::pages::read,
     guides::state_machine::{Bank, Command, Query},
-    operate::any_program::Cluster,
     session::{check_session, session_of},
 };
 

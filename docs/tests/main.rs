@@ -9,10 +9,10 @@ mod figure_2;
 mod guides;
 mod monitoring;
 mod operate;
-#[path = "../../raft-net-http/tests/ports.rs"]
-mod ports;
 mod reference;
 mod session;
 mod storage;
 mod storyboards;
 mod tutorial;
+
+use raft_harness::ports;

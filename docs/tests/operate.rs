@@ -1,11 +1,8 @@
 //! Operates the programs that the guides show, like the example application.
 
-#[path = "../../raft-net-http/ctl/tests/any_program.rs"]
-pub(crate) mod any_program;
-
 use std::{fs, process::Command};
 
-use any_program::{Cluster, operate};
+use raft_harness::any_program::{Cluster, operate};
 
 #[test]
 fn the_bank_can_be_operated() {

@@ -6,12 +6,6 @@
 //! Prints a table. The exit code is 1 in these cases: an acknowledged write is missing, was applied twice, or
 //! was not visible to a later read; a key exists that no client has written; or the nodes differ.
 
-#[path = "../tests/harness/mod.rs"]
-#[expect(dead_code, reason = "only the tests use all of it")]
-mod harness;
-#[path = "../../raft-net-http/tests/ports.rs"]
-mod ports;
-
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -20,7 +14,7 @@ use std::{
 };
 
 use clap::{Arg, Command, value_parser};
-use harness::torture::{HEADINGS, Kind, Row, run};
+use raft_harness::example::torture::{HEADINGS, Kind, Row, run};
 
 /// All kinds of faults, in the order in which they are run.
 const ALL: [Kind; 10] = [

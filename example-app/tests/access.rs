@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, process::Command};
 
-use super::operate::any_program::Cluster;
+use raft_harness::any_program::Cluster;
 
 /// The roles that a route can need, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

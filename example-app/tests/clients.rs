@@ -4,18 +4,17 @@
 
 use std::{
     env,
-    io::{BufRead, BufReader, Lines},
-    process::{Child, ChildStdout, Command, Stdio},
+    io::{BufReader, Lines},
+    process::{ChildStdout, Command, Stdio},
 };
 
-use super::{
-    PROGRAM,
-    harness::{Cluster, send_signal},
-};
+use raft_harness::process::Process;
+
+use super::{PROGRAM, harness::Cluster};
 
 /// A running program. It is killed when it is dropped.
 pub(crate) struct Program {
-    process: Child,
+    process: Process,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
@@ -34,12 +33,9 @@ impl Program {
             let address = cluster.address(node.parse().expect("the port names a node"));
             source.extend([address.rsplit(':').next().expect("there is a port"), rest]);
         }
-        let mut process = Command::new(python)
-            .args(["-c", &source])
-            .stdout(Stdio::piped())
-            .spawn()
+        let mut process = Process::spawn(Command::new(python).args(["-c", &source]).stdout(Stdio::piped()))
             .expect("Python can start");
-        let lines = BufReader::new(process.stdout.take().expect("the output is piped")).lines();
+        let lines = process.lines();
         Program { process, lines }
     }
 
@@ -55,14 +51,6 @@ impl Program {
     }
 }
 
-impl Drop for Program {
-    fn drop(&mut self) {
-        // The program may have ended already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 #[test]
 #[ignore = "needs Python with etcd3gw"]
 fn a_lock_of_etcd3gw_has_one_holder() {
@@ -70,10 +58,10 @@ fn a_lock_of_etcd3gw_has_one_holder() {
     let start = || Program::start(&cluster, "etcd3gw", include_str!("clients/lock.py"));
     let mut first = start();
     assert_eq!(first.next_line().as_deref(), Some("working"));
-    send_signal(&first.process, "STOP");
+    first.process.signal("STOP");
     let mut second = start();
     assert_eq!(second.next_line().as_deref(), Some("another machine has the lock"));
-    send_signal(&first.process, "CONT");
+    first.process.signal("CONT");
     assert_eq!(first.next_line().as_deref(), Some("done"));
     first.succeed();
     while second.next_line().expect("the second program works, too") != "working" {}

@@ -2,16 +2,18 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader},
-    process::{Child, Command, Stdio},
+    io::BufReader,
+    process::{Command, Stdio},
     time::Duration,
 };
+
+use raft_harness::process::Process;
 
 use super::{PROGRAM, harness::wait_until};
 
 /// The command `cluster`, running on free ports. Dropping this kills it.
 struct Supervised {
-    supervisor: Child,
+    supervisor: Process,
     lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
     processes: Vec<u32>,
     directory: tempfile::TempDir,
@@ -21,15 +23,14 @@ impl Supervised {
     fn start(nodes: usize, flags: &[&str]) -> Supervised {
         let port = crate::ports::reserve().port();
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
-        let mut supervisor = Command::new(PROGRAM)
+        let mut command = Command::new(PROGRAM);
+        command
             .args(["cluster", "--nodes", &nodes.to_string(), "--port", &port.to_string(), "--data"])
             .arg(directory.path())
             .args(flags)
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the program can start");
-        let output = supervisor.stdout.take().expect("the output is piped");
-        let mut lines = BufReader::new(output).lines();
+            .stdout(Stdio::piped());
+        let mut supervisor = Process::spawn(&mut command).expect("the program can start");
+        let mut lines = supervisor.lines();
         let mut processes = Vec::new();
         while processes.len() < nodes {
             let line = lines.next().expect("the command prints another line").expect("the line is text");
@@ -45,19 +46,6 @@ impl Supervised {
     }
 }
 
-impl Drop for Supervised {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.supervisor.kill();
-        let _ = self.supervisor.wait();
-    }
-}
-
-fn signal(process: u32, name: &str) {
-    let status = Command::new("kill").args([&format!("-{name}"), &process.to_string()]).status();
-    assert!(status.expect("kill is installed").success());
-}
-
 fn runs(process: u32) -> bool {
     // A zombie process no longer runs.
     let status = Command::new("ps").args(["-o", "state=", "-p", &process.to_string()]).output();
@@ -71,7 +59,7 @@ fn the_command_cluster_runs_nodes_that_end_with_it() {
     let trace = supervised.directory.path().join("node1").join("trace");
     assert!(trace.exists(), "the node writes a trace");
     assert!(runs(supervised.processes[0]));
-    signal(supervised.supervisor.id(), "KILL");
+    supervised.supervisor.signal("KILL");
     wait_until(Duration::from_secs(20), "the node to stop", || !runs(supervised.processes[0]));
     let log = fs::read_to_string(supervised.directory.path().join("node1").join("log.txt"));
     let log = log.expect("the node has written its log");

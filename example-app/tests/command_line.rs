@@ -1,11 +1,8 @@
 //! The commands for clients tell the truth about a server that is not a healthy node.
 
-#[path = "../../raft-net-http/ctl/tests/mock.rs"]
-mod mock;
-
 use std::process::Command;
 
-use mock::{ESCAPES, always, assert_printable, proxies};
+use raft_harness::mock::{ESCAPES, always, assert_printable, proxies};
 use serde_json::{Value, json};
 
 use super::PROGRAM;

@@ -1,13 +1,12 @@
 //! Runs the fuzz targets on their corpus. The programs in `fuzz/` run them on new inputs.
 
-#[path = "../../raft-actor/fuzz/corpus.rs"]
-mod corpus;
 #[path = "../fuzz/targets.rs"]
 mod targets;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_actor_testkit::seeds;
+use raft_harness::corpus;
 
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/");
 

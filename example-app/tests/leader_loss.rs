@@ -1,45 +1,19 @@
 //! Leaders that are killed while clients write.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::{
     PROGRAM,
-    harness::{Cluster, load::Load},
+    harness::{Cluster, torture::kill_leaders},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Kills the leader under load `kills` times. Checks that no acknowledged write is lost or applied twice.
-pub(crate) fn kill_leaders(kills: usize) {
-    let mut cluster = Cluster::started(PROGRAM, 3);
-    let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
-    let load = Load::start(&addresses, 8, Duration::from_millis(2));
-    let mut gaps = Vec::new();
-    for _ in 0..kills {
-        load.wait_for_writes(20);
-        let leader = cluster.wait_for_leader(TIMEOUT);
-        let killed = Instant::now();
-        cluster.kill(leader);
-        gaps.push(load.first_answer_after(killed, TIMEOUT).expect("the other nodes accept writes"));
-        cluster.start(leader);
-        cluster.wait_until_caught_up(leader, TIMEOUT);
-    }
-    let record = load.stop();
-    println!("time without writes after each kill: {gaps:?}");
-    for node in cluster.nodes() {
-        let audit = cluster.audit(node, &record);
-        assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]));
-        assert_eq!(audit.found, record.acknowledged.len());
-    }
-    assert_eq!(record.stale_reads, Vec::<String>::new());
-    assert!(cluster.are_identical().1, "all nodes have the same data");
-}
-
 #[test]
 fn no_acknowledged_write_is_lost_or_applied_twice_when_a_leader_is_killed() {
-    kill_leaders(1);
+    kill_leaders(PROGRAM, 1);
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! Mistakes of operators, and requests from web pages of other sites.
 
 use std::{
-    io::{Read, Write},
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     process::{Command, Stdio},
     time::Duration,
 };
+
+use raft_harness::http;
 
 use super::{PROGRAM, harness::Cluster};
 
@@ -116,14 +117,7 @@ fn web_pages_of_other_sites_cannot_use_a_node() {
     cluster.flags = ["--client-addresses", "1=kv.example.org:7001"].map(str::to_owned).to_vec();
     cluster.start(1);
     cluster.wait_for_leader(Duration::from_secs(20));
-    let ask = |headers: &str| {
-        let mut stream = TcpStream::connect(cluster.address(1)).expect("the node listens");
-        write!(stream, "GET /raft/v1/status HTTP/1.1\r\nconnection: close\r\n{headers}\r\n")
-            .expect("the request can be sent");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("the response is text");
-        answer
-    };
+    let ask = |headers: &str| http::send(cluster.address(1), "GET /raft/v1/status", headers, "");
     for headers in ["host: kv.example.org\r\n", "host: localhost\r\norigin: http://localhost\r\n"] {
         let answer = ask(headers);
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");

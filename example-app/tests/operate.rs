@@ -1,7 +1,6 @@
 //! Operates the key-value store like any other program.
 
-#[path = "../../raft-net-http/ctl/tests/any_program.rs"]
-pub(super) mod any_program;
+use raft_harness::any_program;
 
 #[test]
 fn the_key_value_store_can_be_operated_with_tls() {

@@ -2,10 +2,9 @@
 
 use std::{process::Stdio, time::Duration};
 
-use super::{
-    PROGRAM,
-    harness::{Cluster, wait_for_exit},
-};
+use raft_harness::process::Process;
+
+use super::{PROGRAM, harness::Cluster};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -33,7 +32,8 @@ fn a_leader_that_is_asked_to_stop_transfers_leadership_and_exits_with_0() {
 #[test]
 fn a_node_stops_when_its_parent_process_ends() {
     let cluster = Cluster::new(PROGRAM, 1);
-    let mut process = cluster.command(1).stderr(Stdio::null()).spawn().expect("the program can start");
+    let mut process =
+        Process::spawn(cluster.command(1).stderr(Stdio::null())).expect("the program can start");
     drop(process.stdin.take());
-    assert!(wait_for_exit(process, TIMEOUT).success());
+    assert!(process.wait_for_exit(TIMEOUT).success());
 }

@@ -301,6 +301,7 @@ fn the_table_in_contributing_lists_every_dependency_with_its_packages() {
         ("raft-actor-admin", "raft-net-http/admin"),
         ("raftctl", "raft-net-http/ctl"),
         ("raft-service", "raft-net-http/service"),
+        ("raft-harness", "raft-net-http/harness"),
         ("example-app", "example-app"),
         ("docs", "docs"),
     ];

@@ -1,10 +1,10 @@
 //! Runs the fuzz targets on their corpus. The programs in `fuzz/` start from the same corpus and generate
 //! new inputs.
 
-#[path = "../fuzz/corpus.rs"]
-mod corpus;
 #[path = "../fuzz/targets.rs"]
 mod targets;
+
+use raft_harness::corpus;
 
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/");
 

@@ -15,6 +15,7 @@ use raft_actor::{
 };
 use raft_actor_client::{ConnectOptions, Operator, certificates::create, connect, connect_named};
 use raft_actor_testkit::{memory::MemoryLog, suite::transport::Collector};
+use raft_harness::http;
 use raft_net_http::{Api, Endpoint, HttpTransport, RequestGuard};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -79,14 +80,12 @@ async fn words(node: &Node<Sessions<Words>>) -> Vec<String> {
 
 /// Sends a request with these headers, and returns the whole answer.
 pub(crate) fn post(server: &Server, path: &str, headers: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(server.address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let length = body.len();
-    let head = format!("POST /raft/v1/{path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n");
-    write!(stream, "{head}{headers}content-length: {length}\r\n\r\n{body}").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    http::send(
+        server.address,
+        &format!("POST /raft/v1/{path}"),
+        &format!("host: localhost\r\n{headers}"),
+        body,
+    )
 }
 
 /// Returns the status and the body of an answer.

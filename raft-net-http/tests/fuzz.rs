@@ -1,9 +1,9 @@
 //! Runs the fuzz targets on their corpus. The programs in `fuzz/` run them on new inputs.
 
-#[path = "../../raft-actor/fuzz/corpus.rs"]
-mod corpus;
 #[path = "../fuzz/targets.rs"]
 mod targets;
+
+use raft_harness::corpus;
 
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/");
 

@@ -41,9 +41,7 @@ fn send(server: &Server, request: impl AsRef<[u8]>) -> TcpStream {
 }
 
 fn post(server: &Server, headers: &str, body: &str) -> String {
-    let length = body.len();
-    let head = format!("POST /length HTTP/1.1\r\n{headers}connection: close\r\n");
-    answer(send(server, format!("{head}content-length: {length}\r\n\r\n{body}")))
+    raft_harness::http::send(server.address, "POST /length", headers, body)
 }
 
 /// Returns everything that arrives until the server closes the connection.

@@ -7,7 +7,6 @@ mod fuzz;
 mod groups;
 mod guard;
 mod parsers;
-mod ports;
 mod process;
 mod requests;
 mod serde_types;
@@ -22,3 +21,5 @@ mod tls;
 mod tokens;
 mod transport;
 mod wire;
+
+use raft_harness::ports;

@@ -6,9 +6,9 @@ use std::{
     panic,
     process::{self, Command, Stdio},
     thread,
-    time::{Duration, Instant},
 };
 
+use raft_harness::process::Process;
 use raft_net_http::{LogWriter, run::catch_sighup};
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -51,19 +51,14 @@ fn a_panic_is_reported_and_never_hangs() {
     }
 
     let (_reader, writer) = pipe().unwrap();
-    let (mut blocked, deadline) =
-        (child("full pipe").stderr(writer).spawn().unwrap(), Instant::now() + PATIENCE);
-    while blocked.try_wait().unwrap().is_none() && Instant::now() < deadline {
-        thread::sleep(Duration::from_millis(20));
-    }
-    blocked.kill().unwrap();
-    assert_eq!(blocked.wait().unwrap().code(), Some(42));
+    let blocked = Process::spawn(child("full pipe").stderr(writer)).unwrap();
+    assert_eq!(blocked.wait_for_exit(PATIENCE).code(), Some(42));
 }
 
 #[tokio::test]
 async fn a_program_still_receives_sighup() {
     let mut own = signal(SignalKind::hangup()).unwrap();
     catch_sighup();
-    assert!(Command::new("kill").args(["-HUP", &process::id().to_string()]).status().unwrap().success());
+    raft_harness::process::signal(process::id(), "HUP").unwrap();
     assert_eq!(timeout(PATIENCE, own.recv()).await, Ok(Some(())));
 }

@@ -1,8 +1,5 @@
 //! Ordinary serde types reach a node in another process, and a node ignores no field of a request.
 
-#[path = "../../raft-actor/tests/serde_types/shapes.rs"]
-mod shapes;
-
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicUsize, Ordering},
@@ -11,12 +8,12 @@ use std::{
 use raft_actor::{ClientConfig, Node, Position, Queries, SerdeMachine, Sessions, StateMachine};
 use raft_actor_client::connect;
 use raft_actor_testkit::memory::MemoryLog;
+use raft_harness::shapes::{Shelf, shapes};
 use raft_net_http::{Api, Endpoint, HttpTransport, api::from_json};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
-use self::shapes::{Shelf, shapes};
 use crate::{
     api::{JSON, parts, post},
     support::{CLUSTER, PATIENCE, Server, TWO},

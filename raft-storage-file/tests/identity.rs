@@ -47,7 +47,7 @@ fn a_child_process_does_not_keep_the_directory_locked() {
         }
     });
     while !opener.is_finished() {
-        std::process::Command::new("true").status().unwrap();
+        std::process::Command::new(env!("CARGO_BIN_EXE_raft-storage")).arg("--help").output().unwrap();
     }
     opener.join().unwrap();
 }

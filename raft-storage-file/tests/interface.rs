@@ -1,12 +1,12 @@
 //! Pins the command line of `raft-storage`. `tool.rs` provokes the exit codes 0 to 3 of its subcommands.
 
-#[path = "../../example-app/tests/interface/pins.rs"]
-mod pins;
 #[path = "../src/bin/raft_storage.rs"]
 #[allow(dead_code, reason = "this test needs only the definition of the command line")]
 mod program;
 
 use std::process::Command;
+
+use raft_harness::pins;
 
 #[test]
 fn subcommands_and_flags_are_pinned() {

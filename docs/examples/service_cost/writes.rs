@@ -1,15 +1,14 @@
 //! `writes`: sends puts to the leader of three processes with default settings.
 
 use std::{
-    env,
-    io::{self, BufRead, BufReader, Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    env, io,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::Command,
     thread,
     time::{Duration, Instant},
 };
 
+use raft_harness::{Processes, http::Connection, poll};
 use serde_json::Value;
 
 use crate::{Failure, SERVER_VARIABLE};
@@ -19,16 +18,6 @@ const CONNECTIONS: u64 = 64;
 const KEYS: u64 = 10_000;
 const WARM_UP: Duration = Duration::from_secs(1);
 const DURATION: Duration = Duration::from_secs(4);
-
-/// Kills its process when it is dropped.
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
 
 pub(crate) fn run(directory: &Path) -> Result<(), Failure> {
     println!("durable writes of 128 bytes per second, {CONNECTIONS} connections, three processes");
@@ -50,65 +39,40 @@ pub(crate) fn run(directory: &Path) -> Result<(), Failure> {
 }
 
 fn measure(directory: &Path, kind: &str) -> Result<f64, Failure> {
-    let data = tempfile::tempdir_in(directory)?;
-    let free: Vec<TcpListener> =
-        (0..3).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<_>>()?;
-    let addresses: Vec<SocketAddr> =
-        free.into_iter().map(|port| port.local_addr()).collect::<io::Result<_>>()?;
-    let members: Vec<String> = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect();
-    let start = |(id, address): (u64, &SocketAddr)| {
+    let mut nodes: Processes = Processes::new_in(directory, 3)?;
+    for node in nodes.nodes() {
         let mut command = Command::new(env::current_exe()?);
-        command.args(["--node-id", &id.to_string(), "--address", &address.to_string()]);
-        command.args(["--members", &members.join(","), "--data"]).arg(data.path().join(id.to_string()));
-        command.env(SERVER_VARIABLE, kind).stderr(Stdio::null()).spawn().map(Server)
-    };
-    let _servers: Vec<Server> = (1..).zip(&addresses).map(start).collect::<io::Result<_>>()?;
-    let leader: SocketAddr = find_leader(&addresses)?;
-    load(leader, WARM_UP)?;
-    Ok(load(leader, DURATION)? as f64 / DURATION.as_secs_f64())
+        command.args(nodes.node_flags(node, 3)).env(SERVER_VARIABLE, kind);
+        nodes.spawn(node, command)?;
+    }
+    let leader: String = find_leader(&nodes)?;
+    load(&leader, WARM_UP)?;
+    Ok(load(&leader, DURATION)? as f64 / DURATION.as_secs_f64())
 }
 
-fn find_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Failure> {
+fn find_leader(nodes: &Processes) -> Result<String, Failure> {
     let ask = || {
-        let mut stream = BufReader::new(TcpStream::connect(addresses[0]).ok()?);
-        let status: Value =
-            serde_json::from_slice(&request(&mut stream, "GET /raft/v1/status", "").ok()?).ok()?;
-        addresses.get(status["leader"].as_u64()? as usize - 1).copied()
+        let status = Connection::open(&nodes.address(1)).ok()?.request("GET /raft/v1/status", "").ok()?;
+        Some(nodes.address(serde_json::from_slice::<Value>(&status).ok()?["leader"].as_u64()? as usize))
     };
-    let leader: Option<SocketAddr> = (0..100).find_map(|_| {
-        thread::sleep(Duration::from_millis(200));
-        ask()
-    });
+    let leader: Option<String> = poll(Duration::from_secs(20), Duration::from_millis(200), ask);
     Ok(leader.ok_or("the nodes have elected no leader within 20 s")?)
 }
 
 /// Returns the number of writes. Fails if one of them fails.
-fn load(leader: SocketAddr, duration: Duration) -> Result<u64, Failure> {
+fn load(leader: &str, duration: Duration) -> Result<u64, Failure> {
     let until: Instant = Instant::now() + duration;
     let client = move |number: u64| -> io::Result<u64> {
-        let (mut stream, value) = (BufReader::new(TcpStream::connect(leader)?), "v".repeat(128));
+        let (mut connection, value) = (Connection::open(leader)?, "v".repeat(128));
         let mut writes: u64 = 0;
         while Instant::now() < until {
-            request(&mut stream, &format!("POST /put/{}", (writes * CONNECTIONS + number) % KEYS), &value)?;
+            connection.request(&format!("POST /put/{}", (writes * CONNECTIONS + number) % KEYS), &value)?;
             writes += 1;
         }
         Ok(writes)
     };
-    let clients: Vec<_> = (0..CONNECTIONS).map(|number| thread::spawn(move || client(number))).collect();
-    clients.into_iter().map(|client| Ok(client.join().map_err(|_| "a client has panicked")??)).sum()
-}
-
-/// A full HTTP client would take CPU time from the nodes, and hide their difference.
-fn request(stream: &mut BufReader<TcpStream>, line: &str, body: &str) -> io::Result<Vec<u8>> {
-    let request =
-        format!("{line} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-    stream.get_mut().write_all(request.as_bytes())?;
-    let mut head = String::new();
-    while stream.read_line(&mut head)? > 2 {}
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    let Some(length) = length.filter(|_| head.starts_with("HTTP/1.1 200")) else {
-        return Err(io::Error::other(format!("a request has failed: {head:?}")));
-    };
-    let mut body: Vec<u8> = vec![0; length];
-    stream.read_exact(&mut body).map(|()| body)
+    thread::scope(|scope| {
+        let clients: Vec<_> = (0..CONNECTIONS).map(|number| scope.spawn(move || client(number))).collect();
+        clients.into_iter().map(|client| Ok(client.join().map_err(|_| "a client has panicked")??)).sum()
+    })
 }

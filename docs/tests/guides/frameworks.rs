@@ -31,7 +31,7 @@ fn check(test: &str, program: fn() -> Result<(), Box<dyn Error>>) -> Result<(), 
         line.clear();
         assert!(output.read_line(&mut line)? > 0, "the program prints `ready`");
     }
-    Command::new("kill").args(["-INT", &child.id().to_string()]).status()?;
+    raft_harness::process::signal(child.id(), "INT")?;
     output.read_to_string(&mut line)?;
     assert!(child.wait()?.success(), "{line}");
     Ok(())

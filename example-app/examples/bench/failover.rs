@@ -80,14 +80,14 @@ fn once(cluster: &mut Cluster, kind: Kind) -> Result<Duration, Failure> {
         }
         // Writes that are sent before the signal arrives may still succeed, so start measuring after it.
         Kind::Freeze => {
-            cluster.signal(leader, "STOP")?;
+            cluster.signal(leader, "STOP");
             Instant::now()
         }
     };
     let gap = writers.first_answer_after(moment, GAP_MAX);
     match kind {
         Kind::Kill => cluster.start(leader)?,
-        Kind::Freeze => cluster.signal(leader, "CONT")?,
+        Kind::Freeze => cluster.signal(leader, "CONT"),
     }
     writers.stop();
     gap.ok_or_else(|| {

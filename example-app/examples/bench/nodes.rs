@@ -1,21 +1,18 @@
 //! Runs clusters of real processes, either of this service or of etcd. Both accept the same requests.
 
 use std::{
-    fs::File,
-    net::TcpListener,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
-    thread,
-    time::{Duration, Instant},
+    process::Command,
+    time::Duration,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use raft_actor::types::{ClusterId, NodeId};
 use raft_actor_client::{CallerRole, HttpClient, certificates, status::NodeStatus, tokens};
+pub(crate) use raft_harness::http::agent;
+use raft_harness::{Processes, poll};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::{Failure, template};
 
@@ -130,9 +127,11 @@ impl Stage {
 
     /// Creates a new cluster without starting its nodes.
     pub(crate) fn cluster(&self, system: System, nodes: usize, flags: &[&str]) -> Result<Cluster, Failure> {
-        let directory = tempfile::Builder::new().prefix("bench-").tempdir_in(&self.directory)?;
+        // Each node of etcd has a second port, for its peers.
+        let processes =
+            Processes::new_in(&self.directory, if system == System::Etcd { 2 * nodes } else { nodes })?;
         let token = match system {
-            System::Encrypted => Some(create_credentials(directory.path(), nodes)?),
+            System::Encrypted => Some(create_credentials(&processes, nodes)?),
             _ => None,
         };
         let program: PathBuf = match system {
@@ -143,10 +142,9 @@ impl Stage {
             system,
             program,
             subcommand: "serve",
-            directory,
             token,
-            ports: free_ports(nodes * 2)?,
-            processes: (0..nodes).map(|_| None).collect(),
+            nodes,
+            processes,
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             agent: agent(Duration::from_secs(10)),
         })
@@ -154,11 +152,11 @@ impl Stage {
 }
 
 /// Writes certificates for the nodes and their clients, and a file with a token. Returns the token.
-fn create_credentials(directory: &Path, nodes: usize) -> Result<String, Failure> {
+fn create_credentials(processes: &Processes, nodes: usize) -> Result<String, Failure> {
     let nodes = (1..=nodes as u64).map(|node| (NodeId(node), Vec::new())).collect();
-    certificates::create(&directory.join("certs"), ClusterId(1), &nodes)?;
+    certificates::create(&processes.path("certs"), ClusterId(1), &nodes)?;
     let (token, line) = tokens::create(CallerRole::Client)?;
-    std::fs::write(directory.join("tokens"), line)?;
+    std::fs::write(processes.path("tokens"), line)?;
     Ok(token)
 }
 
@@ -194,11 +192,11 @@ pub(crate) struct Cluster {
     program: PathBuf,
     /// The command of the example application that runs a node.
     pub(crate) subcommand: &'static str,
-    directory: TempDir,
     /// The token of clients, if the nodes have certificates.
     token: Option<String>,
-    ports: Vec<u16>,
-    processes: Vec<Option<Child>>,
+    nodes: usize,
+    /// Its node numbers start at 1.
+    processes: Processes,
     flags: Vec<String>,
     agent: ureq::Agent,
 }
@@ -206,12 +204,12 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Returns the number of nodes. Node numbers start at 0.
     pub(crate) fn len(&self) -> usize {
-        self.processes.len()
+        self.nodes
     }
 
     /// Returns the address of a node for clients, as host:port.
     pub(crate) fn address(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports[node])
+        self.processes.address(node + 1)
     }
 
     /// Returns the URL of a node for clients.
@@ -226,22 +224,22 @@ impl Cluster {
     }
 
     fn peer_address(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports[node + self.len()])
+        self.address(node + self.len())
     }
 
     /// Returns the data directory of a node.
     pub(crate) fn data(&self, node: usize) -> PathBuf {
-        self.directory.path().join(format!("node{}", node + 1))
+        self.processes.data(node + 1)
     }
 
     /// Returns the ids of all running processes.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        self.processes.iter().flatten().map(Child::id).collect()
+        (0..self.len()).filter_map(|node| self.process(node)).collect()
     }
 
     /// Returns the process id of a node, or `None` if it is not running.
     pub(crate) fn process(&self, node: usize) -> Option<u32> {
-        self.processes[node].as_ref().map(Child::id)
+        self.processes.running(node + 1).map(|process| process.id())
     }
 
     /// Starts a node. If it has run before, it uses its existing data directory.
@@ -250,27 +248,20 @@ impl Cluster {
             System::Etcd => self.etcd(node),
             _ => self.ours(node),
         };
-        let log = File::options().create(true).append(true).open(self.directory.path().join("log"))?;
-        command.args(&self.flags).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
-        self.processes[node] = Some(command.spawn()?);
-        Ok(())
+        command.args(&self.flags);
+        Ok(self.processes.spawn(node + 1, command)?)
     }
 
     fn ours(&self, node: usize) -> Command {
-        let member = |node| format!("{}={}", node + 1, self.address(node));
-        let members: Vec<String> = (0..self.len()).map(member).collect();
         let mut command = Command::new(&self.program);
         match self.system {
             System::Template => command.env("RUST_LOG", "warn"),
             _ => command.args([self.subcommand, "--log", "warn"]),
         };
-        command.args(["--node-id", &(node + 1).to_string()]);
-        command.args(["--address", &self.address(node), "--members", &members.join(",")]);
-        command.arg("--data").arg(self.data(node));
+        command.args(self.processes.node_flags(node + 1, self.len()));
         if self.token.is_some() {
-            let folder = self.directory.path();
-            command.arg("--certs").arg(folder.join(format!("certs/node-{}", node + 1)));
-            command.arg("--tokens").arg(folder.join("tokens"));
+            command.arg("--certs").arg(self.processes.path(&format!("certs/node-{}", node + 1)));
+            command.arg("--tokens").arg(self.processes.path("tokens"));
         }
         command
     }
@@ -291,25 +282,19 @@ impl Cluster {
 
     /// Kills a node with SIGKILL, so that it cannot shut down cleanly.
     pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut process) = self.processes[node].take() {
-            // An error means that the process has already exited.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.processes.kill(node + 1);
     }
 
     /// Pauses a node (`STOP`) or resumes it (`CONT`).
-    pub(crate) fn signal(&self, node: usize, signal: &str) -> Result<(), Failure> {
-        let process = self.process(node).ok_or("the node is not running")?;
-        let sent = Command::new("kill").args([&format!("-{signal}"), &process.to_string()]).status()?;
-        if sent.success() { Ok(()) } else { Err("kill failed".into()) }
+    pub(crate) fn signal(&self, node: usize, signal: &str) {
+        self.processes.send_signal(node + 1, signal);
     }
 
     /// Sends a request to a node. Returns `None` if it does not respond or returns an error.
     pub(crate) fn ask(&self, node: usize, path: &str, body: &Value) -> Option<Value> {
         if self.token.is_some() {
             let client = HttpClient::new([self.address(node)], Duration::from_secs(10));
-            let client = client.with_certificates(&self.directory.path().join("certs/client")).ok()?;
+            let client = client.with_certificates(&self.processes.path("certs/client")).ok()?;
             return client.read(path, body).ok();
         }
         ask(&self.agent, &format!("http://{}{path}", self.address(node)), body)
@@ -343,7 +328,7 @@ impl Cluster {
                 leader.is_string() && *leader == status["header"]["member_id"]
             })
         };
-        (0..self.len()).filter(|node| self.processes[*node].is_some()).find(leads)
+        (0..self.len()).filter(|node| self.process(*node).is_some()).find(leads)
     }
 
     /// Waits until there is a leader and a write succeeds. For the template, a linearizable read suffices.
@@ -379,28 +364,10 @@ impl Cluster {
 
     /// Waits until `holds` returns true. Checks it every few milliseconds.
     pub(crate) fn wait(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), Failure> {
-        let until = Instant::now() + PATIENCE;
-        while !holds() {
-            if Instant::now() > until {
-                let log = std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
-                let last: Vec<&str> = log.lines().rev().take(5).collect();
-                let name = self.system.name();
-                return Err(format!(
-                    "{name}: waited {PATIENCE:?} for {what}; the last lines of the log: {last:?}"
-                )
-                .into());
-            }
-            thread::sleep(Duration::from_millis(5));
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in 0..self.len() {
-            self.kill(node);
-        }
+        poll(PATIENCE, Duration::from_millis(5), || holds().then_some(())).ok_or_else(|| {
+            let (name, logs) = (self.system.name(), self.processes.last_log_lines());
+            format!("{name}: waited {PATIENCE:?} for {what}\n{logs}").into()
+        })
     }
 }
 
@@ -411,22 +378,4 @@ pub(crate) fn ask(agent: &ureq::Agent, address: &str, body: &Value) -> Option<Va
         return None;
     }
     answer.body_mut().read_json().ok()
-}
-
-/// Returns an HTTP client that keeps its connections open.
-pub(crate) fn agent(timeout: Duration) -> ureq::Agent {
-    let config = ureq::Agent::config_builder().timeout_global(Some(timeout));
-    let config = config.max_idle_connections(256).max_idle_connections_per_host(64);
-    config.http_status_as_error(false).proxy(None).build().into()
-}
-
-/// Returns free ports below the range that the operating system uses for outgoing connections. So a restarted
-/// node can use its old port again.
-fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let first = 26_000 + u16::try_from(std::process::id() % 250)? * 20;
-    let candidates = std::iter::repeat_with(|| first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)));
-    let free = candidates.take(1_000).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    let ports: Vec<u16> = free.take(count).collect();
-    if ports.len() == count { Ok(ports) } else { Err("there are not enough free ports".into()) }
 }

@@ -11,11 +11,12 @@ use std::{
 };
 
 use raft_actor::NodeId;
+use raft_harness::process::Process;
 use serde_json::json;
 
 use crate::{
     PROGRAM,
-    harness::{Cluster, send_signal, wait_for_exit, wait_until},
+    harness::{Cluster, wait_until},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -113,11 +114,11 @@ fn base_port_leaves_ten_ports_between_nodes() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new(PROGRAM);
     command.args(["cluster", "--nodes=2", &format!("--base-port={port}")]).current_dir(&directory);
-    let mut process = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::null())).unwrap();
     let output = BufReader::new(process.stdout.as_mut().unwrap());
     let lines: Vec<String> = output.lines().take(2).map(Result::unwrap).collect();
-    send_signal(&process, "TERM");
-    wait_for_exit(process, TIMEOUT);
+    process.signal("TERM");
+    process.wait_for_exit(TIMEOUT);
     let ports: Vec<u16> = lines.iter().filter_map(|line| line.rsplit(':').next()?.parse().ok()).collect();
     assert_eq!(ports, [port, port + 10]);
 }

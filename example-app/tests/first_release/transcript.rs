@@ -5,18 +5,18 @@ use std::{
     env,
     ffi::OsString,
     fs,
-    io::{BufRead, BufReader},
     net::TcpListener,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
+use raft_harness::process::Process;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{REFERENCE, TIMEOUT};
 use crate::{
     PROGRAM,
-    harness::{Cluster, agent, wait_for_exit, wait_until},
+    harness::{Cluster, agent, wait_until},
 };
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/first_release/transcript.txt");
@@ -63,9 +63,9 @@ struct Script {
     program: OsString,
     directory: TempDir,
     address: String,
-    /// Dropping the process closes its standard input, which stops the node and thereby the listeners.
-    node: Option<Child>,
-    listeners: Vec<(Child, Box<dyn Iterator<Item = String>>)>,
+    /// The listeners stop with the node.
+    node: Option<Process>,
+    listeners: Vec<(Process, Box<dyn Iterator<Item = String>>)>,
 }
 
 impl Script {
@@ -76,8 +76,9 @@ impl Script {
             "GET" | "POST" => self.request(verb, rest).unwrap(),
             "serve" => {
                 let mut command = self.command(step);
-                self.node =
-                    Some(command.args(["--config", REFERENCE]).stdin(Stdio::piped()).spawn().unwrap());
+                self.node = Some(
+                    Process::spawn(command.args(["--config", REFERENCE]).stdin(Stdio::piped())).unwrap(),
+                );
                 let is_ready = || self.request("GET", "/readyz").is_ok_and(|text| text.starts_with("200"));
                 wait_until(TIMEOUT, "the node to be ready", is_ready);
                 String::new()
@@ -85,11 +86,11 @@ impl Script {
             "close-stdin" => {
                 let mut node = self.node.take().unwrap();
                 node.stdin = None;
-                wait_for_exit(node, TIMEOUT).to_string()
+                node.wait_for_exit(TIMEOUT).to_string()
             }
             "events" => {
-                let mut process = self.command(step).stdout(Stdio::piped()).spawn().unwrap();
-                let mut lines = BufReader::new(process.stdout.take().unwrap()).lines().map(Result::unwrap);
+                let mut process = Process::spawn(self.command(step).stdout(Stdio::piped())).unwrap();
+                let mut lines = process.lines().map(Result::unwrap);
                 let first = lines.next().unwrap();
                 self.listeners.push((process, Box::new(lines)));
                 first
@@ -99,7 +100,7 @@ impl Script {
                 let (process, lines) = self.listeners.remove(0);
                 let lines: Vec<String> = lines.collect();
                 let found = rest.split(' ').filter_map(|word| lines.iter().find(|line| line.contains(word)));
-                found.fold(wait_for_exit(process, TIMEOUT).to_string(), |text, line| text + "\n" + line)
+                found.fold(process.wait_for_exit(TIMEOUT).to_string(), |text, line| text + "\n" + line)
             }
             _ => {
                 let (line, count) = step.split_once(" | head -").unwrap_or((step, "100"));

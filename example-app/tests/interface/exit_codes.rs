@@ -33,7 +33,7 @@ fn success_is_0_a_rejection_1_and_a_corrupt_file_70() {
 #[cfg(target_os = "linux")]
 fn a_shutdown_that_times_out_is_75() {
     let mut cluster = Cluster::new(PROGRAM, 1);
-    let shim = crate::shim::Shim::install(&mut cluster, 1);
+    let shim = crate::harness::shim::Shim::install(&mut cluster, 1);
     cluster.flags = vec!["--shutdown-timeout-ms=100".to_owned(), "--request-timeout-ms=600".to_owned()];
     cluster.start(1);
     cluster.wait_for_leader(TIMEOUT);

@@ -1,13 +1,13 @@
 //! Pins what programs rely on: flags, settings, routes, metrics, log targets and exit codes.
 
 mod exit_codes;
-mod pins;
 mod routes;
 
 use std::{collections::BTreeSet, fs, process::Command, time::Duration};
 
 use example_app::{commands::command_line, settings::definitions};
 use raft_actor_admin::metrics::METRICS;
+use raft_harness::pins;
 
 use crate::{
     PROGRAM,

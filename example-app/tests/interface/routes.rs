@@ -16,10 +16,10 @@ use raft_actor::{
 };
 use raft_actor_admin::Admin;
 use raft_actor_testkit::{memory::MemoryLog, network::Network};
+use raft_harness::pins;
 use raft_net_http::{Api, Endpoint, ShardApi};
 use raft_storage_file::{FileGroupStorage, Identity};
 
-use super::pins;
 use crate::{
     PROGRAM,
     harness::{Cluster, wait_until},
@@ -49,7 +49,7 @@ fn served_routes(subcommand: &'static str, flags: &[&str], paths: &BTreeSet<Stri
     let mut cluster = Cluster::new(PROGRAM, 1);
     cluster.subcommand = subcommand;
     cluster.flags = flags.iter().map(ToString::to_string).collect();
-    cluster.under.insert(1, ["env", "RAFT_DEVELOPMENT=1"].map(str::to_owned).to_vec());
+    cluster.variables.insert(1, vec![("RAFT_DEVELOPMENT", "1".to_owned())]);
     cluster.start(1);
     let address = cluster.address(1);
     wait_until(TIMEOUT, "the node to be ready", || probe(&address, "GET", "/readyz") == Some(200));

@@ -1,18 +1,20 @@
 //! Real processes that hang: on a disk whose flushes are delayed by strace, and in the thread of their
 //! actors.
 
-use std::{process::Command, time::Duration};
+use std::time::Duration;
+
+use raft_harness::process::signal;
 
 use super::{
     PROGRAM,
     harness::{
         Cluster,
+        shim::Shim,
         torture::{can_trace, strace},
         wait_until,
     },
     membership::run,
 };
-use crate::shim::Shim;
 
 /// Delays all flushes from the 60th on. By then, the node has started and joined the cluster.
 const HANG: &str = "fdatasync,fsync:delay_enter=600000000:when=60+";
@@ -24,8 +26,7 @@ struct Held(u32);
 
 impl Drop for Held {
     fn drop(&mut self) {
-        let killed = Command::new("kill").args(["-KILL", &self.0.to_string()]).status();
-        assert!(killed.expect("kill is installed").success() || std::thread::panicking());
+        assert!(signal(self.0, "KILL").is_ok() || std::thread::panicking());
     }
 }
 

@@ -4,16 +4,15 @@ use std::time::{Duration, Instant};
 
 use super::{
     PROGRAM,
-    harness::{Cluster, load::Load, wait_until},
+    harness::{Cluster, load::Load, torture::kill_leaders, wait_until},
 };
-use crate::leader_loss::kill_leaders;
 
 const WITNESS: usize = 3;
 const KILLS: usize = 8;
 
 #[test]
 fn no_acknowledged_write_is_lost_or_applied_twice_when_many_leaders_are_killed() {
-    kill_leaders(20);
+    kill_leaders(PROGRAM, 20);
 }
 
 #[test]

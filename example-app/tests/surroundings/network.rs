@@ -3,7 +3,7 @@
 use std::{fs, net::TcpListener};
 
 use super::{TIMEOUT, cluster, wait_for_write};
-use crate::{harness::Cluster, shim::Shim};
+use crate::harness::{Cluster, shim::Shim};
 
 /// Starts two nodes. Node 1 knows node 2 as `two.test`, and has these DNS records.
 fn pair(names: &str) -> (Cluster, Shim) {

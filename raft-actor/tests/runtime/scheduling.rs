@@ -1,11 +1,15 @@
 //! Tests which threads get the policy `SCHED_BATCH`.
 
-use std::{fs, process::Command, thread};
+use std::{fs, thread};
 
 use actix_rt::{Arbiter, System};
 use raft_actor::{
     runtime::{ActixRuntime, Affinity, Runtime, TokioRuntime, on_worker, use_batch_scheduling},
     types::GroupId,
+};
+use thread_priority::{
+    NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy, set_thread_priority_and_policy,
+    thread_native_id,
 };
 use tokio::sync::oneshot;
 
@@ -57,12 +61,12 @@ fn only_the_threads_that_a_runtime_starts_use_batch_scheduling() {
 
 #[test]
 fn a_thread_keeps_what_the_operator_has_set() {
-    for command in [&["renice", "-n", "19", "-p"][..], &["chrt", "--idle", "--pid", "0"]] {
+    // These have the effect of `renice -n 19` and of `chrt --idle`.
+    for policy in [NormalThreadSchedulePolicy::Other, NormalThreadSchedulePolicy::Idle] {
         let check = move || {
-            let link = fs::read_link("/proc/thread-self").expect("Linux has this link");
-            let id = link.file_name().expect("the link ends with the id of the thread");
-            let output = Command::new(command[0]).args(&command[1..]).arg(id).output();
-            assert!(output.expect("util-linux is installed").status.success());
+            let policy = ThreadSchedulePolicy::Normal(policy);
+            set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy)
+                .expect("a thread can lower its priority");
             let set = scheduling();
             assert_ne!(set, [0, 0]);
             use_batch_scheduling();

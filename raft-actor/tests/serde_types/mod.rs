@@ -3,5 +3,6 @@
 mod fields;
 mod format;
 mod paths;
-mod shapes;
 mod upgrades;
+
+use raft_harness::shapes;

@@ -8,6 +8,5 @@ mod events;
 mod groups;
 mod health;
 mod metrics;
-#[path = "../../tests/ports.rs"]
-mod ports;
-mod support;
+
+use raft_harness::in_process as support;

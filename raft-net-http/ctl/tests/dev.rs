@@ -1,32 +1,61 @@
-//! `raftctl dev`, with a shell script instead of a node.
+//! `raftctl dev`, with a placeholder instead of a node.
 
 use std::{
-    io::{BufRead, BufReader, Lines},
-    process::{Child, ChildStdout, Command, Stdio},
+    env,
+    io::{self, BufReader, Lines},
+    process::{self, ChildStdout, Command, Stdio},
+    thread,
+    time::Duration,
 };
 
-/// Prints the role of the node, and waits for SIGTERM.
-const SCRIPT: &str = "trap 'exit 0' TERM; echo \"$RAFT_NODE_ID {node} $RAFT_ADDRESS $RAFT_MEMBERS\"; \
-                      while :; do sleep 0.05; done";
+use raft_harness::{
+    ports::reserve_consecutive,
+    process::{Process, signal},
+};
+use tokio::signal::unix::{self, SignalKind};
+
+/// Returns the command line of a placeholder: this executable, which runs only the test below.
+pub(crate) fn placeholder() -> Vec<String> {
+    let program = env::current_exe().unwrap().display().to_string();
+    let test = "dev::any_program_runs_as_a_cluster_and_is_restarted";
+    [&program, "--nocapture", "--exact", test, "{node}"].map(str::to_owned).into()
+}
+
+/// Prints the role of the node. Exits with 0 after SIGTERM, and with 1 when the supervisor has exited.
+fn run_placeholder() -> ! {
+    thread::spawn(|| {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        process::exit(1);
+    });
+    actix_web::rt::System::new().block_on(async {
+        let mut terminate = unix::signal(SignalKind::terminate()).unwrap();
+        let [id, address, members] =
+            ["RAFT_NODE_ID", "RAFT_ADDRESS", "RAFT_MEMBERS"].map(|it| env::var(it).unwrap());
+        // One write keeps the line apart from those of the other nodes.
+        let role = format!("{id} {} {address} {members}\n", env::args().next_back().unwrap());
+        print!("{role}");
+        // With `--no-restart`, the timeout ends a test that waits for a line in vain.
+        let _ = actix_web::rt::time::timeout(Duration::from_secs(60), terminate.recv()).await;
+    });
+    process::exit(0)
+}
 
 struct Supervisor {
-    process: Child,
+    process: Process,
+    port: u16,
     output: Lines<BufReader<ChildStdout>>,
     directory: tempfile::TempDir,
 }
 
 impl Supervisor {
-    fn start(arguments: &[&str]) -> Supervisor {
+    fn start(program: &[String]) -> Supervisor {
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
-        let mut process = Command::new(env!("CARGO_BIN_EXE_raftctl"))
-            .args(["dev", "--port", "17001", "--logs", "--data"])
-            .arg(directory.path())
-            .args(arguments)
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the program can start");
-        let output = BufReader::new(process.stdout.take().expect("the output is piped")).lines();
-        Supervisor { process, output, directory }
+        let port = reserve_consecutive(2).port();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_raftctl"));
+        command.args(["dev", "--nodes", "2", "--port", &port.to_string(), "--logs", "--data"]);
+        command.arg(directory.path()).arg("--").args(program).stdout(Stdio::piped());
+        let mut process = Process::spawn(&mut command).expect("the program can start");
+        Supervisor { output: process.lines(), process, port, directory }
     }
 
     /// Reads lines until each of `expected` was part of one. Their order does not matter, because the nodes
@@ -42,37 +71,28 @@ impl Supervisor {
     }
 }
 
-impl Drop for Supervisor {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-fn signal(process: &str, name: &str) {
-    let sent = Command::new("kill").args([&format!("-{name}"), process]).status();
-    assert!(sent.expect("kill is installed").success());
-}
-
 #[test]
 fn any_program_runs_as_a_cluster_and_is_restarted() {
-    let mut supervisor = Supervisor::start(&["--nodes", "2", "--", "sh", "-c", SCRIPT]);
-    let role = "2 2 127.0.0.1:17002 1=127.0.0.1:17001,2=127.0.0.1:17002";
+    if env::var_os("RAFT_EXIT_WITH_PARENT").is_some() {
+        run_placeholder();
+    }
+    let mut supervisor = Supervisor::start(&placeholder());
+    let [one, two] = [0, 1].map(|offset| format!("127.0.0.1:{}", supervisor.port + offset));
+    let role = &format!("2 2 {two} 1={one},2={two}");
     let line = supervisor.read_until(&["node 2 is process ", role]);
     let process = line.split(' ').nth(4).expect("the line names the process");
     let directory = supervisor.directory.path().join("node2").metadata().expect("the directory exists");
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&directory) & 0o777, 0o700);
-    signal(process, "KILL");
+    signal(process.parse().expect("the id is a number"), "KILL").expect("the node runs");
     supervisor.read_until(&["node 2 was restarted", role]);
-    signal(&supervisor.process.id().to_string(), "TERM");
+    supervisor.process.signal("TERM");
     supervisor.read_until(&["node 2: stopped cleanly"]);
     assert!(supervisor.process.wait().expect("the process ends").success());
 }
 
 #[test]
 fn a_program_that_does_not_exist_is_an_error() {
-    let mut supervisor = Supervisor::start(&["--", "/nonexistent"]);
+    let mut supervisor = Supervisor::start(&["/nonexistent".to_owned()]);
     assert_eq!(supervisor.process.wait().expect("the process ends").code(), Some(1));
 }
 
@@ -84,6 +104,7 @@ fn a_fresh_start_deletes_everything_but_lost_and_found() {
     std::fs::write(log.join("META"), "old").unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftctl"));
     command.args(["dev", "--nodes", "1", "--fresh", "--no-restart", "--data"]).arg(data.path());
-    command.args(["--port", &crate::ports::reserve().port().to_string(), "--", "true"]).output().unwrap();
+    command.args(["--port", &crate::ports::reserve().port().to_string()]);
+    command.args(["--", env!("CARGO_BIN_EXE_raftctl"), "--version"]).output().unwrap();
     assert!(log.join("lost+found").exists() && !log.join("META").exists());
 }

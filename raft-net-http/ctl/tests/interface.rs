@@ -1,10 +1,8 @@
 //! Pins the command line and the exit codes of `raftctl`.
 
-#[path = "../../../example-app/tests/interface/pins.rs"]
-mod pins;
-
 use std::{io::Read, net::TcpListener, process::Command, thread};
 
+use raft_harness::pins;
 use raftctl::commands::command_line;
 
 use crate::support::Nodes;

@@ -1,5 +1,5 @@
-//! Tests of the commands, with a cluster in this process. `any_program.rs` has tests with real processes,
-//! which the tests of `example-app` and `docs` include.
+//! Tests of the commands, with a cluster in this process. The tests of `example-app` and `docs` use real
+//! processes.
 
 mod backup;
 mod clients;
@@ -11,16 +11,11 @@ mod groups;
 mod health;
 mod interface;
 mod mistakes;
-mod mock;
 mod outcomes;
 mod output;
-#[path = "../../tests/ports.rs"]
-mod ports;
 mod servers;
-#[path = "../../admin/tests/support.rs"]
-#[allow(dead_code, reason = "the tests of raft-actor-admin use more of it")]
-mod support;
 
+use raft_harness::{in_process as support, mock, ports};
 use raftctl::Failure;
 
 /// Runs a command, and returns its output.

@@ -1,16 +1,17 @@
 //! What the commands say about mistakes in the application.
 
 use std::{
-    io::{BufRead, BufReader, Read},
+    io::Read,
     process::{Command, Stdio},
     thread,
     time::Duration,
 };
 
 use raft_actor::{Digest, Node, NodeId, Position, SnapshotView, StateMachine, StateMachineError};
+use raft_harness::process::Process;
 use raftctl::commands;
 
-use crate::{run, support::Nodes};
+use crate::{dev::placeholder, run, support::Nodes};
 
 /// Starts a cluster in which `machine` creates the state machine of each node.
 fn start<S: StateMachine>(count: usize, machine: impl Fn(usize) -> S) -> Nodes {
@@ -134,26 +135,11 @@ fn different_builds_are_not_compared_and_the_commands_say_so() {
 /// The supervisor runs a placeholder, and finds the nodes of this test at the placeholder's address.
 fn assert_dev_prints(nodes: &Nodes, expected: &str) {
     let (address, directory) = (nodes.address(1), tempfile::tempdir().unwrap());
-    let mut dev = Command::new(env!("CARGO_BIN_EXE_raftctl"))
-        .args([
-            "dev",
-            "--no-restart",
-            "--nodes",
-            "1",
-            "--port",
-            address.rsplit(':').next().unwrap(),
-            "--data",
-        ])
-        .arg(directory.path())
-        .args(["--", "timeout", "60", "cat"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(dev.stdout.take().unwrap()).lines();
-    let is_printed = lines.any(|line| line.unwrap().contains(expected));
-    dev.kill().unwrap();
-    dev.wait().unwrap();
-    assert!(is_printed, "{expected}");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftctl"));
+    command.args(["dev", "--no-restart", "--nodes", "1", "--port", address.rsplit(':').next().unwrap()]);
+    command.arg("--data").arg(directory.path()).arg("--").args(placeholder()).stdout(Stdio::piped());
+    let mut dev = Process::spawn(&mut command).unwrap();
+    assert!(dev.lines().any(|line| line.unwrap().contains(expected)), "{expected}");
 }
 
 #[test]

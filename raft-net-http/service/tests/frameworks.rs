@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use raft_harness::process::Process;
 use raft_service::{
     Service,
     actix_web::{self, rt},
@@ -181,16 +182,6 @@ async fn the_routes_of_the_application_use_the_current_certificates_of_the_node(
     }
 }
 
-/// A node in a child process, which runs only the calling test.
-struct Child(process::Child);
-
-impl Drop for Child {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The server outlives the node, so a request that is in progress learns that its write was not applied.
 async fn check_shutdown(framework: Framework, test: &str) {
     if let (Ok(address), Ok(data)) = (env::var("CHILD_ADDRESS"), env::var("CHILD_DATA")) {
@@ -201,17 +192,17 @@ async fn check_shutdown(framework: Framework, test: &str) {
     let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", test]).env("CHILD_ADDRESS", &address).env("CHILD_DATA", directory.path());
-    let mut child = Child(command.stdout(process::Stdio::null()).spawn().unwrap());
+    let mut child = Process::spawn(command.stdout(process::Stdio::null())).unwrap();
     assert_eq!(exchange(connect(&address), "POST /add", &[], "a").parts(), (200, "1"));
 
     let mut slow = connect(&address);
     slow.write_all(head("POST /add", &["content-length: 4", "expect: 100-continue"]).as_bytes()).unwrap();
     read_until(&mut slow, "100 Continue\r\n\r\n");
     slow.write_all(b"late").unwrap();
-    assert!(Command::new("kill").args(["-TERM", &child.0.id().to_string()]).status().unwrap().success());
+    child.signal("TERM");
     let response = receive(slow);
     assert_eq!((response.status, response.json()["done"].as_str()), (503, Some("no")));
-    assert!(child.0.wait().unwrap().success());
+    assert!(child.wait().unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

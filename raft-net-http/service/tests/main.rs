@@ -4,11 +4,11 @@ mod axum_bodies;
 mod frameworks;
 mod handle;
 mod migration;
-#[path = "../../tests/ports.rs"]
-mod ports;
 mod remote;
 #[cfg(target_os = "linux")]
 mod scheduling;
 mod sharded;
 mod sharded_data;
 mod support;
+
+use raft_harness::ports;

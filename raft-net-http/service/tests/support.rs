@@ -8,7 +8,7 @@ use std::{
     process::ExitCode,
     sync::mpsc,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use raft_service::{
@@ -174,15 +174,8 @@ impl Response {
 
 /// Repeats `attempt` until it returns a value.
 #[track_caller]
-pub(crate) fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(value) = attempt() {
-            return value;
-        }
-        assert!(Instant::now() < until, "the condition has not become true");
-        thread::sleep(Duration::from_millis(20));
-    }
+pub(crate) fn eventually<T>(attempt: impl FnMut() -> Option<T>) -> T {
+    raft_harness::wait_for(TIMEOUT, "the condition", attempt)
 }
 
 /// Connects as soon as the server listens.

@@ -17,27 +17,27 @@ use super::{agent, wait_until};
 
 /// A write that succeeded.
 #[derive(Clone, Debug)]
-pub(crate) struct Acknowledged {
+pub struct Acknowledged {
     /// The key. The value is the same text.
-    pub(crate) key: String,
+    pub key: String,
     /// The revision from the response.
-    pub(crate) revision: i64,
+    pub revision: i64,
 }
 
 /// The results of all writers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Record {
-    pub(crate) acknowledged: Vec<Acknowledged>,
+pub struct Record {
+    pub acknowledged: Vec<Acknowledged>,
     /// Keys whose write got no response, or an error. The write may have been applied.
-    pub(crate) unknown: Vec<String>,
+    pub unknown: Vec<String>,
     /// The number of successful reads.
-    pub(crate) reads: u64,
+    pub reads: u64,
     /// Reads that did not return a write that was acknowledged before they began.
-    pub(crate) stale_reads: Vec<String>,
+    pub stale_reads: Vec<String>,
 }
 
 /// Running writers.
-pub(crate) struct Load {
+pub struct Load {
     stopping: Arc<AtomicBool>,
     record: Arc<Mutex<Record>>,
     answers: Receiver<(Instant, Instant)>,
@@ -48,7 +48,7 @@ impl Load {
     /// Starts `writers` writers. Each writer sends its operations to the nodes at `addresses` in turn, and
     /// pauses after each one. Every eighth operation is a linearizable read of the writer's last acknowledged
     /// key.
-    pub(crate) fn start(addresses: &[String], writers: usize, pause: Duration) -> Load {
+    pub fn start(addresses: &[String], writers: usize, pause: Duration) -> Load {
         let (sender, answers) = channel();
         let stopping = Arc::new(AtomicBool::new(false));
         let record = Arc::new(Mutex::new(Record::default()));
@@ -70,7 +70,7 @@ impl Load {
 
     /// Waits until a write that was sent after `moment` is acknowledged. Returns the time since `moment`, or
     /// `None` after `at_most`.
-    pub(crate) fn first_answer_after(&self, moment: Instant, at_most: Duration) -> Option<Duration> {
+    pub fn first_answer_after(&self, moment: Instant, at_most: Duration) -> Option<Duration> {
         let until = Instant::now() + at_most;
         loop {
             let left = until.saturating_duration_since(Instant::now());
@@ -82,19 +82,19 @@ impl Load {
     }
 
     /// Waits until `count` more writes are acknowledged.
-    pub(crate) fn wait_for_writes(&self, count: usize) {
+    pub fn wait_for_writes(&self, count: usize) {
         let acknowledged = || self.record.lock().unwrap_or_else(PoisonError::into_inner).acknowledged.len();
         let expected = acknowledged() + count;
         wait_until(Duration::from_secs(60), "acknowledged writes", || acknowledged() >= expected);
     }
 
     /// Returns the results so far.
-    pub(crate) fn record(&self) -> Record {
+    pub fn record(&self) -> Record {
         self.record.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Stops the writers and returns their results.
-    pub(crate) fn stop(self) -> Record {
+    pub fn stop(self) -> Record {
         self.stopping.store(true, Ordering::Relaxed);
         for writer in self.writers {
             writer.join().expect("the writers do not panic");

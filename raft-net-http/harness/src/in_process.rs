@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    io::{Read, Write},
+    io::Read,
     net::{TcpListener, TcpStream},
     path::PathBuf,
     sync::mpsc,
@@ -22,14 +22,16 @@ use raft_actor_testkit::{MemoryGroupStorage, MemoryLog, MemorySnapshots};
 use raft_net_http::{Endpoint, HttpTransport, Tls, run::Served};
 use tempfile::TempDir;
 
-pub(crate) const CLUSTER: ClusterId = ClusterId(7);
+use crate::{http, ports::reserve, wait_until};
+
+pub const CLUSTER: ClusterId = ClusterId(7);
 
 /// How long to wait for something that must happen. This is long enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A queue of numbers. An even command adds itself, and an odd one takes the oldest number.
 #[derive(Default)]
-pub(crate) struct Queue(VecDeque<u64>);
+pub struct Queue(VecDeque<u64>);
 
 impl StateMachine for Queue {
     type Command = u64;
@@ -74,7 +76,7 @@ impl Sharded for Queue {
 }
 
 /// Repeats a change until the group of the map has a leader that records it.
-pub(crate) fn change_map(node: &ShardedNode<Queue>, change: &MapChange) {
+pub fn change_map(node: &ShardedNode<Queue>, change: &MapChange) {
     let until = Instant::now() + PATIENCE;
     while let Err(error) = System::new().block_on(node.change(change.clone())) {
         assert!(Instant::now() < until, "{error}");
@@ -88,7 +90,7 @@ struct Running {
 }
 
 /// Nodes whose servers run on a thread of their own. Node 1 has the first address.
-pub(crate) struct Nodes {
+pub struct Nodes {
     addresses: Vec<String>,
     listeners: Vec<Option<TcpListener>>,
     running: Vec<Option<Running>>,
@@ -101,12 +103,12 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     /// Starts a cluster, and waits for a leader. Another `joining` nodes can be started later.
-    pub(crate) fn start(count: usize, joining: usize) -> Nodes {
+    pub fn start(count: usize, joining: usize) -> Nodes {
         Nodes::start_with(count, joining, None)
     }
 
     /// Starts a cluster in which every node and every client needs a certificate.
-    pub(crate) fn start_with_tls(count: usize) -> Nodes {
+    pub fn start_with_tls(count: usize) -> Nodes {
         let folder = tempfile::tempdir().unwrap();
         let nodes = (1..=count as u64).map(|node| (NodeId(node), Vec::new())).collect();
         create(folder.path(), CLUSTER, &nodes).unwrap();
@@ -123,7 +125,7 @@ impl Nodes {
     }
 
     /// Starts `count` processes, and then one group per list of members. The first group has the id 1.
-    pub(crate) fn start_groups(count: usize, joining: usize, members: &[&[usize]]) -> Nodes {
+    pub fn start_groups(count: usize, joining: usize, members: &[&[usize]]) -> Nodes {
         let mut nodes = Nodes::listen(count, joining, None);
         (1..=count).for_each(|id| nodes.run_process(id));
         for (group, members) in (1..).zip(members) {
@@ -136,15 +138,11 @@ impl Nodes {
     }
 
     /// Starts a process without groups.
-    pub(crate) fn run_process(&mut self, id: usize) {
+    pub fn run_process(&mut self, id: usize) {
         self.run_process_with(id, |admin| admin);
     }
 
-    pub(crate) fn run_process_with(
-        &mut self,
-        id: usize,
-        configure: impl FnOnce(Admin) -> Admin + Send + 'static,
-    ) {
+    pub fn run_process_with(&mut self, id: usize, configure: impl FnOnce(Admin) -> Admin + Send + 'static) {
         let node = NodeId(id as u64);
         let addresses = (1..).map(NodeId).zip(self.addresses[..self.first_members].to_vec());
         let groups =
@@ -158,7 +156,7 @@ impl Nodes {
 
     /// Starts a sharded cluster of three nodes with 12 shards. Group 1 runs on all nodes, group 2 on node 1,
     /// and group 3 on node 3. Also returns node 1.
-    pub(crate) fn start_sharded() -> (Nodes, ShardedNode<Queue>) {
+    pub fn start_sharded() -> (Nodes, ShardedNode<Queue>) {
         let mut nodes = Nodes::listen(3, 0, None);
         let [first, ..] = [1, 2, 3].map(|id| {
             nodes.run_process(id);
@@ -168,17 +166,14 @@ impl Nodes {
         for (group, node) in [(2, 1), (3, 3)] {
             change_map(&first, &MapChange::Join { group: GroupId(group), members: [NodeId(node)].into() });
         }
-        let until = Instant::now() + PATIENCE;
-        while !System::new().block_on(first.map()).is_ok_and(|map| map.is_settled()) {
-            assert!(Instant::now() < until, "the shards are balanced");
-            thread::sleep(Duration::from_millis(20));
-        }
+        let is_settled = || System::new().block_on(first.map()).is_ok_and(|map| map.is_settled());
+        wait_until(PATIENCE, "balanced shards", is_settled);
         nodes.wait_for_groups(|overview| overview.is_healthy && overview.group_count == 4);
         (nodes, first)
     }
 
     /// Starts a group in a process. If `members` is empty, the node waits to be added.
-    pub(crate) fn run_group<S: BatchStateMachine>(
+    pub fn run_group<S: BatchStateMachine>(
         &self,
         id: usize,
         group: u32,
@@ -197,7 +192,7 @@ impl Nodes {
 
     /// Waits until the first running node describes the groups as expected.
     #[track_caller]
-    pub(crate) fn wait_for_groups(&self, holds: impl Fn(&Overview) -> bool) -> Overview {
+    pub fn wait_for_groups(&self, holds: impl Fn(&Overview) -> bool) -> Overview {
         let until = Instant::now() + PATIENCE;
         loop {
             match self.operator(self.running()[0]).groups() {
@@ -208,8 +203,8 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn listen(count: usize, joining: usize, certificates: Option<TempDir>) -> Nodes {
-        let listeners = (0..count + joining).map(|_| TcpListener::bind(crate::ports::reserve()).unwrap());
+    pub fn listen(count: usize, joining: usize, certificates: Option<TempDir>) -> Nodes {
+        let listeners = (0..count + joining).map(|_| TcpListener::bind(reserve()).unwrap());
         let listeners: Vec<TcpListener> = listeners.collect();
         let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());
         Nodes {
@@ -223,11 +218,11 @@ impl Nodes {
     }
 
     /// Starts a node.
-    pub(crate) fn run<S: BatchStateMachine>(&mut self, id: usize, machine: S) {
+    pub fn run<S: BatchStateMachine>(&mut self, id: usize, machine: S) {
         self.run_builder(id, Node::builder(NodeId(id as u64), machine));
     }
 
-    pub(crate) fn run_builder<S: BatchStateMachine>(&mut self, id: usize, builder: NodeBuilder<S>) {
+    pub fn run_builder<S: BatchStateMachine>(&mut self, id: usize, builder: NodeBuilder<S>) {
         let node_id = NodeId(id as u64);
         let members = (1..).map(NodeId).zip(self.addresses[..self.first_members].to_vec());
         let builder = match id > self.first_members {
@@ -296,22 +291,18 @@ impl Nodes {
     }
 
     /// Shuts down a node and its server, and waits until its port is closed.
-    pub(crate) fn stop(&mut self, id: usize) {
+    pub fn stop(&mut self, id: usize) {
         let running = self.running[id - 1].take().expect("the node runs");
         (running.stop)();
-        let until = Instant::now() + PATIENCE;
-        while TcpStream::connect(&self.addresses[id - 1]).is_ok() {
-            assert!(Instant::now() < until, "the server of node {id} stops");
-            thread::sleep(Duration::from_millis(10));
-        }
+        wait_until(PATIENCE, "the server to stop", || TcpStream::connect(&self.addresses[id - 1]).is_err());
     }
 
-    pub(crate) fn address(&self, id: usize) -> String {
+    pub fn address(&self, id: usize) -> String {
         self.addresses[id - 1].clone()
     }
 
     /// Returns an operator that talks to one node only.
-    pub(crate) fn operator(&self, id: usize) -> Operator {
+    pub fn operator(&self, id: usize) -> Operator {
         match &self.certificates {
             Some(_) => self.caller(id, "operator"),
             None => Operator::new([&self.addresses[id - 1]], PATIENCE),
@@ -319,23 +310,23 @@ impl Nodes {
     }
 
     /// Returns an operator with the certificate of this holder.
-    pub(crate) fn caller(&self, id: usize, holder: &str) -> Operator {
+    pub fn caller(&self, id: usize, holder: &str) -> Operator {
         let operator = Operator::new([&self.addresses[id - 1]], PATIENCE);
         operator.with_certificates(&self.certificate(holder)).unwrap()
     }
 
     /// Returns the folder with the certificate of a holder.
-    pub(crate) fn certificate(&self, holder: &str) -> PathBuf {
+    pub fn certificate(&self, holder: &str) -> PathBuf {
         self.certificates.as_ref().expect("the nodes use TLS").path().join(holder)
     }
 
     /// Returns the numbers of the running nodes.
-    pub(crate) fn running(&self) -> Vec<usize> {
+    pub fn running(&self) -> Vec<usize> {
         (1..=self.running.len()).filter(|id| self.running[id - 1].is_some()).collect()
     }
 
     /// Waits until every running node describes the cluster as expected. Returns the last description.
-    pub(crate) fn wait_until(&self, what: &str, holds: impl Fn(&Cluster) -> bool) -> Cluster {
+    pub fn wait_until(&self, what: &str, holds: impl Fn(&Cluster) -> bool) -> Cluster {
         let until = Instant::now() + PATIENCE;
         loop {
             let views: Vec<_> = self.running().iter().map(|id| self.operator(*id).cluster()).collect();
@@ -349,22 +340,14 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn leader(&self) -> usize {
+    pub fn leader(&self) -> usize {
         let cluster = self.wait_until("a leader", |cluster| cluster.leader.is_some());
         cluster.leader.expect("there is a leader").0 as usize
     }
 
     /// Sends a request, and returns the whole answer.
-    pub(crate) fn send(&self, id: usize, request: &str, headers: &str, body: &str) -> String {
-        let mut stream = TcpStream::connect(&self.addresses[id - 1]).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let length = body.len();
-        let head =
-            format!("{request} HTTP/1.1\r\n{headers}connection: close\r\ncontent-length: {length}\r\n");
-        write!(stream, "{head}\r\n{body}").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+    pub fn send(&self, id: usize, request: &str, headers: &str, body: &str) -> String {
+        http::send(&self.addresses[id - 1], request, headers, body)
     }
 }
 
@@ -377,7 +360,7 @@ impl Drop for Nodes {
 }
 
 /// Returns settings with long election timeouts, so that a busy machine causes no election.
-pub(crate) fn config() -> Config {
+pub fn config() -> Config {
     let mut config = Config::default();
     config.election_timeout_min = Duration::from_millis(1500);
     config.election_timeout_max = Duration::from_millis(2500);

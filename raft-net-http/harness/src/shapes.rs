@@ -14,7 +14,7 @@ use serde_json::Value;
 
 /// Compares the bits, so that NaN and the sign of zero count.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Float(f64);
+pub struct Float(f64);
 
 impl PartialEq for Float {
     fn eq(&self, other: &Float) -> bool {
@@ -23,7 +23,7 @@ impl PartialEq for Float {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Shape {
+pub enum Shape {
     Unit,
     Numbers(u128, i128, i64, u8, Float, f32),
     Text(char, String, Bytes),
@@ -52,7 +52,7 @@ fn yes() -> bool {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Internal {
+pub enum Internal {
     Empty,
     Host { ip: IpAddr, ports: BTreeMap<u16, Float>, clear: Option<Option<String>>, extra: Option<Value> },
     Wrapped(Page),
@@ -60,27 +60,27 @@ pub(crate) enum Internal {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "t", content = "c")]
-pub(crate) enum Adjacent {
+pub enum Adjacent {
     Empty,
     Pair(i32, Option<String>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum Untagged {
+pub enum Untagged {
     Number(i64),
     Text(String),
     Page(Page),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Page {
+pub struct Page {
     limit: u32,
     after: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Flat {
+pub struct Flat {
     #[serde(flatten)]
     page: Page,
     #[serde(flatten)]
@@ -158,14 +158,14 @@ fn shape() -> impl Strategy<Value = Shape> {
 }
 
 /// Returns the same values in every run.
-pub(crate) fn shapes(count: usize) -> Vec<Shape> {
+pub fn shapes(count: usize) -> Vec<Shape> {
     let (mut runner, strategy) = (TestRunner::deterministic(), shape());
     (0..count).map(|_| strategy.new_tree(&mut runner).unwrap().current()).collect()
 }
 
 /// Stores values by their number. The output of a command is its value.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Shelf(pub(crate) BTreeMap<usize, Shape>);
+pub struct Shelf(pub BTreeMap<usize, Shape>);
 
 impl StateMachine for Shelf {
     type Command = (usize, Shape);

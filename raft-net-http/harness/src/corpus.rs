@@ -1,6 +1,5 @@
 //! Runs a fuzz target on its corpus, as a test. The inputs are all files of the corpus and damaged variants
-//! of them: with one byte changed or removed, or with the end cut off. All crates with fuzz targets share
-//! this module.
+//! of them: with one byte changed or removed, or with the end cut off.
 
 use std::{fs, path::Path};
 
@@ -8,7 +7,7 @@ use std::{fs, path::Path};
 const PLACES_MAX: usize = 400;
 
 /// Passes every file in `folder` and many damaged variants to `target`, which does the checks.
-pub(crate) fn run(folder: impl AsRef<Path>, target: fn(&[u8])) {
+pub fn run(folder: impl AsRef<Path>, target: fn(&[u8])) {
     let folder = folder.as_ref();
     let files = fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut runs = 0;

@@ -1,49 +1,46 @@
 //! Operates a cluster of real processes with `raftctl`. This works for every program that uses
-//! `raft_net_http::Settings`, `raft_net_http::run` and `raft_actor_admin::Admin`, so the tests of several
-//! packages include this file, each for its own program.
+//! `raft_net_http::Settings`, `raft_net_http::run` and `raft_actor_admin::Admin`.
 
 use std::{
-    fs::{self, File},
+    fs,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus},
-    thread,
-    time::{Duration, Instant},
+    process::{Command, ExitStatus},
+    time::Duration,
 };
 
 use raftctl::Failure;
-use tempfile::TempDir;
+
+use crate::{Processes, poll};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A cluster of three processes, and a fourth node that can join.
-pub(crate) struct Cluster<'a> {
+pub struct Cluster<'a> {
     program: &'a [&'a str],
     variables: &'a [(&'a str, &'a str)],
-    directory: TempDir,
-    pub(crate) addresses: Vec<String>,
-    processes: Vec<Option<Child>>,
+    pub addresses: Vec<String>,
+    processes: Processes,
     /// The folder with the certificates and tokens, if the nodes use TLS.
     certificates: Option<PathBuf>,
 }
 
 impl Cluster<'_> {
     /// Starts three nodes, and waits until the cluster is healthy.
-    pub(crate) fn start_all<'a>(program: &'a [&'a str], with_tls: bool) -> Cluster<'a> {
+    pub fn start_all<'a>(program: &'a [&'a str], with_tls: bool) -> Cluster<'a> {
         Cluster::start_with(program, with_tls, &[])
     }
 
     /// Does the same with these environment variables.
-    pub(crate) fn start_with<'a>(
+    pub fn start_with<'a>(
         program: &'a [&'a str],
         with_tls: bool,
         variables: &'a [(&'a str, &'a str)],
     ) -> Cluster<'a> {
-        let directory = tempfile::tempdir().expect("a temporary directory can be created");
-        let addresses = (0..4).map(|_| crate::ports::reserve().to_string()).collect();
-        let processes = (0..4).map(|_| None).collect();
-        let certificates = with_tls.then(|| directory.path().join("certs"));
+        let processes = Processes::new(4);
+        let addresses = processes.nodes().map(|node| processes.address(node)).collect();
+        let certificates = with_tls.then(|| processes.path("certs"));
         certificates.as_deref().map(create_credentials);
-        let mut cluster = Cluster { program, variables, directory, addresses, processes, certificates };
+        let mut cluster = Cluster { program, variables, addresses, processes, certificates };
         (1..=3).for_each(|node| cluster.start(node));
         let summary = cluster.done(1, &["health", "--wait", "1m"]);
         assert!(summary.contains("can lose one node."), "{summary}");
@@ -51,7 +48,6 @@ impl Cluster<'_> {
     }
 
     fn command(&self, node: usize) -> Command {
-        let members = (1..).zip(&self.addresses[..3]).map(|(id, address)| format!("{id}={address}"));
         let mut command = Command::new(self.program[0]);
         command
             .args(&self.program[1..])
@@ -61,44 +57,30 @@ impl Cluster<'_> {
             .envs(self.variables.iter().copied())
             .env("RAFT_NODE_ID", node.to_string())
             .env("RAFT_ADDRESS", &self.addresses[node - 1])
-            .env("RAFT_DATA", self.data(node));
+            .env("RAFT_DATA", self.processes.data(node));
         if let Some(folder) = &self.certificates {
             command.env("RAFT_CERTS", folder.join(format!("node-{node}")));
             command.env("RAFT_TOKENS", folder.join("tokens"));
         }
         match node {
             4 => command.env("RAFT_JOIN", "true"),
-            _ => command.env("RAFT_MEMBERS", members.collect::<Vec<_>>().join(",")),
+            _ => command.env("RAFT_MEMBERS", self.processes.members(3)),
         };
         command
     }
 
     /// Returns the path of the certificate or the token of a caller, such as `client` or `client.token`.
-    pub(crate) fn credential(&self, name: &str) -> PathBuf {
+    pub fn credential(&self, name: &str) -> PathBuf {
         self.certificates.as_ref().expect("the nodes use TLS").join(name)
     }
 
-    fn data(&self, node: usize) -> PathBuf {
-        self.directory.path().join(format!("node{node}"))
-    }
-
-    fn log(&self, node: usize) -> PathBuf {
-        self.directory.path().join(format!("node{node}.log"))
-    }
-
-    pub(crate) fn start(&mut self, node: usize) {
-        let log = File::options().create(true).append(true).open(self.log(node));
-        let log = log.expect("the log can be opened");
-        let process = self.command(node).stderr(log).spawn().expect("the program can start");
-        self.processes[node - 1] = Some(process);
+    pub fn start(&mut self, node: usize) {
+        self.processes.spawn(node, self.command(node)).expect("the program can start");
     }
 
     /// Sends a signal to a node, and waits until it has exited.
-    pub(crate) fn stop(&mut self, node: usize, signal: &str) -> ExitStatus {
-        let mut process = self.processes[node - 1].take().expect("the node runs");
-        let sent = Command::new("kill").args([&format!("-{signal}"), &process.id().to_string()]).status();
-        assert!(sent.expect("kill is installed").success());
-        process.wait().expect("the process can be awaited")
+    pub fn stop(&mut self, node: usize, signal: &str) -> ExitStatus {
+        self.processes.signal(node, signal)
     }
 
     /// Runs a command of `raftctl` with the address of `node`.
@@ -114,36 +96,17 @@ impl Cluster<'_> {
 
     /// Runs a command that must succeed.
     #[track_caller]
-    pub(crate) fn done(&self, node: usize, arguments: &[&str]) -> String {
+    pub fn done(&self, node: usize, arguments: &[&str]) -> String {
         self.run(node, arguments).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
     }
 
     /// Repeats `raftctl status` until it contains `words`.
     #[track_caller]
-    fn wait_for_status(&self, node: usize, words: &str) -> String {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            match self.run(node, &["status"]) {
-                Ok(status) if status.contains(words) => return status,
-                other => assert!(Instant::now() < until, "no {words:?} in {other:?}"),
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
-    }
-}
-
-impl Drop for Cluster<'_> {
-    fn drop(&mut self) {
-        for process in self.processes.iter_mut().flatten() {
-            // The process may have exited already.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-        if thread::panicking() {
-            for node in 1..=4 {
-                eprintln!("--- node {node}:\n{}", fs::read_to_string(self.log(node)).unwrap_or_default());
-            }
-        }
+    fn wait_for_status(&self, node: usize, words: &str) {
+        let status = || self.run(node, &["status"]);
+        let found =
+            poll(PATIENCE, Duration::from_millis(50), || status().ok().filter(|it| it.contains(words)));
+        assert!(found.is_some(), "no {words:?} in {:?}", status());
     }
 }
 
@@ -173,7 +136,7 @@ fn create_credentials(folder: &Path) {
 }
 
 /// Starts a cluster, changes its leader and its members, kills a node, and stops everything.
-pub(crate) fn operate(program: &[&str], with_tls: bool) {
+pub fn operate(program: &[&str], with_tls: bool) {
     let mut cluster = Cluster::start_all(program, with_tls);
     let moved = cluster.done(2, &["leader", "move"]);
     let leader: usize =

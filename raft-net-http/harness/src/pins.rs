@@ -1,21 +1,22 @@
-//! Compares an interface with a committed file that has one fact per line. The tests of `raftctl` and
-//! `raft-storage` include this file, too.
+//! Compares an interface with a committed file that has one fact per line.
 
 use std::{collections::BTreeSet, env, fs, path::Path};
 
 use clap::{Arg, Command};
 
 /// Fails unless `file` lists exactly these facts. `UPDATE=1` adds new facts, but never removes one.
+///
+/// The path is relative to the package of the test.
 #[track_caller]
-pub(crate) fn check(file: &str, facts: impl IntoIterator<Item = String>) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
+pub fn check(file: &str, facts: impl IntoIterator<Item = String>) {
+    let path = Path::new(file);
     let may_add = env::var_os("UPDATE").is_some_and(|update| update == "1");
-    if let Err(error) = compare(&path, &facts.into_iter().collect(), may_add) {
+    if let Err(error) = compare(path, &facts.into_iter().collect(), may_add) {
         panic!("{}: {error}", path.display());
     }
 }
 
-pub(crate) fn compare(path: &Path, facts: &BTreeSet<String>, may_add: bool) -> Result<(), String> {
+pub fn compare(path: &Path, facts: &BTreeSet<String>, may_add: bool) -> Result<(), String> {
     let pinned = fs::read_to_string(path).map_err(|error| error.to_string())?;
     let pinned: BTreeSet<String> = pinned.lines().map(str::to_owned).collect();
     let (removed, added) = (lines(pinned.difference(facts)), lines(facts.difference(&pinned)));
@@ -34,7 +35,7 @@ fn lines<'a>(facts: impl Iterator<Item = &'a String>) -> String {
 }
 
 /// Returns the subcommands and arguments of a program, including hidden ones and aliases.
-pub(crate) fn command_line(mut root: Command) -> Vec<String> {
+pub fn command_line(mut root: Command) -> Vec<String> {
     root.build();
     let mut facts = Vec::new();
     add_command(root.get_name(), &root, &[], &mut facts);

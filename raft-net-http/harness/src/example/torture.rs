@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// SIGKILL to one random node.
     Kill,
     /// SIGKILL to all nodes, one immediately after another.
@@ -45,7 +45,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Returns the name for the command line and the table.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Kind::Kill => "kill",
             Kind::KillAll => "kill-all",
@@ -63,32 +63,32 @@ impl Kind {
 
 /// The results for one kind of fault.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Row {
+pub struct Row {
     /// How many faults were injected.
-    pub(crate) times: u64,
+    pub times: u64,
     /// How many of these faults did not happen, because the node did not reach its n-th call in time. The
     /// node was killed instead.
-    pub(crate) not_reached: u64,
-    pub(crate) acknowledged: usize,
-    pub(crate) unknown: usize,
+    pub not_reached: u64,
+    pub acknowledged: usize,
+    pub unknown: usize,
     /// Acknowledged writes that are missing on a node, or have another revision.
-    pub(crate) lost: Vec<String>,
+    pub lost: Vec<String>,
     /// Writes that were applied more than once.
-    pub(crate) twice: Vec<String>,
+    pub twice: Vec<String>,
     /// Keys that no writer has written.
-    pub(crate) invented: Vec<String>,
+    pub invented: Vec<String>,
     /// Reads that did not return a write that was acknowledged before they began.
-    pub(crate) stale: Vec<String>,
-    pub(crate) reads: u64,
+    pub stale: Vec<String>,
+    pub reads: u64,
     /// Whether all nodes had the same content at the end.
-    pub(crate) identical: bool,
+    pub identical: bool,
     /// The longest time from a fault to the first acknowledgement of a write that was sent after it.
-    pub(crate) longest_gap: Duration,
+    pub longest_gap: Duration,
 }
 
 impl Row {
     /// Returns true if no error was found, and enough faults were tested for a meaningful result.
-    pub(crate) fn is_clean(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         let wrong = [&self.lost, &self.twice, &self.invented, &self.stale];
         // If most nodes did not stop, they may have met the fault and ignored it.
         let is_met = self.times > self.not_reached * 2;
@@ -116,7 +116,7 @@ impl fmt::Display for Row {
 }
 
 /// The column headings for the rows.
-pub(crate) const HEADINGS: &str =
+pub const HEADINGS: &str =
     " times acknowledged unknown   reads  lost twice invented stale  identical  longest gap";
 
 /// Starts a new cluster of three nodes and injects `times` faults of one kind.
@@ -124,13 +124,15 @@ pub(crate) const HEADINGS: &str =
 /// # Errors
 ///
 /// Returns a message that names what this machine lacks for the test.
-pub(crate) fn run(program: PathBuf, kind: Kind, times: u64, seed: u64) -> Result<Row, String> {
+pub fn run(program: PathBuf, kind: Kind, times: u64, seed: u64) -> Result<Row, String> {
     let mut cluster = Cluster::new(program, 3);
     // Use small files and frequent snapshots, so that nodes rename files often and run out of space soon.
     let flags = ["--segment-bytes", "65536", "--snapshot-entries", "300", "--trailing-entries", "50"];
     cluster.flags = flags.map(str::to_owned).to_vec();
     if kind == Kind::Partition {
-        cluster.network = Some(Network::new(3)?);
+        let network = Network::new(3)?;
+        cluster.hosts = cluster.nodes().map(|node| network.host(node)).collect();
+        cluster.network = Some(network);
     }
     if strace_call(kind).is_some() {
         can_trace()?;
@@ -152,6 +154,32 @@ pub(crate) fn run(program: PathBuf, kind: Kind, times: u64, seed: u64) -> Result
         torture.pause(300);
     }
     Ok(torture.finish())
+}
+
+/// Kills the leader under load `kills` times. Checks that no acknowledged write is lost or applied twice.
+pub fn kill_leaders(program: &str, kills: usize) {
+    let mut cluster = Cluster::started(program, 3);
+    let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
+    let load = Load::start(&addresses, 8, Duration::from_millis(2));
+    let mut gaps = Vec::new();
+    for _ in 0..kills {
+        load.wait_for_writes(20);
+        let leader = cluster.wait_for_leader(PATIENCE);
+        let killed = Instant::now();
+        cluster.kill(leader);
+        gaps.push(load.first_answer_after(killed, PATIENCE).expect("the other nodes accept writes"));
+        cluster.start(leader);
+        cluster.wait_until_caught_up(leader, PATIENCE);
+    }
+    let record = load.stop();
+    println!("time without writes after each kill: {gaps:?}");
+    for node in cluster.nodes() {
+        let audit = cluster.audit(node, &record);
+        assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]));
+        assert_eq!(audit.found, record.acknowledged.len());
+    }
+    assert_eq!(record.stale_reads, Vec::<String>::new());
+    assert!(cluster.are_identical().1, "all nodes have the same data");
 }
 
 struct Torture {
@@ -340,14 +368,14 @@ fn call_suffix(kind: Kind) -> &'static str {
 
 /// Returns an strace command that injects a fault. Append the command that it should run. With `-D`, that
 /// command keeps its process id, and strace runs in a separate process.
-pub(crate) fn strace(inject: &str) -> Vec<String> {
+pub fn strace(inject: &str) -> Vec<String> {
     let calls = inject.split(':').next().unwrap_or_default();
     let words = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={calls}")];
     let words = words.map(str::to_owned).into_iter();
     words.chain(["-e".to_owned(), format!("inject={inject}")]).collect()
 }
 
-pub(crate) fn can_trace() -> Result<(), String> {
+pub fn can_trace() -> Result<(), String> {
     let words = strace("fsync:error=EIO:when=1");
     let run = Command::new(&words[0]).args(&words[1..]).arg("true").stdin(Stdio::null()).output();
     let output = run.map_err(|error| format!("`strace` cannot be run ({error})"))?;

@@ -1,4 +1,4 @@
-//! Servers that are not healthy nodes. The tests of `example-app` use them, too.
+//! Servers that are not healthy nodes.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -8,7 +8,7 @@ use std::{
 };
 
 /// Starts a server that calls `respond` with the first line of each request. Returns its address.
-pub(crate) fn serve(respond: impl Fn(&str, &mut TcpStream) + Send + Sync + 'static) -> String {
+pub fn serve(respond: impl Fn(&str, &mut TcpStream) + Send + Sync + 'static) -> String {
     let (listener, respond) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(respond));
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {
@@ -28,18 +28,18 @@ pub(crate) fn serve(respond: impl Fn(&str, &mut TcpStream) + Send + Sync + 'stat
 }
 
 /// Sends a response that ends with the connection. `head` begins with the status.
-pub(crate) fn send(stream: &mut TcpStream, head: &str, body: &str) {
+pub fn send(stream: &mut TcpStream, head: &str, body: &str) {
     // The client may have given up.
     let _ = stream.write_all(format!("HTTP/1.1 {head}\r\nconnection: close\r\n\r\n{body}").as_bytes());
 }
 
-pub(crate) fn always(head: &str, body: &str) -> String {
+pub fn always(head: &str, body: &str) -> String {
     let (head, body) = (head.to_owned(), body.to_owned());
     serve(move |_, stream| send(stream, &head, &body))
 }
 
 /// Returns the addresses of servers that want a login. The targets of their redirects accept everything.
-pub(crate) fn proxies() -> Vec<String> {
+pub fn proxies() -> Vec<String> {
     let redirect = |status| {
         serve(move |request, stream| match request.contains("/login") {
             true => send(stream, "200 OK", r#"{"leader":1,"header":{"revision":"5"}}"#),
@@ -55,9 +55,9 @@ pub(crate) fn proxies() -> Vec<String> {
 }
 
 /// Clears the screen, sets the title, and reverses the text after it.
-pub(crate) const ESCAPES: &str = "a\x1b[2J\x1b]0;title\x07\r\x08\x7f\u{9b}1m\u{202e}z";
+pub const ESCAPES: &str = "a\x1b[2J\x1b]0;title\x07\r\x08\x7f\u{9b}1m\u{202e}z";
 
 #[track_caller]
-pub(crate) fn assert_printable(text: &str) {
+pub fn assert_printable(text: &str) {
     assert!(!text.contains(|it: char| it != '\n' && it.is_control() || it == '\u{202e}'), "{text:?}");
 }

@@ -4,13 +4,13 @@ use std::{fs, path::PathBuf, process::Command, time::Duration};
 
 use serde_json::json;
 
-use crate::harness::{Cluster, agent, wait_until};
+use super::{Cluster, agent, wait_until};
 
-pub(crate) struct Shim(PathBuf);
+pub struct Shim(PathBuf);
 
 impl Shim {
     /// Takes effect at the next start of the node.
-    pub(crate) fn install(cluster: &mut Cluster, node: usize) -> Shim {
+    pub fn install(cluster: &mut Cluster, node: usize) -> Shim {
         let directory = cluster.data(node).with_extension("shim");
         let (source, library) = (directory.join("shim.c"), directory.join("shim.so"));
         fs::create_dir(&directory).unwrap();
@@ -21,29 +21,30 @@ impl Shim {
             .arg("-ldl")
             .status();
         assert!(built.expect("a C compiler is installed").success());
-        let preload = format!("LD_PRELOAD={}", library.display());
-        let control = format!("SHIM_DIRECTORY={}", directory.display());
-        cluster.under.insert(node, vec!["env".to_owned(), preload, control]);
+        let variables = [("LD_PRELOAD", &library), ("SHIM_DIRECTORY", &directory)];
+        cluster
+            .variables
+            .insert(node, variables.map(|(name, path)| (name, path.display().to_string())).into());
         Shim(directory)
     }
 
     /// Sets all DNS records, as lines of `NAME ADDRESS DELAY_MS`.
-    pub(crate) fn set_names(&self, lines: &str) {
+    pub fn set_names(&self, lines: &str) {
         fs::write(self.0.join("new-names"), lines).unwrap();
         fs::rename(self.0.join("new-names"), self.0.join("names")).unwrap();
     }
 
     /// Makes `bind` fail as if no network interface had the address.
-    pub(crate) fn remove_address(&self) {
+    pub fn remove_address(&self) {
         fs::write(self.0.join("no-address"), "").unwrap();
     }
 
-    pub(crate) fn assign_address(&self) {
+    pub fn assign_address(&self) {
         fs::remove_file(self.0.join("no-address")).unwrap();
     }
 
     /// Blocks the actors of node 1 for good.
-    pub(crate) fn block_actors(&self, cluster: &Cluster) {
+    pub fn block_actors(&self, cluster: &Cluster) {
         fs::write(self.0.join("blocked"), "").unwrap();
         let (agent, url) =
             (agent(Duration::from_secs(2)), format!("http://{}/v3/kv/put", cluster.address(1)));

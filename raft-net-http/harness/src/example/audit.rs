@@ -9,26 +9,26 @@ use super::{Cluster, load::Record};
 
 /// The result of comparing the data of one node with the writes of the clients.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Audit {
+pub struct Audit {
     /// The number of acknowledged writes that were found at the acknowledged revision.
-    pub(crate) found: usize,
+    pub found: usize,
     /// Acknowledged writes that are missing, or have another revision.
-    pub(crate) lost: Vec<String>,
+    pub lost: Vec<String>,
     /// Keys that were written once but applied more than once.
-    pub(crate) twice: Vec<String>,
+    pub twice: Vec<String>,
     /// Keys that no writer has written.
-    pub(crate) invented: Vec<String>,
+    pub invented: Vec<String>,
     /// The number of unacknowledged writes that were applied.
-    pub(crate) unknown_found: usize,
+    pub unknown_found: usize,
 }
 
 /// The revision, the version and the value of each key.
-pub(crate) type Contents = BTreeMap<String, (i64, i64, String)>;
+pub type Contents = BTreeMap<String, (i64, i64, String)>;
 
 impl Cluster {
     /// Returns all keys of a node. With `own_at`, reads the node's local state at this revision. Otherwise,
     /// the read is linearizable.
-    pub(crate) fn contents(&self, node: usize, own_at: Option<i64>) -> Contents {
+    pub fn contents(&self, node: usize, own_at: Option<i64>) -> Contents {
         let all = json!({
             "key": "AA==", "range_end": "AA==",
             "revision": own_at.unwrap_or_default().to_string(), "serializable": own_at.is_some(),
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     /// Compares the data of a node with the writes of the clients.
-    pub(crate) fn audit(&self, node: usize, record: &Record) -> Audit {
+    pub fn audit(&self, node: usize, record: &Record) -> Audit {
         let mut contents = self.contents(node, None);
         let mut audit = Audit::default();
         for write in &record.acknowledged {
@@ -78,7 +78,7 @@ impl Cluster {
 
     /// Returns the highest revision that all nodes have reached, and whether all nodes have the same data at
     /// this revision.
-    pub(crate) fn are_identical(&self) -> (i64, bool) {
+    pub fn are_identical(&self) -> (i64, bool) {
         let revision_of = |node| {
             let (_, status) = self.post(node, "/v3/maintenance/status", &serde_json::json!({}));
             let revision = status["header"]["revision"].as_str().and_then(|revision| revision.parse().ok());

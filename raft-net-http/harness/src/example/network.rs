@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The namespaces and the bridge between them. Dropping this removes them.
-pub(crate) struct Network {
+pub struct Network {
     number: u32,
     nodes: usize,
 }
@@ -18,7 +18,7 @@ impl Network {
     /// # Errors
     ///
     /// Returns a message that names the operation that this machine does not allow.
-    pub(crate) fn new(nodes: usize) -> Result<Network, String> {
+    pub fn new(nodes: usize) -> Result<Network, String> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         // Two networks on one machine rarely get the same number, even in different processes.
         let number = (std::process::id() * 8 + NEXT.fetch_add(1, Ordering::Relaxed)) % 16_384;
@@ -40,23 +40,23 @@ impl Network {
     }
 
     /// Returns the IP address of a node. Node 0 is this process.
-    pub(crate) fn host(&self, node: usize) -> String {
+    pub fn host(&self, node: usize) -> String {
         format!("10.{}.{}.{}", 192 + self.number / 256, self.number % 256, node + 1)
     }
 
     /// Returns the words before a command that run it in the namespace of a node.
-    pub(crate) fn inside(&self, node: usize) -> Vec<String> {
+    pub fn inside(&self, node: usize) -> Vec<String> {
         ["ip", "netns", "exec", &self.name(node)].map(str::to_owned).to_vec()
     }
 
     /// Drops everything that `from` sends to `to`. The other direction still works.
-    pub(crate) fn cut(&self, from: usize, to: usize) {
+    pub fn cut(&self, from: usize, to: usize) {
         let route = format!("-n {} route add blackhole {}/32", self.name(from), self.host(to));
         ip(&route).expect("the route can be added");
     }
 
     /// Restores a connection that was cut with `cut`.
-    pub(crate) fn heal(&self, from: usize, to: usize) {
+    pub fn heal(&self, from: usize, to: usize) {
         let route = format!("-n {} route del blackhole {}/32", self.name(from), self.host(to));
         ip(&route).expect("the route can be removed");
     }

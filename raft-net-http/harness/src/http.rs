@@ -1,0 +1,59 @@
+//! HTTP clients without TLS.
+
+use std::{
+    io::{self, BufRead, BufReader, Read, Write},
+    net::{TcpStream, ToSocketAddrs},
+    time::Duration,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns an HTTP client that keeps its connections open, and treats every status as a response.
+#[cfg(feature = "network")]
+pub fn agent(timeout: Duration) -> ureq::Agent {
+    let config = ureq::Agent::config_builder().timeout_global(Some(timeout));
+    let config = config.max_idle_connections(256).max_idle_connections_per_host(64);
+    config.http_status_as_error(false).proxy(None).build().into()
+}
+
+/// Sends a request such as `GET /path` on a new connection, and returns the whole response.
+///
+/// Each line of `headers` ends with CRLF. This function adds no `host` header.
+pub fn send(address: impl ToSocketAddrs, request: &str, headers: &str, body: &str) -> String {
+    let mut stream = TcpStream::connect(address).expect("the server listens");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("the socket has this option");
+    write(&mut stream, request, &format!("{headers}connection: close\r\n"), body).expect("the server reads");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the server responds with text");
+    response
+}
+
+fn write(stream: &mut TcpStream, request: &str, headers: &str, body: &str) -> io::Result<()> {
+    let length = body.len();
+    stream.write_all(
+        format!("{request} HTTP/1.1\r\n{headers}content-length: {length}\r\n\r\n{body}").as_bytes(),
+    )
+}
+
+/// A connection for benchmarks. A full HTTP client would take CPU time from the nodes.
+pub struct Connection(BufReader<TcpStream>);
+
+impl Connection {
+    pub fn open(address: &str) -> io::Result<Connection> {
+        Ok(Connection(BufReader::new(TcpStream::connect(address)?)))
+    }
+
+    /// Sends a request such as `GET /path`, and returns the body of the response. Fails unless the status is
+    /// 200.
+    pub fn request(&mut self, request: &str, body: &str) -> io::Result<Vec<u8>> {
+        write(self.0.get_mut(), request, "host: localhost\r\n", body)?;
+        let mut head = String::new();
+        while self.0.read_line(&mut head)? > 2 {}
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let Some(length) = length.filter(|_| head.starts_with("HTTP/1.1 200")) else {
+            return Err(io::Error::other(format!("a request has failed: {head:?}")));
+        };
+        let mut body = vec![0; length];
+        self.0.read_exact(&mut body).map(|()| body)
+    }
+}
