@@ -26,6 +26,17 @@ fn the_composed_template_can_be_operated() {
 }
 
 #[test]
+fn a_program_prints_the_version_of_the_framework() {
+    let expected = format!("raft-actor framework {}\n", raft_actor::FRAMEWORK_VERSION);
+    // A `Service`, a `ShardedService`, and a program that uses only `Settings`.
+    for program in [env!("CARGO_BIN_EXE_counter"), env!("CARGO_BIN_EXE_shards"), env!("CARGO_BIN_EXE_groups")]
+    {
+        let output = Command::new(program).arg("--version").output().expect("the program can start");
+        assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), expected.as_bytes()), "{program}");
+    }
+}
+
+#[test]
 fn a_service_can_be_a_witness() {
     let script = r#"[ "$RAFT_NODE_ID" = 3 ] && export RAFT_WITNESS=true; exec "$0""#;
     let program = ["sh", "-c", script, env!("CARGO_BIN_EXE_counter")];

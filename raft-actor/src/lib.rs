@@ -92,3 +92,7 @@ pub use {
     status::Status,
     types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term},
 };
+
+/// The release of this framework, such as `0.1.3`. It is unrelated to the version of an application's
+/// commands. Print it if your program defines its own command line.
+pub const FRAMEWORK_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -325,7 +325,7 @@ pub trait StateMachine: Send + 'static {
     fn start_from_backup(&mut self) {}
 
     /// Whether [`StateMachine::raise_counters`] replaces [`StateMachine::start_from_backup`]. If so, the node
-    /// calls the latter only in a cluster that release 9cbe1214 has restored. Default: `false`.
+    /// calls the latter only in a cluster that release 0.1.1 has restored. Default: `false`.
     const REPLACES_START_FROM_BACKUP: bool = false;
 
     /// Raises the counters whose values must never repeat to at least `floor`. Default: does nothing.

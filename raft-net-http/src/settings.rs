@@ -118,6 +118,8 @@ impl Settings {
     /// help text if the command line asks for it. If there are problems, prints them all, and exits.
     ///
     /// With the option `--check-config`, it also runs [`Settings::check`], prints the result, and exits.
+    /// With `--version`, it prints the version of the framework, and exits. To print a version of your own,
+    /// handle that option before this call.
     pub fn of_this_process() -> Settings {
         Settings::of_this_process_with(Settings::check)
     }
@@ -129,7 +131,7 @@ impl Settings {
             .long("check-config")
             .action(ArgAction::SetTrue)
             .help("Check the configuration, list every problem, and exit");
-        let command = command_with_settings(clap::Command::new("node").arg(only_check), DEFINITIONS);
+        let command = command_with_settings(command_with_version().arg(only_check), DEFINITIONS);
         let matches = command.try_get_matches().unwrap_or_else(|error| {
             // clap reports `--help` as an error, but it is a success.
             let refused = error.use_stderr();
@@ -381,6 +383,16 @@ impl From<&Settings> for Listen {
             None => listen,
         }
     }
+}
+
+/// The output omits the name of the program, because the number is not the program's.
+fn command_with_version() -> clap::Command {
+    let version = Arg::new("version").short('V').long("version").action(ArgAction::Version);
+    clap::Command::new("node")
+        .display_name("raft-actor framework")
+        .version(raft_actor::FRAMEWORK_VERSION)
+        .disable_version_flag(true)
+        .arg(version.help("Print the version of the framework, and exit"))
 }
 
 fn http_workers(values: &mut Values) -> usize {

@@ -17,6 +17,10 @@ pub struct Evidence {
     pub layout: Option<ShardLayout>,
     /// Problems outside of Raft.
     pub alarms: Vec<Alarm>,
+    /// The [`FRAMEWORK_VERSION`](crate::FRAMEWORK_VERSION) of the process. The routes for operators set it
+    /// since 0.1.3.
+    #[serde(default)]
+    pub framework_version: Option<String>,
 }
 
 impl From<Status> for Evidence {

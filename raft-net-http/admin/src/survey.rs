@@ -50,7 +50,7 @@ pub(crate) struct Survey {
 impl Survey {
     pub(crate) fn overview(&self) -> Judged<Overview> {
         let mut state = Overview::new(&self.addresses, &self.statuses);
-        Judged { health: state.judge(&self.evidence), state }
+        Judged { health: self.with_versions(state.judge(&self.evidence)), state }
     }
 
     /// Returns the state of the only group of this survey, or `None` if no node that has responded runs it.
@@ -61,7 +61,13 @@ impl Survey {
             state.collected_by = own.id;
             state.nodes.entry(own.id).or_default().status = Some(own.clone());
         }
-        Some(Judged { health: state.judge(&self.evidence), state })
+        Some(Judged { health: self.with_versions(state.judge(&self.evidence)), state })
+    }
+
+    fn with_versions(&self, mut report: HealthReport) -> HealthReport {
+        report.framework_versions =
+            self.evidence.iter().map(|(node, it)| (*node, it.framework_version.clone())).collect();
+        report
     }
 
     /// Returns the verdict on one group of this survey, as if the cluster had no others.

@@ -167,6 +167,7 @@ fn a_browser_shows_what_happens_and_a_keyboard_is_enough_to_change_the_leader() 
     let enter = "\u{e007}";
     browser.tab_to(&format!("Node {next}, follower"));
     browser.press(enter);
+    browser.wait_for_text("#facts dd:nth-of-type(2)", raft_actor::FRAMEWORK_VERSION);
     browser.tab_to("Make leader");
     browser.press(enter);
     let effect = browser.run("return document.querySelector('#effect').textContent");

@@ -4,31 +4,27 @@ use std::{collections::BTreeMap, io::Write, panic::resume_unwind, thread};
 
 use raft_actor::types::{GroupId, NodeId};
 use raft_actor_client::{
-    Operator,
+    HealthReport, Operator,
     groups::{Overview, count_of_groups},
     printable,
 };
 
-use crate::{Failure, table::table};
+use crate::{Failure, versions::table_of_nodes};
 
 /// How many groups a command changes at the same time. This also limits the snapshots that a new node
 /// receives at the same time.
 pub(crate) const AT_ONCE: usize = 4;
 
 /// Prints the totals of each node, and the groups that have problems.
-pub(crate) fn show(
-    overview: &Overview,
-    problems: &BTreeMap<GroupId, String>,
-    out: &mut dyn Write,
-) -> Result<(), Failure> {
-    let rows: Vec<_> = overview.nodes.keys().map(|node| row(overview, *node)).collect();
+pub(crate) fn show(overview: &Overview, health: &HealthReport, out: &mut dyn Write) -> Result<(), Failure> {
+    let rows = overview.nodes.keys().map(|node| (*node, row(overview, *node)));
     write!(
         out,
         "{}\n\n{}",
         printable(&overview.summary),
-        table(&["NODE", "ADDRESS", "GROUPS", "LEADS"], &rows)
+        table_of_nodes(&["NODE", "ADDRESS", "GROUPS", "LEADS"], rows, health)
     )?;
-    let mut notes = lines(problems.clone().into_iter());
+    let mut notes = lines(health.groups.clone().into_iter());
     notes.extend(overview.nodes.values().filter_map(|node| node.error.as_deref().map(printable)));
     if !notes.is_empty() {
         writeln!(out, "\n{}", notes.join("\n"))?;

@@ -26,6 +26,7 @@ pub mod table;
 mod terminal;
 mod tokens;
 mod trace;
+mod versions;
 mod watch;
 
 use std::{ffi::OsString, io, process::ExitCode};

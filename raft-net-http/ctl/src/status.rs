@@ -12,7 +12,7 @@ use raft_actor_client::{
     words,
 };
 
-use crate::{Failure, groups, table::table};
+use crate::{Failure, groups, versions::table_of_nodes};
 
 /// How often `health --wait` looks at the cluster.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -95,8 +95,8 @@ pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
     let judged = Judged::of(operator)?;
     match &judged.report {
         _ if json => return print_json(&judged, out),
-        Report::All(overview) => groups::show(overview, &judged.health.groups, out)?,
-        Report::One(cluster) => show_nodes(cluster, out)?,
+        Report::All(overview) => groups::show(overview, &judged.health, out)?,
+        Report::One(cluster) => show_nodes(cluster, &judged.health, out)?,
     }
     if !judged.health.problems.is_empty() {
         writeln!(out)?;
@@ -104,12 +104,12 @@ pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
     judged.print_problems(out)
 }
 
-fn show_nodes(cluster: &Cluster, out: &mut dyn Write) -> Result<(), Failure> {
+fn show_nodes(cluster: &Cluster, health: &HealthReport, out: &mut dyn Write) -> Result<(), Failure> {
     let heading = ["NODE", "ROLE", "ADDRESS", "TERM", "COMMITTED", "BEHIND", "LAST CONTACT"];
     let nodes: Vec<NodeId> = cluster.members.addresses.keys().chain(cluster.nodes.keys()).copied().collect();
     let nodes = std::collections::BTreeSet::from_iter(nodes);
-    let rows: Vec<Vec<String>> = nodes.iter().map(|node| row(cluster, *node)).collect();
-    write!(out, "{}\n\n{}", printable(&cluster.summary), table(&heading, &rows))?;
+    let rows = nodes.iter().map(|node| (*node, row(cluster, *node)));
+    write!(out, "{}\n\n{}", printable(&cluster.summary), table_of_nodes(&heading, rows, health))?;
     let notes: Vec<String> = nodes.iter().filter_map(|node| note(cluster, *node)).collect();
     if !notes.is_empty() {
         writeln!(out, "\n{}", notes.join("\n"))?;

@@ -21,11 +21,15 @@ fn the_status_begins_with_a_summary() {
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines[0], format!("Node {leader} leads. The cluster can lose one node."));
     let heading: Vec<&str> = lines[2].split_whitespace().collect();
-    assert_eq!(heading, ["NODE", "ROLE", "ADDRESS", "TERM", "COMMITTED", "BEHIND", "LAST", "CONTACT"]);
+    assert_eq!(
+        heading,
+        ["NODE", "ROLE", "ADDRESS", "TERM", "COMMITTED", "BEHIND", "LAST", "CONTACT", "FRAMEWORK"]
+    );
     for (id, line) in (1..).zip(&lines[3..]) {
         let cells: Vec<&str> = line.split_whitespace().collect();
         let role = if id == leader { "leader" } else { "follower" };
         assert_eq!(cells[..3], [&id.to_string(), role, &nodes.address(id)], "{text}");
+        assert_eq!(cells.last(), Some(&raft_actor::FRAMEWORK_VERSION), "{text}");
     }
     let json = run(&nodes.address(1), &["status", "--json"]).expect("node 1 answers");
     let cluster: Cluster = serde_json::from_str(&json).expect("the output is JSON");

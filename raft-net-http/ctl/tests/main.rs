@@ -14,6 +14,7 @@ mod mistakes;
 mod outcomes;
 mod output;
 mod servers;
+mod versions;
 
 use raft_harness::{in_process as support, mock, ports};
 use raftctl::Failure;

@@ -29,6 +29,7 @@ fn the_text_of_a_server_stays_text() {
     cluster["summary"] = json!(text);
     cluster["members"]["addresses"]["1"] = json!(text);
     cluster["nodes"]["1"]["status"]["failure"] = json!(text);
+    cluster["health"]["framework_versions"]["1"] = json!(text);
     cluster["health"]["problems"] = json!([{ "name": "x", "nodes": [], "message": text }]);
     let snapshots = json!({ "taken": {}, "failed": { "1": text } });
     let event = json!({ "sequence": 1, "time": 1, "node": 1, "change": { "stopped": { "failure": text } } });

@@ -121,7 +121,7 @@ pub(crate) fn command_line() -> Command {
     Command::new("raft-storage")
         .about("Check and repair the data directory of a stopped node")
         .after_help("Only commands with an option that begins with `--yes` change anything")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(concat!(env!("CARGO_PKG_VERSION"), " (raft-actor framework)"))
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(
@@ -181,7 +181,7 @@ fn convert_command() -> Command {
     with_folder(Command::new("convert").about(about))
         .mut_arg("directory", |directory| directory.help("Data directory of the node"))
         .after_help("You can interrupt this command and run it again. The node also starts in between")
-        .arg(to.help("`shared` is faster. Release 9cbe1214 and `FileGroupStorage` need `separate`"))
+        .arg(to.help("`shared` is faster. Release 0.1.1 and `FileGroupStorage` need `separate`"))
 }
 
 fn recover_command() -> Command {

@@ -17,6 +17,7 @@ use prometheus_client::{
     registry::Registry,
 };
 use raft_actor::{
+    FRAMEWORK_VERSION,
     meters::{Histogram, Meters},
     status::{Cause, Health, PeerStatus, Status},
     types::{ClusterId, Role},
@@ -169,8 +170,8 @@ impl Metric {
 
 /// All metrics of a node.
 pub const METRICS: &[Metric] = &[
-    Metric::gauge("raft_info", "Always 1. The labels describe the node", |node| {
-        let labels = [node.cluster_id.to_string(), node.status.id.to_string(), VERSION.to_owned()];
+    Metric::gauge("raft_info", "Always 1. `version` is that of the framework", |node| {
+        let labels = [node.cluster_id.to_string(), node.status.id.to_string(), FRAMEWORK_VERSION.to_owned()];
         vec![(labels.to_vec(), 1.0)]
     })
     .with_labels(&["cluster", "node", "version"])
@@ -356,8 +357,6 @@ pub const METRICS: &[Metric] = &[
     )
     .combined(Combined::Shared),
 ];
-
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 fn is(condition: bool) -> f64 {
     f64::from(u8::from(condition))

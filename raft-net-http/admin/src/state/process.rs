@@ -8,6 +8,7 @@ use std::{
 
 use actix_web::rt;
 use raft_actor::{
+    FRAMEWORK_VERSION,
     groups::Groups,
     node::AnyNode,
     status::{Evidence, Status},
@@ -88,6 +89,7 @@ impl Process {
         let alarms = self.alarms.current().await;
         let mut evidence = self.nodes.evidence().await;
         evidence.alarms.extend(alarms);
+        evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
         evidence
     }
 

@@ -60,6 +60,7 @@ fn the_overview_shows_a_dead_group_a_stuck_move_a_map_without_a_leader_and_its_o
     browser.wait_for_all("#outage, #next", &[]);
     browser.wait_for_all("#totals a", &["3 machines", "4 groups", "12 shards", "0 moves"]);
     browser.wait_for_all("#machines [data-name=replicas]", &["3", "2", "3"]);
+    browser.wait_for_all("#machines .framework", &[raft_actor::FRAMEWORK_VERSION; 3]);
     browser.wait_for_all("#machines [data-name=shards]", &["8", "4", "8"]);
     browser.wait_for_all("#groups small", &["shard map", "4 shards", "4 shards", "4 shards"]);
     browser.wait_for_all("#groups li:last-child .leader", &["3"]);

@@ -164,7 +164,7 @@ fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
             Some(Replica::Down(problem)) => {
                 return Err(Refusal::NotNow(format!(
                     "{problem}\nif node {node} has lost its data, start it with an empty directory and \
-                     `--join`; with release 9cbe1214, use a new id and `raftctl member replace`"
+                     `--join`; with release 0.1.1, use a new id and `raftctl member replace`"
                 )));
             }
             _ => {}

@@ -34,6 +34,10 @@ pub struct HealthReport {
     pub problems: Vec<Finding>,
     /// A short description of each group that has problems.
     pub groups: BTreeMap<GroupId, String>,
+    /// The framework's version on each node that has responded, or `None` for a node that is older than
+    /// 0.1.3. Empty if the node that has collected the responses is that old, because it drops the versions.
+    #[serde(default)]
+    pub framework_versions: BTreeMap<NodeId, Option<String>>,
 }
 
 /// A problem, and what to do about it.
@@ -105,6 +109,8 @@ impl HealthReport {
             failures_tolerated: health.failures_tolerated(),
             problems,
             groups,
+            // Evidence that was derived from statuses has no version, whatever the node runs.
+            framework_versions: BTreeMap::new(),
         }
     }
 }

@@ -73,6 +73,7 @@ struct Verdict {
     group: GroupHealth,
     /// Whether the cluster has other groups.
     has_overview: bool,
+    framework_versions: BTreeMap<NodeId, Option<String>>,
 }
 
 impl Verdict {
@@ -80,22 +81,22 @@ impl Verdict {
         let survey = shared.survey(None).await;
         let group: GroupHealth = survey.health.groups.get(&id).cloned().unwrap_or_default();
         let has_overview: bool = shared.process.groups().is_some() && !survey.has_only(id);
-        let (mut summary, problems) = if has_overview {
+        let (mut summary, report) = if has_overview {
             let Judged { mut state, health } = survey.overview();
             let own: Option<Summary> = state.groups.remove(&id).map(|state| survey.summary_of(id, state));
             let mut summary: Summary = about_group(id, own.unwrap_or_default());
             if group.is_writable && !survey.health.is_writable() {
                 summary.advice = format!("In the whole cluster: {}", health.summary);
             }
-            (summary, health.problems)
+            (summary, health)
         } else {
             let report = survey.cluster(Some(shared.process.id())).map(|it| it.health).unwrap_or_default();
-            (report.summary, report.problems)
+            (report.summary.clone(), report)
         };
-        for problem in problems {
+        for problem in report.problems {
             summary.advice = format!("{}\n\n{}", summary.advice, problem.message).trim_start().to_owned();
         }
-        Verdict { summary, group, has_overview }
+        Verdict { summary, group, has_overview, framework_versions: report.framework_versions }
     }
 }
 
@@ -120,6 +121,7 @@ struct PageWords {
     words: Words,
     /// Whether the page links to the overview.
     has_overview: bool,
+    framework_versions: BTreeMap<NodeId, Option<String>>,
 }
 
 /// Notifies `changed` when the events suggest that the verdict is outdated.
@@ -148,7 +150,8 @@ async fn forward(
                 action.effect = say_group(&action.effect);
                 action.obstacle = action.obstacle.as_deref().map(say_group);
             }
-            Some(PageWords { words, has_overview: verdict.has_overview })
+            let framework_versions = verdict.framework_versions.clone();
+            Some(PageWords { words, has_overview: verdict.has_overview, framework_versions })
         });
         if words.is_some() && words != last {
             let piece = format!("event: words\ndata: {}\n\n", json(&words));

@@ -34,3 +34,6 @@ export const clock = time => {
   const date = new Date(time), isToday = date.toDateString() === new Date().toDateString();
   return isToday ? date.toLocaleTimeString('en-GB') : date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' });
 };
+
+/** Describes an entry of `framework_versions`. A node that does not respond has no entry, and gets no text. */
+export const frameworkVersion = version => (version === null ? 'older than 0.1.3' : version ?? '');

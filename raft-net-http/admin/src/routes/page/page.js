@@ -1,6 +1,6 @@
 // Shows the state of a cluster, and lets an operator change it. All sentences about the cluster come from the node.
 import { mark, sample, showCurves } from './curves.js';
-import { $, clock, html, number, say } from './dom.js';
+import { $, clock, frameworkVersion, html, number, say } from './dom.js';
 import { ask, nodeActions } from './actions.js';
 import { entriesPerBlock, showLogs } from './log.js';
 import { Ring, calm, entriesPerMark } from './ring.js';
@@ -76,6 +76,7 @@ const showOne = () => {
   say($('one-state'), [role, node.state].filter(Boolean).join(', ') + (node.note ? `: ${node.note}` : '.'));
   const facts = {
     Address: node.address,
+    Framework: frameworkVersion(view.words.framework_versions?.[id]),
     Term: status && number(status.term),
     'Last entry': status && number(status.last_index),
     Committed: status && number(status.commit_index),

@@ -1,5 +1,5 @@
 // Draws the sections of the overview: what is unavailable, machines, groups, shards and moves.
-import { $, html, number, say, svg } from './dom.js';
+import { $, frameworkVersion, html, number, say, svg } from './dom.js';
 import { patch } from './patch.js';
 
 /** A longer list shows the rest on demand. */
@@ -77,7 +77,7 @@ const showTotals = ({ machines, groups, shards, moves }) => {
 };
 
 // ---- machines and groups
-const showMachines = ({ machines, shards }) => {
+const showMachines = ({ machines, shards, health }) => {
   const columns = ['Replicas', 'Leaders', ...shards?.length ? ['Shards'] : []];
   const amount = (machine, column) => {
     const name = column.toLowerCase(), most = Math.max(1, ...machines.map(other => other[name]));
@@ -90,10 +90,11 @@ const showMachines = ({ machines, shards }) => {
     return html('tr', { 'data-key': id, class: is_unavailable ? 'down' : '' },
       html('th', { scope: 'row' }, html('span', { class: 'chip', 'aria-hidden': true }, String(id)), `Node ${id}`),
       html('td', { class: 'address' }, address),
+      html('td', { class: 'framework' }, frameworkVersion(health.framework_versions?.[id])),
       html('td', { class: problems.length || error ? 'state bad' : 'state', title: error ?? '' }, state),
       ...columns.map(column => amount(machine, column)));
   };
-  const head = html('tr', {}, ...['Node', 'Address', 'State', ...columns].map(name => html('th', { scope: 'col' }, name)));
+  const head = html('tr', {}, ...['Node', 'Address', 'Framework', 'State', ...columns].map(name => html('th', { scope: 'col' }, name)));
   patch($('machines'), [html('thead', {}, head), html('tbody', {}, ...machines.map(row))]);
   say($('machines-note'), tally(machines.length, 'machine', machines.filter(machine => machine.is_unavailable).length));
 };

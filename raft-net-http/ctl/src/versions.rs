@@ -1,0 +1,25 @@
+//! Shows the framework's version on each node.
+
+use raft_actor::types::NodeId;
+use raft_actor_client::HealthReport;
+
+use crate::table::table;
+
+/// Formats one row per node, and appends the column with the versions.
+pub(crate) fn table_of_nodes(
+    heading: &[&str],
+    rows: impl Iterator<Item = (NodeId, Vec<String>)>,
+    health: &HealthReport,
+) -> String {
+    let with_version = |(node, mut row): (NodeId, Vec<String>)| {
+        let version = health.framework_versions.get(&node).map(|it| it.as_deref().unwrap_or("<0.1.3"));
+        row.push(version.unwrap_or("-").to_owned());
+        row
+    };
+    let mut text = table(&[heading, &["FRAMEWORK"]].concat(), &Vec::from_iter(rows.map(with_version)));
+    if health.framework_versions.is_empty() {
+        text += "\nThe contacted node is older than 0.1.3, and reports no versions. To see them, name an \
+                 upgraded node with --node.\n";
+    }
+    text
+}

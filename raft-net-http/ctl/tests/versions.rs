@@ -1,0 +1,52 @@
+//! The framework's version on each node.
+
+use raft_actor::FRAMEWORK_VERSION;
+use serde_json::{Value, json};
+
+use crate::{mock::always, run, support::Nodes};
+
+/// Returns the last column of the table that `status` prints.
+fn column(node: &str) -> Vec<String> {
+    let status = run(node, &["status"]).unwrap();
+    let table = status.split("\n\n").nth(1).unwrap();
+    table.lines().map(|row| row.rsplit(' ').next().unwrap().to_owned()).collect()
+}
+
+fn status_json(node: &str) -> Value {
+    serde_json::from_str(&run(node, &["status", "--json"]).unwrap()).unwrap()
+}
+
+#[test]
+fn the_status_has_the_version_of_each_node_that_responds() {
+    for mut nodes in [Nodes::start(3, 0), Nodes::start_groups(3, 0, &[&[1, 2, 3], &[2, 3]])] {
+        nodes.stop(3);
+        let version = FRAMEWORK_VERSION;
+        assert_eq!(column(&nodes.address(1)), ["FRAMEWORK", version, version, "-"]);
+        let versions = status_json(&nodes.address(1))["health"]["framework_versions"].take();
+        assert_eq!(versions, json!({ "1": version, "2": version }));
+    }
+}
+
+#[test]
+fn the_status_invents_no_version() {
+    let nodes = Nodes::start(3, 0);
+    let mut cluster = status_json(&nodes.address(1));
+    cluster["health"]["framework_versions"] = json!({ "1": "7.8.9", "2": null });
+    assert_eq!(column(&always("200 OK", &cluster.to_string())), ["FRAMEWORK", "7.8.9", "<0.1.3", "-"]);
+
+    // 0.1.2 sends no versions, and 0.1.1 no health. The other nodes may run any release.
+    for (object, field) in [("/health", "framework_versions"), ("", "health")] {
+        cluster.pointer_mut(object).unwrap().as_object_mut().unwrap().remove(field).unwrap();
+        let old = always("200 OK", &cluster.to_string());
+        assert_eq!(column(&old), ["FRAMEWORK", "-", "-", "-"]);
+        assert!(run(&old, &["status"]).unwrap().contains("The contacted node is older than 0.1.3"));
+        assert_eq!(status_json(&old)["health"]["framework_versions"], json!({}));
+    }
+}
+
+#[test]
+fn the_option_says_that_the_version_is_that_of_the_framework() {
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_raftctl")).arg("--version").output().unwrap();
+    let expected = format!("raftctl {FRAMEWORK_VERSION} (raft-actor framework)\n");
+    assert_eq!((output.status.code(), String::from_utf8(output.stdout).unwrap()), (Some(0), expected));
+}
