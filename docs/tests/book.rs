@@ -83,6 +83,32 @@ fn every_link_has_a_target() {
     report(problems);
 }
 
+#[test]
+fn only_the_table_of_releases_names_commits() {
+    // Other hashes and ids on the pages are longer, have only digits, or are cut off with `[..]`.
+    let is_commit = |word: &&str| {
+        matches!(word.len(), 7..=12 | 40)
+            && word.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+            && word.contains(char::is_alphabetic)
+            && word.contains(char::is_numeric)
+    };
+    let (mut in_table, mut problems) = (Vec::new(), Vec::new());
+    for page in pages::all() {
+        for (number, line) in (1..).zip(page.text.lines()) {
+            let line = line.replace("[..]", "cut");
+            for commit in line.split(|it: char| !it.is_alphanumeric()).filter(is_commit) {
+                if page.path == "docs/src/operations/upgrade.md" && line.starts_with("| 0.") {
+                    in_table.push(commit.to_owned());
+                } else {
+                    problems.push(format!("{}:{number}: replace {commit} with a release number", page.path));
+                }
+            }
+        }
+    }
+    report(problems);
+    assert_eq!(in_table[..3], ["ab98203", "9cbe1214", "5a2a2d02"]);
+}
+
 /// Returns why a link has no target. Ignores links to other sites.
 fn problem_with(page: &Page, target: &str) -> Option<&'static str> {
     if target.contains("://") || target.starts_with("mailto:") {
