@@ -145,8 +145,8 @@ pub fn operate(program: &[&str], with_tls: bool) {
 
     cluster.start(4);
     cluster.done(1, &["member", "add", "4", &cluster.addresses[3]]);
-    let status = cluster.wait_for_status(4, "The cluster can lose one node.");
-    assert!(status.contains(&format!("  {}\n", raft_actor::FRAMEWORK_VERSION)), "{status}");
+    cluster.wait_for_status(4, "The cluster can lose one node.");
+    cluster.wait_for_status(4, &format!("  {}\n", raft_actor::FRAMEWORK_VERSION));
 
     let second = cluster.command(1).output().expect("the program can start");
     let error = String::from_utf8_lossy(&second.stderr);
