@@ -1,4 +1,4 @@
-//! A service with routes for axum.
+// A service with routes for axum.
 
 #[path = "../tests/guides/state_machine.rs"]
 #[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]

@@ -1,4 +1,4 @@
-//! A service with other parts than the default ones.
+// A service with other parts than the default ones.
 
 #[path = "../tests/guides/state_machine.rs"]
 #[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]

@@ -1,4 +1,4 @@
-//! Counters that are spread over eight Raft groups.
+// Counters that are spread over eight Raft groups.
 
 // ANCHOR: program
 use std::{collections::BTreeMap, error::Error, process::ExitCode};

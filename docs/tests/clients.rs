@@ -5,6 +5,7 @@ use std::{
     fs,
     path::Path,
     process::Command as Process,
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
@@ -18,10 +19,11 @@ use tokio::{sync::watch, task::JoinHandle, time::sleep};
 use crate::{
     book::pages::read,
     guides::state_machine::{Bank, Command, Query},
+    programs::program,
     session::{check_session, session_of},
 };
 
-const BANK: &[&str] = &[env!("CARGO_BIN_EXE_bank")];
+static BANK: LazyLock<[&str; 1]> = LazyLock::new(|| [program("bank")]);
 
 async fn use_client(addresses: &[String]) -> Result<(u64, u64), Box<dyn Error>> {
     // ANCHOR: client
@@ -58,9 +60,9 @@ async fn use_token(addresses: &[String], certs: &Path) -> Result<Client<Bank>, B
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_programs_and_commands_of_the_guide_work() -> Result<(), Box<dyn Error>> {
-    let cluster = Cluster::start_all(BANK, false);
+    let cluster = Cluster::start_all(&*BANK, false);
     let session = session_of(&read("docs/src/guides/clients.md").text);
-    check_session("", &session.replace("localhost:7001", &cluster.addresses[0]));
+    check_session(&mut Process::new("bash"), &session.replace("localhost:7001", &cluster.addresses[0]));
     let anna = cluster.done(2, &["query", r#"{"Balance":"anna"}"#]).trim().parse::<u64>()?;
     assert_eq!(
         cluster.done(2, &["write", r#"{"Withdraw":["anna",1]}"#]),
@@ -102,7 +104,7 @@ async fn start_clients(cluster: &Cluster<'_>, stop: &watch::Receiver<bool>) -> V
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_write_of_a_remote_client_is_lost_or_doubled_when_the_leader_is_killed() {
-    let mut cluster = Cluster::start_all(BANK, true);
+    let mut cluster = Cluster::start_all(&*BANK, true);
     let (stop, stopped) = watch::channel(false);
     let clients = start_clients(&cluster, &stopped).await;
     for _ in 0..2 {
@@ -149,7 +151,7 @@ fn uses_new_certificate(cluster: &Cluster<'_>, node: usize) -> bool {
 async fn new_certificates_on_all_nodes_cause_no_election_and_no_failed_call() {
     // A busy machine must not cause an election either.
     let timeouts = [("RAFT_ELECTION_TIMEOUT_MIN_MS", "3000"), ("RAFT_ELECTION_TIMEOUT_MAX_MS", "5000")];
-    let cluster = Cluster::start_with(BANK, true, &timeouts);
+    let cluster = Cluster::start_with(&*BANK, true, &timeouts);
     let term = |summary: String| {
         let cluster: raft_actor_client::Cluster = serde_json::from_str(&summary).expect("the output is JSON");
         cluster.nodes.values().filter_map(|node| node.status.as_ref()).map(|status| status.term).max()

@@ -9,7 +9,9 @@ mod figure_2;
 mod guides;
 mod monitoring;
 mod operate;
+mod programs;
 mod reference;
+#[expect(dead_code, reason = "the target `slow` runs the sessions that start programs")]
 mod session;
 mod storage;
 mod storyboards;

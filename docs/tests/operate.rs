@@ -4,19 +4,21 @@ use std::{fs, process::Command};
 
 use raft_harness::any_program::{Cluster, operate};
 
+use crate::programs::program;
+
 #[test]
 fn the_bank_can_be_operated() {
-    operate(&[env!("CARGO_BIN_EXE_bank")], false);
+    operate(&[program("bank")], false);
 }
 
 #[test]
 fn the_bank_can_be_operated_with_axum_and_tls() {
-    operate(&[env!("CARGO_BIN_EXE_bank-axum")], true);
+    operate(&[program("bank-axum")], true);
 }
 
 #[test]
 fn the_bank_can_be_operated_with_other_parts() {
-    operate(&[env!("CARGO_BIN_EXE_bank-parts")], false);
+    operate(&[program("bank-parts")], false);
 }
 
 #[test]
@@ -29,8 +31,7 @@ fn the_composed_template_can_be_operated() {
 fn a_program_prints_the_version_of_the_framework() {
     let expected = format!("raft-actor framework {}\n", raft_actor::FRAMEWORK_VERSION);
     // A `Service`, a `ShardedService`, and a program that uses only `Settings`.
-    for program in [env!("CARGO_BIN_EXE_counter"), env!("CARGO_BIN_EXE_shards"), env!("CARGO_BIN_EXE_groups")]
-    {
+    for program in ["counter", "shards", "groups"].map(program) {
         let output = Command::new(program).arg("--version").output().expect("the program can start");
         assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), expected.as_bytes()), "{program}");
     }
@@ -39,8 +40,8 @@ fn a_program_prints_the_version_of_the_framework() {
 #[test]
 fn a_service_can_be_a_witness() {
     let script = r#"[ "$RAFT_NODE_ID" = 3 ] && export RAFT_WITNESS=true; exec "$0""#;
-    let program = ["sh", "-c", script, env!("CARGO_BIN_EXE_counter")];
-    let mut cluster = Cluster::start_with(&program, false, &[("RAFT_WITNESSES", "3")]);
+    let command = ["sh", "-c", script, program("counter")];
+    let mut cluster = Cluster::start_with(&command, false, &[("RAFT_WITNESSES", "3")]);
     assert_eq!(cluster.done(1, &["write", "42"]), "42\n");
     let status = cluster.done(3, &["status"]);
     assert!(status.contains("witness"), "{status}");
@@ -53,7 +54,7 @@ fn a_service_with_a_corrupt_log_names_it_and_exits_with_70() {
     fs::create_dir(data.path().join("raft")).expect("the directory can be created");
     fs::write(data.path().join("raft/META"), [7; 8192]).expect("the file can be written");
     let address = crate::ports::reserve().to_string();
-    let output = Command::new(env!("CARGO_BIN_EXE_counter"))
+    let output = Command::new(program("counter"))
         .args(["--node-id", "1", "--address", &address, "--members", &format!("1={address}"), "--data"])
         .arg(data.path())
         .env("RUST_LOG", "another_crate=debug")

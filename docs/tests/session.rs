@@ -1,32 +1,33 @@
 //! Runs the terminal sessions on a page. The workspace in `docs/sqlite` uses this file, too.
 
-use std::{
-    fs::File,
-    process::{Command, Stdio},
-};
+use std::process::{Command, Stdio};
 
-/// Runs a terminal session in bash and compares its whole output. `[..]` stands for any text, and on a line
-/// of its own for any number of lines. `cargo run` starts `program` in the background.
+/// Returns a bash in which `cargo run` starts `program` in the background. It has a network namespace of its
+/// own, because the programs listen on the ports that the pages name.
+pub(crate) fn isolated_bash(program: &str) -> Command {
+    let script = r#"PATH=$PATH:/usr/sbin:/sbin ip link set lo up && exec bash "$@""#;
+    let mut bash = Command::new("unshare");
+    bash.args(["--map-root-user", "--net", "sh", "-c", script, "sh"]).env("PROGRAM", program);
+    bash
+}
+
+/// Runs a terminal session in `bash`, and compares its whole output. `[..]` stands for any text, and
+/// on a line of its own for any number of lines.
 #[track_caller]
-pub(crate) fn check_session(program: &str, session: &str) {
-    // The programs listen at the ports that the pages name, so only one session can run at a time.
-    let lock = File::create(std::env::temp_dir().join("raft-actor-tutorial.lock"))
-        .expect("the lock file can be created");
-    lock.lock().expect("the file can be locked");
+pub(crate) fn check_session(bash: &mut Command, session: &str) {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let mut script = include_str!("tutorial/prelude.sh").to_owned();
     for command in session.lines().filter_map(|line| line.strip_prefix("$ ")) {
         let quoted = command.replace('\'', r"'\''");
         script += &format!("echo '$ {quoted}'\n{command}\n");
     }
-    let output = Command::new("bash")
+    let output = bash
         .args(["-c", &script])
-        .env("PROGRAM", program)
         .env("DOCS", env!("CARGO_MANIFEST_DIR"))
         .current_dir(&directory)
         .stdin(Stdio::null())
         .output()
-        .expect("bash can start");
+        .unwrap_or_else(|error| panic!("cannot start {}: {error}", bash.get_program().display()));
     let printed = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(matches(&printed, session), "expected:\n{session}\nprinted:\n{printed}\nerrors:\n{errors}");

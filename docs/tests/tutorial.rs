@@ -1,119 +1,34 @@
-//! Runs the programs of the README and the tutorial, with the commands that the pages show.
+//! Checks the programs of the README and the tutorial. The target `slow` runs the commands on their pages.
+
+#[expect(dead_code, reason = "only its simulation runs here")]
+#[path = "../tutorial/3/src/main.rs"]
+mod chapter_3;
+#[expect(dead_code, reason = "only its simulation runs here")]
+#[path = "../tutorial/4/src/main.rs"]
+mod chapter_4;
+#[expect(dead_code, reason = "only its simulation runs here")]
+#[path = "../tutorial/5/src/main.rs"]
+mod chapter_5;
+#[expect(unreachable_pub, reason = "in the tutorial, this module is a library")]
+#[path = "../tutorial/6/src/lib.rs"]
+mod chapter_6;
 
 use crate::{
     book::pages::{assert_current, fences_of, read, root},
-    session::{check_session, matches, session_of},
+    programs::program,
+    session::matches,
 };
-
-/// `.ci/run outside` sets `README_PROGRAM` to a build from outside the workspace.
-#[test]
-fn the_program_of_the_readme_has_30_lines_with_snapshots_and_the_dashboard() {
-    assert!(read("docs/examples/counter.rs").text.lines().count() <= 30);
-    let program = std::env::var("README_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_counter").to_owned());
-    // `raftctl dev` takes snapshots, too, so their number varies.
-    let more = "$ raftctl snapshot >taken && ls data/node1/snapshots | grep -om1 snap\nsnap\n\
-                $ curl -s localhost:7003/raft/ | grep -c '<html'\n1\n\
-                $ grep -o 'node 2 is ready' data/node2/log.txt\nnode 2 is ready\n";
-    check_session(&program, &(session_of(&read("README.md").text) + more));
-}
-
-#[test]
-fn the_composed_counter_survives_the_loss_of_a_node() {
-    let run = |node| format!("$ cargo run {node}\nnode {node} is ready at http://127.0.0.1:700{node}\n");
-    let three_nodes = [1, 2, 3].map(run).concat();
-    let guide = session_of(&read("docs/src/guides/compose.md").text);
-    let kill = "$ pkill -9 -f 'counter 1'\n$ curl -X POST localhost:7002/add/0\n42\n";
-    let again = run(1) + "$ curl -X POST localhost:7001/add/1\n43\n$ stop\n";
-    check_session(env!("CARGO_BIN_EXE_composed-counter"), &(three_nodes + &guide + kill + &again));
-}
-
-#[test]
-fn the_composed_template_reserves_seats() {
-    let session = session_of(&read("example-app/template/README.md").text);
-    check_session(env!("CARGO_BIN_EXE_composed-seats"), &session);
-}
-
-#[test]
-fn the_bank_responds_alike_with_actix_web_and_with_axum() {
-    for program in [env!("CARGO_BIN_EXE_bank"), env!("CARGO_BIN_EXE_bank-axum")] {
-        check_session(program, &session_of(&read("docs/src/guides/frameworks.md").text));
-    }
-}
-
-#[test]
-fn the_template_reserves_seats() {
-    check_session(env!("CARGO_BIN_EXE_template"), &session_of(&read("example-app/template/README.md").text));
-}
-
-#[test]
-fn the_groups_of_the_guide_count_on_every_node() {
-    check_session(env!("CARGO_BIN_EXE_groups"), &session_of(&read("docs/src/guides/groups.md").text));
-}
-
-/// The guide begins with the example application, which has its own tests.
-#[test]
-fn the_sharded_counters_of_the_guide_keep_their_values_when_shards_move() {
-    let page = read("docs/src/guides/shards.md").text;
-    let (_, own) = page.split_once("## Build your own").expect("the guide has this section");
-    check_session(env!("CARGO_BIN_EXE_shards"), &session_of(own));
-}
 
 #[test]
 fn a_sharded_service_checks_its_configuration_without_starting() {
     let directory = tempfile::tempdir().unwrap();
     let check = |flag: &str| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_shards"));
+        let mut command = std::process::Command::new(program("shards"));
         command.args(["--check-config", "--node-id=1", "--join", "--data=d", flag]);
         command.current_dir(&directory).output().unwrap().status.code()
     };
     assert_eq!(["--cluster-id=2", "--trace=t", "--witness"].map(check), [Some(0), Some(1), Some(1)]);
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
-}
-
-#[test]
-fn the_queue_of_chapter_1_keeps_its_jobs_after_a_crash() {
-    check_session(env!("CARGO_BIN_EXE_tutorial-1"), &session_of(&read("docs/src/tutorial/queue.md").text));
-}
-
-#[test]
-fn the_queue_of_chapter_2_keeps_its_jobs_when_its_leader_dies() {
-    check_session(
-        env!("CARGO_BIN_EXE_tutorial-2"),
-        &session_of(&read("docs/src/tutorial/three-nodes.md").text),
-    );
-}
-
-/// The test does not wait for 30 seconds: it copies a script in which each job is taken for one second.
-#[test]
-fn the_queue_of_chapter_4_gives_the_job_of_a_killed_worker_to_another_one() {
-    check_session(env!("CARGO_BIN_EXE_tutorial-4"), &session_of(&read("docs/src/tutorial/workers.md").text));
-}
-
-/// The test begins with the program of chapter 4, and continues with that of chapter 5.
-#[test]
-fn the_queue_of_chapter_5_is_upgraded_while_jobs_are_added() {
-    assert!(std::path::Path::new(env!("CARGO_BIN_EXE_tutorial-5")).exists());
-    check_session(env!("CARGO_BIN_EXE_tutorial-4"), &session_of(&read("docs/src/tutorial/upgrade.md").text));
-}
-
-#[test]
-fn the_producer_of_chapter_6_adds_each_job_once_although_its_node_dies() {
-    check_session(env!("CARGO_BIN_EXE_tutorial-6"), &session_of(&read("docs/src/tutorial/clients.md").text));
-}
-
-#[test]
-fn the_queue_of_chapter_7_runs_on_three_machines_and_refuses_strangers() {
-    assert!(std::path::Path::new(env!("CARGO_BIN_EXE_docs-raftctl")).exists());
-    check_session(
-        env!("CARGO_BIN_EXE_tutorial-6"),
-        &session_of(&read("docs/src/tutorial/three-machines.md").text),
-    );
-}
-
-#[test]
-fn the_queue_of_chapter_8_gets_its_jobs_back_from_a_backup() {
-    assert!(std::path::Path::new(env!("CARGO_BIN_EXE_docs-raftctl")).exists());
-    check_session(env!("CARGO_BIN_EXE_tutorial-6"), &session_of(&read("docs/src/tutorial/backup.md").text));
 }
 
 /// Compares a failed simulation with the block of a page that begins with the same seed.
@@ -212,7 +127,7 @@ fn every_crate_in_a_manifest_on_a_page_exists() {
 fn a_service_checks_its_configuration_without_starting() {
     let directory = tempfile::tempdir().unwrap();
     let check = |address: &str| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_counter"));
+        let mut command = std::process::Command::new(program("counter"));
         command.args(["--check-config", "--node-id=1", "--join", "--data=d", "--address", address]);
         command.current_dir(&directory).output().unwrap().status.code()
     };

@@ -4,7 +4,7 @@
 //! * `restart`: how long a node with a large database needs after `kill -9`
 //! * `catch-up`: how writes slow down while the leader sends a large database to a new node
 //!
-//! `cargo run --release -p docs --example database -- writes --directory DIRECTORY`
+//! `cargo run --release -p docs --features examples --example database -- writes --directory DIRECTORY`
 
 mod catch_up;
 mod cluster;

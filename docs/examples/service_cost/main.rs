@@ -3,7 +3,7 @@
 //! * `writes`: durable writes per second over HTTP, compared with an application that composes the crates
 //! * `pauses`: the longest write and the peak memory during a snapshot and a digest of a large state
 //!
-//! `cargo run --release -p docs --example service_cost -- writes`
+//! `cargo run --release -p docs --features examples --example service_cost -- writes`
 
 mod pauses;
 mod servers;

@@ -26,12 +26,12 @@ cargo() {
 }
 
 raftctl() {
-    "$(dirname "$PROGRAM")/docs-raftctl" "$@"
+    "$RAFTCTL" "$@"
 }
 
-# Runs `raftctl dev` with the program in the background. At the end, waits until its nodes have freed their ports.
+# Runs `raftctl dev` with the program in the background. At the end, waits until its nodes have stopped.
 dev_cluster() {
-    "$(dirname "$PROGRAM")/docs-raftctl" dev -- "$PROGRAM" >"output dev" 2>&1 &
+    "$RAFTCTL" dev -- "$PROGRAM" >"output dev" 2>&1 &
     trap "kill $!; wait" EXIT
     for _ in {1..600}; do
         grep -qs "can lose" "output dev" && return
@@ -72,5 +72,5 @@ stop() {
     echo "still running after 20 s: $(jobs -r)"
 }
 
-# The next session needs the ports.
+# No program may outlive its session.
 trap 'kill -9 $(jobs -p); wait' EXIT

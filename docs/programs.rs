@@ -1,0 +1,53 @@
+//! The programs of the book in one executable, so that the tests compile and link their shared code once.
+//!
+//! The name of a link to this executable selects the program. Under any other name, it lists the programs.
+//! Those in `examples/composed` were written for release 0.1.1, and must keep working unchanged.
+
+#![allow(clippy::duplicate_mod, reason = "some programs share a file")]
+
+use std::{env, path::PathBuf, process::ExitCode};
+
+/// Makes a module of each program. Its `main` is private, so this needs `include!`, which rejects `//!`.
+macro_rules! programs {
+    ($($name:ident: $path:literal,)*) => {
+        $(mod $name {
+            include!($path);
+
+            pub(super) fn call_main() -> std::process::ExitCode {
+                std::process::Termination::report(main())
+            }
+        })*
+
+        const PROGRAMS: &[(&str, fn() -> ExitCode)] = &[$((stringify!($name), $name::call_main)),*];
+    };
+}
+
+programs! {
+    counter: "examples/counter.rs",
+    bank: "examples/bank.rs",
+    bank_axum: "examples/bank_axum.rs",
+    bank_parts: "examples/bank_parts.rs",
+    composed_counter: "examples/composed/counter.rs",
+    groups: "examples/groups.rs",
+    shards: "examples/shards.rs",
+    shards_client: "examples/shards/client.rs",
+    tutorial_1: "tutorial/1/src/main.rs",
+    tutorial_2: "tutorial/2/src/main.rs",
+    tutorial_4: "tutorial/4/src/main.rs",
+    tutorial_5: "tutorial/5/src/main.rs",
+    tutorial_6: "tutorial/6/src/main.rs",
+    tutorial_6_producer: "tutorial/6/src/bin/producer.rs",
+    tutorial_6_worker: "tutorial/6/src/bin/worker.rs",
+    tutorial_7_producer: "tutorial/7/src/bin/producer.rs",
+}
+
+fn main() -> ExitCode {
+    let link = PathBuf::from(env::args_os().next().unwrap_or_default());
+    let raftctl: (&str, fn() -> ExitCode) = ("raftctl", || raftctl::main(env::args_os()));
+    let programs = PROGRAMS.iter().chain([&raftctl]).map(|(name, run)| (name.replace('_', "-"), run));
+    if let Some((_, run)) = programs.clone().find(|(name, _)| link.ends_with(name)) {
+        return run();
+    }
+    programs.for_each(|(name, _)| println!("{name}"));
+    ExitCode::FAILURE
+}

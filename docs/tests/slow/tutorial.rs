@@ -1,0 +1,112 @@
+//! Runs the programs of the README, the tutorial and the guides, with the commands that the pages show.
+
+use crate::{
+    programs::program,
+    session::{self, isolated_bash, session_of},
+};
+
+#[track_caller]
+fn check_session(path: &str, commands: &str) {
+    session::check_session(isolated_bash(path).env("RAFTCTL", program("raftctl")), commands);
+}
+
+/// Reads a file, given its path from the root of the workspace.
+fn read(path: &str) -> String {
+    let text = std::fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR")));
+    text.unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+/// `.ci/run outside` sets `README_PROGRAM` to a build from outside the workspace.
+#[test]
+fn the_program_of_the_readme_has_30_lines_with_snapshots_and_the_dashboard() {
+    assert!(read("docs/examples/counter.rs").lines().count() <= 30);
+    let counter = std::env::var("README_PROGRAM").unwrap_or(program("counter").to_owned());
+    // `raftctl dev` takes snapshots, too, so their number varies.
+    let more = "$ raftctl snapshot >taken && ls data/node1/snapshots | grep -om1 snap\nsnap\n\
+                $ curl -s localhost:7003/raft/ | grep -c '<html'\n1\n\
+                $ grep -o 'node 2 is ready' data/node2/log.txt\nnode 2 is ready\n";
+    check_session(&counter, &(session_of(&read("README.md")) + more));
+}
+
+#[test]
+fn the_composed_counter_survives_the_loss_of_a_node() {
+    let run = |node| format!("$ cargo run {node}\nnode {node} is ready at http://127.0.0.1:700{node}\n");
+    let three_nodes = [1, 2, 3].map(run).concat();
+    let guide = session_of(&read("docs/src/guides/compose.md"));
+    let kill = "$ pkill -9 -f 'counter 1'\n$ curl -X POST localhost:7002/add/0\n42\n";
+    let again = run(1) + "$ curl -X POST localhost:7001/add/1\n43\n$ stop\n";
+    check_session(program("composed-counter"), &(three_nodes + &guide + kill + &again));
+}
+
+#[test]
+fn the_composed_template_reserves_seats() {
+    let session = session_of(&read("example-app/template/README.md"));
+    check_session(env!("CARGO_BIN_EXE_composed-seats"), &session);
+}
+
+#[test]
+fn the_bank_responds_alike_with_actix_web_and_with_axum() {
+    for bank in [program("bank"), program("bank-axum")] {
+        check_session(bank, &session_of(&read("docs/src/guides/frameworks.md")));
+    }
+}
+
+#[test]
+fn the_template_reserves_seats() {
+    check_session(env!("CARGO_BIN_EXE_template"), &session_of(&read("example-app/template/README.md")));
+}
+
+#[test]
+fn the_groups_of_the_guide_count_on_every_node() {
+    check_session(program("groups"), &session_of(&read("docs/src/guides/groups.md")));
+}
+
+/// The guide begins with the example application, which has its own tests.
+#[test]
+fn the_sharded_counters_of_the_guide_keep_their_values_when_shards_move() {
+    let page = read("docs/src/guides/shards.md");
+    let (_, own) = page.split_once("## Build your own").expect("the guide has this section");
+    check_session(program("shards"), &session_of(own));
+}
+
+#[test]
+fn the_queue_of_chapter_1_keeps_its_jobs_after_a_crash() {
+    check_session(program("tutorial-1"), &session_of(&read("docs/src/tutorial/queue.md")));
+}
+
+/// On a busy machine, the second job can take longer than the page waits. The kill could then duplicate it.
+#[test]
+fn the_queue_of_chapter_2_keeps_its_jobs_when_its_leader_dies() {
+    let session = session_of(&read("docs/src/tutorial/three-nodes.md"));
+    let (before, after) = session.split_once("(sleep 1;").expect("the page waits before the kill");
+    let wait = "(for _ in {1..600}; do \
+                curl -s localhost:7001/jobs | grep -q 'mail 3' && break; sleep 0.1; done;";
+    check_session(program("tutorial-2"), &[before, wait, after].concat());
+}
+
+/// The test does not wait for 30 seconds: it copies a script in which each job is taken for one second.
+#[test]
+fn the_queue_of_chapter_4_gives_the_job_of_a_killed_worker_to_another_one() {
+    check_session(program("tutorial-4"), &session_of(&read("docs/src/tutorial/workers.md")));
+}
+
+/// The test begins with the program of chapter 4, and continues with that of chapter 5.
+#[test]
+fn the_queue_of_chapter_5_is_upgraded_while_jobs_are_added() {
+    check_session(program("tutorial-4"), &session_of(&read("docs/src/tutorial/upgrade.md")));
+}
+
+#[test]
+fn the_producer_of_chapter_6_adds_each_job_once_although_its_node_dies() {
+    check_session(program("tutorial-6"), &session_of(&read("docs/src/tutorial/clients.md")));
+}
+
+#[test]
+fn the_queue_of_chapter_7_runs_on_three_machines_and_refuses_strangers() {
+    check_session(program("tutorial-6"), &session_of(&read("docs/src/tutorial/three-machines.md")));
+}
+
+#[test]
+fn the_queue_of_chapter_8_gets_its_jobs_back_from_a_backup() {
+    check_session(program("tutorial-6"), &session_of(&read("docs/src/tutorial/backup.md")));
+}
