@@ -1,7 +1,7 @@
 # The steps that format, lint and build the code and its documentation.
 
-# Nothing in the main workspace builds these.
-separate_workspaces=(*/benches/*/Cargo.toml */fuzz/Cargo.toml docs/sqlite/Cargo.toml)
+# Nothing in the main workspace builds these. The fuzz targets of all packages share one workspace.
+separate_workspaces=(*/benches/*/Cargo.toml raft-actor/fuzz/Cargo.toml docs/sqlite/Cargo.toml)
 
 # With an example among the targets, cargo resolves features as for the lints, and reuses their dependencies.
 documented=(--lib --bin raft-storage --bin mutants --example torture)
@@ -15,7 +15,7 @@ lock_as_the_workspace() {
 step_format() {
     local manifest
     cargo fmt --all --check
-    for manifest in "${separate_workspaces[@]}"; do
+    for manifest in "${separate_workspaces[@]}" */fuzz/Cargo.toml; do
         cargo fmt --check --manifest-path "$manifest"
     done
 }
@@ -25,7 +25,9 @@ step_versions() {
 }
 
 step_lints() {
-    cargo clippy --workspace --all-targets --test slow --all-features --locked -- -D warnings
+    cargo clippy --workspace --all-features --locked --all-targets -- -D warnings
+    # `--all-targets` omits the tests with `test = false`, and makes cargo ignore `--test`.
+    cargo clippy --workspace --all-features --locked --test '*' -- -D warnings
 }
 
 step_features() {
@@ -41,23 +43,13 @@ step_workspaces() {
         lock_as_the_workspace "$manifest"
         # The fuzzers are not linked, so they need neither libFuzzer nor a C++ compiler.
         CUSTOM_LIBFUZZER_PATH=none/none.a \
-            cargo clippy --quiet --all-targets --manifest-path "$manifest" -- -D warnings
-        if git grep --quiet --untracked -E '#\[(.*::)?test' -- "${manifest%Cargo.toml}*.rs"; then
-            cargo_test --quiet --manifest-path "$manifest"
-        fi
+            cargo clippy --quiet --workspace --all-targets --manifest-path "$manifest" -- -D warnings
+        [ -n "$(files_with_tests "${manifest%Cargo.toml}*.rs")" ] || continue
+        cargo test --quiet --manifest-path "$manifest" --no-run
+        $only_compile && continue
+        need_program ip iproute2
+        cargo_test --quiet --manifest-path "$manifest" -- --include-ignored
     done
-}
-
-# Builds each library from its package, as its users would.
-step_packages() {
-    # cargo does not expect that a package changes without a new version. So delete what it has unpacked and
-    # built in an earlier run.
-    local unpacked=${CARGO_HOME:-$HOME/.cargo}/registry/src/- built
-    rm -rf "$unpacked"*/raft*-0.1.*
-    for built in $(grep -ls -- "$unpacked" "$CARGO_TARGET_DIR"/debug/deps/*raft*.d); do
-        rm -rf "$CARGO_TARGET_DIR/debug/.fingerprint/"*"${built: -19:17}"
-    done
-    cargo package --quiet --locked --allow-dirty "${libraries[@]/#/--package=}"
 }
 
 step_rustdoc() {

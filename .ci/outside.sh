@@ -1,54 +1,73 @@
-# The step that builds and runs the README's program outside the checkout, as a new user would.
+# The steps that build the libraries and the README's program outside the checkout, as a new user would.
 
-# check_readme_program DIRECTORY: builds the project in this directory, and runs the README's commands.
-check_readme_program() {
-    mkdir "$1/src"
+# cargo derives the names of build outputs from this path. With a new path, each run would add to them.
+outside=$cache/outside-$(cksum <<<"$CARGO_TARGET_DIR" | cut -d' ' -f1)
+placeholder=file:///path/to/raft-actor
+
+# create_readme_project DIRECTORY SOURCE: the README's program and dependencies, with another source for ours.
+create_readme_project() {
+    local dependencies
+    dependencies=$(awk '/^```/ { inside = $0 == "```toml"; next } inside' README.md)
+    [[ $dependencies = *"git = \"$placeholder\""* ]] || fail "README.md has no dependency on $placeholder"
+    mkdir -p "$1/src"
     cp docs/examples/counter.rs "$1/src/main.rs"
+    printf '[package]\nname = "readme-counter"\nedition = "2024"\n\n[dependencies]\n%s\n' \
+        "${dependencies//"git = \"$placeholder\""/$2}" >"$1/Cargo.toml"
     # The same versions as the workspace, so that the shared target directory has most dependencies.
     cp Cargo.lock "$1"
-    cargo build --quiet --manifest-path "$1/Cargo.toml"
-    README_PROGRAM=$CARGO_TARGET_DIR/debug/readme-counter \
-        cargo_test --quiet --workspace --locked --test docs the_program_of_the_readme
 }
 
-# Prints a manifest with the dependencies that the README shows.
-readme_manifest() {
-    printf '[package]\nname = "readme-counter"\nedition = "2024"\n\n[dependencies]\n'
-    awk '/^```/ { inside = $0 == "```toml"; next } inside' README.md
+# Creates a workspace of the README's program and the unpacked output of `cargo package`.
+create_packages() {
+    local library root=$outside/from-packages
+    rm -rf "$root"
+    cargo package --quiet --locked --allow-dirty --no-verify --target-dir "$scratch/packages" \
+        "${libraries[@]/#/--package=}"
+    create_readme_project "$root" 'version = "*"'
+    printf '[workspace]\nmembers = ["packages/*"]\n\n[patch.crates-io]\n' >>"$root/Cargo.toml"
+    for library in "${libraries[@]}"; do
+        mkdir -p "$root/packages/$library"
+        # Without `-m`, the files would have a fixed time, and cargo would not notice a change.
+        tar -xmzf "$scratch/packages/package/$library"-[0-9]*.crate --strip-components 1 \
+            -C "$root/packages/$library"
+        echo "$library = { path = \"packages/$library\" }" >>"$root/Cargo.toml"
+    done
+}
+
+# Creates a new repository, so that the check includes uncommitted changes, and a project that depends on it.
+create_repository() {
+    local repository=$outside/raft-actor
+    rm -rf "$repository" "$outside/from-git"
+    mkdir -p "$repository"
+    git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - |
+        tar -x -C "$repository"
+    git -C "$repository" init --quiet
+    git -C "$repository" add --all
+    git -C "$repository" -c user.name=ci -c user.email=ci@localhost commit --quiet --message copy
+    create_readme_project "$outside/from-git" "git = \"file://$repository\""
+}
+
+step_packages() {
+    cached "$scratch/packages" create_packages
+    local library
+    # One at a time, or the features that one library enables could hide that another one lacks them.
+    for library in "${libraries[@]}"; do
+        echo "    $library"
+        # The README's program depends only on raft-service, so the step `outside` builds that one.
+        [ "$library" = raft-service ] ||
+            cargo check --quiet --manifest-path "$outside/from-packages/Cargo.toml" --package "$library"
+    done
 }
 
 step_outside() {
-    # cargo derives the names of build outputs from this path. With a new path, each run would add to them.
-    local directory library placeholder=file:///path/to/raft-actor
-    directory=$cache/outside-$(cksum <<<"$CARGO_TARGET_DIR" | cut -d' ' -f1)
-    rm -rf "$directory"
-    mkdir -p "$directory"/{packages,from-packages,raft-actor,from-git}
-    readme_manifest | grep -qF "git = \"$placeholder\"" || fail "README.md has no dependency on $placeholder"
+    echo "    from a git URL"
+    cached "$scratch/repository" create_repository
+    cargo check --quiet --manifest-path "$outside/from-git/Cargo.toml"
 
     echo "    from the output of cargo package"
-    cargo package --quiet --locked --allow-dirty --no-verify "${libraries[@]/#/--package=}"
-    {
-        readme_manifest | sed "s|git = \"$placeholder\"|version = \"0.1\"|"
-        echo '[patch.crates-io]'
-        for library in "${libraries[@]}"; do
-            [[ $library != raftctl && $library != *testkit ]] || continue
-            mkdir "$directory/packages/$library"
-            # Without `-m`, the files would have a fixed time, and cargo would not notice a change.
-            tar -xmzf "$CARGO_TARGET_DIR/package/$library"-0.1.*.crate --strip-components 1 \
-                -C "$directory/packages/$library"
-            echo "$library = { path = \"../packages/$library\" }"
-        done
-    } >"$directory/from-packages/Cargo.toml"
-    check_readme_program "$directory/from-packages"
-
-    echo "    from a git URL"
-    # A new repository, so that the check includes uncommitted changes.
-    git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - |
-        tar -x -C "$directory/raft-actor"
-    git -C "$directory/raft-actor" init --quiet
-    git -C "$directory/raft-actor" add --all
-    git -C "$directory/raft-actor" -c user.name=ci -c user.email=ci@localhost commit --quiet --message copy
-    readme_manifest | sed "s|$placeholder|file://$directory/raft-actor|" >"$directory/from-git/Cargo.toml"
-    check_readme_program "$directory/from-git"
-    rm -rf "$directory"
+    cached "$scratch/packages" create_packages
+    cargo build --quiet --manifest-path "$outside/from-packages/Cargo.toml"
+    $only_compile && return
+    need_program ip iproute2
+    README_PROGRAM=$CARGO_TARGET_DIR/debug/readme-counter long_tests --quiet the_program_of_the_readme
 }

@@ -1,4 +1,11 @@
-# The steps that run tests.
+# The steps that run tests. Together, they run all tests of the default targets and of the targets `slow`.
+
+# The step `long_tests` skips exactly the slow tests that `root_tests` and `upgrades` select.
+root_filter=::as_root::
+upgrade_filter=long::upgrade::
+
+# For tests that mostly wait.
+many_threads=--test-threads=$((3 * $(nproc)))
 
 # Like `cargo test`, but fails if the arguments select no test.
 cargo_test() {
@@ -11,15 +18,52 @@ long_tests() {
     cargo_test --workspace --locked --test slow "$@"
 }
 
+# files_with_tests PATHSPECS...
+files_with_tests() {
+    git grep --untracked --files-with-matches -E '^ *#\[(\w+::)*test\b' -- "$@" || [ $? -eq 1 ]
+}
+
+# Prints the packages that these cargo options select, and all their dependencies, each with its features.
+resolved_features() {
+    cargo tree --locked --edges normal,build,dev --prefix none --no-dedupe --format '{p} {f}' "$@" | sort -u
+}
+
 # Runs exactly what the README tells its readers to run.
 step_tests() {
     local command
     command=$(awk '/<!-- test command -->/ { inside = 1; next } inside && /^```/ { fences++; next }
                    inside && fences == 1 { print } fences == 2 { exit }' README.md)
-    [ -n "$command" ] || fail "README.md has no command after <!-- test command -->"
+    [ "$command" = "cargo test --tests" ] ||
+        fail "README.md has another test command than the other steps in .ci/tests.sh assume: $command"
     echo "    $command"
     # Hide the repository, because the command must also pass in an unpacked archive.
-    GIT_DIR=$scratch/none bash -euo pipefail -c "$command"
+    GIT_DIR=$scratch/none $command
+}
+
+step_targets() {
+    resolved_features >"$scratch/default-features"
+    resolved_features --workspace >"$scratch/workspace-features"
+    ! grep -vxFf "$scratch/workspace-features" "$scratch/default-features" ||
+        fail "--workspace adds features to these crates, so cargo builds them twice; enable those features" \
+            "in a default member, too"
+
+    local targets elsewhere=("${separate_workspaces[@]/%\/Cargo.toml}")
+    for targets in --tests --test=slow; do
+        cargo test --workspace --locked --no-run --message-format json-render-diagnostics "$targets"
+    done >"$scratch/artifacts"
+    files_with_tests '*.rs' "${elsewhere[@]/#/:!}" | python3 .ci/untested_files.py "$scratch/artifacts"
+}
+
+step_doctests() {
+    cargo_test --workspace --locked --doc
+}
+
+# Runs the tests of the packages that are not default members.
+step_other_tests() {
+    local tested runner="target.'cfg(unix)'.runner = ['$PWD/.ci/unless-tested']"
+    tested=$(cargo tree --locked --depth 0 | cut -d' ' -f1 | xargs)
+    TESTED_PACKAGES=$tested GIT_DIR=$scratch/none \
+        cargo_test --workspace --locked --tests --config "$runner" -- "$many_threads"
 }
 
 step_ignored_tests() {
@@ -33,23 +77,25 @@ step_alerts() {
     promtool test rules docs/tests/alerts.yml
 }
 
-# The steps `root_tests` and `upgrades` run the rest of the long tests.
 step_long_tests() {
+    need_program ip iproute2
     need_program strace strace
     need_etcd_clients
-    long_tests -- --include-ignored --skip ::as_root:: --skip long::upgrade::
+    long_tests -- --include-ignored --skip "$root_filter" --skip "$upgrade_filter" "$many_threads"
 }
 
 step_root_tests() {
     need_program ip iproute2
     local runner=env
     [ "$EUID" -eq 0 ] || runner=sudo
-    long_tests --config "target.'cfg(unix)'.runner = '$runner'" -- --include-ignored ::as_root::
+    long_tests --config "target.'cfg(unix)'.runner = '$runner'" -- --include-ignored "$root_filter"
 }
 
 step_counts() {
-    need_program valgrind valgrind
     local manifest=example-app/benches/counts/Cargo.toml
     lock_as_the_workspace "$manifest"
+    cargo build --release --quiet --manifest-path "$manifest"
+    $only_compile && return
+    need_program valgrind valgrind
     cargo run --release --quiet --manifest-path "$manifest"
 }

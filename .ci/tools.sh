@@ -2,7 +2,6 @@
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/raft-actor
 python_packages=(etcd3gw==2.8.0 tooz==9.2.0 etcd3-py==0.1.6 'patroni[etcd3]==4.1.5' 'psycopg[binary]')
-compiling=
 
 # cached DIRECTORY COMMAND...: fills the directory with the command, unless an earlier run has completed it.
 cached() {
@@ -61,21 +60,13 @@ install_etcd_clients() {
     "$PYTHON" -m pip install --quiet --disable-pip-version-check "${python_packages[@]}"
 }
 
-# Fills the cache in the background, because tests with real processes leave the CPU mostly idle.
 compile_tools() {
-    # With its own process group, the job can be stopped together with its compilers.
-    set -m
-    (need_release; need_semver_checks; need_mdbook) </dev/null >"$scratch/tools.log" 2>&1 &
-    compiling=$!
-    set +m
+    need_release
+    need_semver_checks
+    need_mdbook
+    rm -rf "$scratch/target"
 }
 
 wait_for_tools() {
-    [ -z "$compiling" ] || wait "$compiling" || fail "cannot build the tools: $(<"$scratch/tools.log")"
-    compiling=
-}
-
-stop_compiling_tools() {
-    # The job may have ended already.
-    [ -z "$compiling" ] || { kill -- "-$compiling" && wait "$compiling"; } 2>/dev/null || true
+    wait_for tools || fail "cannot build the tools: $(<"$scratch/tools.log")"
 }
