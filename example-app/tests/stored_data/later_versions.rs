@@ -15,14 +15,16 @@ use crate::{
     second_cluster::{assert_refuses, with_retired_node},
 };
 
+const FIXTURES: [&str; 2] = ["later-versions", "third-later-versions"];
+
 fn version_of_log(cluster: &Cluster, node: usize) -> (u8, u8) {
     let meta = fs::read(cluster.data(node).join("raft/META")).unwrap();
     (meta[8], meta[10])
 }
 
 /// Starts node 1 with this directory of the fixture. Node 2 can join it.
-fn open(directory: &str) -> Cluster {
-    let (files, mut cluster) = (fixture("later-versions"), Cluster::new(PROGRAM, 2));
+fn open(name: &str, directory: &str) -> Cluster {
+    let (files, mut cluster) = (fixture(name), Cluster::new(PROGRAM, 2));
     for (path, bytes) in below(&files, directory) {
         let path = cluster.data(1).join(path);
         fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
@@ -46,12 +48,15 @@ fn a_pending_promotion_raises_the_minor_version() {
 
 #[test]
 fn a_stored_promotion_completes() {
-    let files = fixture("later-versions");
-    let snapshot = BackupReader::new(below(&files, "/snapshots/").last().unwrap().1).unwrap();
-    assert!(snapshot.header().snapshot.membership.pending_promotions().contains(&NodeId(2)));
-    let mut cluster = open("/promotion/");
-    cluster.start(2);
-    wait_for_voters(&cluster, 1, &[1, 2]);
+    for name in FIXTURES {
+        let files = fixture(name);
+        assert_eq!(files["/promotion/raft/META"][8..12], [1, 0, 1, 0], "the version");
+        let snapshot = BackupReader::new(below(&files, "/snapshots/").last().unwrap().1).unwrap();
+        assert!(snapshot.header().snapshot.membership.pending_promotions().contains(&NodeId(2)));
+        let mut cluster = open(name, "/promotion/");
+        cluster.start(2);
+        wait_for_voters(&cluster, 1, &[1, 2]);
+    }
 }
 
 #[test]
@@ -77,7 +82,10 @@ async fn the_mark_of_a_retired_node_alone_raises_the_major_version() {
 
 #[test]
 fn a_stored_retirement_holds() {
-    assert_refuses(&open("/retired/"), 1);
+    for name in FIXTURES {
+        assert_eq!(fixture(name)["/retired/raft/META"][8..12], [2, 0, 0, 0], "the version");
+        assert_refuses(&open(name, "/retired/"), 1);
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use crc_fast::CrcAlgorithm;
 
-const CHECKSUMS: [(&str, u32); 8] = [
+const CHECKSUMS: [(&str, u32); 14] = [
     ("first-cluster", 0x4bc6_4448),
     ("first-store", 0xc90e_13e3),
     ("later-versions", 0x02ab_301f),
@@ -23,6 +23,12 @@ const CHECKSUMS: [(&str, u32); 8] = [
     ("second-shards", 0x458d_1cbe),
     ("second-store", 0xb829_83e3),
     ("service", 0x624a_c593),
+    ("third-continued-store", 0x90bb_941d),
+    ("third-later-versions", 0x3463_0166),
+    ("third-restored-shards", 0xea9c_854f),
+    ("third-service", 0xac5b_d24a),
+    ("third-shards", 0xbb46_2518),
+    ("third-store", 0x8dac_8b34),
 ];
 
 /// The content of each path.

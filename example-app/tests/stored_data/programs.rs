@@ -131,6 +131,33 @@ fn the_shards_open_and_write_the_released_snapshots() {
 }
 
 #[test]
+fn the_third_store_opens_and_writes_the_released_snapshot() {
+    check_third("third-store", &[""]);
+}
+
+#[test]
+fn the_shared_log_opens_and_writes_the_released_snapshots() {
+    assert_eq!(fixture("third-shards")["/data/group0/raft/META"][8], 3, "the major version");
+    check_third("third-shards", &["group0", "group1", "group2"]);
+}
+
+fn check_third(name: &str, groups: &[&str]) {
+    let files = fixture(name);
+    let released = |group| state_in(below(&files, &format!("/snapshot-3/{group}")).last().unwrap().1);
+    let released: Vec<_> = groups.iter().map(released).collect();
+    for snapshot in 0..=3 {
+        assert_eq!(open(&files, snapshot, groups), released, "another encoding needs another version");
+    }
+}
+
+#[test]
+fn a_log_of_the_first_release_that_the_third_has_continued_opens() {
+    let files = fixture("third-continued-store");
+    assert_eq!(files["/data/raft/META"][8], 2, "the major version");
+    assert!(open(&files, 0, &[""]) == open(&files, 1, &[""]));
+}
+
+#[test]
 fn the_released_shards_move_into_a_shared_log_and_back() {
     let (files, groups) = (fixture("second-shards"), ["group0", "group1", "group2"]);
     let released = |group| state_in(below(&files, &format!("/snapshot-3/{group}")).last().unwrap().1);
@@ -145,7 +172,9 @@ fn the_released_shards_move_into_a_shared_log_and_back() {
 
 #[test]
 fn a_new_cluster_starts_from_a_backup_or_a_snapshot_of_each_release() {
-    for (name, backup) in [("second-store", "/backup"), ("first-store", "/snapshot-3/")] {
+    for (name, backup) in
+        [("third-store", "/backup"), ("second-store", "/backup"), ("first-store", "/snapshot-3/")]
+    {
         let (files, mut cluster) = (fixture(name), Cluster::new(PROGRAM, 1));
         let path = cluster.data(1).with_file_name("backup");
         fs::write(&path, below(&files, backup).last().unwrap().1).unwrap();
@@ -161,7 +190,11 @@ fn a_new_cluster_starts_from_a_backup_or_a_snapshot_of_each_release() {
 
 #[test]
 fn a_backup_of_shards_restores_and_a_restored_cluster_opens() {
-    let (files, directory) = (fixture("restored-shards"), tempfile::tempdir().unwrap());
+    ["restored-shards", "third-restored-shards"].into_iter().for_each(check_restored_shards);
+}
+
+fn check_restored_shards(name: &str) {
+    let (files, directory) = (fixture(name), tempfile::tempdir().unwrap());
     let path = directory.path().join("backup");
     fs::write(&path, &files["/backup"]).unwrap();
     let mut restored = Cluster::new(PROGRAM, 1);

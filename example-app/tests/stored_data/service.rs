@@ -18,7 +18,13 @@ use super::{
 #[actix_web::test]
 async fn a_service_opens_its_state_and_its_sessions_from_the_snapshot_and_from_the_log_alone() {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    let files = fixture("service");
+    for name in ["service", "third-service"] {
+        check_service(name).await;
+    }
+}
+
+async fn check_service(name: &str) {
+    let files = fixture(name);
     let session = SessionId(serde_json::from_slice(&files["/session.json"]).unwrap());
     for has_snapshot in [true, false] {
         let data = tempfile::tempdir().unwrap();

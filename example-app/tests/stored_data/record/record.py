@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records a fixture with the programs of a release. See ../README.md.
 
-    record.py first-store|store|shards|restored-shards BIN_DIR FILE
+    record.py first-store|store|continued-store|shards|restored-shards BIN_DIR FILE
     record.py pack DIRECTORY FILE
 """
 import base64, json, pathlib, re, shutil, subprocess, sys, tempfile, time, urllib.error, urllib.request
@@ -25,6 +25,17 @@ def pack(directory):
                     print(data[done:run.start()].hex(), f"{run[1].hex()}*{len(run[0])}", file=out)
                     done = run.end()
                 print(data[done:].hex(), file=out)
+
+
+def unpack(fixture, directory):
+    for line in fixture.read_text().splitlines():
+        if line.startswith("/"):
+            path = directory / line[1:]
+            path.parent.mkdir(parents=True, exist_ok=True)
+            continue
+        runs = [] if line.startswith("|") else [(word + "*1").split("*") for word in line.split()]
+        with open(path, "ab") as out:
+            out.writelines(bytes.fromhex(run[0]) * int(run[1]) for run in runs)
 
 
 def send(path, body, headers={}):
@@ -110,6 +121,16 @@ def store():
         raftctl("backup", "save", f"{root}/backup")
 
 
+def continued_store():
+    write = in_session()
+    for key in "abcxyz":
+        write("/v3/kv/put", kv(key, value="continued", prev_kv=True))
+    snapshot(1)
+    write("/v3/kv/deleterange", kv("x"))
+    for revision in [12, 16, 20, 0]:
+        check("/v3/kv/range", kv("a", range_end="zz", revision=revision))
+
+
 def shards():
     writes = [in_session({"raft-shard": str(shard)}, "/raft/v1/session") for shard in range(4)]
     for key in "abcdef":
@@ -137,10 +158,14 @@ with tempfile.TemporaryDirectory() as root:
     serve = ["serve-sharded", "--groups", "2", "--shards", "4"] if IS_SHARDED else ["serve"]
     start = [f"{SOURCE}/example-app", *serve, "--node-id", "1", "--data", root / "data", "--address", ADDRESS,
              "--members", f"1={ADDRESS}", "--segment-bytes", "131072"]
+    if KIND == "continued-store":
+        unpack(pathlib.Path(__file__).parent / "../fixtures/first-store.txt", root)
+        for directory in root.glob("snapshot-*"):
+            shutil.rmtree(directory)
     node = subprocess.Popen(start)
     try:
         time.sleep(6)
-        shards() if IS_SHARDED else store()
+        shards() if IS_SHARDED else continued_store() if KIND == "continued-store" else store()
         if KIND == "restored-shards":
             raftctl("backup", "save", root / "backup")
             node.kill()
