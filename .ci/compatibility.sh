@@ -1,11 +1,15 @@
-# The steps that compare the code with the last release.
+# The steps that compare the code with earlier releases. 0.1.0 had another API, and no rolling upgrade.
 
-release_commit=9cbe12146beaa1403b013377f96263d0401cca06
-# The format of rustdoc's JSON depends on the toolchain.
-release=$cache/release-${release_commit:0:8}-rust-$(rustc --version | cut -d' ' -f2)
-released_libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client
-    raft-actor-admin raftctl)
-libraries=("${released_libraries[@]}" raft-actor-protocol raft-service)
+declare -A releases=(
+    [0.1.1]=9cbe12146beaa1403b013377f96263d0401cca06
+    [0.1.2]=5a2a2d022a65340201613877d249fc09263c299b
+)
+# The programs of each release that the upgrade tests run. `counter` is the README's `Service`.
+declare -A released_programs=([0.1.1]="example-app raftctl" [0.1.2]="example-app raftctl counter")
+libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
+    raftctl raft-actor-protocol raft-service)
+# The cache has a directory for each release in here. The format of rustdoc's JSON depends on the toolchain.
+released=$cache/releases-rust-$(rustc --version | cut -d' ' -f2)
 
 # describe_api CARGO OPTIONS...: writes the API of all libraries to `doc/*.json` in the target directory.
 # cargo-semver-checks can do this itself, but builds the dependencies again for each library.
@@ -28,27 +32,71 @@ forwards() {
     grep -q "^raft_actor_protocol .*$3" "$scratch/enabled" || fail "$1/$2 must enable raft-actor-protocol/$3"
 }
 
+# build_release VERSION: stores the source, the programs and the API of a release.
 build_release() {
-    git cat-file -e "$release_commit" || fail "the clone lacks $release_commit; run git fetch --unshallow"
-    mkdir "$release/source"
-    git archive "$release_commit" | tar -x -C "$release/source"
-    cargo_once build --quiet --locked --manifest-path "$release/source/Cargo.toml" --bin example-app
-    describe_api cargo_once --manifest-path "$release/source/Cargo.toml"
-    cp "$scratch/target/debug/example-app" "$scratch"/target/doc/*.json "$release"
+    local commit=${releases[$1]} release=$released/$1 program
+    local manifest=$release/source/Cargo.toml
+    git cat-file -e "$commit" || fail "the clone lacks $commit; run git fetch --unshallow"
+    mkdir "$release/source" "$release/api"
+    # The releases share a target directory and a version number, so only new mtimes make cargo rebuild.
+    git archive "$commit" | tar -x -m -C "$release/source"
+    cargo_once build --quiet --locked --workspace --manifest-path "$manifest" \
+        $(printf -- '--bin %s ' ${released_programs[$1]})
+    for program in ${released_programs[$1]}; do
+        cp "$scratch/target/debug/$program" "$release"
+    done
+    rm -rf "$scratch/target/doc"
+    describe_api cargo_once --lib --manifest-path "$manifest"
+    cp "$scratch"/target/doc/raft*.json "$release/api"
 }
 
-need_release() {
+need_releases() {
     wait_for_tools
-    cached "$release" build_release
+    mkdir -p "$released"
+    local version
+    for version in "${!releases[@]}"; do
+        cached "$released/$version" build_release "$version"
+    done
+}
+
+# Prints the public names in the root of each library in a directory. cargo-semver-checks does not notice
+# that the re-export of another crate's item is gone.
+list_root_names() {
+    jq --raw-output '.index as $items | $items[.root | tostring] | .name as $library | .inner.module.items[]
+        | $items[tostring] | select(.visibility == "public") | "\($library)::\(.inner.use.name // .name)"
+        ' "$1"/raft*.json
+}
+
+# collect_api FROM TO: copies the API of the libraries, with the protocol's items inside the client.
+collect_api() {
+    mkdir "$2"
+    local library client=raft_actor_client.json protocol=$1/raft_actor_protocol.json
+    for library in "${libraries[@]//-/_}"; do
+        # A release lacks the libraries that came later.
+        [ ! -e "$1/$library.json" ] || cp "$1/$library.json" "$2"
+    done
+    [ ! -e "$protocol" ] || python3 .ci/inline_reexports.py "$1/$client" "$protocol" >"$2/$client"
+}
+
+# compare_with VERSION: fails if the release offers something that is gone.
+compare_with() {
+    local old=$scratch/api-$1 file broken=
+    collect_api "$released/$1/api" "$old"
+    { list_features "$released/$1/source/Cargo.toml"; list_root_names "$old"; } >"$old/offered"
+    ! grep -vxFf "$scratch/api/offered" "$old/offered" || broken=" the features or names above"
+    for file in "$old"/*.json; do
+        echo "    ${file##*/} of $1"
+        # Without the release type, the version numbers would decide which changes are allowed.
+        cargo-semver-checks semver-checks --release-type minor --baseline-rustdoc "$file" \
+            --current-rustdoc "$scratch/api/${file##*/}" || broken+=" ${file##*/}"
+    done
+    [ -z "$broken" ] || fail "the comparison with $1 has failed for:$broken"
 }
 
 step_semver() {
-    need_release
+    need_releases
     need_semver_checks
     need_program jq jq
-    list_features "$release/source/Cargo.toml" >"$scratch/released-features"
-    list_features Cargo.toml >"$scratch/features"
-    ! grep -vxFf "$scratch/features" "$scratch/released-features" || fail "these released features are gone"
     forwards raft-actor-client certificates certificates
     forwards raft-actor-client tls generate
     forwards raft-net-http tls certificates
@@ -56,18 +104,17 @@ step_semver() {
     # cargo would not run rustdoc if its HTML were up to date.
     rm -rf "$CARGO_TARGET_DIR/doc"
     describe_api cargo "${documented[@]}"
-    local library broken= client=$CARGO_TARGET_DIR/doc/raft_actor_client.json
-    python3 .ci/inline_reexports.py "$client" "${client%client.json}protocol.json" >"$scratch/client.json"
-    mv "$scratch/client.json" "$client"
-    for library in "${released_libraries[@]//-/_}"; do
-        echo "    $library"
-        cargo-semver-checks semver-checks --release-type minor --baseline-rustdoc "$release/$library.json" \
-            --current-rustdoc "$CARGO_TARGET_DIR/doc/$library.json" || broken+=" $library"
+    collect_api "$CARGO_TARGET_DIR/doc" "$scratch/api"
+    { list_features Cargo.toml; list_root_names "$scratch/api"; } >"$scratch/api/offered"
+    local version
+    for version in "${!releases[@]}"; do
+        compare_with "$version"
     done
-    [ -z "$broken" ] || fail "the comparison with ${release_commit:0:8} has failed for:$broken"
 }
 
 step_upgrades() {
-    need_release
-    OLD_EXAMPLE_APP=$release/example-app long_tests -- --include-ignored long::upgrade::
+    need_releases
+    # The name of the link selects one of the book's programs. cargo builds them for the slow tests of `docs`.
+    ln -s "$(realpath -m "$CARGO_TARGET_DIR/debug/programs")" "$scratch/counter"
+    RELEASES=$released COUNTER=$scratch/counter long_tests -- --include-ignored "$upgrade_filter" "$many_threads"
 }

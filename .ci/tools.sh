@@ -61,7 +61,7 @@ install_etcd_clients() {
 }
 
 compile_tools() {
-    need_release
+    need_releases
     need_semver_checks
     need_mdbook
     rm -rf "$scratch/target"

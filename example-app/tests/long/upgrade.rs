@@ -1,11 +1,14 @@
-//! Rolling upgrades under load. `OLD_EXAMPLE_APP` names the binary of the last release.
+//! Rolling upgrades under load. `.ci/run upgrades` builds the earlier releases, and sets `RELEASES` to a
+//! directory with the programs of each. `COUNTER` is the README's `Service`, built from this source.
 
-use std::{env, fs, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::{env, fs, path::PathBuf, process::Command, sync::Arc, thread, time::Duration};
 
-use actix_web::rt::System;
+use actix_web::rt::{System, time::sleep};
 use example_app::sharded::{Query, Store};
-use raft_actor::{ClientConfig, Role, shards::shard_of};
+use futures_util::future::join_all;
+use raft_actor::{ClientConfig, FRAMEWORK_VERSION, Position, Role, StateMachine, shards::shard_of};
 use raft_actor_client::{NodeStatus, connect_sharded};
+use raft_harness::wait_for;
 use raft_storage_file::{
     convert::{Direction, convert},
     disk::RealDisk,
@@ -23,48 +26,82 @@ const SHARDS: u32 = 4;
 /// The key that the session writes. It is also valid base64, which the plain store needs.
 const KEY: &str = "a2V5";
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Release {
-    Old,
+    Old(&'static str),
     New,
 }
 
+const V0_1_1: Release = Release::Old("0.1.1");
+const V0_1_2: Release = Release::Old("0.1.2");
+
 impl Release {
     fn program(self) -> PathBuf {
-        match self {
-            Release::Old => env::var_os("OLD_EXAMPLE_APP").expect("OLD_EXAMPLE_APP is set").into(),
-            Release::New => PROGRAM.into(),
+        self.path("example-app")
+    }
+
+    fn path(self, program: &str) -> PathBuf {
+        let variable = |name| PathBuf::from(env::var_os(name).unwrap_or_else(|| panic!("{name} is not set")));
+        match (self, program) {
+            (Release::Old(version), _) => variable("RELEASES").join(version).join(program),
+            (Release::New, "counter") => variable("COUNTER"),
+            (Release::New, _) => PROGRAM.into(),
         }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Application {
+    Store,
+    ShardedStore,
+    Counter,
+}
+
+impl Application {
+    fn program(self, release: Release) -> PathBuf {
+        if self == Application::Counter { release.path("counter") } else { release.program() }
     }
 }
 
 /// Three nodes, and a session that stays open during the whole upgrade.
 struct Upgrade {
     cluster: Cluster,
+    application: Application,
+    old: Release,
+    /// The release that each node runs.
+    releases: [Release; 3],
     /// The shard of [`KEY`], if the cluster is sharded.
     shard: Option<u32>,
     /// For each Raft group that runs on all nodes, the option of `raftctl` that selects it.
     groups: &'static [&'static str],
     next_group: u32,
     session: String,
-    /// The revision that each write of the session has returned.
+    /// The revision that each write of the session has returned, or the value of the counter.
     revisions: Vec<Value>,
 }
 
 impl Upgrade {
-    fn start(is_sharded: bool) -> Upgrade {
-        let binary = |release: Release| fs::read(release.program()).expect("the binary exists");
-        assert!(binary(Release::Old) != binary(Release::New), "OLD_EXAMPLE_APP is another build");
-        let mut cluster = Cluster::new(Release::Old.program(), 3);
-        let mut flags = "--trailing-entries 0 --snapshot-chunk-bytes 4096 --segment-bytes 65536".to_owned();
-        if is_sharded {
-            cluster.subcommand = "serve-sharded";
-            flags += &format!(" --groups 2 --shards {SHARDS}");
+    fn start(old: Release, application: Application) -> Upgrade {
+        let binary = |release| fs::read(application.program(release)).expect("the binary exists");
+        assert!(binary(old) != binary(Release::New), "the old release is another build");
+        let mut cluster = Cluster::new(application.program(old), 3);
+        let mut flags = "--trailing-entries 0 --snapshot-chunk-bytes 4096".to_owned();
+        match application {
+            Application::Store => flags += " --segment-bytes 65536",
+            Application::ShardedStore => {
+                cluster.subcommand = "serve-sharded";
+                flags += &format!(" --segment-bytes 65536 --groups 2 --shards {SHARDS}");
+            }
+            Application::Counter => cluster.subcommand = "",
         }
+        let is_sharded = application == Application::ShardedStore;
         cluster.flags = flags.split(' ').map(str::to_owned).collect();
         cluster.nodes().for_each(|node| cluster.start(node));
         let mut upgrade = Upgrade {
             cluster,
+            application,
+            old,
+            releases: [old; 3],
             shard: is_sharded.then(|| shard_of(KEY.as_bytes(), SHARDS).0),
             groups: if is_sharded { &[" --group 0", " --group 1", " --group 2"] } else { &[""] },
             next_group: 3,
@@ -72,7 +109,7 @@ impl Upgrade {
             revisions: Vec::new(),
         };
         upgrade.wait_until_healthy();
-        let path = if is_sharded { "/raft/v1/session" } else { "/raft/session" };
+        let path = if application == Application::Store { "/raft/session" } else { "/raft/v1/session" };
         let opened = upgrade.post(1, path, &[], &json!({}));
         upgrade.session = opened["session"].to_string().replace('"', "");
         upgrade
@@ -86,10 +123,10 @@ impl Upgrade {
         self.use_mixed_cluster(1, 3);
         self.restart(2, "KILL", Release::New);
         // Here, they come from the new release.
-        self.restart_behind(1, Release::Old);
+        self.restart_behind(1, self.old);
         self.use_mixed_cluster(1, 2);
         // The old release opens a log and snapshots that the new one has written.
-        self.restart(3, "TERM", Release::Old);
+        self.restart(3, "TERM", self.old);
         self.use_mixed_cluster(3, 2);
         for node in [1, 3] {
             self.restart(node, "TERM", Release::New);
@@ -110,6 +147,7 @@ impl Upgrade {
     fn use_mixed_cluster(&mut self, old: usize, new: usize) {
         self.write_with_leader(old);
         self.write_with_leader(new);
+        self.check_tools(old, new);
         let Some(shard) = self.shard else { return };
         // Each of these groups runs on one node. So the shard crosses from one release to the other, and the
         // other nodes must route its requests over the network.
@@ -127,6 +165,35 @@ impl Upgrade {
         // Both releases lead a change of the shard map.
         self.lead(old);
         repeat(&self.cluster, &format!("shard leave {on_new}"));
+    }
+
+    /// The tools of both releases work with the nodes of both, and show no wrong version.
+    fn check_tools(&self, old: usize, new: usize) {
+        let path = if self.shard.is_some() { "/raft/v1/groups" } else { "/raft/v1/cluster" };
+        let mut response =
+            self.cluster.agent.get(format!("http://{}{path}", self.cluster.address(old))).call();
+        let report: Value = response.as_mut().unwrap().body_mut().read_json().unwrap();
+        // The upgrade page tells the old releases apart in this way.
+        assert_eq!(report["health"].is_object(), self.old != V0_1_1, "{report}");
+        assert_eq!(report["health"].get("framework_versions"), None);
+
+        let versions = |node: usize| {
+            let (line, mut out) =
+                (format!("raftctl --node {} status", self.cluster.address(node)), Vec::new());
+            raftctl::commands::run(line.split(' ').map(Into::into), &mut out).ok()?;
+            let rows = str::from_utf8(&out).unwrap().split("\n\n").nth(1)?.lines().skip(1);
+            Some(Vec::from_iter(rows.map(|row| row.rsplit(' ').next().unwrap().to_owned())))
+        };
+        // A busy node can miss the timeout of a survey.
+        let complete = || versions(new).filter(|versions| versions.iter().all(|it| it != "-"));
+        let expected = self.releases.map(|it| if it == Release::New { FRAMEWORK_VERSION } else { "<0.1.3" });
+        assert_eq!(wait_for(TIMEOUT, "the version of each node", complete), expected);
+        assert_eq!(wait_for(TIMEOUT, "the status from the old node", || versions(old)), ["-"; 3]);
+
+        wait_until(TIMEOUT, "the old raftctl to find the cluster healthy", || {
+            let mut health = Command::new(self.old.path("raftctl"));
+            health.args(["--node", &self.cluster.address(new), "health"]).output().unwrap().status.success()
+        });
     }
 
     fn restart(&mut self, node: usize, signal: &str, release: Release) {
@@ -157,7 +224,8 @@ impl Upgrade {
 
     fn start_node(&mut self, node: usize, release: Release) {
         println!("node {node} starts: {release:?}");
-        self.cluster.program = release.program();
+        self.cluster.program = self.application.program(release);
+        self.releases[node - 1] = release;
         self.cluster.start(node);
         self.wait_until_healthy();
     }
@@ -215,13 +283,14 @@ impl Upgrade {
         }
     }
 
-    /// Writes [`KEY`] in the session, and returns the revision.
+    /// Writes [`KEY`] in the session, and returns the revision. For the counter, adds 1 and returns the sum.
     fn write(&self, node: usize, sequence: usize) -> Value {
         let headers = [("raft-session", self.session.clone()), ("raft-sequence", sequence.to_string())];
         let put = json!({ "key": KEY, "value": KEY });
-        let (path, body, revision) = match self.shard {
-            Some(_) => ("/raft/v1/write", json!({ "put": put }), "/revision"),
-            None => ("/v3/kv/put", put, "/header/revision"),
+        let (path, body, revision) = match self.application {
+            Application::Counter => ("/raft/v1/write", json!(1), ""),
+            Application::ShardedStore => ("/raft/v1/write", json!({ "put": put }), "/revision"),
+            Application::Store => ("/v3/kv/put", put, "/header/revision"),
         };
         let response = self.post(node, path, &headers, &body);
         response.pointer(revision).unwrap_or_else(|| panic!("no revision in {response}")).clone()
@@ -246,9 +315,19 @@ impl Upgrade {
 }
 
 #[test]
-#[ignore = "needs the binary of the last release in OLD_EXAMPLE_APP; run `.ci/run upgrades`"]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn a_rolling_upgrade_loses_no_write_and_applies_none_twice() {
-    let mut upgrade = Upgrade::start(false);
+    upgrade_the_store(V0_1_1);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+fn a_rolling_upgrade_from_0_1_2_loses_no_write_and_applies_none_twice() {
+    upgrade_the_store(V0_1_2);
+}
+
+fn upgrade_the_store(old: Release) {
+    let mut upgrade = Upgrade::start(old, Application::Store);
     let load = Load::start(&addresses(&upgrade.cluster), 6, Duration::from_millis(5));
     load.wait_for_writes(200);
     upgrade.run();
@@ -266,9 +345,25 @@ fn a_rolling_upgrade_loses_no_write_and_applies_none_twice() {
 }
 
 #[test]
-#[ignore = "needs the binary of the last release in OLD_EXAMPLE_APP; run `.ci/run upgrades`"]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
-    let (mut upgrade, system) = (Upgrade::start(true), System::new());
+    upgrade_the_shards(&mut Upgrade::start(V0_1_1, Application::ShardedStore));
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+fn a_rolling_upgrade_from_0_1_2_with_the_shared_log_loses_no_write_and_applies_none_twice() {
+    let mut upgrade = Upgrade::start(V0_1_2, Application::ShardedStore);
+    let formats = |cluster: &Cluster| {
+        [1, 2, 3].map(|node| fs::read(cluster.data(node).join("group0/raft/META")).unwrap()[8])
+    };
+    assert_eq!(formats(&upgrade.cluster), [3; 3], "the old release has created shared logs");
+    upgrade_the_shards(&mut upgrade);
+    assert_eq!(formats(&upgrade.cluster), [3; 3]);
+}
+
+fn upgrade_the_shards(upgrade: &mut Upgrade) {
+    let system = System::new();
     let connect = |nodes| {
         let config = ClientConfig::default().with_deadline(TIMEOUT);
         system.block_on(connect_sharded::<Store>(nodes, config)).expect("the client connects")
@@ -287,10 +382,53 @@ fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     assert!(first == second && first == third, "all nodes have the same data");
 }
 
+/// The types of the README's program, for its client.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Counter;
+
+impl StateMachine for Counter {
+    type Command = u64;
+    type Output = u64;
+
+    fn apply(&mut self, _: Position, _: u64) -> u64 {
+        unreachable!("a client applies no command")
+    }
+}
+
 #[test]
-#[ignore = "needs the binary of the last release"]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+fn a_rolling_upgrade_of_a_service_from_0_1_2_loses_no_write_and_applies_none_twice() {
+    let (mut upgrade, system) = (Upgrade::start(V0_1_2, Application::Counter), System::new());
+    let config = ClientConfig::default().with_deadline(TIMEOUT);
+    let client =
+        system.block_on(raft_service::connect::<Counter>(addresses(&upgrade.cluster), config)).unwrap();
+    let mut sums: Vec<u64> = thread::scope(|scope| {
+        let operator = scope.spawn(|| upgrade.run());
+        let writers = (0..6).map(async |_| {
+            let mut sums = Vec::new();
+            while !operator.is_finished() {
+                sums.push(client.write(1).await.unwrap());
+                sleep(Duration::from_millis(5)).await;
+            }
+            sums
+        });
+        system.block_on(join_all(writers)).concat()
+    });
+    assert!(!sums.is_empty(), "the client has written");
+    sums.extend(upgrade.revisions.iter().map(|sum| sum.as_u64().unwrap()));
+    sums.sort_unstable();
+    // After a lost write, a sum repeats. After a write that was applied twice, one is missing.
+    assert_eq!((1..).zip(&sums).find(|(expected, sum)| expected != *sum), None);
+    for node in upgrade.cluster.nodes() {
+        upgrade.lead(node);
+        assert_eq!(upgrade.post(node, "/raft/v1/write", &[], &json!(0)), sums.len(), "node {node}");
+    }
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn the_last_release_opens_a_shared_log_only_after_it_was_converted_back() {
-    let mut upgrade = Upgrade::start(true);
+    let mut upgrade = Upgrade::start(V0_1_1, Application::ShardedStore);
     let convert = |cluster: &Cluster, node, direction| {
         let moved = convert(&(Arc::new(RealDisk) as _), &cluster.data(node), direction, true);
         assert!(moved.expect("the directory converts").len() >= 3);
@@ -309,7 +447,7 @@ fn the_last_release_opens_a_shared_log_only_after_it_was_converted_back() {
 
     // All nodes stop at once, so none can get lost entries from another.
     (1..=3).for_each(|node| _ = upgrade.cluster.signal(node, "KILL"));
-    upgrade.cluster.program = Release::Old.program();
+    upgrade.cluster.program = V0_1_1.program();
     for node in 1..=3 {
         upgrade.cluster.start(node);
         assert!(upgrade.cluster.wait_for_end(node, TIMEOUT).is_ok_and(|code| code != Some(0)));
@@ -323,9 +461,9 @@ fn the_last_release_opens_a_shared_log_only_after_it_was_converted_back() {
 }
 
 #[test]
-#[ignore = "needs the binary of the last release"]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn an_upgrade_or_a_downgrade_stops_at_a_missing_volume() {
-    let (old, new) = (Release::Old.program(), Release::New.program());
+    let (old, new) = (V0_1_1.program(), Release::New.program());
     for groups in [None, Some(2)] {
         crate::health::upgrade_without_a_volume(&old, &new, groups);
     }
@@ -333,9 +471,9 @@ fn an_upgrade_or_a_downgrade_stops_at_a_missing_volume() {
 }
 
 #[test]
-#[ignore = "needs the binary of the last release"]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn a_promotion_works_with_either_release_as_the_leader() {
-    let mut cluster = Cluster::growing(Release::Old.program(), 1, 3);
+    let mut cluster = Cluster::growing(V0_1_1.program(), 1, 3);
     let add = |cluster: &Cluster, node: usize| {
         let change = json!({ "voters": { node.to_string(): cluster.address(node) } });
         wait_until(TIMEOUT, "the change", || cluster.post(2, "/raft/v1/members", &change).0 == 200);
@@ -355,7 +493,7 @@ fn a_promotion_works_with_either_release_as_the_leader() {
         cluster.post(3, "/raft/v1/snapshot", &json!({})).1["taken"]["3"].is_object()
     });
     cluster.kill(3);
-    cluster.program = Release::Old.program();
+    cluster.program = V0_1_1.program();
     cluster.start(3);
     cluster.wait_until_caught_up(3, TIMEOUT);
     assert_eq!(cluster.status(3).unwrap().members.learners.len(), 1);
@@ -365,9 +503,9 @@ fn a_promotion_works_with_either_release_as_the_leader() {
 }
 
 #[test]
-#[ignore = "needs the binary of the last release"]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn a_restored_cluster_starts_with_the_other_release() {
-    for (restores, continues) in [(Release::Old, Release::New), (Release::New, Release::Old)] {
+    for (restores, continues) in [(V0_1_1, Release::New), (Release::New, V0_1_1)] {
         let mut cluster = Cluster::started(restores.program(), 1);
         let file = cluster.data(1).with_file_name("store.backup");
         repeat(&cluster, &format!("backup save {}", file.display()));
@@ -384,11 +522,11 @@ fn a_restored_cluster_starts_with_the_other_release() {
 }
 
 #[test]
-#[ignore = "needs the binary of the last release"]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn a_downgrade_does_not_bring_back_a_retired_node() {
     let mut cluster = crate::second_cluster::with_retired_node();
     cluster.signal(1, "TERM");
-    cluster.program = Release::Old.program();
+    cluster.program = V0_1_1.program();
     cluster.start(1);
     assert!(cluster.wait_for_end(1, TIMEOUT).is_ok_and(|code| code != Some(0)));
     assert!(cluster.log(1).contains("format 2"), "{}", cluster.log(1));

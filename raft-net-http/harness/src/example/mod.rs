@@ -29,7 +29,7 @@ pub use crate::{http::agent, wait_until};
 pub struct Cluster {
     /// The program that a node runs at its next start.
     pub program: PathBuf,
-    /// The command of the program that runs a node.
+    /// The command of the program that runs a node. Empty for a `Service`, which has no commands.
     pub subcommand: &'static str,
     processes: Processes,
     /// A network in which each node has its own host. Without it, all nodes use the loopback interface.
@@ -112,7 +112,9 @@ impl Cluster {
             }
             None => Command::new(&self.program),
         };
-        command.args([self.subcommand, "--insecure", "--log", "info"]);
+        if !self.subcommand.is_empty() {
+            command.args([self.subcommand, "--insecure", "--log", "info"]);
+        }
         command.args(self.node_flags(node, self.first_members));
         if let Some(witness) = self.witness {
             if witness <= self.first_members {
