@@ -2,6 +2,7 @@
 
 use std::{fs, time::Duration};
 
+use raft_harness::any_program;
 use serde_json::json;
 
 use super::{
@@ -12,18 +13,13 @@ use super::{
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn raftctl(node: &str, arguments: &[&str]) -> String {
-    let mut output = Vec::new();
-    let arguments = [&["raftctl", "--node", node], arguments].concat();
-    let outcome = raftctl::commands::run(arguments.iter().map(Into::into), &mut output);
-    outcome.unwrap_or_else(|error| panic!("{arguments:?}: {error}"));
-    String::from_utf8(output).expect("the output is text")
+    any_program::raftctl(node, arguments).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
 }
 
 #[test]
 fn a_new_cluster_has_every_write_that_was_acknowledged_before_the_backup() {
     let mut cluster = Cluster::started(PROGRAM, 3);
-    let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
-    let load = Load::start(&addresses, 8, Duration::ZERO);
+    let load = Load::start(&cluster.addresses(), 8, Duration::ZERO);
     load.wait_for_writes(100);
     let before = load.record();
     let file = cluster.data(1).with_file_name("store.backup");

@@ -6,12 +6,13 @@
 use std::{
     env, fs,
     io::{BufRead, BufReader},
-    process::{Command, Stdio},
+    process::Command,
     sync::mpsc,
     thread,
     time::Duration,
 };
 
+use raft_harness::Processes;
 use serde_json::{Value, json};
 
 use super::{
@@ -36,21 +37,16 @@ fn the_answers_equal_those_of_etcd() {
     if let Some(program) = env::var_os("ETCD")
         && env::var_os("UPDATE").is_some_and(|update| update == "1")
     {
-        let directory = tempfile::tempdir().expect("a temporary directory can be created");
-        let (client, peer) = ("http://127.0.0.1:14379", "http://127.0.0.1:14380");
-        let mut etcd = Command::new(program)
-            .args(["--listen-client-urls", client, "--advertise-client-urls", client])
-            .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
-            .args(["--initial-cluster", &format!("default={peer}"), "--data-dir"])
-            .arg(directory.path())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd can start");
+        let mut etcd = Processes::new(2);
+        let [client, peer] = &[1, 2].map(|port| format!("http://{}", etcd.address(port)));
+        let mut command = Command::new(program);
+        command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
+        command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+        command.args(["--initial-cluster", &format!("default={peer}"), "--data-dir"]).arg(etcd.data(1));
+        etcd.spawn(1, command).expect("etcd can start");
         let is_ready = || agent(Duration::from_secs(1)).get(format!("{client}/health")).call().is_ok();
         wait_until(Duration::from_secs(20), "etcd", is_ready);
-        recorded = replay(&recorded, "127.0.0.1:14379", true);
-        etcd.kill().expect("etcd can be killed");
-        etcd.wait().expect("etcd can be awaited");
+        recorded = replay(&recorded, &etcd.address(1), true);
         fs::write(FILE, &recorded).expect("the file can be written");
     }
     let cluster = Cluster::started(PROGRAM, 1);

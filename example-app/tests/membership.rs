@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use raft_harness::any_program::raftctl;
+
 use super::{
     PROGRAM,
     harness::{Cluster, load::Load, wait_until},
@@ -12,12 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Runs a command of `raftctl`, and returns its output.
 #[track_caller]
 pub(crate) fn run(cluster: &Cluster, arguments: &[&str]) -> String {
-    let nodes = cluster.nodes().map(|node| cluster.address(node)).collect::<Vec<_>>().join(",");
-    let all = [&["raftctl", "--node", &nodes], arguments].concat();
-    let mut output = Vec::new();
-    raftctl::commands::run(all.into_iter().map(Into::into), &mut output)
-        .unwrap_or_else(|error| panic!("{arguments:?}: {error}"));
-    String::from_utf8(output).expect("the output is text")
+    raftctl(&cluster.addresses().join(","), arguments)
+        .unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
 }
 
 /// Waits until a node sees exactly these voters.

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fs, time::Duration};
 
 use raft_actor::{GroupId, NodeId, shards::ShardMap};
 use raft_actor_client::{Operator, Placeholder, changes::MembersChange};
+use raft_harness::any_program;
 use serde_json::{Value, json};
 
 use crate::{
@@ -19,9 +20,8 @@ fn operator(cluster: &Cluster) -> Operator {
 
 /// Runs a command through one node. A failure has the exit code and the message.
 pub(crate) fn through(address: &str, command: &str) -> Result<String, (u8, String)> {
-    let (line, mut out) = (format!("raftctl --node {address} {command}"), Vec::new());
-    let outcome = raftctl::commands::run(line.split(' ').map(Into::into), &mut out);
-    outcome.map(|()| String::from_utf8(out).unwrap()).map_err(|it| (it.exit_code(), it.to_string()))
+    any_program::raftctl(address, &Vec::from_iter(command.split(' ')))
+        .map_err(|it| (it.exit_code(), it.to_string()))
 }
 
 pub(crate) fn spread(cluster: &Cluster, nodes: &[usize]) -> String {

@@ -35,7 +35,7 @@ pub(crate) fn start(first: usize, joining: usize, groups: u32) -> Cluster {
 }
 
 pub(crate) fn addresses(cluster: &Cluster) -> Vec<String> {
-    cluster.nodes().map(|node| cluster.address(node)).collect()
+    cluster.addresses()
 }
 
 pub(crate) fn raftctl(cluster: &Cluster, command: &str) -> Result<String, String> {

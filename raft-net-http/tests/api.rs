@@ -242,7 +242,7 @@ async fn a_wrong_request_changes_nothing_and_the_answer_says_why() {
 async fn a_client_in_another_process_writes_and_queries() {
     let (node, server) = start(CLUSTER, RequestGuard::local()).await;
     // Nothing listens at the first address.
-    let addresses = ["127.0.0.1:1", &format!("http://{}/", server.address())];
+    let addresses = [&*crate::ports::reserve().to_string(), &format!("http://{}/", server.address())];
     let client: Client<Words> = connect(addresses, ClientConfig::default()).await.unwrap();
     assert_eq!(client.write(Command::Add("one".into())).await, Ok(1));
     assert_eq!(client.query("o".into()).await, Ok(vec!["one".to_owned()]));

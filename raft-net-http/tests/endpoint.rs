@@ -1,8 +1,6 @@
 //! Which links an endpoint accepts, and when it closes them.
 
 use std::{
-    io::{Read, Write},
-    net::TcpStream,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -17,6 +15,7 @@ use raft_actor::{
     types::{ClusterId, NodeId},
 };
 use raft_actor_testkit::suite::transport::Collector;
+use raft_harness::http;
 use raft_net_http::{Endpoint, FrameLimits, HttpTransport, LINK_PATH};
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::{
@@ -69,12 +68,7 @@ async fn a_peer_filter_rejects_nodes_before_and_after_they_have_connected() {
 
 /// Sends a request without an upgrade, and returns the whole response.
 fn response(server: &Server, headers: &str) -> String {
-    let mut stream = TcpStream::connect(server.address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    write!(stream, "GET {LINK_PATH} HTTP/1.1\r\n{headers}connection: close\r\nhost: x\r\n\r\n").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
+    http::send(server.address, &format!("GET {LINK_PATH}"), &format!("{headers}host: x\r\n"), "")
 }
 
 #[test]

@@ -5,8 +5,10 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     path::PathBuf,
-    process::{Child, Command},
+    process::Command,
 };
+
+use raft_harness::process::Process;
 
 use super::{TIMEOUT, certificates, cluster};
 use crate::harness::{Cluster, wait_until};
@@ -16,7 +18,7 @@ struct Pair {
     cluster: Cluster,
     certificates: Option<PathBuf>,
     peer_addresses: Option<[String; 2]>,
-    watches: Option<Child>,
+    watches: Option<Process>,
 }
 
 impl Pair {
@@ -63,22 +65,10 @@ impl Pair {
             "--data",
             r#"{"create_request":{"key":"cXVpZXQ="}}"#,
         ]);
-        self.watches = Some(curl.stdout(File::create(&responses).unwrap()).spawn().unwrap());
+        self.watches = Some(Process::spawn(curl.stdout(File::create(&responses).unwrap())).unwrap());
         wait_until(TIMEOUT, "a refused watch", || {
             fs::read_to_string(&responses).unwrap().contains("has reached its limit of")
         });
-    }
-
-    fn end_watches(&mut self) {
-        if let Some(mut curl) = self.watches.take() {
-            curl.kill().and_then(|()| curl.wait()).unwrap();
-        }
-    }
-}
-
-impl Drop for Pair {
-    fn drop(&mut self) {
-        self.end_watches();
     }
 }
 
@@ -104,7 +94,7 @@ fn peers_and_probes_get_through(with_tls: bool, with_peer_port: bool) {
         pair.wait_for(1, probe, "200 OK");
     }
 
-    pair.end_watches();
+    pair.watches = None;
     pair.wait_for(1, "/v3/kv/put", "200 OK");
     assert!(!pair.cluster.log(1).contains("Too many open files"), "{}", pair.cluster.log(1));
 }

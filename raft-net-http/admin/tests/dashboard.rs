@@ -4,11 +4,12 @@ mod overview;
 
 use std::{
     io::{BufRead, BufReader},
-    process::{Child, ChildStdout, Command, Stdio},
+    process::{ChildStdout, Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
+use raft_harness::process::Process;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -18,28 +19,18 @@ use crate::support::{Nodes, PATIENCE, Queue};
 /// <https://www.w3.org/TR/webdriver2/#endpoints>.
 struct Browser {
     session: String,
-    _driver: Driver,
+    _driver: Process,
     /// The driver would stop if it could not write.
     _output: BufReader<ChildStdout>,
     _profile: TempDir,
 }
 
-/// The process of `chromedriver`. It is killed even if a test fails.
-struct Driver(Child);
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        // An error means that it has already exited.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 impl Browser {
     fn start() -> Browser {
         let mut command = Command::new("chromedriver");
-        let driver = command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let mut driver = Driver(driver.expect("chromedriver is on the path"));
-        let mut output = BufReader::new(driver.0.stdout.take().expect("the output is a pipe"));
+        let driver = Process::spawn(command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()));
+        let mut driver = driver.expect("chromedriver is on the path");
+        let mut output = BufReader::new(driver.stdout.take().expect("the output is a pipe"));
         let mut line = String::new();
         let port = loop {
             line.clear();

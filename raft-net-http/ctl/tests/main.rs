@@ -16,13 +16,4 @@ mod output;
 mod servers;
 mod versions;
 
-use raft_harness::{in_process as support, mock, ports};
-use raftctl::Failure;
-
-/// Runs a command, and returns its output.
-fn run(nodes: &str, arguments: &[&str]) -> Result<String, Failure> {
-    let mut output = Vec::new();
-    let arguments = [&["raftctl", "--node", nodes], arguments].concat();
-    let outcome = raftctl::commands::run(arguments.into_iter().map(Into::into), &mut output);
-    outcome.map(|()| String::from_utf8(output).expect("the output is text"))
-}
+use raft_harness::{any_program::raftctl as run, in_process as support, mock, ports};

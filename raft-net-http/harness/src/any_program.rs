@@ -37,7 +37,7 @@ impl Cluster<'_> {
         variables: &'a [(&'a str, &'a str)],
     ) -> Cluster<'a> {
         let processes = Processes::new(4);
-        let addresses = processes.nodes().map(|node| processes.address(node)).collect();
+        let addresses = processes.addresses();
         let certificates = with_tls.then(|| processes.path("certs"));
         certificates.as_deref().map(create_credentials);
         let mut cluster = Cluster { program, variables, addresses, processes, certificates };
@@ -85,13 +85,9 @@ impl Cluster<'_> {
 
     /// Runs a command of `raftctl` with the address of `node`.
     fn run(&self, node: usize, arguments: &[&str]) -> Result<String, Failure> {
-        let mut output = Vec::new();
         let operator = self.certificates.as_ref().map(|folder| folder.join("operator").display().to_string());
         let certificates = operator.iter().flat_map(|folder| ["--certs", folder]).collect::<Vec<_>>();
-        let arguments =
-            [&["raftctl", "--node", &self.addresses[node - 1]], &certificates[..], arguments].concat();
-        let outcome = raftctl::commands::run(arguments.into_iter().map(Into::into), &mut output);
-        outcome.map(|()| String::from_utf8(output).expect("the output is text"))
+        raftctl(&self.addresses[node - 1], &[&certificates[..], arguments].concat())
     }
 
     /// Runs a command that must succeed.
@@ -108,6 +104,16 @@ impl Cluster<'_> {
             poll(PATIENCE, Duration::from_millis(50), || status().ok().filter(|it| it.contains(words)));
         assert!(found.is_some(), "no {words:?} in {:?}", status());
     }
+}
+
+/// Runs a command of `raftctl` in this process, through these comma-separated nodes. Returns its output.
+pub fn raftctl(nodes: &str, arguments: &[&str]) -> Result<String, Failure> {
+    let mut output = Vec::new();
+    raftctl::commands::run(
+        ["raftctl", "--node", nodes].iter().chain(arguments).map(Into::into),
+        &mut output,
+    )?;
+    Ok(String::from_utf8(output).expect("the output is text"))
 }
 
 /// Writes the certificates of four nodes, and a token for each role.

@@ -84,16 +84,12 @@ pub fn change_map(node: &ShardedNode<Queue>, change: &MapChange) {
     }
 }
 
-/// A running node.
-struct Running {
-    stop: Box<dyn Fn() + Send>,
-}
-
 /// Nodes whose servers run on a thread of their own. Node 1 has the first address.
 pub struct Nodes {
     addresses: Vec<String>,
     listeners: Vec<Option<TcpListener>>,
-    running: Vec<Option<Running>>,
+    /// A function that stops each running node.
+    running: Vec<Option<Box<dyn Fn() + Send>>>,
     first_members: usize,
     /// The groups of each node, if the nodes run several.
     groups: BTreeMap<usize, Groups>,
@@ -283,7 +279,7 @@ impl Nodes {
                         });
                     });
                 };
-                sender.send(Running { stop: Box::new(stop) }).unwrap();
+                sender.send(Box::new(stop)).unwrap();
                 server.await.unwrap();
             });
         });
@@ -292,8 +288,7 @@ impl Nodes {
 
     /// Shuts down a node and its server, and waits until its port is closed.
     pub fn stop(&mut self, id: usize) {
-        let running = self.running[id - 1].take().expect("the node runs");
-        (running.stop)();
+        self.running[id - 1].take().expect("the node runs")();
         wait_until(PATIENCE, "the server to stop", || TcpStream::connect(&self.addresses[id - 1]).is_err());
     }
 
@@ -353,9 +348,7 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        for node in self.running.iter().flatten() {
-            (node.stop)();
-        }
+        self.running.iter().flatten().for_each(|stop| stop());
     }
 }
 

@@ -59,6 +59,10 @@ impl Processes {
         format!("{}:{}", self.hosts[node - 1], self.ports[node - 1])
     }
 
+    pub fn addresses(&self) -> Vec<String> {
+        self.nodes().map(|node| self.address(node)).collect()
+    }
+
     /// Returns the setting `members` for the first `count` nodes.
     pub fn members(&self, count: usize) -> String {
         (1..=count).map(|node| format!("{node}={}", self.address(node))).collect::<Vec<_>>().join(",")

@@ -208,12 +208,8 @@ impl Cluster {
     pub fn post_text(&self, node: usize, path: &str, body: &str) -> (u16, Value) {
         let answer = self.agent.post(format!("http://{}{path}", self.address(node))).send(body);
         let mut answer = answer.unwrap_or_else(|error| panic!("node {node} does not respond: {error}"));
-        let text = answer
-            .body_mut()
-            .with_config()
-            .limit(u64::MAX)
-            .read_to_string()
-            .expect("the response has a body");
+        let text = answer.body_mut().with_config().limit(u64::MAX).read_to_string();
+        let text = text.expect("the response has a body");
         (answer.status().as_u16(), serde_json::from_str(&text).unwrap_or(Value::String(text)))
     }
 

@@ -144,8 +144,7 @@ pub fn run(program: PathBuf, kind: Kind, times: u64, seed: u64) -> Result<Row, S
         cluster.start(node);
     }
     cluster.wait_for_leader(PATIENCE);
-    let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
-    let load = Load::start(&addresses, 6, Duration::from_millis(2));
+    let load = Load::start(&cluster.addresses(), 6, Duration::from_millis(2));
     let random = fastrand::Rng::with_seed(seed);
     let mut torture = Torture { cluster, load, random, row: Row::default(), small };
     for round in 1..=times {
@@ -159,8 +158,7 @@ pub fn run(program: PathBuf, kind: Kind, times: u64, seed: u64) -> Result<Row, S
 /// Kills the leader under load `kills` times. Checks that no acknowledged write is lost or applied twice.
 pub fn kill_leaders(program: &str, kills: usize) {
     let mut cluster = Cluster::started(program, 3);
-    let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
-    let load = Load::start(&addresses, 8, Duration::from_millis(2));
+    let load = Load::start(&cluster.addresses(), 8, Duration::from_millis(2));
     let mut gaps = Vec::new();
     for _ in 0..kills {
         load.wait_for_writes(20);
