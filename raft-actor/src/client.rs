@@ -34,7 +34,7 @@ use tokio::sync::Notify;
 
 use crate::{
     error::{ClientError, ReadError, SessionError, WriteError},
-    node::{Consistency, Node},
+    node::{Consistency, Node, downcast},
     runtime::{Backoff, Runtime, SharedRuntime, sleep, timeout},
     sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput, Sessions},
     state_machine::{BatchStateMachine, Queries},
@@ -89,7 +89,7 @@ impl<S: BatchStateMachine> Connection<S> for Node<Sessions<S>> {
     }
 
     async fn write(&self, mut command: SessionCommand<S::Command>) -> WriteAnswer<S> {
-        adapt_open(self, &mut command, |sessions| Some(sessions.table())).await;
+        adapt_open(self, &mut command, |state| Some(downcast::<Sessions<S>>(state).table())).await;
         Node::write(self, command).await
     }
 

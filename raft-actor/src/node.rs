@@ -5,24 +5,21 @@
 
 use std::{
     fmt,
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    marker::PhantomData,
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
 pub(crate) use crate::{
-    actors::messages::{Impairment, ImpairmentWatch},
+    actors::messages::{Impairment, ImpairmentWatch, downcast},
     core::counter_floor,
 };
 use crate::{
     actors::{
         consensus::peers::ExpectedPeers,
-        messages::{Read, ToApplier, ToConsensus, WriteResult},
+        messages::{ToApplier, ToConsensus, WriteResult},
     },
     backup::Backup,
     config::Config,
@@ -39,7 +36,7 @@ use crate::{
         sleep, timeout,
     },
     shutdown::ShutdownState,
-    state_machine::{BatchStateMachine, Witness},
+    state_machine::{BatchStateMachine, MachineType, Witness},
     status::{StateDigest, Status},
     transport::Inbox,
     types::{ClusterTime, GroupId, LogId, NodeId},
@@ -48,8 +45,10 @@ use crate::{
 mod admission;
 mod any;
 mod builder;
+mod launch;
 mod leading;
 mod promotion;
+mod reads;
 pub mod recovery;
 mod restore;
 pub(crate) mod running_groups;
@@ -58,6 +57,7 @@ mod startup;
 
 pub use crate::actors::messages::Consistency;
 pub use any::AnyNode;
+pub(crate) use any::Untyped;
 pub use builder::NodeBuilder;
 pub use leading::Leading;
 
@@ -113,7 +113,7 @@ pub use leading::Leading;
 ///     Ok(())
 /// }
 /// ```
-pub struct Node<S: BatchStateMachine>(Arc<Shared<S>>);
+pub struct Node<S: BatchStateMachine>(Arc<Shared>, PhantomData<fn(S) -> S>);
 
 impl Node<Witness> {
     /// Returns a builder for a witness: a node that votes and stores the log, but has no state machine.
@@ -147,14 +147,15 @@ pub enum ShutdownOutcome {
 }
 
 /// The part of a node that all its handles share.
-struct Shared<S: BatchStateMachine> {
+struct Shared {
     id: NodeId,
     group: GroupId,
+    machine_type: &'static MachineType,
     config: Config,
     runtime: SharedRuntime,
     expected_peers: Arc<ExpectedPeers>,
-    consensus: Addr<ToConsensus<S>>,
-    applier: Addr<ToApplier<S>>,
+    consensus: Addr<ToConsensus>,
+    applier: Addr<ToApplier>,
     write_permits: Permits,
     read_permits: Permits,
     /// Limits the calls of [`Node::wait_for`].
@@ -217,7 +218,7 @@ impl<S: BatchStateMachine> Node<S> {
     }
 
     /// Submits a command and drops it, so that it takes no memory while the caller waits for the result.
-    fn submit(&self, command: S::Command) -> oneshot::Receiver<WriteResult<S>> {
+    fn submit(&self, command: S::Command) -> oneshot::Receiver<WriteResult<S::Output>> {
         let (reply, result) = oneshot::channel();
         self.submit_with_reply(&command, reply);
         result
@@ -255,13 +256,7 @@ impl<S: BatchStateMachine> Node<S> {
         consistency: Consistency,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        let permit = self.0.read_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
-        let (reply, result) = oneshot::channel();
-        self.0.consensus.send(ToConsensus::Read(Read::new(consistency, look, reply, permit)));
-        match result.await.unwrap_or(Err(ReadError::Stopped))? {
-            Ok(seen) => Ok(seen),
-            Err(panic) => resume_unwind(panic),
-        }
+        self.read_any(consistency, move |state| look(downcast(state))).await
     }
 
     /// Waits until the state of this node meets a condition. Calls `look` on the current state, and again
@@ -298,32 +293,7 @@ impl<S: BatchStateMachine> Node<S> {
         &self,
         mut look: impl FnMut(&S) -> Option<R> + Send + 'static,
     ) -> Result<R, ReadError> {
-        let Shared { applier, condition_permits, next_condition, .. } = &*self.0;
-        let permit = condition_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
-        let (reply, result) = oneshot::channel();
-        let mut caller = Some((reply, permit));
-        let condition = move |state: &S| {
-            if caller.as_ref().is_none_or(|(reply, _)| reply.is_closed()) {
-                return false;
-            }
-            // A panic of the caller's closure belongs to the caller.
-            let seen = catch_unwind(AssertUnwindSafe(|| look(state))).transpose();
-            if let Some(seen) = seen
-                && let Some((reply, permit)) = caller.take()
-            {
-                drop(permit);
-                // The caller may have stopped waiting. That is not an error.
-                let _ = reply.send(seen);
-            }
-            caller.is_some()
-        };
-        let id = next_condition.fetch_add(1, Ordering::Relaxed);
-        applier.send(ToApplier::WaitFor { id, condition: Box::new(condition) });
-        let mut waiting = Waiting { id, result, applier };
-        match (&mut waiting.result).await.map_err(|_| ReadError::Stopped)? {
-            Ok(seen) => Ok(seen),
-            Err(panic) => resume_unwind(panic),
-        }
+        self.wait_for_any(move |state| look(downcast(state))).await
     }
 
     /// Returns the current status of this node. After the node has stopped, returns its last status, with the
@@ -437,11 +407,11 @@ impl<S: BatchStateMachine> Node<S> {
     /// * [`SnapshotError::Failed`]: `snapshot` has failed, or the state machine lacks `restore`.
     /// * [`SnapshotError::Stopped`]: this node has stopped.
     pub async fn backup(&self, consistency: Consistency) -> Result<Backup, SnapshotError> {
-        if S::IS_WITNESS {
+        if self.0.machine_type.is_witness {
             return Err(SnapshotError::Unsupported);
         }
         // A node that has lost its state serves no reads, so it returns no copy either.
-        match self.read_with(consistency, |_| ()).await {
+        match self.read_any(consistency, |_| ()).await {
             Ok(()) => {}
             Err(ReadError::Stopped) => return Err(SnapshotError::Stopped),
             Err(_) if self.status().await.apply_stalled_for.is_some() => return Err(SnapshotError::Busy),
@@ -507,22 +477,6 @@ impl<S: BatchStateMachine> Node<S> {
     /// Tells the node where its state machine reports an impairment, or that the report has changed.
     pub(crate) fn watch_impairment(&self, watch: ImpairmentWatch) {
         self.0.consensus.send(ToConsensus::Impairment(watch));
-    }
-
-    /// A local read that can take a snapshot. `look` must neither panic nor change the replicated state.
-    /// Returns `None` if the node has stopped.
-    pub(crate) async fn inspect<R: Send + 'static>(
-        &self,
-        look: impl FnOnce(&mut S) -> R + Send + 'static,
-    ) -> Option<R> {
-        let (reply, result) = oneshot::channel();
-        self.0.applier.send(ToApplier::Inspect(Box::new(move |state| {
-            if !reply.is_closed() {
-                // The caller may have stopped waiting. That is not an error.
-                let _ = reply.send(look(state));
-            }
-        })));
-        result.await.ok()
     }
 
     /// Waits until the node has stopped. Returns `None` after a clean [`Node::shutdown`], and otherwise the
@@ -706,7 +660,7 @@ impl<S: BatchStateMachine> Node<S> {
 
 impl<S: BatchStateMachine> Clone for Node<S> {
     fn clone(&self) -> Node<S> {
-        Node(self.0.clone())
+        Node(self.0.clone(), PhantomData)
     }
 }
 
@@ -716,31 +670,16 @@ impl<S: BatchStateMachine> fmt::Debug for Node<S> {
     }
 }
 
-/// A call of [`Node::wait_for`]. If it is dropped, the applier drops its function.
-struct Waiting<'a, S: BatchStateMachine, R> {
-    id: u64,
-    result: oneshot::Receiver<R>,
-    applier: &'a Addr<ToApplier<S>>,
-}
-
-impl<S: BatchStateMachine, R> Drop for Waiting<'_, S, R> {
-    fn drop(&mut self) {
-        // If the applier has not called the function yet, it drops it because the channel is closed.
-        self.result.close();
-        self.applier.send(ToApplier::StopWaiting { id: self.id });
-    }
-}
-
 /// Delivers messages from other nodes to the consensus actor.
-struct NodeInbox<S: BatchStateMachine> {
+struct NodeInbox {
     id: NodeId,
     group: GroupId,
-    consensus: Addr<ToConsensus<S>>,
+    consensus: Addr<ToConsensus>,
     shutdown: Arc<ShutdownState>,
 }
 
 #[async_trait]
-impl<S: BatchStateMachine> Inbox for NodeInbox<S> {
+impl Inbox for NodeInbox {
     fn deliver(&self, mut batch: Vec<Envelope>) {
         batch.retain(|envelope| envelope.to == self.id && envelope.group == self.group);
         if batch.is_empty() {

@@ -197,6 +197,19 @@ pub enum SessionCommand<C> {
 }
 
 impl<C> SessionCommand<C> {
+    pub(crate) fn map<T>(self, convert: impl FnOnce(C) -> T) -> SessionCommand<T> {
+        match self {
+            SessionCommand::WithoutSession(command) => SessionCommand::WithoutSession(convert(command)),
+            SessionCommand::Open(limits) => SessionCommand::Open(limits),
+            SessionCommand::OpenNamed { name, client, limits } => {
+                SessionCommand::OpenNamed { name, client, limits }
+            }
+            SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
+                SessionCommand::InSession { session, sequence, lowest_awaited, command: convert(command) }
+            }
+        }
+    }
+
     /// Splits this into the part that concerns sessions, which is encoded first, and the command.
     fn parts(&self) -> (SessionCommand<()>, Option<&C>) {
         match self {
@@ -214,6 +227,15 @@ impl<C> SessionCommand<C> {
 }
 
 impl SessionCommand<()> {
+    fn encode_before(&self, command: &[u8]) -> Result<Bytes, StateMachineError> {
+        encode(self, command)
+    }
+
+    /// Also returns the command that follows.
+    fn take(bytes: &[u8]) -> postcard::Result<(SessionCommand<()>, &[u8])> {
+        postcard::take_from_bytes(bytes)
+    }
+
     /// Adds the command to the part that concerns sessions. The inverse of [`SessionCommand::parts`].
     fn around<C, E>(self, command: impl FnOnce() -> Result<C, E>) -> Result<SessionCommand<C>, E> {
         Ok(match self {
@@ -240,6 +262,17 @@ pub enum SessionOutput<O> {
     Resumed(SessionId),
     /// This attempt was not applied.
     Refused(SessionError),
+}
+
+impl<O> SessionOutput<O> {
+    pub(crate) fn map<T>(self, convert: impl FnOnce(O) -> T) -> SessionOutput<T> {
+        match self {
+            SessionOutput::Output(output) => SessionOutput::Output(convert(output)),
+            SessionOutput::Opened(session) => SessionOutput::Opened(session),
+            SessionOutput::Resumed(session) => SessionOutput::Resumed(session),
+            SessionOutput::Refused(error) => SessionOutput::Refused(error),
+        }
+    }
 }
 
 /// Wraps a state machine, and applies each write in a session exactly once. See the [module](self).
@@ -388,11 +421,11 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     fn encode_command(command: &Self::Command) -> Result<Bytes, StateMachineError> {
         let (head, command) = command.parts();
         let command = command.map(S::encode_command).transpose()?.unwrap_or_default();
-        encode(&head, &command)
+        head.encode_before(&command)
     }
 
     fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
-        let (head, command) = postcard::take_from_bytes::<SessionCommand<()>>(bytes)?;
+        let (head, command) = SessionCommand::take(bytes)?;
         head.around(|| S::decode_command(&bytes.slice_ref(command)))
     }
 
@@ -403,20 +436,11 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     /// Writes the sessions with their outputs, followed by the wrapped state machine.
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
-        let Some(machine) = self.machine.snapshot()? else { return Ok(None) };
-        let table = self.table.clone();
-        Ok(Some(Box::new(move |writer| {
-            table.write_to(writer)?;
-            machine(writer)
-        })))
+        Ok(self.machine.snapshot()?.map(|machine| with_table(&self.table, machine)))
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        let table = match position_in(records)?.membership.is_first_layout() {
-            true => SessionTable::read_first_layout(reader)?,
-            false => SessionTable::read_from(reader)?,
-        };
-        let records = records.clone().into_iter().chain(table.records()).collect();
+        let (table, records) = read_table(records, reader)?;
         self.machine.restore(&records, reader)?;
         self.table = table;
         Ok(())
@@ -435,6 +459,28 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
         self.machine.digest()
     }
+}
+
+/// Puts a copy of the table before the snapshot of the state machine.
+fn with_table(table: &SessionTable, machine: SnapshotView) -> SnapshotView {
+    let table = table.clone();
+    Box::new(move |writer| {
+        table.write_to(writer)?;
+        machine(writer)
+    })
+}
+
+/// Reads the table at the start of a snapshot. Also returns `records` with those of the table.
+fn read_table(
+    records: &Records,
+    reader: &mut dyn io::Read,
+) -> Result<(SessionTable, Records), StateMachineError> {
+    let table = match position_in(records)?.membership.is_first_layout() {
+        true => SessionTable::read_first_layout(reader)?,
+        false => SessionTable::read_from(reader)?,
+    };
+    let records = records.clone().into_iter().chain(table.records()).collect();
+    Ok((table, records))
 }
 
 impl<S: Queries> Queries for Sessions<S> {
@@ -490,6 +536,8 @@ impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
     }
 
     fn records(&mut self) -> Vec<RecordChange> {
-        self.batch.records().chain(self.table.changed_records()).collect()
+        let mut records: Vec<RecordChange> = self.batch.records().collect();
+        records.append(&mut self.table.changed_records());
+        records
     }
 }

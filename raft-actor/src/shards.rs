@@ -24,6 +24,7 @@
 //! no harm, so a new leader can finish the work of the previous one. Each move increases the *generation* of
 //! the shard, and groups ignore commands for earlier generations.
 
+mod application;
 mod backup;
 mod balance;
 mod client;
@@ -38,7 +39,9 @@ mod map;
 mod migration;
 mod node;
 mod peers;
+mod replica;
 mod replicas;
+mod requests;
 mod restore;
 mod routing;
 mod shard;

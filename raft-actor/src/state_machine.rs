@@ -14,6 +14,7 @@ mod batch;
 mod digest;
 mod encoding;
 mod guard;
+mod machine_type;
 mod message_pack;
 mod records;
 mod restore_probe;
@@ -23,8 +24,11 @@ pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 pub use digest::Digest;
 pub(crate) use digest::{build_of, executable_id};
 pub use encoding::{Encoding, check_command};
-pub(crate) use encoding::{cannot_decode, check_decodable, encode, encode_or_explain};
+pub(crate) use encoding::{
+    cannot_decode, check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding,
+};
 pub(crate) use guard::{guarded, panic_message};
+pub(crate) use machine_type::{CheckSnapshot, MachineType};
 pub use records::{RecordChange, Records};
 pub(crate) use records::{position_in, position_record};
 use restore_probe::MissingRestore;

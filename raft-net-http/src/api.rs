@@ -6,15 +6,15 @@
 
 mod format;
 mod json_fields;
+mod route;
 mod session;
 mod shard_write;
 mod shards;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 use actix_web::{
-    HttpRequest, HttpResponse, Resource,
-    middleware::DefaultHeaders,
+    HttpRequest, HttpResponse,
     web::{self, Bytes},
 };
 use raft_actor::{
@@ -30,7 +30,7 @@ use raft_actor_protocol::{
     ApiError,
     error::{Done, ErrorKind},
     requests::{
-        CLUSTER_HEADER, CONSISTENCY_HEADER, FROM_HEADER, GROUP_HEADER, OpenedSession, QUERY_PATH,
+        CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, OpenSession, OpenedSession, QUERY_PATH,
         SESSION_PATH, WRITE_PATH,
     },
 };
@@ -38,6 +38,7 @@ use serde::Serialize;
 
 use self::{
     format::Format,
+    route::{Handler, Routes, handler},
     session::{LimitsMax, header},
 };
 pub use self::{
@@ -51,10 +52,10 @@ use crate::{Endpoint, RequestGuard, nodes::Nodes};
 
 /// The routes for clients; see the [module](self).
 pub struct Api<S: BatchStateMachine> {
-    shared: web::Data<Shared<S>>,
+    shared: Arc<Shared<S>>,
     guard: RequestGuard,
     limits_max: LimitsMax,
-    query_route: fn(Resource) -> Resource,
+    query_route: fn(Arc<Shared<S>>) -> Handler,
 }
 
 struct Shared<S: BatchStateMachine> {
@@ -92,7 +93,7 @@ impl<S: Queries> Api<S> {
     }
 
     fn for_nodes(nodes: Nodes<Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
-        Api::with_query_route(nodes, endpoint, |route| route.post(query::<S>))
+        Api::with_query_route(nodes, endpoint, |shared| handler(shared, query::<S>))
     }
 }
 
@@ -100,17 +101,17 @@ impl<S: BatchStateMachine> Api<S> {
     /// Does the same as [`Api::new`] for a state machine without [`Queries`]. Clients can open sessions and
     /// write. A query gets an error.
     pub fn without_queries(node: &Node<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
-        Api::with_query_route(Nodes::Single(node.clone()), endpoint, |route| route.post(refuse_query))
+        Api::with_query_route(Nodes::Single(node.clone()), endpoint, |_| refuse_queries())
     }
 
     fn with_query_route(
         nodes: Nodes<Node<Sessions<S>>>,
         endpoint: &Endpoint,
-        query_route: fn(Resource) -> Resource,
+        query_route: fn(Arc<Shared<S>>) -> Handler,
     ) -> Api<S> {
         let shared = Shared { nodes, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
         Api {
-            shared: web::Data::new(shared),
+            shared: Arc::new(shared),
             guard: RequestGuard::local(),
             limits_max: LimitsMax::default(),
             query_route,
@@ -140,17 +141,10 @@ impl<S: BatchStateMachine> Api<S> {
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
         let Api { shared, guard, limits_max, query_route } = self.clone();
         move |config| {
-            let id = shared.node_id.to_string();
-            let mut add = |path: &str, resource: fn(Resource) -> Resource| {
-                let resource = resource(
-                    web::resource(path).app_data(shared.clone()).app_data(web::ThinData(limits_max)),
-                );
-                let headers = DefaultHeaders::new().add((FROM_HEADER, id.as_str()));
-                config.service(resource.wrap(headers).wrap(guard.clone()));
-            };
-            add(WRITE_PATH, |route| route.post(write::<S>));
-            add(QUERY_PATH, query_route);
-            add(SESSION_PATH, |route| route.post(open_session::<S>));
+            let mut routes = Routes { config, node: shared.node_id };
+            routes.post(WRITE_PATH, &guard, handler(shared.clone(), write::<S>));
+            routes.post(QUERY_PATH, &guard, query_route(shared.clone()));
+            routes.post(SESSION_PATH, &guard, handler((shared, limits_max), open_session::<S>));
         }
     }
 }
@@ -229,34 +223,29 @@ fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::Invalid, message)
 }
 
-async fn write<S: BatchStateMachine>(
-    shared: web::Data<Shared<S>>,
-    request: HttpRequest,
-    body: Body,
-) -> Answer {
+async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
     let (format, node) = shared.check(&request)?;
     write_answer(format, &submit(&node, &request, format.decode_for::<S, _>(body)?).await?)
 }
 
-async fn query<S: Queries>(shared: web::Data<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
+async fn query<S: Queries>(shared: Arc<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
     let (format, node) = shared.check(&request)?;
     let (consistency, query) = (consistency(&request)?, format.decode_for::<S, _>(body)?);
     query_answer(format, node.read_with(consistency, |sessions| sessions.answer(query)).await)
 }
 
-async fn refuse_query(_: Body) -> Answer {
-    Err(invalid("this application serves no queries; implement `Queries`, and call `Service::with_queries`")
-        .into())
+fn refuse_queries() -> Handler {
+    let message = "this application serves no queries; implement `Queries`, and call `Service::with_queries`";
+    handler(message, async |message, _, _| Err(invalid(message).into()))
 }
 
 async fn open_session<S: BatchStateMachine>(
-    shared: web::Data<Shared<S>>,
-    limits_max: web::ThinData<LimitsMax>,
+    (shared, limits_max): (Arc<Shared<S>>, LimitsMax),
     request: HttpRequest,
     body: Body,
 ) -> Answer {
     let (format, node) = shared.check(&request)?;
-    let open = limits_max.open_command(format.decode(body)?).map_err(invalid)?;
+    let open = limits_max.open_command(open_request(format, body)?).map_err(invalid)?;
     // Unlike `Node::write`, the connection keeps new sessions from evicting each other.
     session_answer(format, shared.cluster_id, Connection::<S>::write(&*node, open).await)
 }
@@ -320,7 +309,14 @@ fn session_answer<O>(
         SessionOutput::Resumed(session) => (session, true),
         other => return Err(unexpected(other)),
     };
-    let opened = OpenedSession { session, is_resumed, cluster_id };
+    opened_answer(format, OpenedSession { session, is_resumed, cluster_id })
+}
+
+fn open_request(format: Format, body: Body) -> Result<OpenSession, Failure> {
+    format.decode(body)
+}
+
+fn opened_answer(format: Format, opened: OpenedSession) -> Answer {
     format.answer(&opened).map_err(|error| ApiError::new(ErrorKind::Unknown, error).into())
 }
 

@@ -26,13 +26,13 @@ pub enum Nodes<N = Arc<dyn AnyNode>> {
 
 /// A node, with or without the type of its state machine.
 pub trait Handle: Clone {
-    fn erased(&self) -> &dyn AnyNode;
+    fn ids(&self) -> (NodeId, GroupId);
     fn find(groups: &Groups, group: GroupId) -> Option<Self>;
 }
 
 impl<S: BatchStateMachine> Handle for Node<S> {
-    fn erased(&self) -> &dyn AnyNode {
-        self
+    fn ids(&self) -> (NodeId, GroupId) {
+        (self.id(), self.group())
     }
 
     fn find(groups: &Groups, group: GroupId) -> Option<Self> {
@@ -41,8 +41,8 @@ impl<S: BatchStateMachine> Handle for Node<S> {
 }
 
 impl Handle for Arc<dyn AnyNode> {
-    fn erased(&self) -> &dyn AnyNode {
-        &**self
+    fn ids(&self) -> (NodeId, GroupId) {
+        (AnyNode::id(&**self), self.group())
     }
 
     fn find(groups: &Groups, group: GroupId) -> Option<Self> {
@@ -54,7 +54,7 @@ impl<N: Handle> Nodes<N> {
     /// Returns the node id, which is the same in all groups.
     pub fn id(&self) -> NodeId {
         match self {
-            Nodes::Single(node) => node.erased().id(),
+            Nodes::Single(node) => node.ids().0,
             Nodes::Listed(id, _) => *id,
             Nodes::Groups(groups) => groups.id(),
         }
@@ -74,21 +74,28 @@ impl<N: Handle> Nodes<N> {
             (_, None) => return Err(ApiError::group_required()),
         };
         let node = match self {
-            Nodes::Single(node) => (node.erased().group() == group).then_some(Cow::Borrowed(node)),
+            Nodes::Single(node) => (node.ids().1 == group).then_some(Cow::Borrowed(node)),
             Nodes::Listed(_, nodes) => nodes.get(&group).map(Cow::Borrowed),
             Nodes::Groups(groups) => N::find(groups, group).map(Cow::Owned),
         };
         node.ok_or_else(|| {
             // The second lookup tells a group that has just started from one of another type.
-            let has_other_type =
-                |all: &Groups| all.nodes().contains_key(&group) && N::find(all, group).is_none();
-            let problem = match self.groups().is_some_and(has_other_type) {
-                true => format!("runs group {group} as a witness or with another state machine"),
-                false => format!("does not run group {group}"),
-            };
-            ApiError::new(ErrorKind::Unavailable, format!("node {} {problem}; try another node", self.id()))
+            let has_other_type = |all: &Groups| runs(all, group) && N::find(all, group).is_none();
+            unavailable(self.id(), group, self.groups().is_some_and(has_other_type))
         })
     }
+}
+
+fn runs(groups: &Groups, group: GroupId) -> bool {
+    groups.nodes().contains_key(&group)
+}
+
+fn unavailable(node: NodeId, group: GroupId, has_other_type: bool) -> ApiError {
+    let problem = match has_other_type {
+        true => format!("runs group {group} as a witness or with another state machine"),
+        false => format!("does not run group {group}"),
+    };
+    ApiError::new(ErrorKind::Unavailable, format!("node {node} {problem}; try another node"))
 }
 
 impl Nodes {

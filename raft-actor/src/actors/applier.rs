@@ -5,12 +5,14 @@
 //! Everything that arrives in the meantime is the next batch. With
 //! [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
 
+mod any_machine;
 mod digests;
 mod read_back;
+mod turn;
 mod watchdog;
 
 use std::{
-    collections::{BTreeMap, VecDeque, vec_deque},
+    collections::{BTreeMap, VecDeque},
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
@@ -18,17 +20,17 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-
+pub(crate) use self::any_machine::{AnyMachine, erase};
 use self::{
     read_back::with_read_back,
+    turn::{CLOCK_EVERY, Committed, Turn},
     watchdog::{ProgressFlag, ProgressReader, Watchdog},
 };
-use super::messages::{Condition, EntryWaiter, Read, ToApplier, ToConsensus, ToSnapshotter};
+use super::messages::{Condition, EntryWaiter, Output, Read, ToApplier, ToConsensus, ToSnapshotter};
 use crate::{
     config::Config,
     core::Input,
-    entry::{Entries, Entry, Payload, SnapshotMeta, SnapshotView},
+    entry::{SnapshotMeta, SnapshotView},
     error::{SnapshotError, WriteError},
     membership::Membership,
     runtime::{
@@ -36,10 +38,7 @@ use crate::{
         mailbox::Addr,
         on_worker, sleep,
     },
-    state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Layout, Position, RecordChange, Records,
-        StateMachineError, guarded, panic_message, position_record,
-    },
+    state_machine::{Records, StateMachineError, guarded, panic_message, position_record},
     storage::SnapshotStorage,
     types::{ClusterTime, LogId, Time},
 };
@@ -52,18 +51,15 @@ const TURN_MAX: Duration = Duration::from_millis(5);
 /// millisecond.
 const PAUSE: Duration = Duration::from_micros(1);
 
-/// The applier reads the clock about once per this number of entries.
-const CLOCK_EVERY: usize = 16;
-
 /// How long a deadline waits that has already passed when a command sets it, if no client writes. If a state
 /// machine never removes such a deadline, the leader appends an entry this often.
 const OVERDUE_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) struct Applier<S: BatchStateMachine> {
+pub(crate) struct Applier {
     /// `None` while a worker thread uses it.
-    machine: Option<Box<Machine<S>>>,
-    watchdog: Watchdog<S>,
-    consensus: Addr<ToConsensus<S>>,
+    machine: Option<Box<Machine>>,
+    watchdog: Watchdog,
+    consensus: Addr<ToConsensus>,
     /// The snapshot storage, and the actor that writes to it.
     snapshots: Option<(Arc<dyn SnapshotStorage>, Addr<ToSnapshotter>)>,
     /// If this is set, commands and reads run on the thread of the actors, in turns.
@@ -86,17 +82,17 @@ impl<E: ToString> From<E> for Stop {
     }
 }
 
-impl<S: BatchStateMachine> Applier<S> {
+impl Applier {
     /// `contained` describes the entries that the state already contains. `is_durable` says whether the state
     /// machine stores its state itself.
     pub(crate) fn new(
-        state_machine: S,
-        consensus: Addr<ToConsensus<S>>,
+        state_machine: Box<dyn AnyMachine>,
+        consensus: Addr<ToConsensus>,
         snapshots: Option<(Arc<dyn SnapshotStorage>, Addr<ToSnapshotter>)>,
         contained: SnapshotMeta,
         is_durable: bool,
         config: &Config,
-    ) -> Applier<S> {
+    ) -> Applier {
         let SnapshotMeta { last, time, membership, membership_log_id, .. } = contained;
         let watchdog = Watchdog::new(consensus.clone(), config);
         let machine = Machine {
@@ -108,7 +104,6 @@ impl<S: BatchStateMachine> Applier<S> {
             membership: (membership_log_id, membership),
             reads: Vec::new(),
             batches: VecDeque::new(),
-            outputs: Vec::new(),
             next_deadline: None,
             new_conditions: Vec::new(),
             conditions: BTreeMap::new(),
@@ -118,7 +113,7 @@ impl<S: BatchStateMachine> Applier<S> {
     }
 
     /// Makes every snapshot fail if the state machine could not restore it.
-    pub(crate) fn lacking_restore(mut self, lacks_restore: bool) -> Applier<S> {
+    pub(crate) fn lacking_restore(mut self, lacks_restore: bool) -> Applier {
         self.machine.iter_mut().for_each(|machine| machine.lacks_restore = lacks_restore);
         self
     }
@@ -126,8 +121,8 @@ impl<S: BatchStateMachine> Applier<S> {
     /// Handles messages. Applies all entries and runs all reads that arrive together as one batch.
     async fn process(
         &mut self,
-        messages: &mut Vec<ToApplier<S>>,
-        context: &Context<ToApplier<S>>,
+        messages: &mut Vec<ToApplier>,
+        context: &Context<ToApplier>,
     ) -> Result<(), Stop> {
         // The backlog is empty here, so this swaps the two buffers.
         let backlog = VecDeque::from(std::mem::take(messages));
@@ -164,12 +159,12 @@ impl<S: BatchStateMachine> Applier<S> {
                 }
                 ToApplier::Inspect(look) => {
                     self.run(context).await?;
-                    self.on_worker(context, |machine| look(&mut machine.state_machine)).await?;
+                    self.on_worker(context, |machine| look(machine.state_machine.state())).await?;
                 }
                 ToApplier::Digest(replies) => {
                     self.run(context).await?;
                     let digest =
-                        self.on_worker(context, |it| digests::begin(&mut it.state_machine, it.applied.0));
+                        self.on_worker(context, |it| digests::begin(&mut *it.state_machine, it.applied.0));
                     digests::finish(digest.await?, replies, self.consensus.clone(), context.runtime());
                 }
                 ToApplier::SkipTo(last) => {
@@ -193,7 +188,7 @@ impl<S: BatchStateMachine> Applier<S> {
     }
 
     /// Lets the state machine do its pending work, and answers the clients.
-    async fn run(&mut self, context: &Context<ToApplier<S>>) -> Result<(), Stop> {
+    async fn run(&mut self, context: &Context<ToApplier>) -> Result<(), Stop> {
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         if !machine.has_work() {
             return Ok(());
@@ -223,7 +218,7 @@ impl<S: BatchStateMachine> Applier<S> {
         }
         if !self.watchdog.waiters.is_empty() {
             let any_local = self.watchdog.waiters.iter().flatten().any(|waiter| waiter.waiter.is_local());
-            answer(self.watchdog.waiters.drain(..).flatten(), machine.outputs.drain(..));
+            answer(self.watchdog.waiters.drain(..).flatten(), &mut *machine.state_machine);
             if any_local {
                 // Let the answered clients run first. Then their next writes have already arrived when the
                 // core learns that these entries are applied.
@@ -238,8 +233,8 @@ impl<S: BatchStateMachine> Applier<S> {
     /// continues here, and stops the node.
     async fn on_worker<T: Send + 'static>(
         &mut self,
-        context: &Context<ToApplier<S>>,
-        work: impl FnOnce(&mut Machine<S>) -> T + Send + 'static,
+        context: &Context<ToApplier>,
+        work: impl FnOnce(&mut Machine) -> T + Send + 'static,
     ) -> Result<T, Stop> {
         let mut machine = self.machine.take().ok_or(Stop::Shutdown)?;
         let work = move || {
@@ -258,7 +253,7 @@ impl<S: BatchStateMachine> Applier<S> {
         &mut self,
         with_state: bool,
         is_optional: bool,
-        context: &Context<ToApplier<S>>,
+        context: &Context<ToApplier>,
     ) -> Result<(), Stop> {
         let Some((_, snapshotter)) = self.snapshots.clone() else { return Ok(()) };
         let id = context.runtime().random();
@@ -279,10 +274,10 @@ impl<S: BatchStateMachine> Applier<S> {
     }
 
     /// Raises the counters of the state, and stores it as a snapshot that ends at `last`.
-    async fn skip_to(&mut self, last: LogId, context: &Context<ToApplier<S>>) -> Result<(), Stop> {
+    async fn skip_to(&mut self, last: LogId, context: &Context<ToApplier>) -> Result<(), Stop> {
         let Some((storage, _)) = self.snapshots.clone() else { return Ok(()) };
         let id = context.runtime().random();
-        let skip = move |machine: &mut Machine<S>| {
+        let skip = move |machine: &mut Machine| {
             // Only the snapshot carries the raised counters across restarts, and to other nodes.
             if machine.lacks_restore || machine.state_machine.snapshot()?.is_none() {
                 return Ok(Err(SnapshotError::Unsupported));
@@ -310,7 +305,7 @@ impl<S: BatchStateMachine> Applier<S> {
     /// Replaces the state with a received snapshot. The node adopts the snapshot as its own only after that.
     /// If the restore fails, or the node crashes before the end, the log and the node's own snapshot are
     /// unchanged.
-    async fn restore(&mut self, snapshot: SnapshotMeta, context: &Context<ToApplier<S>>) -> Result<(), Stop> {
+    async fn restore(&mut self, snapshot: SnapshotMeta, context: &Context<ToApplier>) -> Result<(), Stop> {
         let Some((storage, _)) = self.snapshots.clone() else { return Ok(()) };
         let reader = self.watchdog.watch(context, storage.open(snapshot.id).as_mut()).await?;
         let reader = Box::new(ProgressReader(reader, self.watchdog.progress.clone()));
@@ -329,23 +324,20 @@ impl<S: BatchStateMachine> Applier<S> {
 }
 
 /// Gives clients the outputs of their commands. Both are in the order of the log.
-fn answer<S: BatchStateMachine>(
-    waiters: impl Iterator<Item = EntryWaiter<S>>,
-    mut outputs: impl Iterator<Item = (LogId, Option<S::Output>)>,
-) {
-    for EntryWaiter { id, waiter, .. } in waiters {
-        if let Some((applied, output)) = outputs.find(|(applied, _)| applied.index == id.index) {
+fn answer(waiters: impl Iterator<Item = EntryWaiter>, state_machine: &mut dyn AnyMachine) {
+    let mut waiters = waiters.peekable();
+    state_machine.take_outputs(&mut |applied, output| {
+        if let Some(EntryWaiter { id, waiter, .. }) = waiters.next_if(|it| it.id.index == applied.index) {
             // If the log has another leader's entry at this index, the client's write was never committed.
-            let output = output.filter(|_| applied == id);
-            let result = output.map(|output| (id, output));
+            let result = output.filter(|_| applied == id).map(|output| (id, Output::Applied(output)));
             waiter.answer(result.ok_or(WriteError::NotLeader { leader: None }));
         }
-    }
+    });
 }
 
 /// The state machine, what the node knows about its state, and its pending work.
-struct Machine<S: BatchStateMachine> {
-    state_machine: S,
+struct Machine {
+    state_machine: Box<dyn AnyMachine>,
     progress: ProgressFlag,
     /// Whether the state machine stores its state itself.
     is_durable: bool,
@@ -357,23 +349,11 @@ struct Machine<S: BatchStateMachine> {
     /// When the state machine has something to do, after the last applied entry.
     next_deadline: Option<ClusterTime>,
     /// These reads need none of the entries in `batches`.
-    reads: Vec<Read<S>>,
+    reads: Vec<Read>,
     batches: VecDeque<Committed>,
-    /// The outputs of the current batch, if clients wait for them. Only commands have one. The clients get
-    /// them after the whole batch is applied.
-    outputs: Vec<(LogId, Option<S::Output>)>,
     /// The functions of [`Node::wait_for`](crate::Node::wait_for), by id. The new ones were never called.
-    new_conditions: Vec<(u64, Condition<S>)>,
-    conditions: BTreeMap<u64, Condition<S>>,
-}
-
-/// Committed entries.
-struct Committed {
-    entries: Entries,
-    /// The number of entries that the state machine has received.
-    received: usize,
-    /// Whether clients wait for any of the entries.
-    is_awaited: bool,
+    new_conditions: Vec<(u64, Condition)>,
+    conditions: BTreeMap<u64, Condition>,
 }
 
 /// Limits how long the state machine works on the thread of the actors.
@@ -398,7 +378,7 @@ impl Turns {
     }
 }
 
-impl<S: BatchStateMachine> Machine<S> {
+impl Machine {
     fn has_work(&self) -> bool {
         !(self.reads.is_empty() && self.batches.is_empty() && self.new_conditions.is_empty())
     }
@@ -406,7 +386,7 @@ impl<S: BatchStateMachine> Machine<S> {
     /// Does all pending work.
     fn run(&mut self) -> Result<(), StateMachineError> {
         for read in self.reads.drain(..) {
-            read.answer(Ok(&self.state_machine));
+            read.answer(Ok(self.state_machine.state()));
             self.progress.set();
         }
         let has_changed = !self.batches.is_empty();
@@ -425,7 +405,7 @@ impl<S: BatchStateMachine> Machine<S> {
     ) -> Result<(), StateMachineError> {
         for read in self.reads.drain(..) {
             turns.let_others_run(context).await;
-            read.answer(Ok(&self.state_machine));
+            read.answer(Ok(self.state_machine.state()));
         }
         let has_changed = !self.batches.is_empty();
         while !self.batches.is_empty() {
@@ -449,7 +429,6 @@ impl<S: BatchStateMachine> Machine<S> {
             entries: &[],
             is_awaited: false,
             later: self.batches.iter(),
-            outputs: &mut self.outputs,
             membership: &mut self.membership,
             since_clock,
             is_over,
@@ -459,7 +438,7 @@ impl<S: BatchStateMachine> Machine<S> {
             is_complete: false,
             has_records: false,
         };
-        match catch_unwind(AssertUnwindSafe(|| self.state_machine.apply_batch(&mut Batch::new(&mut turn)))) {
+        match catch_unwind(AssertUnwindSafe(|| self.state_machine.apply_batch(&mut turn))) {
             Ok(Ok(())) => {}
             // Between two commands, the error is not that of an entry: a commit has failed, for example.
             Ok(Err(error)) if turn.in_progress.is_none() => return Err(error),
@@ -492,7 +471,7 @@ impl<S: BatchStateMachine> Machine<S> {
         if self.conditions.is_empty() && self.new_conditions.is_empty() {
             return;
         }
-        let state = &self.state_machine;
+        let state = &*self.state_machine.state();
         if has_changed {
             self.conditions.retain(|_, condition| condition(state));
         }
@@ -511,14 +490,15 @@ impl<S: BatchStateMachine> Machine<S> {
         // before there is a view, because some databases can't flush everything while a reader is open.
         self.state_machine.sync()?;
         let failed = |reason: String| Ok(Err(SnapshotError::Failed { reason }));
-        let has_state = with_state || !(self.is_durable || S::IS_WITNESS);
+        let machine_type = self.state_machine.machine_type();
+        let has_state = with_state || !(self.is_durable || machine_type.is_witness);
         let view: SnapshotView = match guarded(|| self.state_machine.snapshot()) {
             Err(reason) => return failed(format!("cannot take the snapshot: {reason}")),
             Ok(None) => return Ok(Err(SnapshotError::Unsupported)),
             Ok(Some(_)) if self.lacks_restore => {
                 return failed("the state machine implements `snapshot`, but not `restore`".to_owned());
             }
-            Ok(Some(view)) if has_state => with_read_back::<S>(view),
+            Ok(Some(view)) if has_state => with_read_back(view, machine_type.check_snapshot),
             Ok(Some(_)) => Box::new(|_| Ok(())),
         };
         let (membership_log_id, membership) = self.membership.clone();
@@ -538,7 +518,7 @@ impl<S: BatchStateMachine> Machine<S> {
     ) -> Result<Result<(), String>, StateMachineError> {
         // A failed restore can leave a state in memory half replaced, so keep a view of the current state
         // until the restore succeeds. A database returns to its previous state by itself.
-        let is_atomic: bool = self.is_durable || S::RESTORES_ATOMICALLY;
+        let is_atomic: bool = self.is_durable || self.state_machine.machine_type().restores_atomically;
         let previous = if is_atomic { Ok(None) } else { guarded(|| self.state_machine.snapshot()) };
         let records = Records::from([position_record(&snapshot)]);
         let SnapshotMeta { last, time, membership, membership_log_id, .. } = snapshot;
@@ -563,136 +543,15 @@ impl<S: BatchStateMachine> Machine<S> {
     fn return_to(&mut self, previous: Result<Option<SnapshotView>, String>) -> Result<(), StateMachineError> {
         let view = previous?.ok_or("the state machine does not support snapshots")?;
         let mut bytes = Vec::new();
-        with_read_back::<S>(view)(&mut bytes)?;
+        with_read_back(view, self.state_machine.machine_type().check_snapshot)(&mut bytes)?;
         self.state_machine.restore(&Records::new(), &mut bytes.as_slice())
     }
 }
 
-/// The entries that the state machine applies in one call. If this takes too long, the call ends before the
-/// last entry, so that the other actors can run.
-struct Turn<'a, S: BatchStateMachine> {
-    /// The entries of the current batch that the state machine has not received yet.
-    entries: &'a [Entry],
-    /// Whether clients wait for any entries of the current batch.
-    is_awaited: bool,
-    /// The batches after the current one.
-    later: vec_deque::Iter<'a, Committed>,
-    outputs: &'a mut Vec<(LogId, Option<S::Output>)>,
-    membership: &'a mut (LogId, Box<Membership>),
-    since_clock: &'a mut usize,
-    is_over: &'a dyn Fn() -> bool,
-    progress: &'a ProgressFlag,
-    /// The command that the state machine is applying.
-    in_progress: Option<LogId>,
-    /// The last entry that the state machine has received.
-    last: (LogId, ClusterTime),
-    /// Whether the state machine has received the end of the batch.
-    is_complete: bool,
-    /// Whether the state machine has received the records that belong to `last`.
-    has_records: bool,
-}
+impl Actor for Applier {
+    type Message = ToApplier;
 
-impl<S: BatchStateMachine> BatchSource<S> for Turn<'_, S> {
-    fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
-        if let Some(id) = self.in_progress {
-            return Err(format!("`apply_batch` has not called `Batch::reply` for the command at {id}").into());
-        }
-        self.has_records = false;
-        self.progress.set();
-        while self.entries.is_empty()
-            && let Some(batch) = self.later.next()
-        {
-            (self.entries, self.is_awaited) = (&batch.entries[batch.received..], batch.is_awaited);
-        }
-        let is_over = *self.since_clock >= CLOCK_EVERY && (self.is_over)();
-        let Some((entry, rest)) = self.entries.split_first().filter(|_| !is_over) else {
-            self.is_complete = true;
-            return Ok(None);
-        };
-        *self.since_clock = *self.since_clock % CLOCK_EVERY + 1;
-        self.entries = rest;
-        self.last = (entry.id, entry.time);
-        let version = self.membership.1.version();
-        let mut at = Position::new(entry.id).with_time(entry.time).with_version(version);
-        if self.membership.1.is_first_layout() {
-            let ends = matches!(&entry.payload, Payload::Membership(next) if !next.is_first_layout());
-            at.layout = if ends { Layout::EndOfFirst } else { Layout::First };
-        }
-        match &entry.payload {
-            Payload::Command(command) => {
-                at.encoding = S::ENCODING.of(command);
-                let command = decode::<S>(at, command)?;
-                self.in_progress = Some(entry.id);
-                return Ok(Some((at, Some(command))));
-            }
-            Payload::Membership(membership) => *self.membership = (entry.id, membership.clone()),
-            Payload::Noop => {}
-        }
-        self.keep_output(entry.id, None);
-        Ok(Some((at, None)))
-    }
-
-    fn reply(&mut self, output: S::Output) {
-        if let Some(id) = self.in_progress.take() {
-            self.keep_output(id, Some(output));
-        }
-    }
-
-    fn records(&mut self) -> Vec<RecordChange> {
-        self.has_records = true;
-        let ((last, time), (membership_log_id, membership)) = (self.last, self.membership.clone());
-        let contained = SnapshotMeta { last, time, membership, membership_log_id, ..SnapshotMeta::default() };
-        let (key, record) = position_record(&contained);
-        vec![(key, Some(record))]
-    }
-}
-
-impl<S: BatchStateMachine> Turn<'_, S> {
-    /// Describes an error or a panic in `apply_batch`, with the entry and the remedies.
-    #[cold]
-    fn explain(&self, event: &str, cause: &str) -> StateMachineError {
-        let index = self.last.0.index;
-        let sentence: String = match self.in_progress {
-            Some(_) => format!(
-                "the applier {event} at the command with index {index} ({cause}); if the command is the \
-                 cause, every node stops there: start a build that fixes `apply`, or stop all nodes and run \
-                 `raft-storage skip-command DIR --index {index}` on each, which discards the command, and \
-                 does not help if `fire` is the cause"
-            ),
-            None => format!(
-                "the applier {event} outside of a command, at index {index} ({cause}); if every node stops \
-                 there, start a build that fixes `fire` or `apply_batch`"
-            ),
-        };
-        sentence.into()
-    }
-
-    fn keep_output(&mut self, id: LogId, output: Option<S::Output>) {
-        if self.is_awaited {
-            self.outputs.push((id, output));
-        }
-    }
-}
-
-fn decode<S: BatchStateMachine>(at: Position, command: &Bytes) -> Result<S::Command, StateMachineError> {
-    let decoded =
-        if at.is_first_layout() { S::decode_first_layout(command) } else { S::decode_command(command) };
-    decoded.map_err(|error| {
-        let id = at.id;
-        let sentence = format!(
-            "cannot decode the command at {id} ({error}); start the build of the application that wrote \
-             it; if no build can decode it, stop all nodes and replace it with a no-op on each of them (on \
-             files: `raft-storage skip-command DIR --index {}`)",
-            id.index
-        );
-        sentence.into()
-    })
-}
-
-impl<S: BatchStateMachine> Actor for Applier<S> {
-    type Message = ToApplier<S>;
-
-    async fn handle(&mut self, batch: &mut Vec<ToApplier<S>>, context: &mut Context<ToApplier<S>>) {
+    async fn handle(&mut self, batch: &mut Vec<ToApplier>, context: &mut Context<ToApplier>) {
         if let Some(turns) = &mut self.turns {
             *turns = Turns { began: context.now(), since_clock: 0 };
         }

@@ -65,31 +65,32 @@ use crate::{
         mailbox::Addr,
     },
     shutdown::ShutdownState,
-    state_machine::{BatchStateMachine, Encoding, cannot_decode},
+    state_machine::{Encoding, MachineType, cannot_decode},
     status::Status,
     storage::Findings,
     types::{NodeId, Role, Term, Time},
 };
 
-pub(crate) struct Consensus<S: BatchStateMachine> {
+pub(crate) struct Consensus {
     raft: Raft,
+    machine_type: &'static MachineType,
     config: Config,
-    actors: Actors<S>,
+    actors: Actors,
     peers: Peers,
     stalled_peers: StalledPeers,
     rejections: Rejections,
     outdated_members: OutdatedMembers,
 
-    screening: Screening<S>,
-    writes: Writes<S>,
+    screening: Screening,
+    writes: Writes,
     /// Limits the writes in progress, including those that other nodes have forwarded here.
     write_permits: Permits,
-    forwarding: Forwarding<S>,
-    reads: Reads<S>,
+    forwarding: Forwarding,
+    reads: Reads,
     transfer_clients: Vec<oneshot::Sender<Result<(), TransferError>>>,
     snapshot_clients: Vec<oneshot::Sender<Result<SnapshotMeta, SnapshotError>>>,
     /// `None` unless the node is one of the groups of a process.
-    snapshot_share: Option<SnapshotShare<S>>,
+    snapshot_share: Option<SnapshotShare>,
     /// Each task that runs while this node leads watches its term here.
     leader_tasks: Vec<Watch<Option<Term>>>,
     unusable: UnusableData,
@@ -114,21 +115,21 @@ pub(crate) struct Consensus<S: BatchStateMachine> {
     /// The work of the current batch. Between batches, these lists are empty, and only keep their memory.
     inputs: Vec<Input>,
     effects: Effects,
-    new_writes: Vec<NewWrite<S>>,
-    new_reads: Vec<Read<S>>,
+    new_writes: Vec<NewWrite>,
+    new_reads: Vec<Read>,
 }
 
 /// The actors to which the consensus actor sends messages, in addition to the replicators. They stop when it
 /// ends, even if it panics.
-pub(crate) struct Actors<S: BatchStateMachine> {
+pub(crate) struct Actors {
     pub(crate) election_timer: Addr<ToElectionTimer>,
     pub(crate) log_store: Addr<ToLogStore>,
-    pub(crate) applier: Addr<ToApplier<S>>,
+    pub(crate) applier: Addr<ToApplier>,
     /// `None` if the node has no snapshot storage.
     pub(crate) snapshotter: Option<Addr<ToSnapshotter>>,
 }
 
-impl<S: BatchStateMachine> Drop for Actors<S> {
+impl Drop for Actors {
     fn drop(&mut self) {
         self.election_timer.send(ToElectionTimer::Stop);
         self.log_store.send(ToLogStore::Stop);
@@ -153,22 +154,23 @@ enum Phase {
     Stopped,
 }
 
-impl<S: BatchStateMachine> Consensus<S> {
+impl Consensus {
     /// `run` is a random number that distinguishes this run of the node from its other runs.
     pub(crate) fn new(
-        raft: Raft,
+        (raft, machine_type): (Raft, &'static MachineType),
         config: Config,
-        actors: Actors<S>,
+        actors: Actors,
         peers: Peers,
         shutdown: Arc<ShutdownState>,
         write_permits: Permits,
         run: u32,
-    ) -> Consensus<S> {
+    ) -> Consensus {
         Consensus {
             rejections: Rejections::new(&config),
             outdated_members: OutdatedMembers::new(&config),
             digests: Digests::new(config.digest_interval),
-            screening: Screening::new(config.election_timeout_min, run),
+            screening: Screening::new(machine_type, config.election_timeout_min, run),
+            machine_type,
             config,
             actors,
             peers,
@@ -202,26 +204,26 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
     }
 
-    pub(crate) fn with_observers(mut self, observers: Vec<Arc<dyn Observer>>) -> Consensus<S> {
+    pub(crate) fn with_observers(mut self, observers: Vec<Arc<dyn Observer>>) -> Consensus {
         self.observers = observers;
         self
     }
 
-    pub(crate) fn with_snapshot_share(mut self, share: Option<SnapshotShare<S>>) -> Consensus<S> {
+    pub(crate) fn with_snapshot_share(mut self, share: Option<SnapshotShare>) -> Consensus {
         self.snapshot_share = share;
         self
     }
 }
 
-impl<S: BatchStateMachine> Actor for Consensus<S> {
-    type Message = ToConsensus<S>;
+impl Actor for Consensus {
+    type Message = ToConsensus;
 
-    fn started(&mut self, context: &mut Context<ToConsensus<S>>) {
+    fn started(&mut self, context: &mut Context<ToConsensus>) {
         self.observers.iter().for_each(|observer| observer.started(context.now(), &self.raft));
         self.set_timers(context.now(), context);
     }
 
-    async fn handle(&mut self, batch: &mut Vec<ToConsensus<S>>, context: &mut Context<ToConsensus<S>>) {
+    async fn handle(&mut self, batch: &mut Vec<ToConsensus>, context: &mut Context<ToConsensus>) {
         let now = context.now();
         batch.drain(..).for_each(|message| self.collect(message, now));
         if self.phase != Phase::Stopped {
@@ -248,8 +250,8 @@ impl<S: BatchStateMachine> Actor for Consensus<S> {
 }
 
 /// Collecting messages.
-impl<S: BatchStateMachine> Consensus<S> {
-    fn collect(&mut self, message: ToConsensus<S>, now: Time) {
+impl Consensus {
+    fn collect(&mut self, message: ToConsensus, now: Time) {
         match message {
             ToConsensus::Write { command, since, waiter } => {
                 let deadline = now.after(self.config.request_timeout);
@@ -268,7 +270,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             ToConsensus::Undecodable { reason, waiter } => waiter.answer(Err(match self.raft.role() {
                 Role::Leader => WriteError::Rejected { reason },
                 // Released programs expect `Malformed` from a follower.
-                _ => S::ENCODING.rejection(reason),
+                _ => self.machine_type.encoding.rejection(reason),
             })),
             ToConsensus::Read(read) if self.rejections.bars_reads(&self.raft) => {
                 read.answer(Err(ReadError::NotLeader { leader: None }));
@@ -363,7 +365,9 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
         match message {
             Message::ForwardWrites(forward) => self.receive_writes(from, forward, now),
-            Message::ForwardWritesReply(reply) => self.forwarding.writes_answered(reply),
+            Message::ForwardWritesReply(reply) => {
+                self.forwarding.writes_answered(reply, self.machine_type.encoding)
+            }
             Message::ForwardMembershipChange(forward) => self.receive_change(from, forward, now),
             Message::ForwardMembershipChangeReply(reply) => {
                 self.forwarding.change_ended(reply.id, reply.result);
@@ -376,7 +380,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             Message::AnnounceAddress(_) => {}
             Message::IdentityMismatch(reason) => self.rejected_by(from, identity, reason, now),
             Message::AppendEntries(append) => {
-                let append = self.unusable.cut_undecodable::<S>(append, from, &self.raft);
+                let append = self.unusable.cut_undecodable(self.machine_type, append, from, &self.raft);
                 let message = Message::AppendEntries(append);
                 self.inputs.push(Input::Receive { from, identity, message });
             }
@@ -390,11 +394,20 @@ impl<S: BatchStateMachine> Consensus<S> {
         if self.forwarding.is_new(from, forward.id) {
             let deadline = now.after(self.config.request_timeout);
             let undecodable = |command: &[u8], cause: &str| match self.raft.is_new_enough() {
-                true => S::ENCODING.of(command).rejection(cannot_decode(self.raft.id(), cause)),
+                true => {
+                    self.machine_type.encoding.of(command).rejection(cannot_decode(self.raft.id(), cause))
+                }
                 // The next leader can decode the command.
                 false => WriteError::NotLeader { leader: None },
             };
-            let writes = accept_writes(forward, reply_to, &self.write_permits, deadline, undecodable);
+            let writes = accept_writes(
+                self.machine_type,
+                forward,
+                reply_to,
+                &self.write_permits,
+                deadline,
+                undecodable,
+            );
             self.new_writes.extend(writes);
         }
     }
@@ -447,7 +460,7 @@ impl<S: BatchStateMachine> Consensus<S> {
 }
 
 /// Stepping the core.
-impl<S: BatchStateMachine> Consensus<S> {
+impl Consensus {
     /// Steps the core until no inputs are left, and carries out the effects. Then runs the reads that are
     /// ready.
     fn step(&mut self, now: Time) {
@@ -490,7 +503,7 @@ impl<S: BatchStateMachine> Consensus<S> {
             self.reject_newer_commands();
             self.unusable.reject_affected(&mut self.new_writes);
         }
-        match (S::ENCODING, accepts_writes) {
+        match (self.machine_type.encoding, accepts_writes) {
             (Encoding::Postcard, _) => {}
             (_, true) => self.screening.screen(&mut self.new_writes, &self.raft, &mut self.peers, now),
             (_, false) => self.screening.release(&mut self.new_writes),
@@ -559,7 +572,7 @@ impl<S: BatchStateMachine> Consensus<S> {
         }
         self.retry();
         self.announce_to_silent_peers(now);
-        if S::ENCODING != Encoding::Postcard {
+        if self.machine_type.encoding != Encoding::Postcard {
             self.screening.request_builds(&self.raft, &mut self.peers, now);
         }
     }

@@ -10,22 +10,21 @@ use crate::{
         actor::{Actor, Context},
         mailbox::Addr,
     },
-    state_machine::BatchStateMachine,
     types::Time,
 };
 
-pub(crate) struct ElectionTimer<S: BatchStateMachine> {
-    consensus: Addr<ToConsensus<S>>,
+pub(crate) struct ElectionTimer {
+    consensus: Addr<ToConsensus>,
     deadline: Option<Time>,
 }
 
-impl<S: BatchStateMachine> ElectionTimer<S> {
-    pub(crate) fn new(consensus: Addr<ToConsensus<S>>) -> ElectionTimer<S> {
+impl ElectionTimer {
+    pub(crate) fn new(consensus: Addr<ToConsensus>) -> ElectionTimer {
         ElectionTimer { consensus, deadline: None }
     }
 }
 
-impl<S: BatchStateMachine> Actor for ElectionTimer<S> {
+impl Actor for ElectionTimer {
     type Message = ToElectionTimer;
 
     async fn handle(&mut self, batch: &mut Vec<ToElectionTimer>, context: &mut Context<ToElectionTimer>) {

@@ -9,19 +9,18 @@ use crate::{
         actor::{Actor, Context},
         mailbox::Addr,
     },
-    state_machine::BatchStateMachine,
     storage::{LogStorage, StorageError},
     types::HardState,
 };
 
-pub(crate) struct LogStore<S: BatchStateMachine> {
+pub(crate) struct LogStore {
     storage: Box<dyn LogStorage>,
-    consensus: Addr<ToConsensus<S>>,
+    consensus: Addr<ToConsensus>,
     group: Vec<LogWrite>,
 }
 
-impl<S: BatchStateMachine> LogStore<S> {
-    pub(crate) fn new(storage: Box<dyn LogStorage>, consensus: Addr<ToConsensus<S>>) -> LogStore<S> {
+impl LogStore {
+    pub(crate) fn new(storage: Box<dyn LogStorage>, consensus: Addr<ToConsensus>) -> LogStore {
         LogStore { storage, consensus, group: Vec::new() }
     }
 
@@ -66,7 +65,7 @@ impl<S: BatchStateMachine> LogStore<S> {
     }
 }
 
-impl<S: BatchStateMachine> Actor for LogStore<S> {
+impl Actor for LogStore {
     type Message = ToLogStore;
 
     async fn handle(&mut self, batch: &mut Vec<ToLogStore>, context: &mut Context<ToLogStore>) {

@@ -1,17 +1,19 @@
 //! Every message that an actor can receive. So this page shows how the actors work together.
 
+mod output;
 mod read;
 mod waiter;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{any::Any, collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 pub use self::read::Consistency;
 pub(crate) use self::{
-    read::{Condition, Read},
-    waiter::{EntryWaiter, ReceivedWrite, Waiter, WriteResult, lost_output},
+    output::{AnyOutput, Output, Reply, WriteResult},
+    read::{Condition, Read, downcast},
+    waiter::{EntryWaiter, ReceivedWrite, Waiter},
 };
 use crate::{
     core::{Input, LogReader},
@@ -22,34 +24,33 @@ use crate::{
     message::{Envelope, Message},
     meters::Meters,
     runtime::{Slot, Watch, mailbox::Addr},
-    state_machine::BatchStateMachine,
     status::{StateDigest, Status},
     storage::Findings,
     types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
 };
 
 /// The consensus actor runs the core, and keeps track of the clients that wait for something.
-pub(crate) enum ToConsensus<S: BatchStateMachine> {
+pub(crate) enum ToConsensus {
     // From the clients of this node:
     Write {
         command: Bytes,
         /// The version that introduced the command.
         since: u32,
-        waiter: Waiter<S>,
+        waiter: Waiter,
     },
     /// A write of a task that runs while this node leads. It enters the log in this term, or not at all.
     WriteInTerm {
         term: Term,
         command: Bytes,
         since: u32,
-        waiter: Waiter<S>,
+        waiter: Waiter,
     },
     /// A write that must fail, because this node cannot decode its own encoding of the command.
     Undecodable {
         reason: String,
-        waiter: Waiter<S>,
+        waiter: Waiter,
     },
-    Read(Read<S>),
+    Read(Read),
     ChangeMembership {
         change: MembershipChange,
         reply: oneshot::Sender<ChangeResult>,
@@ -124,8 +125,8 @@ pub(crate) enum ToConsensus<S: BatchStateMachine> {
     },
 }
 
-impl<S: BatchStateMachine> From<Input> for ToConsensus<S> {
-    fn from(input: Input) -> ToConsensus<S> {
+impl From<Input> for ToConsensus {
+    fn from(input: Input) -> ToConsensus {
         ToConsensus::Input(Box::new(input))
     }
 }
@@ -166,19 +167,19 @@ pub(crate) type ImpairmentWatch = Arc<Watch<Option<Arc<Impairment>>>>;
 
 /// The applier owns the state machine. It reports `Applied`, `Input::SnapshotNotTaken`, `SnapshotFailed` and
 /// `SnapshotRestored`.
-pub(crate) enum ToApplier<S: BatchStateMachine> {
+pub(crate) enum ToApplier {
     /// Apply these committed entries, which directly follow the previous ones.
     Apply {
         entries: Entries,
         /// The clients that wait for some of these entries, in the order of the log.
-        waiters: VecDeque<EntryWaiter<S>>,
+        waiters: VecDeque<EntryWaiter>,
     },
     /// Run these reads on the current state.
-    Read(Vec<Read<S>>),
+    Read(Vec<Read>),
     /// Call this function now and after each change of the state, until it returns false.
     WaitFor {
         id: u64,
-        condition: Condition<S>,
+        condition: Condition,
     },
     /// The caller of `WaitFor` has gone, so drop its function.
     StopWaiting {
@@ -196,7 +197,7 @@ pub(crate) enum ToApplier<S: BatchStateMachine> {
     /// Return a view of the current state. Nothing is stored.
     View(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>),
     /// Call this function once. It must not change the replicated state.
-    Inspect(Box<dyn FnOnce(&mut S) + Send>),
+    Inspect(Inspection),
     /// Compute a digest of the current state, also for these clients. Report `Digested`.
     Digest(Vec<DigestReply>),
     /// Replace the state with this snapshot.
@@ -247,6 +248,8 @@ pub(crate) enum ToReplicator {
     /// Send the remaining messages and stop.
     Stop,
 }
+
+pub(crate) type Inspection = Box<dyn FnOnce(&mut dyn Any) + Send>;
 
 pub(crate) type DigestReply = oneshot::Sender<Result<StateDigest, DigestError>>;
 

@@ -17,7 +17,6 @@ use crate::{
         actor::{Actor, Context},
         mailbox::Addr,
     },
-    state_machine::BatchStateMachine,
     transport::{PeerLink, Transport, TransportError},
     types::{GroupId, NodeId, SenderIdentity, Time},
 };
@@ -40,12 +39,12 @@ pub(crate) struct Route {
     pub(crate) identity: SenderIdentity,
 }
 
-pub(crate) struct Replicator<S: BatchStateMachine> {
+pub(crate) struct Replicator {
     route: Route,
     /// The addresses to try in turn, the most likely one first.
     candidates: Vec<String>,
     transport: Arc<dyn Transport>,
-    consensus: Addr<ToConsensus<S>>,
+    consensus: Addr<ToConsensus>,
     connection: Connection,
     backoff: Backoff,
     /// Whether this replicator logs the state of its connection. If several groups share the connection,
@@ -70,13 +69,13 @@ enum Connection {
     },
 }
 
-impl<S: BatchStateMachine> Replicator<S> {
+impl Replicator {
     pub(crate) fn new(
         route: Route,
         transport: Arc<dyn Transport>,
-        consensus: Addr<ToConsensus<S>>,
+        consensus: Addr<ToConsensus>,
         logs: bool,
-    ) -> Replicator<S> {
+    ) -> Replicator {
         let backoff = Backoff::new(RECONNECT_MIN, RECONNECT_MAX);
         let (connection, outbox) = (Connection::New, Vec::new());
         Replicator {
@@ -172,7 +171,7 @@ impl<S: BatchStateMachine> Replicator<S> {
     }
 }
 
-impl<S: BatchStateMachine> Actor for Replicator<S> {
+impl Actor for Replicator {
     type Message = ToReplicator;
 
     async fn handle(&mut self, batch: &mut Vec<ToReplicator>, context: &mut Context<ToReplicator>) {

@@ -17,18 +17,22 @@ use crate::{
         actor::{Actor, Context, catch_panic},
         mailbox::Addr,
     },
-    state_machine::BatchStateMachine,
     storage::{SnapshotStorage, StorageError},
 };
 
-pub(crate) struct Snapshotter<S: BatchStateMachine> {
+pub(crate) struct Snapshotter {
     storage: Arc<dyn SnapshotStorage>,
-    consensus: Addr<ToConsensus<S>>,
+    consensus: Addr<ToConsensus>,
+    is_witness: bool,
 }
 
-impl<S: BatchStateMachine> Snapshotter<S> {
-    pub(crate) fn new(storage: Arc<dyn SnapshotStorage>, consensus: Addr<ToConsensus<S>>) -> Snapshotter<S> {
-        Snapshotter { storage, consensus }
+impl Snapshotter {
+    pub(crate) fn new(
+        storage: Arc<dyn SnapshotStorage>,
+        consensus: Addr<ToConsensus>,
+        is_witness: bool,
+    ) -> Snapshotter {
+        Snapshotter { storage, consensus, is_witness }
     }
 
     async fn process(
@@ -51,7 +55,7 @@ impl<S: BatchStateMachine> Snapshotter<S> {
                 // how much it has received.
                 let _ = replicator.try_send(ToReplicator::Send(Message::InstallSnapshot(message)));
             }
-            ToSnapshotter::Store { snapshot, .. } if snapshot.without_state && !S::IS_WITNESS => {
+            ToSnapshotter::Store { snapshot, .. } if snapshot.without_state && !self.is_witness => {
                 return Err(StorageError::Refused(
                     "the leader treats this node as a witness, and sends a snapshot without state; start the \
                      node as a witness, or remove it and add it again as a full member"
@@ -114,7 +118,7 @@ impl<S: BatchStateMachine> Snapshotter<S> {
             }
         };
         // After an unreported panic, the node would look healthy, but never compact its log again.
-        let consensus: Addr<ToConsensus<S>> = self.consensus.clone();
+        let consensus: Addr<ToConsensus> = self.consensus.clone();
         let task = async move {
             if let Err(message) = catch_panic(task).await {
                 consensus.send(ToConsensus::Failed { reason: format!("snapshots panicked: {message}") });
@@ -138,11 +142,11 @@ impl<S: BatchStateMachine> Snapshotter<S> {
     }
 }
 
-fn report_failure<S: BatchStateMachine>(consensus: &Addr<ToConsensus<S>>, error: &StorageError) {
+fn report_failure(consensus: &Addr<ToConsensus>, error: &StorageError) {
     consensus.send(ToConsensus::Failed { reason: format!("snapshots: {error}") });
 }
 
-impl<S: BatchStateMachine> Actor for Snapshotter<S> {
+impl Actor for Snapshotter {
     type Message = ToSnapshotter;
 
     async fn handle(&mut self, batch: &mut Vec<ToSnapshotter>, context: &mut Context<ToSnapshotter>) {

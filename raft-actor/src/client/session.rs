@@ -1,6 +1,7 @@
 //! Opens the session of a client, and replaces it if the cluster has evicted it.
 
 use std::{
+    any::Any,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -97,16 +98,16 @@ impl<S: BatchStateMachine<Command: Clone>> Shared<S> {
 pub(crate) async fn adapt_open<M: BatchStateMachine, C>(
     node: &Node<M>,
     command: &mut SessionCommand<C>,
-    table: impl Fn(&M) -> Option<&SessionTable> + Copy + Send + 'static,
+    table: impl Fn(&dyn Any) -> Option<&SessionTable> + Copy + Send + 'static,
 ) {
     let (SessionCommand::Open(limits) | SessionCommand::OpenNamed { limits, .. }) = command else { return };
     let requested: u64 = limits.sessions_max;
-    let look = move |machine: &M| {
+    let look = move |machine: &dyn Any| {
         table(machine).map(|table| (table.len() as u64, table.sessions_max_for_open(requested)))
     };
     // A local read can miss the newest session. That matters only if the table is full.
     for consistency in [Consistency::Local, Consistency::Linearizable] {
-        let Ok(Some((count, adapted))) = node.read_with(consistency, look).await else { return };
+        let Ok(Some((count, adapted))) = node.read_any(consistency, look).await else { return };
         limits.sessions_max = adapted;
         if count < requested {
             return;

@@ -5,39 +5,54 @@ use tokio::sync::oneshot;
 
 use super::{Node, Shared};
 use crate::{
-    actors::messages::{ToConsensus, Waiter, WriteResult},
+    actors::messages::{Reply, ToConsensus, Waiter, WriteResult},
     error::WriteError,
     runtime::Permit,
-    state_machine::{BatchStateMachine, check_decodable, encode_or_explain},
+    state_machine::{BatchStateMachine, StateMachineError, explain_decoding, explain_encoding},
     types::Term,
 };
 
 impl<S: BatchStateMachine> Node<S> {
     /// Encodes and submits a command. The result arrives through `reply`.
-    pub(crate) fn submit_with_reply(&self, command: &S::Command, reply: oneshot::Sender<WriteResult<S>>) {
+    pub(crate) fn submit_with_reply(
+        &self,
+        command: &S::Command,
+        reply: oneshot::Sender<WriteResult<S::Output>>,
+    ) {
         self.submit_in(None, command, reply);
     }
 
     /// Submits a command. With a `term`, it enters the log only while this node leads that term.
-    pub(super) fn submit_in(
+    pub(crate) fn submit_in(
         &self,
         term: Option<Term>,
         command: &S::Command,
-        reply: oneshot::Sender<WriteResult<S>>,
+        reply: oneshot::Sender<WriteResult<S::Output>>,
     ) {
-        let since = S::since(command);
+        self.0.submit(term, S::since(command), S::encode_command(command), Box::new(reply));
+    }
+}
+
+impl Shared {
+    fn submit(
+        &self,
+        term: Option<Term>,
+        since: u32,
+        command: Result<Bytes, StateMachineError>,
+        reply: Box<dyn Reply>,
+    ) {
         let (command, permit) = match self.admit(command) {
             Ok(admitted) => admitted,
-            // The caller may have stopped waiting. That is not an error.
-            Err(error) => return drop(reply.send(Err(error))),
+            Err(error) => return reply.send(Err(error)),
         };
         // In the log, a command that cannot be decoded would block all later ones.
-        let write = match (check_decodable::<S>(&command), term) {
-            (Ok(()), None) => ToConsensus::Write { command, since, waiter: Waiter::local(reply, permit) },
-            (Ok(()), Some(term)) => {
+        let write = match ((self.machine_type.since)(&command), term) {
+            (Ok(_), None) => ToConsensus::Write { command, since, waiter: Waiter::local(reply, permit) },
+            (Ok(_), Some(term)) => {
                 ToConsensus::WriteInTerm { term, command, since, waiter: Waiter::leader_task(reply, permit) }
             }
-            (Err(reason), _) => {
+            (Err(error), _) => {
+                let reason = explain_decoding(error);
                 self.log_rejection(&reason);
                 ToConsensus::Undecodable { reason, waiter: Waiter::local(reply, permit) }
             }
@@ -46,18 +61,19 @@ impl<S: BatchStateMachine> Node<S> {
             ToConsensus::Write { waiter, .. }
             | ToConsensus::WriteInTerm { waiter, .. }
             | ToConsensus::Undecodable { waiter, .. },
-        ) = self.0.consensus.send_or_return(write)
+        ) = self.consensus.send_or_return(write)
         {
             waiter.answer(Err(WriteError::Stopped));
         }
     }
 
-    /// Encodes a command, and reserves room for it within the limits for writes in progress.
-    fn admit(&self, command: &S::Command) -> Result<(Bytes, Permit), WriteError> {
-        let Shared { config, write_permits, .. } = &*self.0;
-        let command = encode_or_explain::<S>(command).map_err(|reason| {
+    /// Reserves room for an encoded command within the limits for writes in progress.
+    fn admit(&self, command: Result<Bytes, StateMachineError>) -> Result<(Bytes, Permit), WriteError> {
+        let Shared { config, write_permits, .. } = self;
+        let command = command.map_err(|error| {
+            let reason = explain_encoding(error);
             self.log_rejection(&reason);
-            S::ENCODING.rejection(reason)
+            self.machine_type.encoding.rejection(reason)
         })?;
         let (bytes, bytes_max) = (command.len() as u64, config.command_bytes_max);
         if bytes > bytes_max {
@@ -69,6 +85,6 @@ impl<S: BatchStateMachine> Node<S> {
 
     fn log_rejection(&self, reason: &str) {
         // The reason can quote the client's text, so it is escaped.
-        tracing::warn!(node = %self.id(), ?reason, "rejected a command");
+        tracing::warn!(node = %self.id, ?reason, "rejected a command");
     }
 }

@@ -1,5 +1,7 @@
 //! A node with any type of state machine.
 
+use std::{marker::PhantomData, sync::Arc};
+
 use async_trait::async_trait;
 
 use super::{Consistency, Node, ShutdownOutcome};
@@ -11,7 +13,7 @@ use crate::{
     events::Events,
     membership::{ChangeError, Membership, MembershipChange, TransferError},
     meters::Meters,
-    state_machine::BatchStateMachine,
+    state_machine::{BatchStateMachine, Position, StateMachine},
     status::{StateDigest, Status},
     types::{ClusterTime, GroupId, LogId, NodeId},
 };
@@ -46,6 +48,33 @@ pub trait AnyNode: Send + Sync {
     fn start_shutdown(&self);
     /// Returns whether the node has stopped, cleanly or after an error.
     fn has_stopped(&self) -> bool;
+}
+
+impl<S: BatchStateMachine> Node<S> {
+    /// Returns a handle to this node that hides the type of its state machine.
+    pub fn to_any(&self) -> Arc<dyn AnyNode> {
+        boxed(self.cast())
+    }
+
+    /// Returns a handle with another type. To write or to look at the state, that must be the real one.
+    pub(crate) fn cast<T: BatchStateMachine>(&self) -> Node<T> {
+        Node(self.0.clone(), PhantomData)
+    }
+}
+
+/// This function has no type parameter, so the methods of the result are compiled in this crate.
+fn boxed(node: Node<Untyped>) -> Arc<dyn AnyNode> {
+    Arc::new(node)
+}
+
+/// Takes the place of the state machine in a handle that neither writes nor looks at the state.
+pub(crate) struct Untyped;
+
+impl StateMachine for Untyped {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
 }
 
 #[async_trait]
@@ -111,7 +140,7 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
     }
 
     async fn catch_up(&self) -> Result<(), ReadError> {
-        self.read(|_| ()).await
+        self.read_any(Consistency::Linearizable, |_| ()).await
     }
 
     fn start_shutdown(&self) {

@@ -1,15 +1,16 @@
 //! The groups that run in this process, each with its own type of state machine.
 
 use std::{
-    any::Any,
+    any::{Any, TypeId},
     collections::BTreeMap,
+    marker::PhantomData,
     sync::{Arc, OnceLock, PoisonError, RwLock},
     time::Duration,
 };
 
 use async_trait::async_trait;
 
-use super::{AnyNode, Node};
+use super::{AnyNode, Node, Shared, any::Untyped};
 use crate::{
     actors::consensus::snapshot_limits::SnapshotLimits,
     error::StartError,
@@ -37,12 +38,7 @@ pub(crate) trait Extension: Any + Send + Sync {
 }
 
 /// A running group, with the inbox for its messages.
-type Running = (Arc<dyn Downcast>, Arc<dyn Inbox>);
-
-/// A node whose type can be recovered.
-trait Downcast: AnyNode + Any {}
-
-impl<S: BatchStateMachine> Downcast for Node<S> {}
+type Running = (Arc<Node<Untyped>>, Arc<dyn Inbox>);
 
 /// The groups of this process. As an inbox, it passes each message to its group. A message to a group that
 /// does not run here is dropped, and never starts the group: the node would have forgotten its votes.
@@ -108,9 +104,13 @@ impl RunningGroups {
     }
 
     pub(crate) fn get<S: BatchStateMachine>(&self, group: GroupId) -> Option<Node<S>> {
+        Some(Node(self.with_type(group, TypeId::of::<S>())?, PhantomData))
+    }
+
+    fn with_type(&self, group: GroupId, machine_type: TypeId) -> Option<Arc<Shared>> {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        let node: &dyn Any = &*groups.get(&group)?.as_ref()?.0;
-        node.downcast_ref().cloned()
+        let (node, _) = groups.get(&group)?.as_ref()?;
+        (node.0.machine_type.id == machine_type).then(|| node.0.clone())
     }
 
     /// Returns the number of groups, including those that are starting.
@@ -164,7 +164,7 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     /// Adds the node, which has started.
-    pub(crate) fn use_for<S: BatchStateMachine>(self, node: Node<S>) {
+    pub(super) fn use_for(self, node: Node<Untyped>) {
         let inbox = node.inbox();
         let mut groups = self.groups.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(self.group, Some((Arc::new(node), inbox)));

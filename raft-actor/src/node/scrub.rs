@@ -6,7 +6,6 @@ use super::running_groups::RunningGroups;
 use crate::{
     actors::messages::{Scrubbed, ToConsensus},
     runtime::{SharedRuntime, Slot, mailbox::Addr, on_worker, sleep},
-    state_machine::BatchStateMachine,
     storage::Scrubber,
 };
 
@@ -19,12 +18,12 @@ const GROUPS_PER_INTERVAL: u64 = 100;
 const PAUSE_CHECKS: u64 = 10;
 
 /// Checks a storage until the consensus actor has stopped. All storages of the process share the rate.
-pub(crate) async fn scrub<S: BatchStateMachine>(
+pub(crate) async fn scrub(
     runtime: SharedRuntime,
     (storage, mut scrubber): (Scrubbed, Box<dyn Scrubber>),
     bytes_per_second: u64,
     groups: Option<Arc<RunningGroups>>,
-    consensus: Addr<ToConsensus<S>>,
+    consensus: Addr<ToConsensus>,
 ) {
     // Groups start together. This spreads their checks over the interval.
     sleep(&runtime, Duration::from_nanos(runtime.random() % INTERVAL.as_nanos() as u64)).await;

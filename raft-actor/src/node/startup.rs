@@ -4,17 +4,18 @@ use std::io;
 
 use super::restore::{Restoration, Stored};
 use crate::{
+    actors::applier::AnyMachine,
     entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
     error::StartError,
     runtime::{Runtime, on_worker},
-    state_machine::{BatchStateMachine, Records, executable_id, position_in, position_record},
+    state_machine::{Records, executable_id, position_in, position_record},
     storage::{LogStorage, SnapshotStorage, StorageError},
     types::{LogId, LogIndex},
 };
 
 /// The stored data of a node when it starts.
-pub(super) struct Recovered<S> {
-    pub(super) state_machine: S,
+pub(super) struct Recovered {
+    pub(super) state_machine: Box<dyn AnyMachine>,
     pub(super) log: LogState,
     /// The newest snapshot.
     pub(super) snapshot: Option<SnapshotMeta>,
@@ -30,14 +31,14 @@ pub(super) struct Recovered<S> {
 
 /// Loads the state, or restores it from the latest snapshot. Then removes log entries that contradict the
 /// snapshot. If there is a `restoration`, first makes its backup the latest snapshot.
-pub(super) async fn recover<S: BatchStateMachine>(
+pub(super) async fn recover(
     log: &mut dyn LogStorage,
     snapshots: Option<&dyn SnapshotStorage>,
-    state_machine: S,
+    state_machine: Box<dyn AnyMachine>,
     restoration: Option<Restoration>,
     runtime: &dyn Runtime,
-) -> Result<Recovered<S>, StartError> {
-    let has_snapshots: bool = snapshots.is_some();
+) -> Result<Recovered, StartError> {
+    let (has_snapshots, is_witness) = (snapshots.is_some(), state_machine.machine_type().is_witness);
     let (mut state_machine, loaded) = call(runtime, state_machine, move |it| load(it, has_snapshots)).await?;
     let (records, lacks_restore) = loaded?;
     let is_durable = records.is_some();
@@ -57,7 +58,7 @@ pub(super) async fn recover<S: BatchStateMachine>(
         // The node crashed while it installed a snapshot from the leader. It has replaced the state, but not
         // the log. The state may not be flushed yet.
         let synced;
-        (state_machine, synced) = call(runtime, state_machine, S::sync).await?;
+        (state_machine, synced) = call(runtime, state_machine, |it| it.sync()).await?;
         synced.map_err(StartError::Load)?;
         match snapshots.adopt_received(&contained).await {
             Err(StorageError::Contract(_)) => refuse(format!(
@@ -70,19 +71,19 @@ pub(super) async fn recover<S: BatchStateMachine>(
         }
         newest = Some(contained.clone());
     }
-    check(&state, newest.as_ref(), is_durable || S::IS_WITNESS)?;
+    check(&state, newest.as_ref(), is_durable || is_witness)?;
     let is_complete = is_durable && continues_at(&contained, &state, newest.as_ref())?;
     let mut has_lost_state = false;
     if let Some(snapshot) = &newest {
         let is_unusable = snapshot.membership.version() > state_machine.version()
-            || (snapshot.without_state && !S::IS_WITNESS);
+            || (snapshot.without_state && !is_witness);
         if !is_complete && is_unusable {
             refuse_alone(snapshot, &state, contained.last, state_machine.version())?;
             has_lost_state = true;
         } else if let (Some(snapshots), false) = (snapshots, is_complete) {
             let records = Records::from([position_record(snapshot)]);
             let mut reader = snapshots.open(snapshot.id).await?;
-            let restore = move |machine: &mut S| {
+            let restore = move |machine: &mut dyn AnyMachine| {
                 machine.restore(&records, &mut *reader)?;
                 machine.sync()
             };
@@ -101,10 +102,7 @@ pub(super) async fn recover<S: BatchStateMachine>(
 }
 
 /// Returns the stored records, and whether the state machine lacks `restore`.
-fn load<S: BatchStateMachine>(
-    machine: &mut S,
-    has_snapshots: bool,
-) -> Result<(Option<Records>, bool), StartError> {
+fn load(machine: &mut dyn AnyMachine, has_snapshots: bool) -> Result<(Option<Records>, bool), StartError> {
     executable_id();
     let records: Option<Records> = machine.load_records().map_err(StartError::Load)?;
     let needs_restore: bool = has_snapshots && records.is_none();
@@ -123,13 +121,13 @@ async fn exclude_older_releases(
 }
 
 /// Calls the state machine on a worker thread, because the call may block.
-async fn call<S: Send + 'static, T: Send + 'static>(
+async fn call<T: Send + 'static>(
     runtime: &dyn Runtime,
-    mut state_machine: S,
-    call: impl FnOnce(&mut S) -> T + Send + 'static,
-) -> Result<(S, T), StartError> {
+    mut state_machine: Box<dyn AnyMachine>,
+    call: impl FnOnce(&mut dyn AnyMachine) -> T + Send + 'static,
+) -> Result<(Box<dyn AnyMachine>, T), StartError> {
     let work = move || {
-        let result = call(&mut state_machine);
+        let result = call(&mut *state_machine);
         (state_machine, result)
     };
     let done = on_worker(runtime, "state machine", work).await;

@@ -238,9 +238,9 @@ impl SessionTable {
     }
 
     /// Returns the records that the current batch has changed.
-    pub(super) fn changed_records(&self) -> impl Iterator<Item = RecordChange> {
+    pub(super) fn changed_records(&self) -> Vec<RecordChange> {
         let changed: BTreeSet<RecordId> = self.changed.iter().copied().collect();
-        changed.into_iter().map(|id| (record_key(id), self.record(id)))
+        changed.into_iter().map(|id| (record_key(id), self.record(id))).collect()
     }
 
     fn record(&self, (session, sequence): RecordId) -> Option<Vec<u8>> {

@@ -5,21 +5,20 @@
 
 use std::{collections::BTreeSet, fmt, ops::Range, sync::Arc};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::{
-    Sharded,
     copies::{BackupRequest, CopyInfo},
-    data_group::{Owner, Reply},
+    data_group::Owner,
     map::Placement,
-    routing::{Outcome, RETRY_MAX, RETRY_MIN, Request, Router, Target, read_error},
+    requests::{Reply, Request},
+    routing::{Outcome, RETRY_MAX, RETRY_MIN, Router, Target, read_error},
 };
 use crate::{
     backup::{Header, SavedShard, ShardWriter},
     error::{ReadError, WriteError},
     node::{AnyNode, Consistency},
-    runtime::{Backoff, sleep},
+    runtime::{Backoff, BoxFuture, sleep},
     types::{ClusterId, NodeId, ShardId, Time},
 };
 
@@ -29,7 +28,7 @@ const TIMEOUTS_MAX: u32 = 4;
 /// A backup in progress, from [`ShardedNode::backup`](super::ShardedNode::backup). It keeps one shard in
 /// memory. Dropping it cancels the backup.
 pub struct ShardedBackup {
-    source: Arc<dyn ShardSource>,
+    source: Arc<Router>,
     progress: Progress,
     unread: Range<u32>,
     /// `None` after the last piece.
@@ -44,18 +43,9 @@ pub(super) struct Progress {
     failed: BTreeSet<NodeId>,
 }
 
-/// A [`Router`], without the type of the state machine.
-#[async_trait]
-pub(super) trait ShardSource: Send + Sync {
-    /// Returns the header of a new backup, and the number of shards.
-    async fn header(&self, cluster_id: ClusterId) -> Result<(Header, u32), ReadError>;
-
-    async fn save(&self, shard: ShardId, progress: &mut Progress) -> Result<SavedShard, String>;
-}
-
 impl ShardedBackup {
     pub(super) async fn begin(
-        source: Arc<dyn ShardSource>,
+        source: Arc<Router>,
         cluster_id: ClusterId,
         consistency: Consistency,
     ) -> Result<ShardedBackup, ReadError> {
@@ -96,38 +86,48 @@ impl fmt::Debug for ShardedBackup {
     }
 }
 
-#[async_trait]
-impl<S: Sharded> ShardSource for Router<S> {
-    async fn header(&self, cluster_id: ClusterId) -> Result<(Header, u32), ReadError> {
-        let shards: u32 = self.known_map().await.map_err(read_error)?.shard_count();
-        // The position of group 0 becomes the starting point of the restored cluster.
-        let of_map = self.map_node.backup(Consistency::Local).await;
-        let of_map = of_map.map_err(|error| ReadError::Unreachable { reason: error.to_string() })?;
-        Ok((Header { cluster_id, node_id: of_map.node_id, snapshot: of_map.snapshot }, shards))
+impl Router {
+    /// Returns the header of a new backup, and the number of shards.
+    /// The futures are boxed, because their callers would otherwise compile them again.
+    fn header(&self, cluster_id: ClusterId) -> BoxFuture<'_, Result<(Header, u32), ReadError>> {
+        Box::pin(async move {
+            let shards: u32 = self.known_map().await.map_err(read_error)?.shard_count();
+            // The position of group 0 becomes the starting point of the restored cluster.
+            let of_map = self.map_node.backup(Consistency::Local).await;
+            let of_map = of_map.map_err(|error| ReadError::Unreachable { reason: error.to_string() })?;
+            Ok((Header { cluster_id, node_id: of_map.node_id, snapshot: of_map.snapshot }, shards))
+        })
     }
 
-    async fn save(&self, shard: ShardId, progress: &mut Progress) -> Result<SavedShard, String> {
-        let runtime = self.runtime();
-        let deadline: Time = runtime.now().after(self.config.request_timeout.saturating_mul(TIMEOUTS_MAX));
-        let mut backoff: Backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-        loop {
-            let placement: Placement = self.map.get().placement(shard)?;
-            if placement.awaits_backup {
-                return Err("it awaits its own data from a backup; finish that first".to_owned());
+    fn save<'a>(
+        &'a self,
+        shard: ShardId,
+        progress: &'a mut Progress,
+    ) -> BoxFuture<'a, Result<SavedShard, String>> {
+        Box::pin(async move {
+            let runtime = self.runtime();
+            let deadline: Time =
+                runtime.now().after(self.config.request_timeout.saturating_mul(TIMEOUTS_MAX));
+            let mut backoff: Backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+            loop {
+                let placement: Placement = self.map.get().placement(shard)?;
+                if placement.awaits_backup {
+                    return Err("it awaits its own data from a backup; finish that first".to_owned());
+                }
+                let owner: Owner = Owner { generation: placement.generation, group: placement.group };
+                match (Search { router: self, shard, progress }).copy(owner).await {
+                    Err(_) if runtime.now() < deadline && !self.map_node.has_stopped() => {}
+                    result => return result,
+                }
+                sleep(runtime, backoff.next(runtime.random())).await;
             }
-            let owner: Owner = Owner { generation: placement.generation, group: placement.group };
-            match (Search { router: self, shard, progress }).copy(owner).await {
-                Err(_) if runtime.now() < deadline && !self.map_node.has_stopped() => {}
-                result => return result,
-            }
-            sleep(runtime, backoff.next(runtime.random())).await;
-        }
+        })
     }
 }
 
 /// One attempt to get a shard.
-struct Search<'a, S: Sharded> {
-    router: &'a Router<S>,
+struct Search<'a> {
+    router: &'a Router,
     shard: ShardId,
     progress: &'a mut Progress,
 }
@@ -141,7 +141,7 @@ enum Found {
     Deleted(Owner),
 }
 
-impl<S: Sharded> Search<'_, S> {
+impl Search<'_> {
     async fn copy(&mut self, mut owner: Owner) -> Result<SavedShard, String> {
         let mut frozen: Option<(Owner, CopyInfo, NodeId)> = None;
         let (owner, info, node): (Owner, CopyInfo, NodeId) = loop {
@@ -188,7 +188,7 @@ impl<S: Sharded> Search<'_, S> {
                     Err(error @ (WriteError::Unknown | WriteError::Overloaded))
                         if self.is_stale() && !self.router.probe(node).await.is_silent() =>
                     {
-                        return Err(format!("node {node}: {}", problem::<S>(Err(error))));
+                        return Err(format!("node {node}: {}", problem(Err(error))));
                     }
                     other => Err(problem(other)),
                 };
@@ -224,7 +224,7 @@ impl<S: Sharded> Search<'_, S> {
         Ok(self.router.download(node, self.target(owner), request).await?.bytes)
     }
 
-    async fn send(&self, node: NodeId, owner: Owner, request: BackupRequest) -> Outcome<S> {
+    async fn send(&self, node: NodeId, owner: Owner, request: BackupRequest) -> Outcome {
         self.router.send_to_node(node, self.target(owner), Request::Backup(request)).await
     }
 
@@ -234,7 +234,7 @@ impl<S: Sharded> Search<'_, S> {
 }
 
 /// Describes why a node has not carried out a [`BackupRequest`].
-pub(super) fn problem<S: Sharded>(outcome: Outcome<S>) -> String {
+pub(super) fn problem(outcome: Outcome) -> String {
     match outcome {
         Ok(Reply::Step(Err(reason))) | Err(WriteError::Rejected { reason }) => reason,
         Ok(_) => "unexpected reply".to_owned(),

@@ -6,14 +6,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Sharded, checksum,
-    data_group::{Export, GroupCommand, Reply, Shards, Step},
+    checksum,
+    data_group::{Export, GroupCommand, Step},
+    replica::Replica,
+    requests::Reply,
     routing::{Outcome, Router, Target, write_error},
-    shard::Shard,
+    shard::index_in,
 };
 use crate::{
     error::WriteError,
-    node::{Consistency, Node, counter_floor},
+    node::{Consistency, counter_floor},
     runtime::on_worker,
     state_machine::guarded,
     types::{GroupId, ShardId, Time},
@@ -57,13 +59,13 @@ pub(super) struct Held {
     used: Time,
 }
 
-impl<S: Sharded> Router<S> {
+impl Router {
     pub(super) async fn serve_backup(
         &self,
-        replica: &Node<Shards<S>>,
+        replica: &Replica,
         target: Target,
         request: BackupRequest,
-    ) -> Outcome<S> {
+    ) -> Outcome {
         let Target { shard, owner, .. } = target;
         let step: Result<Step, String> = match request {
             BackupRequest::Take { backup, consistency } => {
@@ -78,7 +80,7 @@ impl<S: Sharded> Router<S> {
                 self.open_step(replica, target, checksum, version).await?
             }
         };
-        let reply: Reply<S> = match step {
+        let reply: Reply = match step {
             Ok(step) => replica.write(GroupCommand::Step(shard, owner.generation, step)).await?,
             Err(reason) => Reply::Step(Err(reason)),
         };
@@ -89,11 +91,11 @@ impl<S: Sharded> Router<S> {
 
     async fn take(
         &self,
-        replica: &Node<Shards<S>>,
+        replica: &Replica,
         Target { shard, owner, .. }: Target,
         backup: u64,
         consistency: Consistency,
-    ) -> Outcome<S> {
+    ) -> Outcome {
         replica.read_with(consistency, |_| ()).await.map_err(write_error)?;
         let taken = replica.inspect(move |shards| shards.copy(shard, owner.generation));
         let (info, export): (CopyInfo, Arc<Export>) = match taken.await.ok_or(WriteError::Stopped)? {
@@ -109,12 +111,12 @@ impl<S: Sharded> Router<S> {
 
     async fn part_of_copy(
         &self,
-        replica: &Node<Shards<S>>,
+        replica: &Replica,
         Target { shard, owner, .. }: Target,
         backup: u64,
         offset: u64,
         bytes_max: u64,
-    ) -> Outcome<S> {
+    ) -> Outcome {
         let is_wanted = |held: &Held| held.of == (shard, owner.generation);
         let use_copy = || {
             let mut routes = self.routes();
@@ -123,7 +125,7 @@ impl<S: Sharded> Router<S> {
             Some(held.export.clone())
         };
         let gone = || WriteError::Rejected { reason: "it has dropped its copy".to_owned() };
-        let reply: Reply<S> = self.part_of(replica, use_copy().ok_or_else(gone)?, offset, bytes_max).await?;
+        let reply: Reply = self.part_of(replica, use_copy().ok_or_else(gone)?, offset, bytes_max).await?;
         // Writing the snapshot may have taken long.
         if use_copy().is_some()
             && matches!(reply, Reply::Part { size, .. } if offset.saturating_add(bytes_max) >= size)
@@ -147,13 +149,13 @@ impl<S: Sharded> Router<S> {
     /// here instead, and stays unless the backup has seen later writes in the lost group.
     async fn first_step(
         &self,
-        replica: &Node<Shards<S>>,
+        replica: &Replica,
         Target { shard, owner, .. }: Target,
         part: Bytes,
     ) -> Result<Result<Step, String>, WriteError> {
         let own = replica.read(move |shards| shards.previous_index(shard, owner.generation));
         Ok(own.await.map_err(write_error)?.map(|own| match own {
-            Some(index) if own >= Shard::<S>::index_in(&part) => {
+            Some(index) if own >= index_in(&part) => {
                 Step::Keep { floor: counter_floor(index, self.runtime().unix_time()).0 }
             }
             _ => Step::Install { is_first: true, part },
@@ -164,7 +166,7 @@ impl<S: Sharded> Router<S> {
     /// replica can read would impair the whole group.
     async fn open_step(
         &self,
-        replica: &Node<Shards<S>>,
+        replica: &Replica,
         Target { shard, owner, .. }: Target,
         expected: u32,
         version: u32,
@@ -180,14 +182,15 @@ impl<S: Sharded> Router<S> {
         let parts = replica.inspect(move |shards| shards.received(shard, owner.generation));
         let parts: Vec<Bytes> = parts.await.ok_or(WriteError::Stopped)?;
         let now: Duration = self.runtime().unix_time();
+        let application = self.application;
         let trial = move || {
             let bytes: Vec<u8> = parts.concat();
             if checksum(&bytes) != expected {
                 return Err("the copy of the shard is incomplete".to_owned());
             }
-            let restored: Shard<S> = guarded(|| Shard::restore(&bytes))
+            let index = guarded(|| application.try_restore(&bytes))
                 .map_err(|reason| format!("this build cannot read it: {reason}"))?;
-            let floor: u64 = counter_floor(restored.index, now).0.max(owner.generation);
+            let floor: u64 = counter_floor(index, now).0.max(owner.generation);
             Ok(Step::Restore { checksum: expected, floor })
         };
         on_worker(self.runtime(), "check of a shard", trial).await.ok_or(WriteError::Stopped)

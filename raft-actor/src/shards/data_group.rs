@@ -10,10 +10,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Sharded, checksum,
+    Sharded,
+    application::{Input, Output},
+    checksum,
     copies::CopyInfo,
+    requests::Reply,
     shard::{Shard, to_bytes},
-    versions::Release,
 };
 use crate::{
     entry::SnapshotView,
@@ -118,32 +120,6 @@ pub(super) enum Step {
     },
 }
 
-/// The reply of a data group to a command or a read.
-#[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
-pub(super) enum Reply<S: Sharded> {
-    Output(SessionOutput<S::Output>),
-    Answer(S::Answer),
-    /// The group does not serve the shard, and has changed nothing. If the shard has left the group, this
-    /// names its next owner.
-    Redirect(Option<Owner>),
-    /// The result of a step, or the reason why the group has ignored it. For a write or a read, the reason
-    /// why this replica has no result.
-    Step(Result<(), String>),
-    /// A part of a frozen shard, with the size and the checksum of the whole shard.
-    Part {
-        part: Bytes,
-        size: u64,
-        checksum: u32,
-    },
-    Release(Release),
-    /// Why the node has rejected a command of another node.
-    Undecodable(String),
-    /// The node holds this copy for a backup.
-    Copy(CopyInfo),
-    Leads(bool),
-}
-
 /// The snapshot of a frozen shard. It is written only when another group or a snapshot needs it.
 pub(super) struct Export {
     view: Mutex<Option<SnapshotView>>,
@@ -179,21 +155,46 @@ impl Export {
     }
 }
 
-impl<S: Sharded> Shards<S> {
+/// What the router reads from [`Shards`], whose type it does not know.
+pub(super) trait AnyShards {
     /// Returns the generation and the stage of every shard that the group has or once had.
-    pub(super) fn stages(&self) -> BTreeMap<ShardId, (u64, Stage)> {
+    fn stages(&self) -> BTreeMap<ShardId, (u64, Stage)>;
+
+    /// Returns whether the group has opened this generation of a shard, or knows a later one.
+    fn has_opened(&self, shard: ShardId, generation: u64) -> bool;
+
+    /// Returns the export that a freeze would create, or `None` if the group does not serve the shard.
+    fn trial_export(&mut self, shard: ShardId) -> Option<Result<Arc<Export>, String>>;
+
+    /// Returns a copy of this generation of a shard or of a later one, or else the reply that explains why
+    /// there is none.
+    fn copy(&mut self, id: ShardId, generation: u64) -> Result<(CopyInfo, Arc<Export>), Reply>;
+
+    /// Returns the index of a shard if the group serves the generation before this one.
+    fn previous_index(&self, shard: ShardId, generation: u64) -> Result<Option<LogIndex>, String>;
+
+    /// Returns the parts that the group has stored of an arriving shard.
+    fn received(&self, shard: ShardId, generation: u64) -> Vec<Bytes>;
+
+    fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>>;
+
+    fn answer(&self, shard: ShardId, query: Input) -> Reply;
+
+    fn sessions(&self, shard: ShardId) -> Option<&SessionTable>;
+}
+
+impl<S: Sharded> AnyShards for Shards<S> {
+    fn stages(&self) -> BTreeMap<ShardId, (u64, Stage)> {
         self.slots.iter().map(|(shard, slot)| (*shard, (slot.generation, slot.stage()))).collect()
     }
 
-    /// Returns whether the group has opened this generation of a shard, or knows a later one.
-    pub(super) fn has_opened(&self, shard: ShardId, generation: u64) -> bool {
+    fn has_opened(&self, shard: ShardId, generation: u64) -> bool {
         self.slots.get(&shard).is_some_and(|slot| {
             slot.generation > generation || slot.generation == generation && slot.stage() != Stage::Receiving
         })
     }
 
-    /// Returns the export that a freeze would create, or `None` if the group does not serve the shard.
-    pub(super) fn trial_export(&mut self, shard: ShardId) -> Option<Result<Arc<Export>, String>> {
+    fn trial_export(&mut self, shard: ShardId) -> Option<Result<Arc<Export>, String>> {
         match &mut self.slots.get_mut(&shard)?.content {
             Content::Serving(shard) => Some(guarded(|| Export::of(shard, self.time))),
             Content::Unreadable(reason) => Some(Err(reason.clone())),
@@ -201,9 +202,7 @@ impl<S: Sharded> Shards<S> {
         }
     }
 
-    /// Returns a copy of this generation of a shard or of a later one, or else the reply that explains why
-    /// there is none.
-    pub(super) fn copy(&mut self, id: ShardId, generation: u64) -> Result<(CopyInfo, Arc<Export>), Reply<S>> {
+    fn copy(&mut self, id: ShardId, generation: u64) -> Result<(CopyInfo, Arc<Export>), Reply> {
         let slot: &mut Slot<S> =
             self.slots.get_mut(&id).filter(|it| it.generation >= generation).ok_or(Reply::Redirect(None))?;
         let info: CopyInfo = CopyInfo { generation: slot.generation, frozen_for: None, index: 0, version: 0 };
@@ -223,8 +222,7 @@ impl<S: Sharded> Shards<S> {
         }
     }
 
-    /// Returns the index of a shard if the group serves the generation before this one.
-    pub(super) fn previous_index(&self, shard: ShardId, generation: u64) -> Result<Option<LogIndex>, String> {
+    fn previous_index(&self, shard: ShardId, generation: u64) -> Result<Option<LogIndex>, String> {
         match self.slots.get(&shard).filter(|it| it.generation + 1 == generation).map(|it| &it.content) {
             Some(Content::Serving(shard)) => Ok(Some(shard.index)),
             Some(Content::Unreadable(reason)) => Err(reason.clone()),
@@ -232,36 +230,39 @@ impl<S: Sharded> Shards<S> {
         }
     }
 
-    /// Returns the parts that the group has stored of an arriving shard.
-    pub(super) fn received(&self, shard: ShardId, generation: u64) -> Vec<Bytes> {
+    fn received(&self, shard: ShardId, generation: u64) -> Vec<Bytes> {
         match self.slots.get(&shard).filter(|slot| slot.generation == generation).map(|slot| &slot.content) {
             Some(Content::Receiving(parts)) => parts.clone(),
             _ => Vec::new(),
         }
     }
 
-    pub(super) fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>> {
+    fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>> {
         match &self.slots.get(&shard).filter(|slot| slot.generation == generation)?.content {
             Content::Frozen { export, .. } => Some(export.clone()),
             _ => None,
         }
     }
 
-    pub(super) fn answer(&self, shard: ShardId, query: S::Query) -> Reply<S> {
+    fn answer(&self, shard: ShardId, query: Input) -> Reply {
         match self.slots.get(&shard).map(|slot| &slot.content) {
-            Some(Content::Serving(shard)) => Reply::Answer(shard.machine.machine().answer(query)),
+            Some(Content::Serving(shard)) => {
+                Reply::Answer(Output::new(shard.machine.machine().answer(query.take())))
+            }
             _ => self.redirect(shard),
         }
     }
 
-    pub(super) fn sessions(&self, shard: ShardId) -> Option<&SessionTable> {
+    fn sessions(&self, shard: ShardId) -> Option<&SessionTable> {
         match &self.slots.get(&shard)?.content {
             Content::Serving(shard) => Some(shard.machine.table()),
             _ => None,
         }
     }
+}
 
-    fn redirect(&self, shard: ShardId) -> Reply<S> {
+impl<S: Sharded> Shards<S> {
+    fn redirect<O, A>(&self, shard: ShardId) -> Reply<O, A> {
         if let Some(Slot { content: Content::Unreadable(reason), .. }) = self.slots.get(&shard) {
             // The other replicas apply a write, so its sender must not repeat it.
             return Reply::Step(Err(reason.clone()));
@@ -437,7 +438,7 @@ impl<S: Sharded> Slot<S> {
 
 impl<S: Sharded> BatchStateMachine for Shards<S> {
     type Command = GroupCommand<SessionCommand<S::Command>>;
-    type Output = Reply<S>;
+    type Output = Reply<S::Output, S::Answer>;
 
     const ENCODING: Encoding = S::ENCODING;
     const RESTORES_ATOMICALLY: bool = true;

@@ -6,49 +6,17 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::{
-    Sharded,
-    data_group::{GroupCommand, Owner, Reply, Stage, Step},
+    data_group::{GroupCommand, Owner, Stage, Step},
     map::{GroupState, MapChange, MapCommand, Placement},
-    routing::{Request, Target},
+    requests::{Reply, Request},
+    routing::Target,
     versions::Release,
 };
 use crate::{
     node::Consistency,
     sessions::{SessionCommand, SessionOutput},
-    state_machine::{Position, Queries, StateMachine},
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
-
-#[derive(Default)]
-struct Echo;
-
-impl StateMachine for Echo {
-    type Command = u8;
-    type Output = u8;
-
-    fn apply(&mut self, _: Position, command: u8) -> u8 {
-        command
-    }
-}
-
-impl Queries for Echo {
-    type Query = u8;
-    type Answer = u8;
-
-    fn answer(&self, query: u8) -> u8 {
-        query
-    }
-}
-
-impl Sharded for Echo {
-    fn command_key(command: &u8) -> Option<impl AsRef<[u8]>> {
-        Some([*command])
-    }
-
-    fn query_key(query: &u8) -> Option<impl AsRef<[u8]>> {
-        Some([*query])
-    }
-}
 
 #[track_caller]
 fn check(value: impl Serialize, released: &[u8]) {
@@ -73,7 +41,7 @@ fn data_groups_have_the_released_bytes() {
 fn requests_between_nodes_have_the_released_bytes() {
     let owner = Owner { generation: 5, group: GroupId(7) };
     check(Target { shard: ShardId(9), owner, waits: true }, &[9, 5, 7, 1]);
-    let request = |request: Request<Echo>, bytes: &[u8]| check(request, bytes);
+    let request = |request: Request<u8, u8>, bytes: &[u8]| check(request, bytes);
     request(Request::Write(SessionCommand::WithoutSession(8)), &[0, 0, 8]);
     request(Request::Query(Consistency::Linearizable, 8), &[1, 0, 8]);
     request(Request::Freeze { to: GroupId(7), version: 5 }, &[2, 7, 5]);
@@ -82,7 +50,7 @@ fn requests_between_nodes_have_the_released_bytes() {
     request(Request::Release, &[5]);
     request(Request::Check { exporter: NodeId(8), checksum: 5 }, &[6, 8, 5]);
 
-    let reply = |reply: Reply<Echo>, bytes: &[u8]| check(reply, bytes);
+    let reply = |reply: Reply<u8, u8>, bytes: &[u8]| check(reply, bytes);
     reply(Reply::Output(SessionOutput::Output(8)), &[0, 0, 8]);
     reply(Reply::Answer(8), &[1, 8]);
     reply(Reply::Redirect(Some(owner)), &[2, 1, 5, 7]);

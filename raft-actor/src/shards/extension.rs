@@ -9,10 +9,7 @@ use std::{
 
 use tokio::sync::mpsc;
 
-use super::{
-    ShardMap,
-    backup::{ShardSource, ShardedBackup},
-};
+use super::{ShardMap, backup::ShardedBackup, routing::Router};
 use crate::{
     error::ReadError,
     groups::Groups,
@@ -30,14 +27,14 @@ pub(super) struct ShardExtension {
     mailbox: mpsc::Sender<Envelope>,
     layout: Watch<(Arc<ShardLayout>, Option<Alarm>)>,
     /// The router owns the groups, and they own this extension.
-    source: Weak<dyn ShardSource>,
+    source: Weak<Router>,
 }
 
 impl ShardExtension {
     /// Adds the extension to `groups`. Also returns the other end of its mailbox.
     pub(super) fn attach(
         groups: &Groups,
-        source: Weak<dyn ShardSource>,
+        source: Weak<Router>,
     ) -> (Arc<ShardExtension>, mpsc::Receiver<Envelope>) {
         let (mailbox, messages) = mpsc::channel(SHARD_MESSAGES_MAX);
         let extension = Arc::new(ShardExtension { mailbox, layout: Watch::default(), source });

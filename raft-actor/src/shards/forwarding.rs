@@ -6,36 +6,33 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::{
-    MAP_GROUP, Sharded,
-    data_group::{Reply, Shards},
+    MAP_GROUP,
+    application::Input,
     peers::REPLY_BYTES_MAX,
-    routing::{self, Outcome, Request, Router, Target},
+    replica::Replica,
+    requests::{Reply, Request},
+    routing::{self, Outcome, Router, Target},
 };
 use crate::{
     error::{SessionError, WriteError},
     message::{Envelope, ShardMessage},
-    node::Node,
     runtime::{Affinity, Permit},
-    sessions::{SessionCommand, SessionOutput, Sessions},
-    state_machine::{
-        BatchStateMachine, Encoding, StateMachineError, cannot_decode, check_decodable, encode_or_explain,
-    },
+    sessions::{SessionCommand, SessionOutput},
+    state_machine::{Encoding, StateMachineError, cannot_decode},
     types::{GroupId, NodeId},
 };
 
 /// Sending requests.
-impl<S: Sharded> Router<S> {
+impl Router {
     /// Sends a write as the application encodes it for the log, so that any of its releases can read it.
     pub(super) async fn forward_write(
         &self,
         node: NodeId,
         target: Target,
-        write: SessionCommand<S::Command>,
-    ) -> Outcome<S> {
-        let unusable = |reason: String| malformed(S::ENCODING, reason);
-        let command: Bytes = encode_or_explain::<Sessions<S>>(&write).map_err(unusable)?;
-        check_decodable::<Sessions<S>>(&command).map_err(unusable)?;
-        let since: u32 = Sessions::<S>::since(&write);
+        write: SessionCommand<Input>,
+    ) -> Outcome {
+        let unusable = |reason: String| malformed(self.application.encoding(), reason);
+        let (command, since) = self.application.encode_write(write.clone()).map_err(unusable)?;
         match self.forward(node, target, Request::Command { since, command }).await {
             Ok(Reply::Undecodable(reason)) => return Err(unusable(reason)),
             // The node runs release 9cbe1214, which knows only `Request::Write`.
@@ -50,39 +47,31 @@ impl<S: Sharded> Router<S> {
         self.forward(node, target, Request::Write(write)).await
     }
 
-    pub(super) async fn forward(&self, node: NodeId, target: Target, request: Request<S>) -> Outcome<S> {
-        let unusable = |error: StateMachineError| malformed(S::ENCODING, error.to_string());
+    pub(super) async fn forward(&self, node: NodeId, target: Target, request: Request) -> Outcome {
+        let unusable = |error: StateMachineError| malformed(self.application.encoding(), error.to_string());
         let command_bytes: Option<usize> =
             if let Request::Command { command, .. } = &request { Some(command.len()) } else { None };
-        let body: Bytes = S::ENCODING.encode_request(&(target, request)).map_err(unusable)?;
+        let body: Bytes = self.application.encode_request(target, request).map_err(unusable)?;
         let bytes: u64 = command_bytes.unwrap_or(body.len()) as u64;
         if bytes > self.config.command_bytes_max {
             return Err(WriteError::TooLarge { bytes, bytes_max: self.config.command_bytes_max });
         }
         let reply: Bytes = self.peers.request(node, target.owner.group, body.clone()).await?;
-        let (leader, outcome) = decode_reply::<S>(&reply).map_err(|error| {
+        let (leader, outcome) = self.application.decode_reply(&reply).map_err(|error| {
             tracing::warn!(peer = %node, reason = ?error.to_string(), "cannot decode the reply for a shard");
             WriteError::Unknown
         })?;
         self.set_leader(target.owner.group, leader);
         if let Err(WriteError::Malformed) = outcome {
             // The reply has no reason. If the request is at fault, this node finds the same one.
-            S::ENCODING.decode_request::<(Target, Request<S>)>(&body).map_err(unusable)?;
+            self.application.decode_request(&body).map_err(unusable)?;
         }
         outcome
     }
 }
 
-/// Postcard stores no names, so trailing bytes show that another type has written the reply.
-fn decode_reply<S: Sharded>(reply: &[u8]) -> Result<(Option<NodeId>, Outcome<S>), StateMachineError> {
-    match S::ENCODING.of(reply) {
-        Encoding::Postcard => Encoding::Postcard.decode_request(reply),
-        encoding => encoding.decode(reply),
-    }
-}
-
 /// Receiving requests.
-impl<S: Sharded> Router<S> {
+impl Router {
     /// Receives the requests and the replies of other nodes.
     pub(super) async fn serve_peers(self: Arc<Self>, mut messages: mpsc::Receiver<Envelope>) {
         while let Some(envelope) = messages.recv().await {
@@ -95,12 +84,12 @@ impl<S: Sharded> Router<S> {
 
     /// Returns `None` if the request gets no reply.
     async fn respond(&self, from: NodeId, ShardMessage { id, body }: ShardMessage) -> Option<()> {
-        let encoding: Encoding = S::ENCODING.of(&body);
-        let decoded = encoding.decode_request::<(Target, Request<S>)>(&body);
+        let encoding: Encoding = self.application.encoding().of(&body);
+        let decoded = self.application.decode_request(&body);
         let group: GroupId = decoded.as_ref().map_or(MAP_GROUP, |(target, _)| target.owner.group);
         // An overloaded node drops the request, so the other node prefers another member for a while.
         let request_permit: Permit = self.peers.reserve(group, &body).ok()?;
-        let outcome: Outcome<S> = match decoded {
+        let outcome: Outcome = match decoded {
             Ok((target, request)) => self.execute(target, request).await,
             Err(error) => Err(malformed(encoding, cannot_decode(self.groups.id(), &error.to_string()))),
         };
@@ -112,9 +101,9 @@ impl<S: Sharded> Router<S> {
         Some(())
     }
 
-    fn encode_reply(&self, encoding: Encoding, group: GroupId, outcome: Outcome<S>) -> Option<Bytes> {
+    fn encode_reply(&self, encoding: Encoding, group: GroupId, outcome: Outcome) -> Option<Bytes> {
         let leader: Option<NodeId> = self.routes().leaders.get(&group).copied();
-        let reply = |outcome: Outcome<S>| encoding.encode(&(leader, outcome)).ok();
+        let reply = |outcome: Outcome| self.application.encode_reply(encoding, (leader, outcome)).ok();
         let is_write: bool = matches!(outcome, Ok(Reply::Output(_)));
         match reply(outcome)? {
             body if body.len() <= REPLY_BYTES_MAX => Some(body),
@@ -130,11 +119,11 @@ impl<S: Sharded> Router<S> {
     /// the reply of release 9cbe1214.
     pub(super) async fn write_encoded(
         &self,
-        replica: &Node<Shards<S>>,
+        replica: &Replica,
         target: Target,
         since: u32,
         command: Bytes,
-    ) -> Outcome<S> {
+    ) -> Outcome {
         // This build could decode a newer command, but without the fields that it does not know.
         if since > self.build_version {
             return Err(match replica.membership().await.version() {
@@ -143,7 +132,7 @@ impl<S: Sharded> Router<S> {
                 _ => WriteError::Stopped,
             });
         }
-        let write: SessionCommand<S::Command> = match Sessions::<S>::decode_command(&command) {
+        let write: SessionCommand<Input> = match self.application.decode_write(&command) {
             Ok(write) => write,
             Err(error) => return Ok(Reply::Undecodable(cannot_decode(self.groups.id(), &error.to_string()))),
         };

@@ -4,14 +4,15 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{
-    Sharded,
-    data_group::{GroupCommand, Owner, Reply, Shards, Stage, Step},
+    data_group::{GroupCommand, Owner, Stage, Step},
     map::{GroupState, MapCommand, Placement, ShardMap},
+    replica::Replica,
+    requests::Reply,
     routing::{Router, Target},
     transfer::{ShardCopy, Transfer},
 };
 use crate::{
-    node::{Leading, Node},
+    node::{Leading, Untyped},
     runtime::Backoff,
     types::{GroupId, LogIndex, ShardId},
 };
@@ -22,13 +23,13 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-pub(super) struct Migrations<S: Sharded> {
-    pub(super) router: Arc<Router<S>>,
-    pub(super) replica: Node<Shards<S>>,
-    pub(super) leading: Leading<Shards<S>>,
+pub(super) struct Migrations {
+    pub(super) router: Arc<Router>,
+    pub(super) replica: Replica,
+    pub(super) leading: Leading<Untyped>,
 }
 
-impl<S: Sharded> Migrations<S> {
+impl Migrations {
     pub(super) async fn run(self) {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut logged = None;
@@ -83,7 +84,7 @@ impl<S: Sharded> Migrations<S> {
         if map.groups.get(&group).is_some_and(|group| group.state == GroupState::Starting) {
             self.router.map_node.write(MapCommand::Started(group)).await??;
         }
-        let stages = self.leading.read(Shards::stages).await?;
+        let stages = self.replica.read(|shards| shards.stages()).await?;
         let mut missing = Vec::new();
         for (shard, placement) in map.placements() {
             match stages.get(&shard) {
@@ -95,7 +96,7 @@ impl<S: Sharded> Migrations<S> {
             }
         }
         if !missing.is_empty() {
-            self.leading.write(GroupCommand::Create(missing)).await?;
+            self.replica.write_in(self.leading.fence(), GroupCommand::Create(missing)).await?;
         }
         self.pull_all(map).await?;
         Ok(stages.into_keys().collect())
@@ -110,7 +111,7 @@ impl<S: Sharded> Migrations<S> {
             let failed = |error| Error::from(format!("cannot pull shard {shard} from group {from}: {error}"));
             let owner = Owner { generation: placement.generation, group: from };
             let source = Target { shard, owner, waits: false };
-            if !self.leading.read(move |shards| shards.has_opened(shard, generation)).await? {
+            if !self.replica.read(move |shards| shards.has_opened(shard, generation)).await? {
                 if unavailable.contains(&from) {
                     continue;
                 }
@@ -139,7 +140,7 @@ impl<S: Sharded> Migrations<S> {
         result
     }
 
-    async fn freeze(&self, source: Target) -> Result<Transfer<'_, S>, Error> {
+    async fn freeze(&self, source: Target) -> Result<Transfer<'_>, Error> {
         // The member list contains the version of the application.
         let status = self.replica.status().await;
         if status.membership_log_id.index > status.commit_index {
@@ -149,7 +150,7 @@ impl<S: Sharded> Migrations<S> {
     }
 
     /// Copies a frozen shard into the log of this group, and opens it.
-    async fn copy(&self, transfer: Transfer<'_, S>, source: Target) -> Result<(), Error> {
+    async fn copy(&self, transfer: Transfer<'_>, source: Target) -> Result<(), Error> {
         let (shard, generation) = (source.shard, source.owner.generation + 1);
         let ShardCopy { bytes, checksum } = transfer.fetch().await?;
         for (number, part) in bytes.chunks(self.router.part_bytes() as usize).enumerate() {
@@ -162,11 +163,13 @@ impl<S: Sharded> Migrations<S> {
     }
 
     async fn step(&self, shard: ShardId, generation: u64, step: Step) -> Result<(), Error> {
-        step_result(self.leading.write(GroupCommand::Step(shard, generation, step)).await?)
+        step_result(
+            self.replica.write_in(self.leading.fence(), GroupCommand::Step(shard, generation, step)).await?,
+        )
     }
 }
 
-fn step_result<S: Sharded>(reply: Reply<S>) -> Result<(), Error> {
+fn step_result(reply: Reply) -> Result<(), Error> {
     match reply {
         Reply::Step(result) => Ok(result?),
         _ => Err("unexpected reply".into()),

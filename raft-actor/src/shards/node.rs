@@ -4,17 +4,18 @@ use std::{collections::BTreeSet, fmt, marker::PhantomData, path::PathBuf, sync::
 
 use super::{
     MAP_GROUP, Sharded,
-    backup::{ShardSource, ShardedBackup},
+    application::{Application, Input, Output, application},
+    backup::ShardedBackup,
     balance,
-    data_group::Reply,
     extension::ShardExtension,
     map::{
         FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap,
         too_many_groups,
     },
     replicas::{follow_map, report_members, run_replicas, with_storage},
+    requests::{Reply, Request},
     restore::{first_map, restore_cluster},
-    routing::{Request, Router, read_error},
+    routing::{Outcome, Router, read_error},
     shard::Shard,
     shard_of_command, shard_of_query,
     versions::{Probe, allowed_version, follow_versions},
@@ -27,6 +28,7 @@ use crate::{
     node::{Consistency, Leading, Node},
     runtime::{Affinity, BoxFuture, until},
     sessions::{SessionCommand, SessionOutput},
+    state_machine::StateMachineError,
     storage::GroupStorage,
     types::{ClusterId, GroupId, NodeId, ShardId},
 };
@@ -59,12 +61,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 ///     Ok(ShardedNode::builder(&groups, MemoryGroupStorage::new()).initial_groups(2).start().await?)
 /// }
 /// ```
-pub struct ShardedNode<S: Sharded>(pub(super) Arc<Router<S>>);
+pub struct ShardedNode<S: Sharded>(pub(super) Arc<Router>, PhantomData<fn(S) -> S>);
 
 impl<S: Sharded> ShardedNode<S> {
     /// Returns a builder. The node starts and stops its groups in `groups`, so add no other groups there.
     pub fn builder(groups: &Groups, storage: impl GroupStorage) -> ShardedNodeBuilder<S> {
-        ShardedNodeBuilder {
+        let parts = Parts {
             groups: groups.clone(),
             storage: Arc::new(storage),
             config: Config::default(),
@@ -72,8 +74,8 @@ impl<S: Sharded> ShardedNode<S> {
             shards: 256,
             joins: false,
             backup: None,
-            machine: PhantomData,
-        }
+        };
+        ShardedNodeBuilder { parts, machine: PhantomData }
     }
 
     /// Returns the id of this node.
@@ -90,7 +92,7 @@ impl<S: Sharded> ShardedNode<S> {
     /// * [`WriteError::Rejected`]: the command has no routing key.
     /// * [`WriteError::Unreachable`]: the shard is still moving, or no node of its group is available.
     pub async fn write(&self, command: S::Command) -> Result<S::Output, WriteError> {
-        let shards = self.0.known_map().await?.shard_count();
+        let shards = self.0.shard_count().await?;
         let shard = shard_of_command::<S>(&command, shards)?;
         match self.write_to(shard, SessionCommand::WithoutSession(command)).await? {
             SessionOutput::Output(output) => Ok(output),
@@ -114,12 +116,12 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// The same as [`ShardedNode::write`]. A command for another shard is rejected.
     pub async fn write_to(&self, shard: ShardId, write: SessionCommand<S::Command>) -> WriteAnswer<S> {
-        let shards = self.0.known_map().await?.shard_count();
+        let shards = self.0.shard_count().await?;
         if let SessionCommand::WithoutSession(command) | SessionCommand::InSession { command, .. } = &write {
             check_shard(shard, shard_of_command::<S>(command, shards)?)?;
         }
-        match self.0.send_to_shard(shard, Request::Write(write)).await? {
-            Reply::Output(output) => Ok(output),
+        match self.0.send(shard, Request::Write(write.map(Input::new))).await? {
+            Reply::Output(output) => Ok(output.map(Output::take)),
             _ => Err(WriteError::Unknown),
         }
     }
@@ -137,8 +139,8 @@ impl<S: Sharded> ShardedNode<S> {
     ) -> Result<S::Answer, ReadError> {
         let shards = self.shard_count().await?;
         check_shard(shard, shard_of_query::<S>(&query, shards).unwrap_or(shard)).map_err(read_error)?;
-        match self.0.send_to_shard(shard, Request::Query(consistency, query)).await.map_err(read_error)? {
-            Reply::Answer(answer) => Ok(answer),
+        match self.0.send(shard, Request::Query(consistency, Input::new(query))).await.map_err(read_error)? {
+            Reply::Answer(answer) => Ok(answer.take()),
             _ => Err(ReadError::TimedOut),
         }
     }
@@ -149,7 +151,7 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// [`ReadError::Unreachable`] if the node has not received the map since it started.
     pub async fn shard_count(&self) -> Result<u32, ReadError> {
-        Ok(self.0.known_map().await.map_err(read_error)?.shard_count())
+        self.0.shard_count().await.map_err(read_error)
     }
 
     /// Returns the leader of a shard's group, as far as this node knows. Requests are fastest there.
@@ -164,8 +166,7 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// The same as [`Node::read`] and [`ShardedNode::shard_count`].
     pub async fn map(&self) -> Result<ShardMap, ReadError> {
-        self.shard_count().await?;
-        self.0.map_node.read(|map| map.0.clone()).await
+        self.0.read_map().await
     }
 
     /// Begins a backup of all shards, while clients write and shards move. It contains every write that has
@@ -192,43 +193,68 @@ impl<S: Sharded> ShardedNode<S> {
     /// # Errors
     ///
     /// See [`MapError`].
-    pub async fn change(&self, mut change: MapChange) -> Result<(), MapError> {
-        self.0.known_map().await?;
-        if let MapChange::Join { members, .. } = &mut change {
-            let nodes = self.0.map_node.membership().await;
-            if let Some(node) = members.iter().find(|node| !nodes.contains(**node)) {
-                let reason = format!("node {node} is not in the cluster; add it to group {MAP_GROUP} first");
-                return Err(MapError::Refused(reason));
+    pub async fn change(&self, change: MapChange) -> Result<(), MapError> {
+        self.0.change(change).await
+    }
+}
+
+/// The futures are boxed, because an application would otherwise compile them again.
+impl Router {
+    fn shard_count(&self) -> BoxFuture<'_, Result<u32, WriteError>> {
+        Box::pin(async move { Ok(self.known_map().await?.shard_count()) })
+    }
+
+    fn send(&self, shard: ShardId, request: Request) -> BoxFuture<'_, Outcome> {
+        Box::pin(self.send_to_shard(shard, request))
+    }
+
+    pub(super) fn read_map(&self) -> BoxFuture<'_, Result<ShardMap, ReadError>> {
+        Box::pin(async move {
+            self.known_map().await.map_err(read_error)?;
+            self.map_node.read(|map| map.0.clone()).await
+        })
+    }
+
+    fn change(&self, mut change: MapChange) -> BoxFuture<'_, Result<(), MapError>> {
+        Box::pin(async move {
+            self.known_map().await?;
+            if let MapChange::Join { members, .. } = &mut change {
+                let nodes = self.map_node.membership().await;
+                if let Some(node) = members.iter().find(|node| !nodes.contains(**node)) {
+                    let reason =
+                        format!("node {node} is not in the cluster; add it to group {MAP_GROUP} first");
+                    return Err(MapError::Refused(reason));
+                }
+                if members.is_empty() {
+                    *members = nodes.voters();
+                }
             }
-            if members.is_empty() {
-                *members = nodes.voters();
+            match (self.map_node.write(MapCommand::Change(change.clone())).await?, change) {
+                (Err(reason), MapChange::Join { group, members })
+                    if reason == too_many_groups(FEW_GROUPS_MAX) =>
+                {
+                    self.join_many(group, members).await
+                }
+                (result, _) => result.map_err(MapError::Refused),
             }
-        }
-        match (self.0.map_node.write(MapCommand::Change(change.clone())).await?, change) {
-            (Err(reason), MapChange::Join { group, members })
-                if reason == too_many_groups(FEW_GROUPS_MAX) =>
-            {
-                self.join_many(group, members).await
-            }
-            (result, _) => result.map_err(MapError::Refused),
-        }
+        })
     }
 
     async fn join_many(&self, group: GroupId, members: BTreeSet<NodeId>) -> Result<(), MapError> {
-        let nodes: Vec<NodeId> = self.0.map_node.membership().await.nodes().collect();
+        let nodes: Vec<NodeId> = self.map_node.membership().await.nodes().collect();
         for node in nodes {
-            let reason: String = match self.0.probe(node).await {
+            let reason: String = match self.probe(node).await {
                 Probe::Legacy => {
                     format!("node {node} supports at most {FEW_GROUPS_MAX} groups; upgrade it first")
                 }
-                Probe::Silent if self.0.map.get().groups.len() <= FEW_GROUPS_MAX as usize => {
+                Probe::Silent if self.map.get().groups.len() <= FEW_GROUPS_MAX as usize => {
                     format!("node {node} is down, and may support only {FEW_GROUPS_MAX} groups; start it")
                 }
                 Probe::Silent | Probe::Known(_) => continue,
             };
             return Err(MapError::Refused(reason));
         }
-        self.0.map_node.write(MapCommand::JoinMany { group, members }).await?.map_err(MapError::Refused)
+        self.map_node.write(MapCommand::JoinMany { group, members }).await?.map_err(MapError::Refused)
     }
 }
 
@@ -244,7 +270,7 @@ fn check_shard(named: ShardId, actual: ShardId) -> Result<(), WriteError> {
 
 impl<S: Sharded> Clone for ShardedNode<S> {
     fn clone(&self) -> ShardedNode<S> {
-        ShardedNode(self.0.clone())
+        ShardedNode(self.0.clone(), PhantomData)
     }
 }
 
@@ -256,38 +282,36 @@ impl<S: Sharded> fmt::Debug for ShardedNode<S> {
 
 /// Collects the settings of a [`ShardedNode`], and starts it.
 pub struct ShardedNodeBuilder<S> {
-    groups: Groups,
-    storage: Arc<dyn GroupStorage>,
-    config: Config,
-    initial_groups: u32,
-    shards: u32,
-    joins: bool,
-    backup: Option<PathBuf>,
+    parts: Parts,
     machine: PhantomData<fn() -> S>,
 }
 
 impl<S: Sharded> ShardedNodeBuilder<S> {
     /// Sets the number of data groups of a new cluster, from 1 to 1,024. They run on all initial nodes, and
     /// their ids start at 1. An existing cluster ignores this number. Default: 1.
-    pub fn initial_groups(self, initial_groups: u32) -> ShardedNodeBuilder<S> {
-        ShardedNodeBuilder { initial_groups, ..self }
+    pub fn initial_groups(mut self, initial_groups: u32) -> ShardedNodeBuilder<S> {
+        self.parts.initial_groups = initial_groups;
+        self
     }
 
     /// Sets the number of shards of a new cluster, from 1 to 4,096. An existing cluster ignores this number.
     /// Default: 256.
-    pub fn shards(self, shards: u32) -> ShardedNodeBuilder<S> {
-        ShardedNodeBuilder { shards, ..self }
+    pub fn shards(mut self, shards: u32) -> ShardedNodeBuilder<S> {
+        self.parts.shards = shards;
+        self
     }
 
     /// Sets the timeouts and limits of all groups. Default: [`Config::default`].
-    pub fn config(self, config: Config) -> ShardedNodeBuilder<S> {
-        ShardedNodeBuilder { config, ..self }
+    pub fn config(mut self, config: Config) -> ShardedNodeBuilder<S> {
+        self.parts.config = config;
+        self
     }
 
     /// Sets whether the node joins an existing cluster. If so, it waits until it is added to [`MAP_GROUP`].
     /// Default: `false`.
-    pub fn joins(self, joins: bool) -> ShardedNodeBuilder<S> {
-        ShardedNodeBuilder { joins, ..self }
+    pub fn joins(mut self, joins: bool) -> ShardedNodeBuilder<S> {
+        self.parts.joins = joins;
+        self
     }
 
     /// Starts a new cluster from a [backup](ShardedNode::backup), with any nodes and groups. The number of
@@ -295,8 +319,9 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
     ///
     /// The rules of [`NodeBuilder::restore`](crate::node::NodeBuilder::restore) apply. The nodes copy the
     /// shards after they have started, so each of them needs the file until [`ShardMap::is_settled`].
-    pub fn restore(self, file: impl Into<PathBuf>) -> ShardedNodeBuilder<S> {
-        ShardedNodeBuilder { backup: Some(file.into()), ..self }
+    pub fn restore(mut self, file: impl Into<PathBuf>) -> ShardedNodeBuilder<S> {
+        self.parts.backup = Some(file.into());
+        self
     }
 
     /// Starts the group of the map. The data groups start later, when that group has a leader. If one of them
@@ -306,12 +331,36 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
     ///
     /// See [`StartError`].
     pub async fn start(self) -> Result<ShardedNode<S>, StartError> {
-        self.validate()?;
-        let ShardedNodeBuilder { groups, storage, config, initial_groups, shards, joins, backup, .. } = self;
+        self.parts.validate(Shard::<S>::check())?;
+        Ok(ShardedNode(self.parts.start(application::<S>()).await?, PhantomData))
+    }
+}
+
+struct Parts {
+    groups: Groups,
+    storage: Arc<dyn GroupStorage>,
+    config: Config,
+    initial_groups: u32,
+    shards: u32,
+    joins: bool,
+    backup: Option<PathBuf>,
+}
+
+impl Parts {
+    /// The future is boxed, because an application would otherwise compile it again.
+    fn start(
+        self,
+        application: &'static dyn Application,
+    ) -> BoxFuture<'static, Result<Arc<Router>, StartError>> {
+        Box::pin(self.start_tasks(application))
+    }
+
+    async fn start_tasks(self, application: &'static dyn Application) -> Result<Arc<Router>, StartError> {
+        let Parts { groups, storage, config, initial_groups, shards, joins, backup } = self;
         let mut builder = with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default()).await?;
         if let Some(file) = backup.clone() {
-            let version: u32 = allowed_version::<S>(&config);
-            builder = builder.restore_as(file, Arc::new(move |file| first_map::<S>(file, version)));
+            let version: u32 = allowed_version(application, &config);
+            builder = builder.restore_as(file, Arc::new(move |file| first_map(application, file, version)));
         }
         // The leaders of the data groups write to the map, wherever its leader is.
         let map_config: Config = Config { forward_writes: true, ..config.clone() };
@@ -321,10 +370,9 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
             lead_map(node.clone(), leading, shards, initial_groups)
         });
 
-        let router = Arc::new(Router::new(groups.clone(), config, map_node.clone()));
-        let source: Arc<dyn ShardSource> = router.clone();
-        let (extension, messages) = ShardExtension::attach(&groups, Arc::downgrade(&source));
-        let restorer: Arc<Router<S>> = router.clone();
+        let router = Arc::new(Router::new(application, groups.clone(), config, map_node.clone()));
+        let (extension, messages) = ShardExtension::attach(&groups, Arc::downgrade(&router));
+        let restorer: Arc<Router> = router.clone();
         map_node.while_leading("restore", move |leading| {
             restore_cluster(restorer.clone(), leading, backup.clone())
         });
@@ -342,11 +390,11 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
         spawn("version of the cluster", Box::pin(follow_versions(router.clone())));
         spawn("requests for shards", Box::pin(router.clone().serve_peers(messages)));
         runtime.spawn("replicas", place, Box::pin(run_replicas(router.clone(), storage)));
-        Ok(ShardedNode(router))
+        Ok(router)
     }
 
-    fn validate(&self) -> Result<(), ConfigError> {
-        let mut problems = Vec::from_iter(Shard::<S>::check().err().map(|error| error.to_string()));
+    fn validate(&self, machine: Result<(), StateMachineError>) -> Result<(), ConfigError> {
+        let mut problems = Vec::from_iter(machine.err().map(|error| error.to_string()));
         for (name, count, max) in
             [("groups", self.initial_groups, GROUPS_MAX), ("shards", self.shards, SHARDS_MAX)]
         {

@@ -8,19 +8,18 @@ use std::{
 };
 
 use super::{
-    Sharded,
     concurrent::try_for_each,
-    data_group::Shards,
     extension::ShardExtension,
     map::{DataGroup, MapCommand, MapMachine, ShardMap},
     migration::Migrations,
+    replica::Replica,
     routing::Router,
     unreadable,
 };
 use crate::{
     error::{StartError, WriteError},
     groups::Groups,
-    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder},
+    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped},
     runtime::{Affinity, on_worker, sleep, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
@@ -37,7 +36,7 @@ const CHECKED_MAX: usize = 128;
 const STARTING_MAX: usize = 4;
 
 /// Updates the router's copy of the map.
-pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>, extension: Arc<ShardExtension>) {
+pub(super) async fn follow_map(router: Arc<Router>, extension: Arc<ShardExtension>) {
     // Catch up first. An old map could start a group that has left, or start it with its initial members
     // although this node was replaced since then.
     while router.map_node.read(|_| ()).await.is_err() {
@@ -58,7 +57,7 @@ pub(super) async fn follow_map<S: Sharded>(router: Arc<Router<S>>, extension: Ar
 }
 
 /// Reports the leaders of the local groups to the router, and changes of their members to the map.
-pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
+pub(super) async fn report_members(router: Arc<Router>) {
     let mut unchecked: Vec<GroupId> = Vec::new();
     loop {
         let node = router.map_node.status().await;
@@ -73,7 +72,7 @@ pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
         }
         let mut changes: Vec<MapCommand> = Vec::new();
         for group in unchecked.drain(..unchecked.len().min(CHECKED_MAX)) {
-            let replica: Option<Node<Shards<S>>> = router.routes().replicas.get(&group).cloned();
+            let replica: Option<Replica> = router.routes().replicas.get(&group).cloned();
             let Some(replica) = replica.filter(|replica| !replica.has_stopped()) else { continue };
             let status = replica.status().await;
             router.set_leader(group, status.leader);
@@ -94,7 +93,7 @@ pub(super) async fn report_members<S: Sharded>(router: Arc<Router<S>>) {
 }
 
 /// Runs the groups that the map assigns to this node. Stops them when the group of the map stops.
-pub(super) async fn run_replicas<S: Sharded>(router: Arc<Router<S>>, storage: Arc<dyn GroupStorage>) {
+pub(super) async fn run_replicas(router: Arc<Router>, storage: Arc<dyn GroupStorage>) {
     let mut replicas = Replicas { router: router.clone(), storage, deleted: BTreeSet::new() };
     loop {
         let map = router.map.get();
@@ -111,14 +110,14 @@ pub(super) async fn run_replicas<S: Sharded>(router: Arc<Router<S>>, storage: Ar
     }
 }
 
-struct Replicas<S: Sharded> {
-    router: Arc<Router<S>>,
+struct Replicas {
+    router: Arc<Router>,
     storage: Arc<dyn GroupStorage>,
     /// The former groups whose files this process has already deleted.
     deleted: BTreeSet<GroupId>,
 }
 
-impl<S: Sharded> Replicas<S> {
+impl Replicas {
     async fn follow(&mut self, map: &ShardMap) -> Result<(), String> {
         let router = &self.router;
         // Release 9cbe1214 can record a group without members. Then every node starts a replica, and those
@@ -172,9 +171,8 @@ impl<S: Sharded> Replicas<S> {
         let address = |node: &NodeId| addresses.get(node).cloned().unwrap_or_default();
         let members: Vec<(NodeId, String)> =
             group.members.iter().map(|node| (*node, address(node))).collect();
-        let shards: Shards<S> = Shards::default();
-        let impairment: ImpairmentWatch = shards.impairment.clone();
-        let builder = with_storage(&router.groups, self.storage.clone(), id, shards).await?;
+        let impairment = ImpairmentWatch::default();
+        let builder = with_storage(&router.groups, self.storage.clone(), id, Untyped).await?;
         let builder = builder.members(members).config(router.config.clone()).following_cluster_version();
         let builder = match group.members_index {
             None => builder,
@@ -182,7 +180,8 @@ impl<S: Sharded> Replicas<S> {
             Some(LogIndex(0 | 1)) => builder.join_if_empty(),
             Some(_) => builder.join(),
         };
-        let replica = builder.start().await?;
+        let application = router.application;
+        let replica = Replica { node: application.start(builder, impairment.clone()).await?, application };
         replica.watch_impairment(impairment.clone());
         {
             // Under this lock, the replica can't miss a new version.

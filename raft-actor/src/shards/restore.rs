@@ -15,20 +15,21 @@ use bytes::Bytes;
 
 use super::{
     Sharded, ShardedNode,
+    application::Application,
     backup::problem,
     copies::BackupRequest,
-    data_group::{Owner, Reply},
+    data_group::Owner,
     map::{MapCommand, MapError, MapMachine, Placement, SHARDS_MAX, ShardMap},
     peers::unreachable,
-    routing::{Outcome, Request, Router, Target, write_error},
-    shard::Shard,
+    requests::{Reply, Request},
+    routing::{Outcome, Router, Target, write_error},
     versions::Probe,
 };
 use crate::{
     backup::{BackupReader, SavedShard},
     error::WriteError,
     node::{AnyNode, Consistency, Leading},
-    runtime::{on_worker, sleep},
+    runtime::{BoxFuture, on_worker, sleep},
     state_machine::guarded,
     types::{GroupId, NodeId, Role, ShardId, Time},
 };
@@ -40,7 +41,11 @@ const ATTEMPTS_MAX: u32 = 20;
 type Reader = BackupReader<BufReader<File>>;
 
 /// Checks that this build can restore all shards of a backup. Returns the first state of group 0.
-pub(super) fn first_map<S: Sharded>(file: &Path, version_allowed: u32) -> Result<Vec<u8>, String> {
+pub(super) fn first_map(
+    application: &dyn Application,
+    file: &Path,
+    version_allowed: u32,
+) -> Result<Vec<u8>, String> {
     let damaged = |error: io::Error| format!("{error}; use another backup");
     let mut reader: Reader = BackupReader::open(file).map_err(damaged)?;
     let shards: u32 = reader.shards().filter(|shards| *shards <= SHARDS_MAX).ok_or(
@@ -54,7 +59,7 @@ pub(super) fn first_map<S: Sharded>(file: &Path, version_allowed: u32) -> Result
                  {version_allowed}; start the newer build, without a lower `version_max`"
             ));
         }
-        guarded(|| Shard::<S>::restore(&data)).map_err(|reason| {
+        guarded(|| application.try_restore(&data)).map_err(|reason| {
             format!("this build cannot read shard {shard} ({reason}); start the build that has saved it")
         })?;
     }
@@ -62,8 +67,8 @@ pub(super) fn first_map<S: Sharded>(file: &Path, version_allowed: u32) -> Result
 }
 
 /// The task of the map's leader in a cluster that starts from a backup.
-pub(super) async fn restore_cluster<S: Sharded>(
-    router: Arc<Router<S>>,
+pub(super) async fn restore_cluster(
+    router: Arc<Router>,
     leading: Leading<MapMachine>,
     file: Option<PathBuf>,
 ) {
@@ -86,7 +91,7 @@ pub(super) async fn restore_cluster<S: Sharded>(
     }
 }
 
-impl<S: Sharded> Router<S> {
+impl Router {
     async fn other_voter(&self) -> Option<NodeId> {
         let mut voters: Vec<NodeId> = self.map_node.membership().await.voters().into_iter().collect();
         voters.retain(|node| *node != self.groups.id());
@@ -160,7 +165,7 @@ impl<S: Sharded> Router<S> {
         let failed = |reason: String| {
             format!("cannot restore shard {} in group {}: {reason}", target.shard, target.owner.group)
         };
-        let mut outcome: Outcome<S> = Err(WriteError::Stopped);
+        let mut outcome: Outcome = Err(WriteError::Stopped);
         for node in self.members(target.owner.group) {
             outcome = self.send_to_node(node, target, Request::Backup(request.clone())).await;
             // After these errors, the node has done nothing.
@@ -238,36 +243,7 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// See [`MapError`]. The node refuses if the group has a quorum, or if no other group has one.
     pub async fn give_up_group(&self, group: GroupId) -> Result<(), MapError> {
-        let router: &Router<S> = &self.0;
-        let map: ShardMap = self.map().await.map_err(write_error)?;
-        if map.lost_groups.contains(&group) {
-            return Ok(());
-        }
-        // The members of the groups come from this node's copy.
-        router.map.wait_for(|copy| copy.revision >= map.revision).await;
-        let mut responding: Vec<NodeId> = Vec::new();
-        for node in router.map_node.membership().await.nodes().collect::<Vec<_>>() {
-            match router.probe(node).await {
-                Probe::Known(_) => responding.push(node),
-                Probe::Silent => {}
-                Probe::Legacy => {
-                    let reason: String = format!("node {node} can't restore shards; upgrade it first");
-                    return Err(MapError::Refused(reason));
-                }
-            }
-        }
-        if router.has_quorum(group, &responding).await? {
-            return Err(MapError::Refused(format!("group {group} has a quorum, so it needs no recovery")));
-        }
-        let mut targets: Vec<GroupId> = Vec::new();
-        for other in map.active_groups().filter(|other| *other != group).collect::<Vec<_>>() {
-            if router.has_quorum(other, &responding).await? {
-                targets.push(other);
-            }
-        }
-        router.map_node.write(MapCommand::GiveUp { group, targets }).await?.map_err(MapError::Refused)?;
-        tracing::warn!(%group, "a group was given up; its shards await their data from a backup");
-        Ok(())
+        self.0.give_up_group(group).await
     }
 
     /// Stores the next part of [`SavedShard::data`] for a shard that awaits a backup. Does nothing for any
@@ -277,8 +253,7 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// See [`MapError`]. After an error, begin again with the first part.
     pub async fn install_shard(&self, shard: ShardId, is_first: bool, part: Bytes) -> Result<(), MapError> {
-        let Some(target) = self.0.awaiting(shard).await? else { return Ok(()) };
-        self.0.install(target, is_first, part).await
+        self.0.install_shard(shard, is_first, part).await
     }
 
     /// Starts serving a shard whose parts are all [installed](ShardedNode::install_shard). The other
@@ -288,7 +263,64 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// See [`MapError`]. The node refuses if a part is missing, or if its build can't read the shard.
     pub async fn open_shard(&self, shard: ShardId, version: u32, checksum: u32) -> Result<(), MapError> {
-        let Some(target) = self.0.awaiting(shard).await? else { return Ok(()) };
-        self.0.open(target, version, checksum).await
+        self.0.open_shard(shard, version, checksum).await
+    }
+}
+
+/// The futures are boxed, because an application would otherwise compile them again.
+impl Router {
+    fn give_up_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), MapError>> {
+        Box::pin(async move {
+            let map: ShardMap = self.read_map().await.map_err(write_error)?;
+            if map.lost_groups.contains(&group) {
+                return Ok(());
+            }
+            // The members of the groups come from this node's copy.
+            self.map.wait_for(|copy| copy.revision >= map.revision).await;
+            let mut responding: Vec<NodeId> = Vec::new();
+            for node in self.map_node.membership().await.nodes().collect::<Vec<_>>() {
+                match self.probe(node).await {
+                    Probe::Known(_) => responding.push(node),
+                    Probe::Silent => {}
+                    Probe::Legacy => {
+                        let reason: String = format!("node {node} can't restore shards; upgrade it first");
+                        return Err(MapError::Refused(reason));
+                    }
+                }
+            }
+            if self.has_quorum(group, &responding).await? {
+                return Err(MapError::Refused(format!(
+                    "group {group} has a quorum, so it needs no recovery"
+                )));
+            }
+            let mut targets: Vec<GroupId> = Vec::new();
+            for other in map.active_groups().filter(|other| *other != group).collect::<Vec<_>>() {
+                if self.has_quorum(other, &responding).await? {
+                    targets.push(other);
+                }
+            }
+            self.map_node.write(MapCommand::GiveUp { group, targets }).await?.map_err(MapError::Refused)?;
+            tracing::warn!(%group, "a group was given up; its shards await their data from a backup");
+            Ok(())
+        })
+    }
+
+    fn install_shard(
+        &self,
+        shard: ShardId,
+        is_first: bool,
+        part: Bytes,
+    ) -> BoxFuture<'_, Result<(), MapError>> {
+        Box::pin(async move {
+            let Some(target) = self.awaiting(shard).await? else { return Ok(()) };
+            self.install(target, is_first, part).await
+        })
+    }
+
+    fn open_shard(&self, shard: ShardId, version: u32, checksum: u32) -> BoxFuture<'_, Result<(), MapError>> {
+        Box::pin(async move {
+            let Some(target) = self.awaiting(shard).await? else { return Ok(()) };
+            self.open(target, version, checksum).await
+        })
     }
 }

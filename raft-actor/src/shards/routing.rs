@@ -6,15 +6,16 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Sharded,
-    copies::{BackupRequest, Copies},
-    data_group::{CANNOT_RESTORE, Export, GroupCommand, Owner, Reply, Shards},
+    application::{Application, Input},
+    copies::Copies,
+    data_group::{AnyShards, CANNOT_RESTORE, Export, GroupCommand, Owner},
     map::{MapMachine, ShardMap},
     peers::{Peers, unreachable},
+    replica::Replica,
+    requests::{Reply, Request},
     transfer::Trials,
     unreadable::report_snapshot_error,
 };
@@ -23,7 +24,7 @@ use crate::{
     config::Config,
     error::{ReadError, WriteError},
     groups::Groups,
-    node::{AnyNode, Consistency, Node},
+    node::{AnyNode, Node},
     runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
     sessions::SessionCommand,
     types::{GroupId, NodeId, ShardId},
@@ -35,55 +36,6 @@ pub(super) const WAIT_MAX: Duration = Duration::from_millis(500);
 /// The limits for the delay before the next attempt, if no node of a group was available.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(2);
 pub(super) const RETRY_MAX: Duration = Duration::from_millis(200);
-
-/// A request for one shard.
-#[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
-pub(super) enum Request<S: Sharded> {
-    /// Between nodes, only release 9cbe1214 sends and receives this.
-    Write(SessionCommand<S::Command>),
-    Query(Consistency, S::Query),
-    Freeze {
-        to: GroupId,
-        version: u32,
-    },
-    Export {
-        offset: u64,
-        bytes_max: u64,
-    },
-    /// A write in the encoding of the log, and the version that has introduced it.
-    Command {
-        since: u32,
-        command: Bytes,
-    },
-    Release,
-    /// Asks whether the receiver can restore the copy of a frozen shard that `exporter` has.
-    Check {
-        exporter: NodeId,
-        checksum: u32,
-    },
-    Backup(BackupRequest),
-    /// Asks whether the receiver leads a group. It needs none of the group's permits.
-    Leads(GroupId),
-}
-
-impl<S: Sharded> Clone for Request<S> {
-    fn clone(&self) -> Request<S> {
-        match self {
-            Request::Write(write) => Request::Write(write.clone()),
-            Request::Query(consistency, query) => Request::Query(*consistency, query.clone()),
-            &Request::Freeze { to, version } => Request::Freeze { to, version },
-            &Request::Export { offset, bytes_max } => Request::Export { offset, bytes_max },
-            Request::Command { since, command } => {
-                Request::Command { since: *since, command: command.clone() }
-            }
-            Request::Release => Request::Release,
-            Request::Leads(group) => Request::Leads(*group),
-            &Request::Check { exporter, checksum } => Request::Check { exporter, checksum },
-            Request::Backup(request) => Request::Backup(request.clone()),
-        }
-    }
-}
 
 /// The receiver of a [`Request`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -101,10 +53,11 @@ impl Target {
         Target { shard: ShardId(0), owner: Owner { generation: 0, group: super::MAP_GROUP }, waits: false };
 }
 
-pub(super) type Outcome<S> = Result<Reply<S>, WriteError>;
+pub(super) type Outcome = Result<Reply, WriteError>;
 
 /// The part of a [`ShardedNode`](super::ShardedNode) that its handles and tasks share.
-pub(super) struct Router<S: Sharded> {
+pub(super) struct Router {
+    pub(super) application: &'static dyn Application,
     pub(super) groups: Groups,
     pub(super) config: Config,
     pub(super) map_node: Node<MapMachine>,
@@ -114,13 +67,13 @@ pub(super) struct Router<S: Sharded> {
     pub(super) peers: Peers,
     /// The newest version of the application that this node can apply.
     pub(super) build_version: u32,
-    routes: Mutex<Routes<S>>,
+    routes: Mutex<Routes>,
 }
 
 #[derive(Default)]
-pub(super) struct Routes<S: Sharded> {
+pub(super) struct Routes {
     /// The data groups that run on this node.
-    pub(super) replicas: BTreeMap<GroupId, Node<Shards<S>>>,
+    pub(super) replicas: BTreeMap<GroupId, Replica>,
     /// The last known leader of each group.
     pub(super) leaders: BTreeMap<GroupId, NodeId>,
     /// The [version of the cluster](super::versions), or 0 until this node knows one above 1.
@@ -131,11 +84,17 @@ pub(super) struct Routes<S: Sharded> {
     pub(super) copies: Copies,
 }
 
-impl<S: Sharded> Router<S> {
-    pub(super) fn new(groups: Groups, config: Config, map_node: Node<MapMachine>) -> Router<S> {
+impl Router {
+    pub(super) fn new(
+        application: &'static dyn Application,
+        groups: Groups,
+        config: Config,
+        map_node: Node<MapMachine>,
+    ) -> Router {
         let peers = Peers::new(groups.clone(), &config);
-        let build_version: u32 = S::default().version();
+        let build_version: u32 = application.version();
         Router {
+            application,
             groups,
             config,
             map_node,
@@ -150,7 +109,7 @@ impl<S: Sharded> Router<S> {
         self.groups.runtime()
     }
 
-    pub(super) fn routes(&self) -> MutexGuard<'_, Routes<S>> {
+    pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
         // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
         self.routes.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -172,7 +131,7 @@ impl<S: Sharded> Router<S> {
     }
 
     /// Sends a request to the group that serves the shard. Repeats it only if it certainly had no effect.
-    pub(super) async fn send_to_shard(&self, shard: ShardId, request: Request<S>) -> Outcome<S> {
+    pub(super) async fn send_to_shard(&self, shard: ShardId, request: Request) -> Outcome {
         let runtime = self.runtime();
         let deadline = runtime.now().after(self.config.request_timeout);
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
@@ -184,7 +143,7 @@ impl<S: Sharded> Router<S> {
             // The map is right about its generation. A redirect can name a group that was given up.
             let owner = redirect.filter(|it| it.generation > owner.generation).unwrap_or(owner);
             let target = Target { shard, owner, waits: redirect.is_some() };
-            let outcome: Outcome<S> = match placement.awaits_backup && placement.moving_to.is_none() {
+            let outcome: Outcome = match placement.awaits_backup && placement.moving_to.is_none() {
                 true => Err(unreachable(format!("shard {shard} awaits its data from a backup"))),
                 false => self.send_to_group(target, request.clone()).await,
             };
@@ -213,7 +172,7 @@ impl<S: Sharded> Router<S> {
     }
 
     /// Sends a request to the first node of the group that is available.
-    async fn send_to_group(&self, target: Target, request: Request<S>) -> Outcome<S> {
+    async fn send_to_group(&self, target: Target, request: Request) -> Outcome {
         let group = target.owner.group;
         let mut error: Option<WriteError> = match self.execute(target, request.clone()).await {
             Err(WriteError::Stopped) => None,
@@ -252,7 +211,7 @@ impl<S: Sharded> Router<S> {
         members
     }
 
-    pub(super) async fn send_to_node(&self, node: NodeId, target: Target, request: Request<S>) -> Outcome<S> {
+    pub(super) async fn send_to_node(&self, node: NodeId, target: Target, request: Request) -> Outcome {
         match request {
             request if node == self.groups.id() => self.execute(target, request).await,
             Request::Write(write) => self.forward_write(node, target, write).await,
@@ -268,11 +227,11 @@ impl<S: Sharded> Router<S> {
     }
 
     /// Carries out a request on this node. Returns [`WriteError::Stopped`] if the group does not run here.
-    pub(super) async fn execute(&self, target: Target, request: Request<S>) -> Outcome<S> {
+    pub(super) async fn execute(&self, target: Target, request: Request) -> Outcome {
         let Target { shard, owner: Owner { generation, group }, waits } = target;
         let replica = || self.routes().replicas.get(&group).cloned().ok_or(WriteError::Stopped);
         if waits {
-            let replica: Node<Shards<S>> = replica()?;
+            let replica: Replica = replica()?;
             let opened = replica.wait_for(move |shards| shards.has_opened(shard, generation).then_some(()));
             match timeout(self.runtime(), WAIT_MAX, opened).await {
                 Some(opened) => opened.map_err(write_error)?,
@@ -285,7 +244,7 @@ impl<S: Sharded> Router<S> {
                 self.write_encoded(&replica()?, target, since, command).await
             }
             Request::Query(consistency, query) => {
-                let answer = move |shards: &Shards<S>| shards.answer(shard, query);
+                let answer = move |shards: &dyn AnyShards| shards.answer(shard, query);
                 match replica()?.read_with(consistency, answer).await.map_err(write_error)? {
                     Reply::Step(Err(reason)) => {
                         Err(unreachable(format!("node {}: {reason}", self.groups.id())))
@@ -304,13 +263,7 @@ impl<S: Sharded> Router<S> {
         }
     }
 
-    async fn export(
-        &self,
-        replica: &Node<Shards<S>>,
-        source: Target,
-        offset: u64,
-        bytes_max: u64,
-    ) -> Outcome<S> {
+    async fn export(&self, replica: &Replica, source: Target, offset: u64, bytes_max: u64) -> Outcome {
         let export = replica.wait_for(move |shards| shards.export(source.shard, source.owner.generation));
         // This replica may not have applied the freeze yet. If it lags, another member sends the shard.
         let wait_max: Duration = if offset == 0 { WAIT_MAX } else { self.config.request_timeout };
@@ -321,11 +274,11 @@ impl<S: Sharded> Router<S> {
 
     pub(super) async fn part_of(
         &self,
-        replica: &Node<Shards<S>>,
+        replica: &Replica,
         export: Arc<Export>,
         offset: u64,
         bytes_max: u64,
-    ) -> Outcome<S> {
+    ) -> Outcome {
         let written = on_worker(self.runtime(), "export of a shard", move || export.bytes()).await;
         let written = written.ok_or(WriteError::Stopped)?;
         if written.is_err() {
@@ -338,12 +291,9 @@ impl<S: Sharded> Router<S> {
     }
 }
 
-pub(super) async fn write<S: Sharded>(
-    replica: &Node<Shards<S>>,
-    shard: ShardId,
-    mut write: SessionCommand<S::Command>,
-) -> Outcome<S> {
-    adapt_open(replica, &mut write, move |shards| shards.sessions(shard)).await;
+pub(super) async fn write(replica: &Replica, shard: ShardId, mut write: SessionCommand<Input>) -> Outcome {
+    let application = replica.application;
+    adapt_open(replica, &mut write, move |state| application.shards(state).sessions(shard)).await;
     replica.write(GroupCommand::Write(shard, write)).await
 }
 

@@ -82,11 +82,6 @@ impl<S: Sharded> Shard<S> {
         Ok(Shard { machine, index, time, group_time })
     }
 
-    /// Returns the index in a snapshot, or in its first part.
-    pub(super) fn index_in(bytes: &[u8]) -> Option<LogIndex> {
-        postcard::from_bytes(bytes).ok()
-    }
-
     /// Checks that the application accepts a snapshot, and can restore it.
     pub(super) fn check_snapshot(bytes: &[u8]) -> Result<(), StateMachineError> {
         let (_, mut rest) = postcard::take_from_bytes::<(LogIndex, ClusterTime, ClusterTime)>(bytes)?;
@@ -102,6 +97,11 @@ impl<S: Sharded> Shard<S> {
         }
         Shard::<S>::restore(&to_bytes(shard.snapshot()?)?).map(drop)
     }
+}
+
+/// Returns the index in a snapshot, or in its first part.
+pub(super) fn index_in(bytes: &[u8]) -> Option<LogIndex> {
+    postcard::from_bytes(bytes).ok()
 }
 
 /// Writes a snapshot into memory.

@@ -9,17 +9,16 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::OnceCell;
 
 use super::{
-    Sharded,
-    data_group::{GroupCommand, Reply, Shards, Step},
-    routing::{Outcome, Request, Router, Target, WAIT_MAX},
-    shard::Shard,
+    data_group::{GroupCommand, Step},
+    replica::Replica,
+    requests::{Reply, Request},
+    routing::{Outcome, Router, Target, WAIT_MAX},
     unreadable::report_snapshot_error,
     versions::Probe,
 };
 use crate::{
     error::WriteError,
     membership::Membership,
-    node::Node,
     runtime::{BoxFuture, on_worker, timeout},
     state_machine::guarded,
     types::{GroupId, NodeId, ShardId},
@@ -42,8 +41,8 @@ type Verdict = Result<(), String>;
 pub(super) type Trials = BTreeMap<(ShardId, u64, u32), Arc<OnceCell<Verdict>>>;
 
 /// One attempt of a leader to fetch a shard.
-pub(super) struct Transfer<'a, S: Sharded> {
-    router: &'a Router<S>,
+pub(super) struct Transfer<'a> {
+    router: &'a Router,
     source: Target,
     /// The members of the next group.
     membership: Membership,
@@ -54,14 +53,14 @@ pub(super) struct Transfer<'a, S: Sharded> {
     exporters: Vec<NodeId>,
 }
 
-impl<'a, S: Sharded> Transfer<'a, S> {
+impl<'a> Transfer<'a> {
     /// Freezes the shard for the group `to`. From then on, the shard is unavailable.
     pub(super) async fn begin(
-        router: &'a Router<S>,
+        router: &'a Router,
         source: Target,
         to: GroupId,
         membership: Membership,
-    ) -> Result<Transfer<'a, S>, String> {
+    ) -> Result<Transfer<'a>, String> {
         let mut receivers: BTreeMap<NodeId, Probe> = BTreeMap::new();
         for node in membership.nodes().collect::<Vec<_>>() {
             receivers.insert(node, router.probe(node).await);
@@ -82,7 +81,7 @@ impl<'a, S: Sharded> Transfer<'a, S> {
             exporters.iter().copied().filter(|it| !senders[it].is_silent()).collect();
         // A download from a silent node would keep the shard frozen for a whole `request_timeout`.
         exporters.sort_by_key(|node| senders[node].is_silent());
-        let mut transfer: Transfer<'a, S> =
+        let mut transfer: Transfer<'a> =
             Transfer { router, source, membership, receivers, senders, exporters };
         transfer.protect_legacy_receivers()?;
         transfer.freeze(to, responsive).await?;
@@ -119,7 +118,7 @@ impl<'a, S: Sharded> Transfer<'a, S> {
     async fn freeze(&self, to: GroupId, members: Vec<NodeId>) -> Result<(), String> {
         let mut problem: String = "that group does not respond; check that it has a leader".to_owned();
         for node in members {
-            let freeze: Request<S> = Request::Freeze { to, version: self.membership.version() };
+            let freeze: Request = Request::Freeze { to, version: self.membership.version() };
             match self.router.send_to_node(node, self.source, freeze).await {
                 Ok(Reply::Step(Ok(()))) => return Ok(()),
                 // Another member may run a build that can write the snapshot.
@@ -175,7 +174,7 @@ impl<'a, S: Sharded> Transfer<'a, S> {
             let verdict: Verdict = match of_builds.get(&release.build) {
                 Some(verdict) => verdict.clone(),
                 None => {
-                    let check: Request<S> = Request::Check { exporter, checksum: copy.checksum };
+                    let check: Request = Request::Check { exporter, checksum: copy.checksum };
                     match self.router.send_to_node(node, self.source, check).await {
                         Ok(Reply::Step(verdict)) => of_builds.entry(release.build).or_insert(verdict).clone(),
                         // The member continues its trial, and keeps the verdict for the next attempt.
@@ -190,11 +189,11 @@ impl<'a, S: Sharded> Transfer<'a, S> {
     }
 }
 
-fn export<S: Sharded>(offset: u64, bytes_max: u64) -> Request<S> {
+fn export(offset: u64, bytes_max: u64) -> Request {
     Request::Export { offset, bytes_max }
 }
 
-impl<S: Sharded> Router<S> {
+impl Router {
     pub(super) fn part_bytes(&self) -> u64 {
         PART_BYTES.min(self.config.command_bytes_max.div_ceil(2))
     }
@@ -203,11 +202,11 @@ impl<S: Sharded> Router<S> {
     /// frozen shard could neither move nor accept the write that repairs it.
     pub(super) async fn freeze(
         &self,
-        replica: &Node<Shards<S>>,
+        replica: &Replica,
         Target { shard, owner, .. }: Target,
         to: GroupId,
         version: u32,
-    ) -> Outcome<S> {
+    ) -> Outcome {
         // Waiting for a leader would delay the shards that come from other groups.
         let leader: NodeId = replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
         // The trial must see all acknowledged writes. A follower that lags leaves it to another member.
@@ -227,7 +226,7 @@ impl<S: Sharded> Router<S> {
     }
 
     /// Carries out a [`Request::Check`]. The future is boxed because it can carry out further requests.
-    pub(super) fn check(&self, source: Target, exporter: NodeId, checksum: u32) -> BoxFuture<'_, Outcome<S>> {
+    pub(super) fn check(&self, source: Target, exporter: NodeId, checksum: u32) -> BoxFuture<'_, Outcome> {
         let key: (ShardId, u64, u32) = (source.shard, source.owner.generation, checksum);
         let trial: Arc<OnceCell<Verdict>> = {
             let trials: &mut Trials = &mut self.routes().trials;
@@ -248,7 +247,8 @@ impl<S: Sharded> Router<S> {
     }
 
     async fn try_restore(&self, bytes: Bytes) -> Verdict {
-        let trial = move || guarded(|| Shard::<S>::restore(&bytes).map(drop));
+        let application = self.application;
+        let trial = move || guarded(|| application.try_restore(&bytes).map(drop));
         on_worker(self.runtime(), "check of a shard", trial).await.ok_or("the node has stopped")?
     }
 
@@ -257,12 +257,12 @@ impl<S: Sharded> Router<S> {
         &self,
         node: NodeId,
         source: Target,
-        part: impl Fn(u64, u64) -> Request<S>,
+        part: impl Fn(u64, u64) -> Request,
     ) -> Result<ShardCopy, String> {
         let bytes_max: u64 = if node == self.groups.id() { u64::MAX } else { self.part_bytes() };
         let mut bytes: BytesMut = BytesMut::new();
         loop {
-            let request: Request<S> = part(bytes.len() as u64, bytes_max);
+            let request: Request = part(bytes.len() as u64, bytes_max);
             let (part, size, checksum) = match self.send_to_node(node, source, request).await {
                 Ok(Reply::Part { part, size, checksum }) => (part, size, checksum),
                 Ok(_) | Err(WriteError::Unknown) => return Err(format!("node {node} sends no copy in time")),

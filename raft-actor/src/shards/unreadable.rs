@@ -7,23 +7,18 @@
 use std::sync::Arc;
 
 use super::{
-    Sharded,
-    data_group::Shards,
+    replica::Replica,
     routing::{Router, WAIT_MAX},
 };
 use crate::{
-    node::{ImpairmentWatch, Node},
+    node::ImpairmentWatch,
     runtime::{sleep, timeout, until},
     status::Status,
     types::Role,
 };
 
 /// While the replica has an unreadable shard, transfers leadership. Ends with the replica.
-pub(super) async fn watch<S: Sharded>(
-    router: Arc<Router<S>>,
-    replica: Node<Shards<S>>,
-    impairment: ImpairmentWatch,
-) {
+pub(super) async fn watch(router: Arc<Router>, replica: Replica, impairment: ImpairmentWatch) {
     let follow = async {
         loop {
             impairment.wait_for(Option::is_some).await;
@@ -41,7 +36,7 @@ pub(super) async fn watch<S: Sharded>(
     let _: Option<()> = until(replica.stopped(), follow).await;
 }
 
-async fn react<S: Sharded>(router: &Router<S>, replica: &Node<Shards<S>>) {
+async fn react(router: &Router, replica: &Replica) {
     let status: Status = replica.status().await;
     if status.role == Role::Leader {
         // The successor responds, and can read all shards. Without such a member, this node keeps leading.
@@ -52,7 +47,7 @@ async fn react<S: Sharded>(router: &Router<S>, replica: &Node<Shards<S>>) {
 }
 
 /// Takes a snapshot that is expected to fail, which puts the reason into the status.
-pub(super) async fn report_snapshot_error<S: Sharded>(replica: &Node<Shards<S>>) {
+pub(super) async fn report_snapshot_error(replica: &Replica) {
     if replica.status().await.snapshot_error.is_none() {
         let _ = replica.snapshot().await;
     }

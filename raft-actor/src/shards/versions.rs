@@ -9,15 +9,14 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Sharded,
-    data_group::Reply,
-    routing::{Request, Router, Target},
+    application::Application,
+    requests::{Reply, Request},
+    routing::{Router, Target},
 };
 use crate::{
     config::Config,
     error::WriteError,
     runtime::{sleep, timeout},
-    state_machine::build_of,
     types::NodeId,
 };
 
@@ -57,15 +56,16 @@ impl Probe {
 }
 
 /// Returns the newest version that a node can apply, limited by `version_max`.
-pub(super) fn allowed_version<S: Sharded>(config: &Config) -> u32 {
-    let version: u32 = S::default().version();
+pub(super) fn allowed_version(application: &dyn Application, config: &Config) -> u32 {
+    let version: u32 = application.version();
     if config.version_max == 0 { version } else { version.min(config.version_max) }
 }
 
-impl<S: Sharded> Router<S> {
+impl Router {
     pub(super) fn release(&self) -> Release {
-        let (version, allowed): (u32, u32) = (S::default().version(), allowed_version::<S>(&self.config));
-        Release { build: build_of::<S>(), version, allowed, decided: self.decided_version() }
+        let (version, allowed): (u32, u32) =
+            (self.application.version(), allowed_version(self.application, &self.config));
+        Release { build: self.application.build(), version, allowed, decided: self.decided_version() }
     }
 
     pub(super) fn decided_version(&self) -> u32 {
@@ -134,7 +134,7 @@ impl<S: Sharded> Router<S> {
 }
 
 /// Raises the version of the cluster up to that of this node.
-pub(super) async fn follow_versions<S: Sharded>(router: Arc<Router<S>>) {
+pub(super) async fn follow_versions(router: Arc<Router>) {
     router.map.wait_for(|map| !map.shards.is_empty()).await;
     let mut logged: Vec<NodeId> = Vec::new();
     loop {

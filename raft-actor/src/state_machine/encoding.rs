@@ -119,11 +119,19 @@ pub fn check_command<S: BatchStateMachine>(command: &S::Command) -> Result<(), S
 }
 
 pub(crate) fn encode_or_explain<S: BatchStateMachine>(command: &S::Command) -> Result<Bytes, String> {
-    S::encode_command(command).map_err(|error| explain("cannot encode the command", &error))
+    S::encode_command(command).map_err(explain_encoding)
 }
 
 pub(crate) fn check_decodable<S: BatchStateMachine>(command: &Bytes) -> Result<(), String> {
-    S::decode_command(command).map(drop).map_err(|error| explain("cannot decode the encoded command", &error))
+    S::decode_command(command).map(drop).map_err(explain_decoding)
+}
+
+pub(crate) fn explain_encoding(error: StateMachineError) -> String {
+    explain("cannot encode the command", &error)
+}
+
+pub(crate) fn explain_decoding(error: StateMachineError) -> String {
+    explain("cannot decode the encoded command", &error)
 }
 
 /// Says why a request is rejected that its sender can decode, but `node` cannot.

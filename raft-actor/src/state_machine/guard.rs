@@ -1,6 +1,9 @@
 //! Turns errors and panics in the application's code into text for the status.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    thread,
+};
 
 use super::StateMachineError;
 
@@ -9,12 +12,19 @@ const REASON_CHARS_MAX: usize = 1000;
 
 /// Runs code of the application. Returns its error or its panic as one line of text.
 pub(crate) fn guarded<T>(call: impl FnOnce() -> Result<T, StateMachineError>) -> Result<T, String> {
-    let reason: String = match catch_unwind(AssertUnwindSafe(call)) {
-        Ok(Ok(value)) => return Ok(value),
-        Ok(Err(error)) => error.to_string(),
+    match catch_unwind(AssertUnwindSafe(call)) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) => Err(reason_of(Ok(error))),
+        Err(panic) => Err(reason_of(Err(panic))),
+    }
+}
+
+fn reason_of(failure: thread::Result<StateMachineError>) -> String {
+    let reason: String = match failure {
+        Ok(error) => error.to_string(),
         Err(panic) => format!("panicked: {}", panic_message(&*panic)),
     };
-    Err(reason.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect())
+    reason.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {

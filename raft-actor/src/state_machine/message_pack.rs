@@ -71,21 +71,24 @@ pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error>
 
 /// Ignores the fields that `T` does not have.
 pub(super) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    Ok(read(without_mark(bytes)?, DEPTH_MAX)?.value)
+    Ok(read(without_mark(bytes)?, DEPTH_MAX)?.0)
 }
 
 /// Encodes a value, followed by the names of its empty fields that decode the same if they are missing. A
 /// build without these fields loses nothing. So requests that don't use a new field work during an upgrade.
 pub(super) fn encode_request<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, Error> {
-    let Encoder { mut bytes, empty_fields, .. } =
-        Encoder::new(REQUEST_DEPTH_MAX).noting_empty_fields().encode(value)?;
-    check_round_trip::<T>(&bytes, &bytes)?;
+    finish_request(Encoder::new(REQUEST_DEPTH_MAX).noting_empty_fields().encode(value)?, round_trip::<T>)
+}
+
+fn finish_request(encoded: Encoder, round_trip: RoundTrip) -> Result<Vec<u8>, Error> {
+    let Encoder { mut bytes, empty_fields, .. } = encoded;
+    check_round_trip(round_trip, &bytes, &bytes)?;
     let mut defaults: Vec<String> = Vec::new();
     for (name, places) in empty_fields.unwrap_or_default().into_iter().take(TRIALS_MAX) {
         // Under a name that no type has, the field counts as missing.
         let mut hidden: Vec<u8> = bytes.clone();
         places.into_iter().for_each(|place| hidden[place].fill(0));
-        if check_round_trip::<T>(&hidden, &bytes).is_ok() {
+        if check_round_trip(round_trip, &hidden, &bytes).is_ok() {
             defaults.push(name);
         }
     }
@@ -98,7 +101,12 @@ pub(super) fn encode_request<T: Serialize + DeserializeOwned>(value: &T) -> Resu
 
 /// Fails if `T` does not have a field that the writer has used.
 pub(super) fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    let read: Read<'_, T> = read(without_mark(bytes)?, REQUEST_DEPTH_MAX)?;
+    let (value, read) = read(without_mark(bytes)?, REQUEST_DEPTH_MAX)?;
+    check_request(read, &|encoder| encoder.encode(&value), round_trip::<T>)?;
+    Ok(value)
+}
+
+fn check_request(read: Read<'_>, value: Value<'_>, round_trip: RoundTrip) -> Result<(), Error> {
     let defaults: Vec<&str> = match read.may_ignore && !read.rest.is_empty() {
         true => Vec::deserialize(&mut Decoder::new(read.rest, 1))?,
         false => Vec::new(),
@@ -106,7 +114,7 @@ pub(super) fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> R
     if defaults.len() > TRIALS_MAX {
         return Err(Error::new("the request lists too many fields with default values"));
     }
-    read.complete(&|name, value| value.next_is_empty() && defaults.contains(&name))
+    read.check_complete(value, round_trip, &|name, value| value.next_is_empty() && defaults.contains(&name))
 }
 
 /// Encodes a snapshot, which follows [`STATE_MARK`].
@@ -116,22 +124,37 @@ pub(super) fn encode_state<T: Serialize>(state: &T) -> Result<Vec<u8>, Error> {
 
 /// Fails if `T` does not have a field that contains data.
 pub(super) fn decode_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    let read: Read<'_, T> = read(bytes, DEPTH_MAX)?;
+    let (state, read) = read(bytes, DEPTH_MAX)?;
+    check_restored(read, &|encoder| encoder.encode(&state), round_trip::<T>)?;
+    Ok(state)
+}
+
+fn check_restored(read: Read<'_>, value: Value<'_>, round_trip: RoundTrip) -> Result<(), Error> {
     if !read.rest.is_empty() {
         return Err(Error::new(format_args!("{} unexpected bytes follow the state", read.rest.len())));
     }
-    read.complete(&|_, value| value.next_has_no_data())
+    read.check_complete(value, round_trip, &|_, value| value.next_has_no_data())
 }
 
 /// Fails unless a snapshot of this build restores the state that it was taken from.
 pub(super) fn check_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), Error> {
-    check_round_trip::<T>(bytes, bytes)
+    check_round_trip(round_trip::<T>, bytes, bytes)
+}
+
+/// Encodes a value. With this and [`RoundTrip`], the checks need no type parameter, so an application does
+/// not compile them again for each of its types.
+type Value<'a> = &'a dyn Fn(Encoder) -> Result<Encoder, Error>;
+
+/// Decodes a value, and encodes it again.
+type RoundTrip = fn(&[u8]) -> Result<Vec<u8>, Error>;
+
+fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, Error> {
+    encode_state(&read::<T>(bytes, DEPTH_MAX)?.0)
 }
 
 /// Fails unless `bytes` decode to the value whose encoding is `expected`.
-fn check_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8], expected: &[u8]) -> Result<(), Error> {
-    let again: Encoder = Encoder::new(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX)?.value)?;
-    if items::are_equal(expected, &again.bytes) {
+fn check_round_trip(round_trip: RoundTrip, bytes: &[u8], expected: &[u8]) -> Result<(), Error> {
+    if items::are_equal(expected, &round_trip(bytes)?) {
         return Ok(());
     }
     Err(Error::new(
@@ -145,9 +168,8 @@ fn without_mark(bytes: &[u8]) -> Result<&[u8], Error> {
     bytes.strip_suffix(&MARK).ok_or_else(unknown)
 }
 
-/// A decoded value, with its bytes.
-struct Read<'a, T> {
-    value: T,
+/// The bytes of a decoded value.
+struct Read<'a> {
     bytes: &'a [u8],
     rest: &'a [u8],
     /// Whether the type may have ignored a part of the bytes.
@@ -158,19 +180,27 @@ struct Read<'a, T> {
 ///
 /// A field with `deserialize_with` often reads `Some(None)` from a plain null, as JSON has it. So if such
 /// values don't come back, this function tries that reading, too.
-fn read<T: Serialize + DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<Read<'_, T>, Error> {
-    let attempt = |is_flat: bool| {
+fn read<T: Serialize + DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<(T, Read<'_>), Error> {
+    let mut value: Option<T> = None;
+    let read = read_with(bytes, depth_max, &mut |decoder| {
+        // The result of an earlier attempt can be large.
+        value = None;
+        let value = value.insert(T::deserialize(&mut *decoder)?);
+        check_somes(decoder.somes, &|encoder| encoder.encode(value))
+    })?;
+    Ok((value.expect("the last attempt has succeeded"), read))
+}
+
+fn read_with<'a>(
+    bytes: &'a [u8],
+    depth_max: usize,
+    decode: &mut dyn FnMut(&mut Decoder<'a>) -> Result<(), Error>,
+) -> Result<Read<'a>, Error> {
+    let mut attempt = |is_flat: bool| {
         let mut decoder: Decoder<'_> = Decoder::new(bytes, depth_max).flattening_options(is_flat);
-        let read = T::deserialize(&mut decoder).and_then(|value| {
-            let somes: u64 = decoder.somes;
-            if somes > 0 && Encoder::new(DEPTH_MAX).encode(&value)?.somes != somes {
-                return Err(Error::new(
-                    "a value such as `Some(None)` would come back as another one; if a field has \
-                     `deserialize_with`, give it a matching `serialize_with`",
-                ));
-            }
+        let read = decode(&mut decoder).map(|()| {
             let (bytes, rest) = bytes.split_at(bytes.len() - decoder.rest().len());
-            Ok(Read { value, bytes, rest, may_ignore: decoder.may_ignore })
+            Read { bytes, rest, may_ignore: decoder.may_ignore }
         });
         (read, decoder.somes > 0)
     };
@@ -180,12 +210,29 @@ fn read<T: Serialize + DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Resu
     }
 }
 
-impl<T: Serialize + DeserializeOwned> Read<'_, T> {
-    /// Returns the value, unless a field is lost.
-    fn complete(self, ignorable: Ignorable<'_>) -> Result<T, Error> {
+/// Fails unless the value has as many `Some`s around nulls as its bytes.
+fn check_somes(somes: u64, value: Value<'_>) -> Result<(), Error> {
+    if somes > 0 && value(Encoder::new(DEPTH_MAX))?.somes != somes {
+        return Err(Error::new(
+            "a value such as `Some(None)` would come back as another one; if a field has \
+             `deserialize_with`, give it a matching `serialize_with`",
+        ));
+    }
+    Ok(())
+}
+
+impl Read<'_> {
+    /// Fails if a field is lost.
+    fn check_complete(
+        self,
+        value: Value<'_>,
+        round_trip: RoundTrip,
+        ignorable: Ignorable<'_>,
+    ) -> Result<(), Error> {
         if self.may_ignore {
-            fields::check_complete(self.bytes, &self.value, ignorable)?;
+            fields::check_complete(self.bytes, value, round_trip, ignorable)
+        } else {
+            Ok(())
         }
-        Ok(self.value)
     }
 }

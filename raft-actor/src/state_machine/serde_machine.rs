@@ -80,7 +80,7 @@ impl<S> Deref for SerdeMachine<S> {
 /// Returns the encoded state in a snapshot of the wrapper. Passes any other one to `own`, and returns `None`.
 fn read_snapshot(
     reader: &mut dyn Read,
-    own: impl FnOnce(&mut dyn Read) -> Result<(), StateMachineError>,
+    own: &mut dyn FnMut(&mut dyn Read) -> Result<(), StateMachineError>,
 ) -> Result<Option<Vec<u8>>, StateMachineError> {
     let mut bytes: Vec<u8> = Vec::new();
     let error: Option<io::Error> = reader.take(STATE_MARK.len() as u64).read_to_end(&mut bytes).err();
@@ -152,14 +152,14 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     }
 
     fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        if let Some(bytes) = read_snapshot(reader, |reader| self.state.restore(reader))? {
+        if let Some(bytes) = read_snapshot(reader, &mut |reader| self.state.restore(reader))? {
             self.state = message_pack::decode_state(&bytes)?;
         }
         Ok(())
     }
 
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        match read_snapshot(reader, S::check_snapshot)? {
+        match read_snapshot(reader, &mut S::check_snapshot)? {
             Some(bytes) => Ok(message_pack::check_state::<S>(&bytes)?),
             None => Ok(()),
         }
@@ -182,7 +182,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     }
 
     fn restore_first_layout(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        if let Some(bytes) = read_snapshot(reader, |reader| self.state.restore_first_layout(reader))? {
+        if let Some(bytes) = read_snapshot(reader, &mut |reader| self.state.restore_first_layout(reader))? {
             self.state = message_pack::decode_state(&bytes)?;
         }
         Ok(())

@@ -7,14 +7,14 @@ mod bridge;
 mod extractors;
 mod pipe;
 
-use std::process::ExitCode;
+use std::{process::ExitCode, sync::Arc};
 
 use actix_web::web;
 use axum::{Router, extract::DefaultBodyLimit};
 use raft_actor::{BatchStateMachine, Sharded};
 use tokio::runtime::Handle;
 
-use crate::{service::Service, sharded::ShardedService};
+use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Does the same as [`Service::serve`] with an axum router, on the same port and with the same
@@ -28,7 +28,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// and gRPC don't.
     pub async fn serve_axum(self, router: Router) -> ExitCode {
         let routes = fallback(router, self.settings().body_bytes_max);
-        self.serve(routes).await
+        self.server.clone().serve(routes).await
     }
 }
 
@@ -36,20 +36,17 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     /// Does the same as [`ShardedService::serve`] with an axum router. See [`Service::serve_axum`].
     pub async fn serve_axum(self, router: Router) -> ExitCode {
         let routes = fallback(router, self.settings().body_bytes_max);
-        self.serve(routes).await
+        self.server.clone().serve(routes).await
     }
 }
 
 /// Returns routes that pass every other request to `router`, on the current tokio runtime.
-fn fallback(
-    router: Router,
-    body_bytes_max: usize,
-) -> impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static {
+fn fallback(router: Router, body_bytes_max: usize) -> Routes {
     // Without `with_state`, the router would build the service of a handler for each request.
     let router: Router = router.layer(DefaultBodyLimit::max(body_bytes_max)).with_state(());
     let runtime = Handle::current();
     let forward = move |request, payload| bridge::forward(router.clone(), runtime.clone(), request, payload);
-    move |app: &mut web::ServiceConfig| {
+    Arc::new(move |app| {
         app.default_service(web::to(forward.clone()));
-    }
+    })
 }

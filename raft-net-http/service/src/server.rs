@@ -4,43 +4,45 @@ use std::{
     any::type_name,
     future::{Ready, ready},
     process::ExitCode,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Sharded};
-use raft_net_http::run;
 
-use crate::{service::Service, sharded::ShardedService};
+use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Serves your actix-web routes, the other nodes, the client API, the admin routes, the metrics and the
     /// dashboard. Until you call this, the other nodes can't reach this one, so it has no quorum.
     ///
-    /// Returns the exit code for the process after SIGINT or SIGTERM, or when the node fails. [`run()`]
-    /// describes the shutdown.
+    /// Returns the exit code for the process after SIGINT or SIGTERM, or when the node fails.
+    /// [`run()`](raft_net_http::run()) describes the shutdown.
     ///
     /// With TLS or tokens, your routes need the role `client`. They never receive requests for `/metrics`,
     /// `/livez`, `/readyz` or paths under `/raft/`.
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
-        let service: Service<S, M> = self.clone();
-        let all_routes = move |app: &mut web::ServiceConfig| {
-            app.app_data(service.clone()).configure(service.server.api.routes());
-            service.server.mount(app, &routes);
-        };
-        run(self.node(), &self.server.endpoint, self.settings(), all_routes).await
+        self.server.clone().serve(with_handle(self, routes)).await
     }
 }
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
     /// Does the same as [`Service::serve`], and also serves the routes of `raftctl shard`.
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
-        let service: ShardedService<S, M> = self.clone();
-        let all_routes = move |app: &mut web::ServiceConfig| {
-            app.app_data(service.clone()).configure(service.server.api.routes());
-            service.server.mount(app, &routes);
-        };
-        run(self.groups(), &self.server.endpoint, self.settings(), all_routes).await
+        self.server.clone().serve(with_handle(self, routes)).await
     }
+}
+
+/// Makes `handle` available to the handlers of `routes`.
+fn with_handle(
+    handle: impl Clone + Send + Sync + 'static,
+    routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
+) -> Routes {
+    let routes = Mutex::new(routes);
+    Arc::new(move |app| {
+        let own = routes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        own(app.app_data(handle.clone()));
+    })
 }
 
 impl<S: 'static, M: BatchStateMachine> FromRequest for Service<S, M> {

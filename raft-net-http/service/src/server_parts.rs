@@ -1,21 +1,82 @@
 //! What both kinds of service need for their HTTP server.
+//!
+//! Nothing here has a type parameter, and the futures are boxed. So an application does not compile the
+//! server again.
+
+use std::{process::ExitCode, sync::Arc};
 
 use actix_web::{HttpResponse, web};
+use raft_actor::{
+    Groups, NodeId,
+    node::{AnyNode, ShutdownOutcome},
+    runtime::BoxFuture,
+};
 use raft_actor_admin::Admin;
-use raft_net_http::{Endpoint, Settings};
+use raft_net_http::{Endpoint, Settings, run, run::Served};
 
-/// What a server needs besides the node. `A` has the routes of the client API.
-pub(crate) struct ServerParts<A> {
+pub(crate) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
+
+#[derive(Clone)]
+pub(crate) enum Nodes {
+    Single(Arc<dyn AnyNode>),
+    Sharded(Groups),
+}
+
+impl Served for Nodes {
+    fn id(&self) -> NodeId {
+        match self {
+            Nodes::Single(node) => node.id(),
+            Nodes::Sharded(groups) => groups.id(),
+        }
+    }
+
+    fn accepts_peer(&self, peer: NodeId) -> bool {
+        match self {
+            Nodes::Single(node) => node.accepts_peer(peer),
+            Nodes::Sharded(groups) => groups.accepts_peer(peer),
+        }
+    }
+
+    async fn stopped(&self) -> Option<String> {
+        match self {
+            Nodes::Single(node) => node.stopped().await,
+            Nodes::Sharded(groups) => groups.stopped().await,
+        }
+    }
+
+    async fn shutdown(&self) -> ShutdownOutcome {
+        match self {
+            Nodes::Single(node) => node.shutdown().await,
+            Nodes::Sharded(groups) => groups.shutdown().await,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct ServerParts {
+    pub(crate) nodes: Nodes,
     pub(crate) settings: Settings,
     pub(crate) endpoint: Endpoint,
-    pub(crate) api: A,
+    /// The routes of the client API.
+    pub(crate) api: Routes,
     pub(crate) admin: Admin,
 }
 
-impl<A> ServerParts<A> {
-    /// Adds the admin routes, and then those of the application. The client API must be mounted already.
-    pub(crate) fn mount(&self, app: &mut web::ServiceConfig, routes: impl FnOnce(&mut web::ServiceConfig)) {
-        app.app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max))
+impl ServerParts {
+    pub(crate) fn with_api(&self, api: Routes) -> Arc<ServerParts> {
+        Arc::new(ServerParts { api, ..self.clone() })
+    }
+
+    /// Serves the routes of the framework, and then those of the application.
+    pub(crate) fn serve(self: Arc<Self>, routes: Routes) -> BoxFuture<'static, ExitCode> {
+        let parts = self.clone();
+        let all_routes = move |app: &mut web::ServiceConfig| parts.mount(app, &*routes);
+        Box::pin(async move { run(&self.nodes, &self.endpoint, &self.settings, all_routes).await })
+    }
+
+    fn mount(&self, app: &mut web::ServiceConfig, routes: &dyn Fn(&mut web::ServiceConfig)) {
+        app.configure(&*self.api)
+            .app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max))
             .configure(self.admin.routes())
             // The guard requires a lower role for these paths. A route of the application with a wildcard
             // must not receive them.

@@ -6,7 +6,12 @@ use raft_actor::{BatchStateMachine, Consistency, Node, Queries, SerdeMachine, Se
 use raft_actor_admin::Admin;
 use raft_net_http::{Api, Endpoint, Settings, api::submit_in};
 
-use crate::{error::Error, leading::Leading, server_parts::ServerParts, session::Session};
+use crate::{
+    error::Error,
+    leading::Leading,
+    server_parts::{Nodes, Routes, ServerParts},
+    session::Session,
+};
 
 /// A handle to a running node whose state is `S`. [`Service::start`] returns it.
 ///
@@ -17,7 +22,7 @@ use crate::{error::Error, leading::Leading, server_parts::ServerParts, session::
 pub struct Service<S, M: BatchStateMachine = SerdeMachine<S>> {
     node: Node<Sessions<M>>,
     state: fn(&M) -> &S,
-    pub(crate) server: Arc<ServerParts<Api<M>>>,
+    pub(crate) server: Arc<ServerParts>,
 }
 
 /// A service that runs its state machine as it is, with its own encoding and snapshots. See
@@ -28,9 +33,10 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     pub(crate) fn new(node: Node<Sessions<M>>, state: fn(&M) -> &S, settings: Settings) -> Service<S, M> {
         let endpoint =
             Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
-        let api: Api<M> = Api::without_queries(&node, &endpoint).with_guard(settings.admin_guard());
+        let api = routes_of(Api::without_queries(&node, &endpoint), &settings);
         let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
-        Service { node, state, server: Arc::new(ServerParts { settings, endpoint, api, admin }) }
+        let nodes = Nodes::Single(node.to_any());
+        Service { node, state, server: Arc::new(ServerParts { nodes, settings, endpoint, api, admin }) }
     }
 
     /// Makes [`Service::serve`] respond to the [`Queries`] of remote clients and of `raftctl query`. Without
@@ -40,14 +46,8 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     where
         M: Queries,
     {
-        let ServerParts { settings, endpoint, admin, .. } = &*self.server;
-        let server = ServerParts {
-            api: Api::new(&self.node, endpoint).with_guard(settings.admin_guard()),
-            settings: settings.clone(),
-            endpoint: endpoint.clone(),
-            admin: admin.clone(),
-        };
-        Service { server: Arc::new(server), ..self }
+        let api = routes_of(Api::new(&self.node, &self.server.endpoint), self.settings());
+        Service { server: self.server.with_api(api), ..self }
     }
 
     /// Adds a source of alarms for `raftctl`, the metrics and the dashboard. See [`Admin::with_alarms`].
@@ -141,6 +141,11 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     pub fn settings(&self) -> &Settings {
         &self.server.settings
     }
+}
+
+fn routes_of<M: BatchStateMachine>(api: Api<M>, settings: &Settings) -> Routes {
+    let api = api.with_guard(settings.admin_guard());
+    Arc::new(move |app| api.routes()(app))
 }
 
 impl<S, M: BatchStateMachine> Clone for Service<S, M> {

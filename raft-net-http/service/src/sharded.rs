@@ -8,7 +8,11 @@ use raft_actor::{
 use raft_actor_admin::Admin;
 use raft_net_http::{Endpoint, Settings, ShardApi, api::submit_sharded};
 
-use crate::{error::Error, server_parts::ServerParts, session::Session};
+use crate::{
+    error::Error,
+    server_parts::{Nodes, Routes, ServerParts},
+    session::Session,
+};
 
 /// A handle to a running node of a sharded application. Each shard has a state `S`, which implements
 /// [`Sharded`]. [`ShardedService::start`] returns the handle.
@@ -20,7 +24,7 @@ use crate::{error::Error, server_parts::ServerParts, session::Session};
 pub struct ShardedService<S, M: Sharded = SerdeMachine<S>> {
     node: ShardedNode<M>,
     groups: Groups,
-    pub(crate) server: Arc<ServerParts<ShardApi<M>>>,
+    pub(crate) server: Arc<ServerParts>,
     state: PhantomData<fn() -> S>,
 }
 
@@ -34,7 +38,8 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
             Endpoint::new(settings.cluster_id, settings.node_id, groups.inbox()).with_sharding(true);
         let api: ShardApi<M> = ShardApi::new(&node, &endpoint).with_guard(settings.admin_guard());
         let admin: Admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
-        let server: ServerParts<ShardApi<M>> = ServerParts { settings, endpoint, api, admin };
+        let api: Routes = Arc::new(move |app| api.routes()(app));
+        let server = ServerParts { nodes: Nodes::Sharded(groups.clone()), settings, endpoint, api, admin };
         ShardedService { node, groups, server: Arc::new(server), state: PhantomData }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{error::Error, process::ExitCode};
 
-use raft_actor::{Node, state_machine::Witness};
+use raft_actor::{Node, runtime::BoxFuture, state_machine::Witness};
 use raft_actor_admin::Admin;
 use raft_net_http::{Endpoint, Settings, cannot_start, run};
 
@@ -13,6 +13,15 @@ use crate::{logging, storage};
 /// [`Service::start`](crate::Service::start) calls this if the setting `witness` is on. A program that uses
 /// the [builder](crate::ServiceBuilder) calls it itself.
 pub async fn serve_witness(settings: &Settings) -> ExitCode {
+    serve_boxed(settings).await
+}
+
+/// Without the box, every application would compile the future again.
+fn serve_boxed(settings: &Settings) -> BoxFuture<'_, ExitCode> {
+    Box::pin(serve(settings))
+}
+
+async fn serve(settings: &Settings) -> ExitCode {
     logging::start();
     let node: Node<Witness> = match start(settings).await {
         Ok(node) => node,

@@ -10,5 +10,6 @@ mod scheduling;
 mod sharded;
 mod sharded_data;
 mod support;
+mod threads;
 
 use raft_harness::ports;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode};
+use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode, web::Bytes};
 use raft_actor::{BatchStateMachine, Encoding};
 use raft_actor_protocol::{
     ApiError,
@@ -49,13 +49,7 @@ impl Format {
     }
 
     pub(super) fn decode<T: Serialize + DeserializeOwned>(self, body: Body) -> Result<T, Failure> {
-        let body = body.map_err(|error| match error.as_response_error().status_code() {
-            StatusCode::PAYLOAD_TOO_LARGE => {
-                let message = "the request is too large; split it, or raise `body_bytes_max` on every node";
-                ApiError::new(ErrorKind::TooLarge, message)
-            }
-            _ => invalid(format!("the request is incomplete: {error}")),
-        })?;
+        let body = complete(body)?;
         let decoded = match self {
             Format::Json => serde_json::from_slice(&body).map_err(|error| error.to_string()),
             Format::Postcard => match postcard::take_from_bytes(&body) {
@@ -67,7 +61,7 @@ impl Format {
                 Encoding::MessagePack.decode_request(&body).map_err(|error| error.to_string())
             }
         };
-        decoded.map_err(|error| invalid(format!("cannot read the request: {error}")).into())
+        decoded.map_err(|error| unreadable(&error))
     }
 
     /// Returns an answer with this value. Fails if JSON can't represent the value.
@@ -83,7 +77,7 @@ impl Format {
                 (MESSAGE_PACK, Encoding::MessagePack.encode(value).map_err(|error| error.to_string())?.into())
             }
         };
-        Ok(HttpResponse::Ok().content_type(content_type).body(body))
+        Ok(response(content_type, body))
     }
 }
 
@@ -93,13 +87,30 @@ impl Format {
 ///
 /// The body is not a `T`, or has a field that `T` would ignore and whose value is not null.
 pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    let value: T =
-        serde_json::from_slice(body).map_err(|error| invalid(format!("cannot read the request: {error}")))?;
+    let value: T = serde_json::from_slice(body).map_err(|error| unreadable(&error))?;
     let Some(field) = json_fields::first_ignored(body, &value) else { return Ok(value) };
     let message = format!(
         "this node does not know the field {field:.200?}; check its spelling, or upgrade all members"
     );
     Err(invalid(message).into())
+}
+
+fn response(content_type: &str, body: Vec<u8>) -> HttpResponse {
+    HttpResponse::Ok().content_type(content_type).body(body)
+}
+
+fn complete(body: Body) -> Result<Bytes, ApiError> {
+    body.map_err(|error| match error.as_response_error().status_code() {
+        StatusCode::PAYLOAD_TOO_LARGE => {
+            let message = "the request is too large; split it, or raise `body_bytes_max` on every node";
+            ApiError::new(ErrorKind::TooLarge, message)
+        }
+        _ => invalid(format!("the request is incomplete: {error}")),
+    })
+}
+
+fn unreadable(cause: &dyn fmt::Display) -> Failure {
+    invalid(format!("cannot read the request: {cause}")).into()
 }
 
 impl fmt::Display for Format {

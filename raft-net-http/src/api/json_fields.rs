@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
     ops::Range,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::catch_unwind,
 };
 
 use serde::{
@@ -40,9 +40,19 @@ type Path<'a> = Vec<Step<'a>>;
 
 /// Returns the JSON pointer of a field that has a value in `body`, but no effect on `decoded`.
 pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decoded: &T) -> Option<String> {
-    let input: Value = serde_json::from_slice(body).ok()?;
     // `to_value` fails for an integer of more than 64 bits.
-    let again: Value = serde_json::from_slice(&serde_json::to_vec(decoded).ok()?).ok()?;
+    let again: Vec<u8> = serde_json::to_vec(decoded).ok()?;
+    find_ignored(body, &again, |json| serde_json::to_vec(&serde_json::from_slice::<T>(json)?))
+}
+
+/// `again` is the decoded `body` as JSON, and `round_trip` does the same to another request.
+fn find_ignored(
+    body: &[u8],
+    again: &[u8],
+    round_trip: fn(&[u8]) -> serde_json::Result<Vec<u8>>,
+) -> Option<String> {
+    let input: Value = serde_json::from_slice(body).ok()?;
+    let again: Value = serde_json::from_slice(again).ok()?;
     let others_max: usize = (ALIKE_BYTES / body.len()).clamp(ALIKE_MAX, 4 * CANDIDATES_MAX);
     let mut candidates: Candidates<'_> = Candidates { others_max, ..Candidates::default() };
     candidates.find(&input, &again, None);
@@ -50,8 +60,7 @@ pub(super) fn first_ignored<T: Serialize + DeserializeOwned>(body: &[u8], decode
         // The rest of the text stays as it is, because a `Value` can't represent all of it.
         let Range { start, end } = locate(body, path)?;
         let changed: Vec<u8> = [&body[..start], NONSENSE, &body[end..]].concat();
-        let decode = AssertUnwindSafe(|| serde_json::to_string(&serde_json::from_slice::<T>(&changed)?));
-        let result: String = catch_unwind(decode).ok()?.ok()?;
+        let result = String::from_utf8(catch_unwind(|| round_trip(&changed)).ok()?.ok()?).ok()?;
         // A random default can change the result, but does not shrink it.
         Some(!result.contains(TRACE) && size(&serde_json::from_str(&result).ok()?) >= size(&again))
     };

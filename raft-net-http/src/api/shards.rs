@@ -1,29 +1,30 @@
 //! The routes of a sharded application.
 
+use std::sync::Arc;
+
 use actix_web::{
-    HttpMessage, HttpRequest, HttpResponse, Resource, guard,
+    HttpMessage, HttpRequest, HttpResponse,
     http::header::{HeaderName, HeaderValue},
-    middleware::DefaultHeaders,
     web,
 };
 use raft_actor::{
-    ClusterId, ShardId, Sharded, ShardedNode,
+    ClusterId, GroupId, ReadError, ShardId, Sharded, ShardedNode,
     sessions::SessionLimits,
-    shards::{MapError, shard_of_command, shard_of_query},
+    shards::{MapChange, MapError, ShardMap, shard_of_command, shard_of_query},
 };
 use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
     requests::{
-        FIND_SHARD_PATH, FROM_HEADER, GIVE_UP_PATH, INSTALL_SHARD_PATH, LEADER_HEADER, OPEN_SHARD_PATH,
-        QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH, WRITE_PATH,
+        FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, LEADER_HEADER, OPEN_SHARD_PATH, QUERY_PATH,
+        SESSION_PATH, SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH, WRITE_PATH,
     },
 };
 use serde::Deserialize;
 
 use super::{
-    Answer, Body, Failure, Format, LimitsMax, SessionHeaders, check, checked, consistency, header, invalid,
-    output_of, query_answer, session_answer, write_answer,
+    Answer, Body, Failure, Format, LimitsMax, Routes, SessionHeaders, check, checked, consistency, handler,
+    header, invalid, open_request, output_of, query_answer, session_answer, write_answer,
 };
 use crate::{Endpoint, RequestGuard};
 
@@ -40,7 +41,7 @@ struct Shared<S: Sharded> {
     cluster_id: ClusterId,
 }
 
-type Data<S> = web::Data<Shared<S>>;
+type Data<S> = Arc<Shared<S>>;
 
 impl<S: Sharded> ShardApi<S> {
     /// Creates the routes of a node, which belongs to the cluster of `endpoint`.
@@ -48,11 +49,7 @@ impl<S: Sharded> ShardApi<S> {
     /// By default, the routes accept only loopback requests. See [`ShardApi::with_guard`].
     pub fn new(node: &ShardedNode<S>, endpoint: &Endpoint) -> ShardApi<S> {
         let shared = Shared { node: node.clone(), cluster_id: endpoint.cluster_id() };
-        ShardApi {
-            shared: web::Data::new(shared),
-            guard: RequestGuard::local(),
-            limits_max: LimitsMax::default(),
-        }
+        ShardApi { shared: Arc::new(shared), guard: RequestGuard::local(), limits_max: LimitsMax::default() }
     }
 
     /// Replaces the guard, like [`Api::with_guard`](super::Api::with_guard). If callers have certificates or
@@ -71,24 +68,18 @@ impl<S: Sharded> ShardApi<S> {
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
         let ShardApi { shared, guard: clients, limits_max } = self.clone();
         move |config| {
-            let (id, operators) = (shared.node.id().to_string(), clients.clone().for_operators());
-            let mut add = |callers: &RequestGuard, resource: Resource| {
-                let headers = DefaultHeaders::new().add((FROM_HEADER, id.as_str()));
-                config.service(resource.app_data(shared.clone()).wrap(headers).wrap(callers.clone()));
-            };
-            add(&clients, web::resource(WRITE_PATH).post(write::<S>));
-            add(&clients, web::resource(QUERY_PATH).post(query::<S>));
-            add(
-                &clients,
-                web::resource(SESSION_PATH).app_data(web::ThinData(limits_max)).post(open_session::<S>),
-            );
-            add(&clients, web::resource(SHARD_COUNT_PATH).post(count::<S>));
-            add(&clients, web::resource(FIND_SHARD_PATH).post(find::<S>));
-            add(&clients, web::resource(SHARDS_PATH).guard(guard::Not(guard::Post())).get(map::<S>));
-            add(&operators, web::resource(SHARDS_PATH).post(change::<S>));
-            add(&operators, web::resource(GIVE_UP_PATH).post(give_up::<S>));
-            add(&operators, web::resource(INSTALL_SHARD_PATH).post(install::<S>));
-            add(&operators, web::resource(OPEN_SHARD_PATH).post(open::<S>));
+            let (mut routes, operators) =
+                (Routes { config, node: shared.node.id() }, clients.clone().for_operators());
+            routes.post(WRITE_PATH, &clients, handler(shared.clone(), write::<S>));
+            routes.post(QUERY_PATH, &clients, handler(shared.clone(), query::<S>));
+            routes.post(SESSION_PATH, &clients, handler((shared.clone(), limits_max), open_session::<S>));
+            routes.post(SHARD_COUNT_PATH, &clients, handler(shared.clone(), count::<S>));
+            routes.post(FIND_SHARD_PATH, &clients, handler(shared.clone(), find::<S>));
+            routes.get(SHARDS_PATH, &clients, handler(shared.clone(), map::<S>));
+            routes.post(SHARDS_PATH, &operators, handler(shared.clone(), change::<S>));
+            routes.post(GIVE_UP_PATH, &operators, handler(shared.clone(), give_up::<S>));
+            routes.post(INSTALL_SHARD_PATH, &operators, handler(shared.clone(), install::<S>));
+            routes.post(OPEN_SHARD_PATH, &operators, handler(shared, open::<S>));
         }
     }
 }
@@ -141,18 +132,17 @@ async fn query<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) ->
 }
 
 async fn open_session<S: Sharded>(
-    shared: Data<S>,
-    limits_max: web::ThinData<LimitsMax>,
+    (shared, limits_max): (Data<S>, LimitsMax),
     request: HttpRequest,
     body: Body,
 ) -> Answer {
     let (format, shard) = shared.check(&request)?;
-    let (shard, open) = (shard.ok_or_else(ApiError::shard_required)?, format.decode(body)?);
+    let (shard, open) = (shard.ok_or_else(ApiError::shard_required)?, open_request(format, body)?);
     let open = limits_max.per_shard(shared.node.shard_count().await?).open_command(open).map_err(invalid)?;
     session_answer(format, shared.cluster_id, shared.node.write_to(shard, open).await)
 }
 
-async fn count<S: Sharded>(shared: Data<S>, request: HttpRequest) -> Answer {
+async fn count<S: Sharded>(shared: Data<S>, request: HttpRequest, _: Body) -> Answer {
     query_answer(shared.check(&request)?.0, shared.node.shard_count().await)
 }
 
@@ -161,18 +151,18 @@ async fn find<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> 
     query_answer(format, Ok(shared.shard_of(&format.decode(body)?).await?))
 }
 
-async fn map<S: Sharded>(shared: Data<S>) -> Answer {
-    query_answer(Format::Json, shared.node.map().await)
+async fn map<S: Sharded>(shared: Data<S>, _: HttpRequest, _: Body) -> Answer {
+    map_answer(shared.node.map().await)
 }
 
 async fn change<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
-    changed(format, shared.node.change(format.decode(body)?).await)
+    changed(format, shared.node.change(decode_change(format, body)?).await)
 }
 
 async fn give_up<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
-    changed(format, shared.node.give_up_group(format.decode(body)?).await)
+    changed(format, shared.node.give_up_group(decode_group(format, body)?).await)
 }
 
 #[derive(Deserialize)]
@@ -195,8 +185,26 @@ async fn install<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) 
 
 async fn open<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
-    let (shard, version, checksum): (ShardId, u32, u32) = format.decode(body)?;
+    let (shard, version, checksum): (ShardId, u32, u32) = decode_opening(format, body)?;
     changed(format, shared.node.open_shard(shard, version, checksum).await)
+}
+
+// These functions have no type parameter, so an application does not compile their serde code again.
+
+fn decode_change(format: Format, body: Body) -> Result<MapChange, Failure> {
+    format.decode(body)
+}
+
+fn decode_group(format: Format, body: Body) -> Result<GroupId, Failure> {
+    format.decode(body)
+}
+
+fn decode_opening(format: Format, body: Body) -> Result<(ShardId, u32, u32), Failure> {
+    format.decode(body)
+}
+
+fn map_answer(map: Result<ShardMap, ReadError>) -> Answer {
+    query_answer(Format::Json, map)
 }
 
 fn changed(format: Format, result: Result<(), MapError>) -> Answer {

@@ -1,6 +1,11 @@
 //! Binds the addresses of a node, and starts its HTTP servers.
 
-use std::{io, net::TcpListener, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    net::TcpListener,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use actix_web::{
     App, HttpServer,
@@ -9,7 +14,10 @@ use actix_web::{
     rt::net::TcpStream,
     web,
 };
-use raft_actor::runtime::use_batch_scheduling;
+use raft_actor::{
+    runtime::{BoxFuture, use_batch_scheduling},
+    types::NodeId,
+};
 
 use super::{
     admission::{Admission, admit},
@@ -113,11 +121,38 @@ impl From<String> for Listen {
 }
 
 /// Starts the server for clients and for the other nodes, or two servers if nodes have a separate address.
-pub(super) async fn start_servers(
+///
+/// The arguments lose their types here, so that an application does not compile the servers again.
+pub(super) fn start_servers(
     node: &impl Served,
     endpoint: &Endpoint,
     listen: Listen,
     routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
+) -> Starting {
+    // Once the node knows the members, only they can connect.
+    let member = node.clone();
+    let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
+    let routes = Mutex::new(routes);
+    let routes = move |config: &mut web::ServiceConfig| {
+        let own = routes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        own(config);
+    };
+    start_boxed(node.id(), endpoint, listen, Arc::new(routes))
+}
+
+type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
+
+pub(super) type Starting = BoxFuture<'static, Result<Vec<ServerHandle>, ListenError>>;
+
+fn start_boxed(node: NodeId, endpoint: Endpoint, listen: Listen, routes: Routes) -> Starting {
+    Box::pin(bind_and_start(node, endpoint, listen, routes))
+}
+
+async fn bind_and_start(
+    node: NodeId,
+    endpoint: Endpoint,
+    listen: Listen,
+    routes: Routes,
 ) -> Result<Vec<ServerHandle>, ListenError> {
     connections::raise_open_files_limit();
     if let Some(tls) = &listen.tls {
@@ -129,9 +164,6 @@ pub(super) async fn start_servers(
     let is_loopback_only: bool = listen.tls.is_none() && !listen.is_insecure;
     let (for_clients, for_peers): (TcpListener, Option<TcpListener>) =
         bind_both(&listen.address, listen.peer_address.as_deref(), is_loopback_only).await?;
-    // Once the node knows the members, only they can connect.
-    let member = node.clone();
-    let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
     let (guard, body_bytes_max) = (listen.guard.clone(), listen.body_bytes_max);
     let app = move |for_clients: bool, for_nodes: bool| {
         // Each worker calls this on its own thread.
@@ -160,7 +192,7 @@ pub(super) async fn start_servers(
         tokio::spawn(server);
     }
     let scheme = if listen.tls.is_some() { "https" } else { "http" };
-    report(&format!("node {} is ready at {scheme}://{address}", node.id()));
+    report(&format!("node {node} is ready at {scheme}://{address}"));
     Ok(handles)
 }
 

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     bind::ListenError,
     exit::{report, report_error},
-    listen::start_servers,
+    listen::{Starting, start_servers},
     signals::StopSignals,
 };
 pub use super::{
@@ -68,10 +68,7 @@ pub async fn run(
 }
 
 /// Starts the servers, and runs them until the node stops. A signal also ends the wait for an address.
-async fn serve(
-    node: &impl Served,
-    start: impl Future<Output = Result<Vec<ServerHandle>, ListenError>>,
-) -> Result<ExitCode, ListenError> {
+async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenError> {
     let mut signals: StopSignals = StopSignals::new().map_err(ListenError::Signals)?;
     let mut servers: Vec<ServerHandle> = Vec::new();
     let serving = async {
@@ -98,7 +95,12 @@ async fn serve(
             ShutdownOutcome::TimedOut { reason: format!("{signal} again: exiting without waiting") }
         }
     };
-    Ok(match outcome {
+    Ok(exit_code(outcome))
+}
+
+/// Reports how the shutdown has ended.
+fn exit_code(outcome: ShutdownOutcome) -> ExitCode {
+    match outcome {
         ShutdownOutcome::Clean => {
             report("stopped");
             ExitCode::SUCCESS
@@ -114,7 +116,7 @@ async fn serve(
             LogWriter::drain();
             std::process::exit(EXIT_FORCED.into());
         }
-    })
+    }
 }
 
 /// Shuts down the node, and then the servers. Until then, the servers answer the requests in progress.

@@ -1,10 +1,11 @@
 //! Computes a digest of the state. Commands wait only for the part that needs the state machine.
 
+use super::AnyMachine;
 use crate::{
     actors::messages::{DigestReply, ToConsensus},
     error::DigestError,
     runtime::{Affinity, SharedRuntime, mailbox::Addr, on_worker},
-    state_machine::{BatchStateMachine, Digest, guarded},
+    state_machine::{Digest, guarded},
     status::StateDigest,
     types::LogId,
 };
@@ -12,17 +13,17 @@ use crate::{
 /// The last applied entry, and the remaining work for its digest.
 type Begun = Result<(LogId, Digest), DigestError>;
 
-pub(super) fn begin<S: BatchStateMachine>(machine: &mut S, last: LogId) -> Begun {
+pub(super) fn begin(machine: &mut dyn AnyMachine, last: LogId) -> Begun {
     let digest: Option<Digest> =
         guarded(|| machine.digest()).map_err(|reason| DigestError::Failed { reason })?;
     Ok((last, digest.ok_or(DigestError::Unsupported)?))
 }
 
 /// Does the remaining work on another worker thread, and reports the result.
-pub(super) fn finish<S: BatchStateMachine>(
+pub(super) fn finish(
     begun: Begun,
     replies: Vec<DigestReply>,
-    consensus: Addr<ToConsensus<S>>,
+    consensus: Addr<ToConsensus>,
     runtime: &SharedRuntime,
 ) {
     let compute = move || {

@@ -20,7 +20,6 @@ use crate::{
     core::Input,
     error::{ReadError, WriteError},
     runtime::{Timer, actor::Context, mailbox::Addr},
-    state_machine::BatchStateMachine,
     types::Time,
 };
 
@@ -53,14 +52,14 @@ impl io::Read for ProgressReader {
     }
 }
 
-pub(super) struct Watchdog<S: BatchStateMachine> {
+pub(super) struct Watchdog {
     /// The messages that the applier has not handled yet. Permits and the core's window limit them.
-    pub(super) backlog: VecDeque<ToApplier<S>>,
+    pub(super) backlog: VecDeque<ToApplier>,
     /// The clients that wait for the current batch. They stay on this thread, because moving them to another
     /// one and back can take longer than their commands.
-    pub(super) waiters: Vec<VecDeque<EntryWaiter<S>>>,
+    pub(super) waiters: Vec<VecDeque<EntryWaiter>>,
     /// The reads of the current batch.
-    pub(super) reads: Vec<Read<S>>,
+    pub(super) reads: Vec<Read>,
     pub(super) progress: ProgressFlag,
     last_progress: Time,
     /// Whether the core knows that the state machine is blocked.
@@ -69,11 +68,11 @@ pub(super) struct Watchdog<S: BatchStateMachine> {
     /// Keeps running between batches, so that a batch neither reads the clock nor sets a timer.
     timer: Option<Box<dyn Timer>>,
     interval: Duration,
-    consensus: Addr<ToConsensus<S>>,
+    consensus: Addr<ToConsensus>,
 }
 
-impl<S: BatchStateMachine> Watchdog<S> {
-    pub(super) fn new(consensus: Addr<ToConsensus<S>>, config: &Config) -> Watchdog<S> {
+impl Watchdog {
+    pub(super) fn new(consensus: Addr<ToConsensus>, config: &Config) -> Watchdog {
         Watchdog {
             backlog: VecDeque::new(),
             waiters: Vec::new(),
@@ -91,7 +90,7 @@ impl<S: BatchStateMachine> Watchdog<S> {
     /// Waits for `work`, which may never end.
     pub(super) fn watch<T>(
         &mut self,
-        context: &Context<ToApplier<S>>,
+        context: &Context<ToApplier>,
         mut work: Pin<&mut (impl Future<Output = T> + ?Sized)>,
     ) -> impl Future<Output = T> {
         self.progress.set();
@@ -128,7 +127,7 @@ impl<S: BatchStateMachine> Watchdog<S> {
 
     /// Answers the clients whose deadline has passed, and drops their requests. That also returns their
     /// permits, which the other groups of the process need.
-    fn expire(&mut self, context: &Context<ToApplier<S>>) {
+    fn expire(&mut self, context: &Context<ToApplier>) {
         let now = context.now();
         self.backlog.append(&mut context.address().take_queue());
         self.waiters.iter_mut().for_each(|waiters| expire_writes(waiters, now));
@@ -162,13 +161,13 @@ impl<S: BatchStateMachine> Watchdog<S> {
 }
 
 /// These writes are committed, but their outputs are unknown.
-fn expire_writes<S: BatchStateMachine>(waiters: &mut VecDeque<EntryWaiter<S>>, now: Time) {
+fn expire_writes(waiters: &mut VecDeque<EntryWaiter>, now: Time) {
     let mut waiting = Vec::from(std::mem::take(waiters));
     let late = waiting.extract_if(.., |write| write.deadline <= now);
     late.for_each(|write| write.waiter.answer(Err(WriteError::Unknown)));
     *waiters = waiting.into();
 }
 
-fn expire_reads<S: BatchStateMachine>(reads: &mut Vec<Read<S>>, now: Time) {
+fn expire_reads(reads: &mut Vec<Read>, now: Time) {
     reads.extract_if(.., |read| read.deadline <= now).for_each(|read| read.answer(Err(ReadError::TimedOut)));
 }

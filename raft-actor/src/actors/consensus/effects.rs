@@ -9,14 +9,13 @@ use crate::{
     membership::TransferError,
     message::Message,
     runtime::Slot,
-    state_machine::BatchStateMachine,
     types::{LogIndex, NodeId, Role, Term, Time},
 };
 
 /// Users' log filters name this target.
 const LOG_TARGET: &str = "raft_actor::actors::consensus";
 
-impl<S: BatchStateMachine> Consensus<S> {
+impl Consensus {
     pub(super) fn carry_out(&mut self, effect: Effect, now: Time) {
         match effect {
             Effect::Write(write) => {
@@ -148,13 +147,13 @@ impl<S: BatchStateMachine> Consensus<S> {
         tracing::info!(target: LOG_TARGET, %node, %log_id, ?voters, ?outgoing, ?learners, "new members");
         self.peers.follow_members(&self.raft);
         self.rejections.clear();
-        if let Some(error) = membership.role_mismatch(node, S::IS_WITNESS) {
+        if let Some(error) = membership.role_mismatch(node, self.machine_type.is_witness) {
             self.fail(error.to_string());
         }
     }
 
     /// The core expects the view of a snapshot to precede a later restore, so the snapshot can't wait longer.
-    fn replace_state(&mut self, message: ToApplier<S>, now: Time) {
+    fn replace_state(&mut self, message: ToApplier, now: Time) {
         self.begin_waiting_snapshot(None, now);
         self.actors.applier.send(message);
     }

@@ -7,12 +7,12 @@ use tokio::sync::oneshot;
 
 use super::writes::NewWrite;
 use crate::{
-    actors::messages::{ChangeResult, ReceivedWrite, ToReplicator, Waiter, lost_output},
+    actors::messages::{ChangeResult, Output, ReceivedWrite, ToReplicator, Waiter},
     error::WriteError,
     membership::ChangeError,
     message::{ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, Message},
     runtime::{Permits, mailbox::Addr},
-    state_machine::BatchStateMachine,
+    state_machine::{Encoding, MachineType},
     types::{NodeId, Term, Time},
 };
 
@@ -25,14 +25,14 @@ const QUEUE_MAX: usize = 256;
 /// How many runs of each other node are remembered, to detect duplicates of their messages.
 const RUNS_MAX: usize = 16;
 
-pub(crate) struct Forwarding<S: BatchStateMachine> {
+pub(crate) struct Forwarding {
     /// The ID of the next message. The upper 32 bits identify this run of the node, the lower 32 bits are a
     /// counter.
     next_id: u64,
     /// Writes that wait for a leader, or for a connection to it.
-    waiting: Vec<NewWrite<S>>,
+    waiting: Vec<NewWrite>,
     /// Writes that were forwarded, by the ID of the message. The leader has not replied yet.
-    forwarded: BTreeMap<u64, Forwarded<S>>,
+    forwarded: BTreeMap<u64, Forwarded>,
     /// The clients that wait for a membership change, and how long they wait.
     changes: BTreeMap<u64, (ChangeClient, Time)>,
     /// The lowest message ID that is new, for each of the latest runs of each other node.
@@ -40,12 +40,12 @@ pub(crate) struct Forwarding<S: BatchStateMachine> {
 }
 
 /// Writes that were forwarded in one message.
-struct Forwarded<S: BatchStateMachine> {
+struct Forwarded {
     to: NodeId,
     /// The term of this leader.
     term: Term,
     deadline: Time,
-    writes: Vec<NewWrite<S>>,
+    writes: Vec<NewWrite>,
 }
 
 /// The client that waits for a membership change.
@@ -56,9 +56,9 @@ pub(crate) enum ChangeClient {
     Remote { id: u64, reply_to: Addr<ToReplicator> },
 }
 
-impl<S: BatchStateMachine> Forwarding<S> {
+impl Forwarding {
     /// `run` distinguishes the messages of this run from those of the node's other runs.
-    pub(crate) fn new(run: u32) -> Forwarding<S> {
+    pub(crate) fn new(run: u32) -> Forwarding {
         Forwarding {
             next_id: u64::from(run) << 32,
             waiting: Vec::new(),
@@ -87,7 +87,7 @@ impl<S: BatchStateMachine> Forwarding<S> {
     /// emptied, the writes wait here, because messages in the queue have no deadline.
     pub(crate) fn forward(
         &mut self,
-        writes: Vec<NewWrite<S>>,
+        writes: Vec<NewWrite>,
         leader: Option<NodeId>,
         term: Term,
         replicator: Option<&Addr<ToReplicator>>,
@@ -116,7 +116,7 @@ impl<S: BatchStateMachine> Forwarding<S> {
 
     /// Keeps a write until there is a leader. A write from another node goes back to that node, and waits
     /// there.
-    pub(crate) fn wait_for_leader(&mut self, write: NewWrite<S>, leader: Option<NodeId>) {
+    pub(crate) fn wait_for_leader(&mut self, write: NewWrite, leader: Option<NodeId>) {
         if write.waiter.is_local() {
             self.waiting.push(write);
         } else {
@@ -125,12 +125,12 @@ impl<S: BatchStateMachine> Forwarding<S> {
     }
 
     /// Removes and returns the writes that wait for a leader.
-    pub(crate) fn take_waiting(&mut self) -> Vec<NewWrite<S>> {
+    pub(crate) fn take_waiting(&mut self) -> Vec<NewWrite> {
         std::mem::take(&mut self.waiting)
     }
 
     /// Handles the leader's reply. Writes that the leader has not proposed wait for a retry.
-    pub(crate) fn writes_answered(&mut self, reply: ForwardWritesReply) {
+    pub(crate) fn writes_answered(&mut self, reply: ForwardWritesReply, encoding: Encoding) {
         let Some(forwarded) = self.forwarded.remove(&reply.id) else { return };
         let mut results = reply.results.into_iter();
         for write in forwarded.writes {
@@ -139,10 +139,7 @@ impl<S: BatchStateMachine> Forwarding<S> {
                     self.waiting.push(write);
                     continue;
                 }
-                Some(Ok((id, output))) => {
-                    let output = S::ENCODING.decode(&output);
-                    output.map(|output| (id, output)).map_err(|error| lost_output("decode", &error))
-                }
+                Some(Ok((id, output))) => Ok((id, Output::Encoded(encoding, output))),
                 Some(Err(error)) => Err(error),
                 None => Err(WriteError::Unknown),
             };
@@ -168,7 +165,7 @@ impl<S: BatchStateMachine> Forwarding<S> {
         self.give_up(|forwarded| forwarded.term < term);
     }
 
-    fn give_up(&mut self, is_hopeless: impl Fn(&Forwarded<S>) -> bool) {
+    fn give_up(&mut self, is_hopeless: impl Fn(&Forwarded) -> bool) {
         for (_, forwarded) in self.forwarded.extract_if(.., |_, forwarded| is_hopeless(forwarded)) {
             forwarded.writes.into_iter().for_each(|write| write.waiter.answer(Err(WriteError::Unknown)));
         }
@@ -242,20 +239,21 @@ impl ChangeClient {
 
 /// Accepts the writes in a message from another node. Their results are sent through `reply_to`. A write that
 /// cannot be decoded fails with the error that `undecodable` returns for the command and the cause.
-pub(crate) fn accept_writes<S: BatchStateMachine>(
+pub(crate) fn accept_writes(
+    machine_type: &MachineType,
     message: ForwardWrites,
     reply_to: &Addr<ToReplicator>,
     permits: &Permits,
     deadline: Time,
     undecodable: impl Fn(&[u8], &str) -> WriteError,
-) -> Vec<NewWrite<S>> {
+) -> Vec<NewWrite> {
     let writes = ReceivedWrite::batch(message.id, message.commands.len(), reply_to.clone());
     let mut accepted = Vec::with_capacity(message.commands.len());
     for (command, mut write) in message.commands.into_iter().zip(writes) {
-        write.encoding = S::ENCODING.of(&command);
+        write.encoding = machine_type.encoding.of(&command);
         // In the log, a command that cannot be decoded would stop every node.
-        let since = match S::decode_command(&command) {
-            Ok(decoded) => S::since(&decoded),
+        let since = match (machine_type.since)(&command) {
+            Ok(since) => since,
             Err(error) => {
                 write.reject(undecodable(&command, &error.to_string()));
                 continue;

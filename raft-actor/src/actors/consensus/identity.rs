@@ -4,11 +4,10 @@ use super::Consensus;
 use crate::{
     core::Input,
     message::{IdentityMismatch, Message, RequestVoteReply},
-    state_machine::BatchStateMachine,
     types::{NodeId, SenderIdentity, Time},
 };
 
-impl<S: BatchStateMachine> Consensus<S> {
+impl Consensus {
     /// A peer may be silent only because it does not know where this node is. Followers have nothing else to
     /// send to each other, so this also shows whether they could elect a leader together.
     pub(super) fn announce_to_silent_peers(&mut self, now: Time) {

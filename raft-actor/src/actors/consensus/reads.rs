@@ -7,7 +7,6 @@ use crate::{
     core::Input,
     error::ReadError,
     message::ReadId,
-    state_machine::BatchStateMachine,
     types::{LogIndex, NodeId, Time},
 };
 
@@ -16,25 +15,25 @@ use crate::{
 const WAIT_TOGETHER: Duration = Duration::from_millis(20);
 
 /// Reads that share a read index.
-struct Batch<S: BatchStateMachine> {
+struct Batch {
     deadline: Time,
-    reads: Vec<Read<S>>,
+    reads: Vec<Read>,
 }
 
-pub(crate) struct Reads<S: BatchStateMachine> {
+pub(crate) struct Reads {
     next_id: u64,
     /// Reads that wait for a read index.
-    requested: BTreeMap<ReadId, Batch<S>>,
+    requested: BTreeMap<ReadId, Batch>,
     /// Reads that wait until the state machine has applied the entry at this index.
-    confirmed: Vec<(LogIndex, Batch<S>)>,
+    confirmed: Vec<(LogIndex, Batch)>,
     /// Reads that wait for a leader.
-    waiting: Vec<Batch<S>>,
+    waiting: Vec<Batch>,
 }
 
-impl<S: BatchStateMachine> Reads<S> {
+impl Reads {
     /// `run` distinguishes the requests of this run from those of the node's other runs. Otherwise, a late
     /// reply to a request from before a restart could confirm a new read with an old read index.
-    pub(crate) fn new(run: u32) -> Reads<S> {
+    pub(crate) fn new(run: u32) -> Reads {
         let next_id = u64::from(run) << 32;
         Reads { next_id, requested: BTreeMap::new(), confirmed: Vec::new(), waiting: Vec::new() }
     }
@@ -45,8 +44,8 @@ impl<S: BatchStateMachine> Reads<S> {
     }
 
     /// Stores reads that arrived together. Returns the inputs with which the core confirms them.
-    pub(crate) fn request(&mut self, reads: Vec<Read<S>>, deadline: Time) -> Vec<Input> {
-        let mut groups: BTreeMap<Consistency, Vec<Read<S>>> = BTreeMap::new();
+    pub(crate) fn request(&mut self, reads: Vec<Read>, deadline: Time) -> Vec<Input> {
+        let mut groups: BTreeMap<Consistency, Vec<Read>> = BTreeMap::new();
         for read in reads {
             groups.entry(read.consistency).or_default().push(read.with_deadline(deadline));
         }
@@ -66,7 +65,7 @@ impl<S: BatchStateMachine> Reads<S> {
         inputs
     }
 
-    fn request_one(&mut self, batch: Batch<S>) -> ReadId {
+    fn request_one(&mut self, batch: Batch) -> ReadId {
         let id = ReadId(self.next_id);
         self.next_id += 1;
         self.requested.insert(id, batch);
@@ -105,7 +104,7 @@ impl<S: BatchStateMachine> Reads<S> {
 
     /// Removes and returns the reads that can run now that the state machine has applied all entries up to
     /// `applied`.
-    pub(crate) fn take_ready(&mut self, applied: LogIndex) -> Vec<Read<S>> {
+    pub(crate) fn take_ready(&mut self, applied: LogIndex) -> Vec<Read> {
         let ready = self.confirmed.extract_if(.., |(read_index, _)| *read_index <= applied);
         ready.flat_map(|(_, batch)| batch.reads).collect()
     }

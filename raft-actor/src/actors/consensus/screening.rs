@@ -20,14 +20,15 @@ use super::{peers::Peers, writes::NewWrite};
 use crate::{
     core::Raft,
     message::{CommandCheck, Message},
-    state_machine::{BatchStateMachine, Encoding, build_of, cannot_decode},
+    state_machine::{Encoding, MachineType, cannot_decode},
     types::{NodeId, Time},
 };
 
 /// The maximum total size of the commands in one check. A larger command is sent alone.
 const CHECK_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) struct Screening<S: BatchStateMachine> {
+pub(crate) struct Screening {
+    machine_type: &'static MachineType,
     build: u64,
     timeout: Duration,
     /// The upper 32 bits identify this run of the node.
@@ -35,7 +36,7 @@ pub(crate) struct Screening<S: BatchStateMachine> {
     peers: BTreeMap<NodeId, Build>,
     next_request_for_builds: Time,
     /// The writes that wait, in their order.
-    held: VecDeque<NewWrite<S>>,
+    held: VecDeque<NewWrite>,
     check: Option<Check>,
 }
 
@@ -58,10 +59,11 @@ struct Check {
     deadline: Time,
 }
 
-impl<S: BatchStateMachine> Screening<S> {
-    pub(crate) fn new(timeout: Duration, run: u32) -> Screening<S> {
+impl Screening {
+    pub(crate) fn new(machine_type: &'static MachineType, timeout: Duration, run: u32) -> Screening {
         Screening {
-            build: build_of::<S>(),
+            machine_type,
+            build: (machine_type.build)(),
             timeout,
             last_id: u64::from(run) << 32,
             peers: BTreeMap::new(),
@@ -81,19 +83,13 @@ impl<S: BatchStateMachine> Screening<S> {
     }
 
     /// Called while this node accepts no writes. Puts those that wait before the new ones.
-    pub(crate) fn release(&mut self, writes: &mut Vec<NewWrite<S>>) {
+    pub(crate) fn release(&mut self, writes: &mut Vec<NewWrite>) {
         self.check = None;
         writes.splice(..0, self.held.drain(..));
     }
 
     /// Called while this node leads. Takes the new writes, and leaves those that it can propose now.
-    pub(crate) fn screen(
-        &mut self,
-        writes: &mut Vec<NewWrite<S>>,
-        raft: &Raft,
-        peers: &mut Peers,
-        now: Time,
-    ) {
+    pub(crate) fn screen(&mut self, writes: &mut Vec<NewWrite>, raft: &Raft, peers: &mut Peers, now: Time) {
         self.held.extend(writes.drain(..));
         while !self.held.is_empty() {
             if self.check.is_none() && !self.begin_check(raft, peers, now) {
@@ -138,7 +134,7 @@ impl<S: BatchStateMachine> Screening<S> {
             return false;
         }
         let mut bytes: usize = 0;
-        let fits = |write: &&NewWrite<S>| {
+        let fits = |write: &&NewWrite| {
             let is_first: bool = bytes == 0;
             bytes += 16 + write.command.len();
             is_first || bytes <= CHECK_BYTES_MAX
@@ -156,7 +152,7 @@ impl<S: BatchStateMachine> Screening<S> {
         true
     }
 
-    fn end_check(&mut self, check: Check, writes: &mut Vec<NewWrite<S>>, raft: &Raft, peers: &Peers) {
+    fn end_check(&mut self, check: Check, writes: &mut Vec<NewWrite>, raft: &Raft, peers: &Peers) {
         self.peers.extend(check.awaited.iter().map(|node| (*node, Build::Silent)));
         if !self.has_quorum(raft, peers, &check.responded) {
             // Otherwise, the next check would follow at once, and have the same result.
@@ -164,22 +160,25 @@ impl<S: BatchStateMachine> Screening<S> {
         }
         for (objection, write) in check.objections.iter().zip(self.held.drain(..check.objections.len())) {
             match objection {
-                Some(reason) => {
-                    write.waiter.answer(Err(S::ENCODING.of(&write.command).rejection(reason.clone())))
-                }
+                Some(reason) => write.waiter.answer(Err(self
+                    .machine_type
+                    .encoding
+                    .of(&write.command)
+                    .rejection(reason.clone()))),
                 None => writes.push(write),
             }
         }
     }
 
     /// Passes all writes if a quorum runs this build. Otherwise, they wait until more members respond.
-    fn pass_unchecked(&mut self, writes: &mut Vec<NewWrite<S>>, raft: &Raft, peers: &Peers, now: Time) {
+    fn pass_unchecked(&mut self, writes: &mut Vec<NewWrite>, raft: &Raft, peers: &Peers, now: Time) {
         if self.has_quorum(raft, peers, &BTreeSet::new()) {
             return writes.extend(self.held.drain(..));
         }
         // A node that has not switched to MessagePack yet may have forwarded these.
-        let is_postcard = |write: &mut NewWrite<S>| S::ENCODING.of(&write.command) == Encoding::Postcard;
-        let mut held: Vec<NewWrite<S>> = std::mem::take(&mut self.held).into();
+        let is_postcard =
+            |write: &mut NewWrite| self.machine_type.encoding.of(&write.command) == Encoding::Postcard;
+        let mut held: Vec<NewWrite> = std::mem::take(&mut self.held).into();
         writes.extend(held.extract_if(.., is_postcard));
         self.held = held.into();
         self.expire(now);
@@ -190,7 +189,7 @@ impl<S: BatchStateMachine> Screening<S> {
             let reason: String = "too few members confirm that they can decode the command; upgrade all \
                                   members, then retry"
                 .to_owned();
-            write.waiter.answer(Err(S::ENCODING.of(&write.command).rejection(reason)));
+            write.waiter.answer(Err(self.machine_type.encoding.of(&write.command).rejection(reason)));
         }
     }
 
@@ -208,7 +207,10 @@ impl<S: BatchStateMachine> Screening<S> {
         match message {
             CommandCheck::Request { id, commands } => {
                 let object = |(position, command): (u32, &Bytes)| {
-                    Some((position, format!("{:.300}", S::decode_command(command).err()?.to_string())))
+                    Some((
+                        position,
+                        format!("{:.300}", (self.machine_type.since)(command).err()?.to_string()),
+                    ))
                 };
                 // A node whose `version` is too old stores commands without reading them.
                 let commands: &[Bytes] = if raft.is_new_enough() { &commands } else { &[] };

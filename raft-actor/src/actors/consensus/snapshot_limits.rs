@@ -13,7 +13,6 @@ use crate::{
     actors::messages::ToConsensus,
     core::{Input, Raft},
     runtime::{Affinity, SharedRuntime, Slot, Slots, mailbox::Addr},
-    state_machine::BatchStateMachine,
 };
 
 /// Each snapshot needs a worker thread, and can hold a copy of the state. With two, a large snapshot does not
@@ -37,10 +36,10 @@ impl SnapshotLimits {
 }
 
 /// What one group uses of the [`SnapshotLimits`]. It is released when the consensus actor ends in any way.
-pub(crate) struct SnapshotShare<S: BatchStateMachine> {
+pub(crate) struct SnapshotShare {
     limits: Arc<SnapshotLimits>,
     runtime: SharedRuntime,
-    consensus: Addr<ToConsensus<S>>,
+    consensus: Addr<ToConsensus>,
     /// The slot of the snapshot in progress.
     slot: Option<Slot>,
     /// Set while a snapshot waits for a slot: whether it must contain the state.
@@ -50,12 +49,12 @@ pub(crate) struct SnapshotShare<S: BatchStateMachine> {
     other_transfers: u64,
 }
 
-impl<S: BatchStateMachine> SnapshotShare<S> {
+impl SnapshotShare {
     pub(crate) fn new(
         limits: Arc<SnapshotLimits>,
         runtime: SharedRuntime,
-        consensus: Addr<ToConsensus<S>>,
-    ) -> SnapshotShare<S> {
+        consensus: Addr<ToConsensus>,
+    ) -> SnapshotShare {
         let (own_transfers, other_transfers): (u64, u64) = (0, 0);
         SnapshotShare {
             limits,
@@ -77,7 +76,7 @@ impl<S: BatchStateMachine> SnapshotShare<S> {
         self.slot = self.slot.take().or_else(|| self.limits.writes.try_acquire());
         if self.slot.is_none() {
             self.waiting = Some(with_state);
-            let (limits, runtime, consensus): (Arc<SnapshotLimits>, SharedRuntime, Addr<ToConsensus<S>>) =
+            let (limits, runtime, consensus): (Arc<SnapshotLimits>, SharedRuntime, Addr<ToConsensus>) =
                 (self.limits.clone(), self.runtime.clone(), self.consensus.clone());
             let wait = async move {
                 consensus.send(ToConsensus::SnapshotSlot(limits.writes.acquire(&*runtime).await))
@@ -111,7 +110,7 @@ impl<S: BatchStateMachine> SnapshotShare<S> {
     }
 }
 
-impl<S: BatchStateMachine> Drop for SnapshotShare<S> {
+impl Drop for SnapshotShare {
     fn drop(&mut self) {
         self.limits.transfers.fetch_sub(self.own_transfers, Ordering::Relaxed);
     }

@@ -6,12 +6,11 @@ use crate::{
     actors::messages::{ToConsensus, ToElectionTimer},
     core::Input,
     runtime::actor::Context,
-    state_machine::BatchStateMachine,
     types::Time,
 };
 
-impl<S: BatchStateMachine> Consensus<S> {
-    pub(super) fn set_timers(&mut self, now: Time, context: &mut Context<ToConsensus<S>>) {
+impl Consensus {
+    pub(super) fn set_timers(&mut self, now: Time, context: &mut Context<ToConsensus>) {
         self.arm_election_timer();
         if let Some(deadline) = self.deadline(now) {
             context.set_deadline(deadline);

@@ -14,7 +14,7 @@ use crate::{
     error::WriteError,
     membership::Membership,
     message::AppendEntries,
-    state_machine::BatchStateMachine,
+    state_machine::MachineType,
     types::{ClusterTime, LogId, LogIndex, NodeId, Term},
 };
 
@@ -42,8 +42,9 @@ struct Gap {
 impl UnusableData {
     /// Returns the leader's message without the first command that this node cannot decode, and without all
     /// later entries. If such a command got into the log, it would stop the node permanently.
-    pub(crate) fn cut_undecodable<S: BatchStateMachine>(
+    pub(crate) fn cut_undecodable(
         &mut self,
+        machine_type: &MachineType,
         mut append: AppendEntries,
         from: NodeId,
         raft: &Raft,
@@ -60,11 +61,11 @@ impl UnusableData {
         let is_first_layout = |entry: &Entry, command: &Bytes| {
             entry.time == ClusterTime(0)
                 && raft.may_be_first_layout(entry.id.index)
-                && S::decode_first_layout(command).is_ok()
+                && (machine_type.decodes_first_layout)(command)
         };
         let mut error_of = |entry: &Entry| match &entry.payload {
             Payload::Command(command) if is_checked => {
-                S::decode_command(command).err().filter(|_| !is_first_layout(entry, command))
+                (machine_type.since)(command).err().filter(|_| !is_first_layout(entry, command))
             }
             Payload::Membership(membership) => {
                 is_checked &= !is_too_new(membership);
@@ -162,7 +163,7 @@ impl UnusableData {
     }
 
     /// Rejects the writes for which this node could compute no output.
-    pub(crate) fn reject_affected<S: BatchStateMachine>(&self, writes: &mut Vec<NewWrite<S>>) {
+    pub(crate) fn reject_affected(&self, writes: &mut Vec<NewWrite>) {
         let Some(impairment) = self.impairment() else { return };
         for write in writes.extract_if(.., |write| (impairment.affects)(&write.command)) {
             // A follower keeps its write for the next leader.

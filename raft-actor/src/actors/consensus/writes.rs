@@ -7,38 +7,37 @@ use bytes::Bytes;
 use crate::{
     actors::messages::{EntryWaiter, Waiter},
     error::WriteError,
-    state_machine::BatchStateMachine,
     types::{LogId, LogIndex, Time},
 };
 
 /// A write that is not in the log yet.
-pub(crate) struct NewWrite<S: BatchStateMachine> {
+pub(crate) struct NewWrite {
     pub(crate) command: Bytes,
     /// The version that introduced the command.
     pub(crate) since: u32,
-    pub(crate) waiter: Waiter<S>,
+    pub(crate) waiter: Waiter,
     /// How long the client waits.
     pub(crate) deadline: Time,
 }
 
 /// A [`NewWrite`] while the core has its command.
-struct Unanswered<S: BatchStateMachine> {
+struct Unanswered {
     since: u32,
-    waiter: Waiter<S>,
+    waiter: Waiter,
     deadline: Time,
 }
 
 /// The writes that this node has proposed as the leader.
-pub(crate) struct Writes<S: BatchStateMachine> {
+pub(crate) struct Writes {
     /// The clients whose commands were passed to the core, but not accepted or rejected yet. The core does
     /// this in the same step.
-    unanswered: Vec<Unanswered<S>>,
+    unanswered: Vec<Unanswered>,
     /// The clients whose writes are in the log, in the order of the log.
-    in_log: VecDeque<EntryWaiter<S>>,
+    in_log: VecDeque<EntryWaiter>,
 }
 
-impl<S: BatchStateMachine> Writes<S> {
-    pub(crate) fn new() -> Writes<S> {
+impl Writes {
+    pub(crate) fn new() -> Writes {
         Writes { unanswered: Vec::new(), in_log: VecDeque::new() }
     }
 
@@ -53,7 +52,7 @@ impl<S: BatchStateMachine> Writes<S> {
     }
 
     /// Takes these writes, and returns their commands for the core.
-    pub(crate) fn propose(&mut self, writes: &mut Vec<NewWrite<S>>) -> Vec<Bytes> {
+    pub(crate) fn propose(&mut self, writes: &mut Vec<NewWrite>) -> Vec<Bytes> {
         let mut commands = Vec::with_capacity(writes.len());
         for NewWrite { command, since, waiter, deadline } in writes.drain(..) {
             commands.push(command);
@@ -74,7 +73,7 @@ impl<S: BatchStateMachine> Writes<S> {
     }
 
     /// Called when the core has rejected the proposed writes. Returns them with their commands.
-    pub(crate) fn rejected(&mut self, commands: Vec<Bytes>) -> impl Iterator<Item = NewWrite<S>> {
+    pub(crate) fn rejected(&mut self, commands: Vec<Bytes>) -> impl Iterator<Item = NewWrite> {
         let writes = commands.into_iter().zip(self.unanswered.drain(..));
         writes.map(|(command, Unanswered { since, waiter, deadline })| NewWrite {
             command,
@@ -85,7 +84,7 @@ impl<S: BatchStateMachine> Writes<S> {
     }
 
     /// Removes and returns the waiters of all entries up to `last`.
-    pub(crate) fn committed(&mut self, last: LogIndex) -> VecDeque<EntryWaiter<S>> {
+    pub(crate) fn committed(&mut self, last: LogIndex) -> VecDeque<EntryWaiter> {
         let count = self.in_log.partition_point(|write| write.id.index <= last);
         let later = self.in_log.split_off(count);
         std::mem::replace(&mut self.in_log, later)
@@ -109,16 +108,16 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::{runtime::Permits, state_machine::Witness, types::Term};
+    use crate::{actors::messages::WriteResult, runtime::Permits, types::Term};
 
     /// Returns two batches of three writes. The first begins at index 5 in term 2, the second at index 8 in
     /// term 3.
-    fn two_batches() -> (Writes<Witness>, Permits) {
+    fn two_batches() -> (Writes, Permits) {
         let (mut writes, permits) = (Writes::new(), Permits::new(10, 0));
         for first in [LogId::new(Term(2), LogIndex(5)), LogId::new(Term(3), LogIndex(8))] {
             let new = (0..3).map(|_| {
                 let permit = permits.try_acquire(0).expect("six of ten permits are free");
-                let waiter = Waiter::local(oneshot::channel().0, permit);
+                let waiter = Waiter::local(Box::new(oneshot::channel::<WriteResult<()>>().0), permit);
                 NewWrite { command: Bytes::new(), since: 1, waiter, deadline: Time(first.index.0) }
             });
             assert_eq!(writes.propose(&mut new.collect()).len(), 3);
@@ -127,7 +126,7 @@ mod tests {
         (writes, permits)
     }
 
-    fn ids(waiters: &VecDeque<EntryWaiter<Witness>>) -> Vec<(u64, u64)> {
+    fn ids(waiters: &VecDeque<EntryWaiter>) -> Vec<(u64, u64)> {
         waiters.iter().map(|write| (write.id.term.0, write.id.index.0)).collect()
     }
 

@@ -1,6 +1,7 @@
 //! A read, with the client that waits for it.
 
 use std::{
+    any::Any,
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
     str::FromStr,
@@ -11,7 +12,7 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use crate::{error::ReadError, runtime::Permit, state_machine::BatchStateMachine, types::Time};
+use crate::{error::ReadError, runtime::Permit, types::Time};
 
 /// How recent the data of a [`Node::read_with`](crate::node::Node::read_with) must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
@@ -76,12 +77,12 @@ struct Call<F, R> {
     caller: Mutex<Option<(oneshot::Sender<ReadResult<R>>, Permit)>>,
 }
 
-trait Answer<S>: Send + Sync {
-    fn answer(&self, state: Result<&S, ReadError>);
+trait Answer: Send + Sync {
+    fn answer(&self, state: Result<&dyn Any, ReadError>);
 }
 
-impl<S, R: Send, F: FnOnce(&S) -> R + Send> Answer<S> for Call<F, R> {
-    fn answer(&self, state: Result<&S, ReadError>) {
+impl<R: Send, F: FnOnce(&dyn Any) -> R + Send> Answer for Call<F, R> {
+    fn answer(&self, state: Result<&dyn Any, ReadError>) {
         let result = match (state, take(&self.look)) {
             // A panic of the caller's closure belongs to the caller. It must not stop the applier.
             (Ok(state), Some(look)) => Ok(catch_unwind(AssertUnwindSafe(|| look(state)))),
@@ -101,40 +102,45 @@ fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
 }
 
 /// Clones refer to the same read, and the first answer counts.
-pub(crate) struct Read<S: BatchStateMachine> {
+pub(crate) struct Read {
     pub(crate) consistency: Consistency,
     /// `Reads::request` sets this.
     pub(crate) deadline: Time,
-    call: Arc<dyn Answer<S>>,
+    call: Arc<dyn Answer>,
 }
 
-impl<S: BatchStateMachine> Read<S> {
+impl Read {
     pub(crate) fn new<R: Send + 'static>(
         consistency: Consistency,
-        look: impl FnOnce(&S) -> R + Send + 'static,
+        look: impl FnOnce(&dyn Any) -> R + Send + 'static,
         reply: oneshot::Sender<ReadResult<R>>,
         permit: Permit,
-    ) -> Read<S> {
+    ) -> Read {
         let call = Call { look: Mutex::new(Some(look)), caller: Mutex::new(Some((reply, permit))) };
         Read { consistency, deadline: Time(0), call: Arc::new(call) }
     }
 
-    pub(crate) fn with_deadline(self, deadline: Time) -> Read<S> {
+    pub(crate) fn with_deadline(self, deadline: Time) -> Read {
         Read { deadline, ..self }
     }
 
     /// Releases the permit, then answers the read.
-    pub(crate) fn answer(self, state: Result<&S, ReadError>) {
+    pub(crate) fn answer(self, state: Result<&dyn Any, ReadError>) {
         self.call.answer(state);
     }
 }
 
-impl<S: BatchStateMachine> Clone for Read<S> {
-    fn clone(&self) -> Read<S> {
+impl Clone for Read {
+    fn clone(&self) -> Read {
         Read { call: self.call.clone(), ..*self }
     }
 }
 
 /// The function of a [`Node::wait_for`](crate::node::Node::wait_for). Returns whether it must be called again
 /// when the state has changed.
-pub(crate) type Condition<S> = Box<dyn FnMut(&S) -> bool + Send>;
+pub(crate) type Condition = Box<dyn FnMut(&dyn Any) -> bool + Send>;
+
+/// Gives the state its type back. Only a handle with the type of the state machine can pass a function.
+pub(crate) fn downcast<S: 'static>(state: &dyn Any) -> &S {
+    state.downcast_ref().expect("a handle has the type of its node's state machine")
+}

@@ -3,52 +3,47 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use serde::Serialize;
-use tokio::sync::oneshot;
 
-use super::ToReplicator;
+use super::{Output, Reply, ToReplicator};
 use crate::{
     error::WriteError,
     message::{ForwardWritesReply, Message},
     runtime::{Permit, mailbox::Addr},
-    state_machine::{BatchStateMachine, Encoding, StateMachineError},
+    state_machine::Encoding,
     types::{LogId, Time},
 };
 
-/// The result of a write: its log ID and output, or an error.
-pub(crate) type WriteResult<S> = Result<(LogId, <S as BatchStateMachine>::Output), WriteError>;
-
 /// The client that waits for a write.
-pub(crate) struct Waiter<S: BatchStateMachine> {
+pub(crate) struct Waiter {
     /// `None` after the client has timed out.
-    client: Option<Client<S>>,
+    client: Option<Client>,
     /// Reserves room for the write within the limits of this node. The write needs it even after its client
     /// has timed out.
     permit: Permit,
 }
 
-enum Client<S: BatchStateMachine> {
+enum Client {
     /// A caller of this node's handle.
-    Local(oneshot::Sender<WriteResult<S>>),
+    Local(Box<dyn Reply>),
     /// A task that runs while this node leads. It does not wait for another leader.
-    LeaderTask(oneshot::Sender<WriteResult<S>>),
+    LeaderTask(Box<dyn Reply>),
     /// A client of another node, which has forwarded the write.
     Remote(ReceivedWrite),
 }
 
-impl<S: BatchStateMachine> Waiter<S> {
+impl Waiter {
     /// Creates the waiter for a caller of this node's handle.
-    pub(crate) fn local(reply: oneshot::Sender<WriteResult<S>>, permit: Permit) -> Waiter<S> {
+    pub(crate) fn local(reply: Box<dyn Reply>, permit: Permit) -> Waiter {
         Waiter { client: Some(Client::Local(reply)), permit }
     }
 
     /// Creates the waiter for a task that runs while this node leads.
-    pub(crate) fn leader_task(reply: oneshot::Sender<WriteResult<S>>, permit: Permit) -> Waiter<S> {
+    pub(crate) fn leader_task(reply: Box<dyn Reply>, permit: Permit) -> Waiter {
         Waiter { client: Some(Client::LeaderTask(reply)), permit }
     }
 
     /// Creates the waiter for a write that another node has forwarded.
-    pub(crate) fn remote(write: ReceivedWrite, permit: Permit) -> Waiter<S> {
+    pub(crate) fn remote(write: ReceivedWrite, permit: Permit) -> Waiter {
         Waiter { client: Some(Client::Remote(write)), permit }
     }
 
@@ -62,7 +57,7 @@ impl<S: BatchStateMachine> Waiter<S> {
         self.client.is_some()
     }
 
-    pub(crate) fn answer(self, result: WriteResult<S>) {
+    pub(crate) fn answer(self, result: Result<(LogId, Output<'_>), WriteError>) {
         // Release the permit first. Otherwise, a client that sends its next write at once could get an
         // overload error.
         drop(self.permit);
@@ -75,19 +70,18 @@ impl<S: BatchStateMachine> Waiter<S> {
     }
 }
 
-fn answer<S: BatchStateMachine>(client: Option<Client<S>>, result: WriteResult<S>) {
+fn answer(client: Option<Client>, result: Result<(LogId, Output<'_>), WriteError>) {
     match client {
-        // The caller may have stopped waiting. That is not an error.
-        Some(Client::Local(reply) | Client::LeaderTask(reply)) => drop(reply.send(result)),
+        Some(Client::Local(reply) | Client::LeaderTask(reply)) => reply.send(result),
         Some(Client::Remote(write)) => write.answer(result),
         None => {}
     }
 }
 
 /// A client that waits until the entry with this log ID is applied.
-pub(crate) struct EntryWaiter<S: BatchStateMachine> {
+pub(crate) struct EntryWaiter {
     pub(crate) id: LogId,
-    pub(crate) waiter: Waiter<S>,
+    pub(crate) waiter: Waiter,
     pub(crate) deadline: Time,
 }
 
@@ -115,12 +109,9 @@ impl ReceivedWrite {
         })
     }
 
-    pub(crate) fn answer<O: Serialize>(self, result: Result<(LogId, O), WriteError>) {
+    fn answer(self, result: Result<(LogId, Output<'_>), WriteError>) {
         let encoding: Encoding = self.encoding;
-        self.set(result.and_then(|(id, output)| match encoding.encode(&output) {
-            Ok(output) => Ok((id, output)),
-            Err(error) => Err(lost_output("encode", &error)),
-        }));
+        self.set(result.and_then(|(id, output)| Ok((id, output.encode(encoding)?))));
     }
 
     pub(crate) fn reject(self, error: WriteError) {
@@ -130,16 +121,6 @@ impl ReceivedWrite {
     fn set(self, result: Result<(LogId, Bytes), WriteError>) {
         self.batch.results.lock().unwrap_or_else(PoisonError::into_inner)[self.position] = result;
     }
-}
-
-/// Logs why the output of an applied write can't reach its client. The error has no field for the reason.
-pub(crate) fn lost_output(verb: &str, error: &StateMachineError) -> WriteError {
-    tracing::warn!(
-        reason = ?error.to_string(),
-        "a forwarded write was applied, but this node cannot {verb} its output; if postcard does not support \
-         the type, set `ENCODING` to `Encoding::MessagePack`"
-    );
-    WriteError::Unknown
 }
 
 /// A message with forwarded writes. The reply is sent when the last write has a result, or is dropped.

@@ -10,10 +10,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use serde::{Serialize, de::DeserializeOwned};
-
 use super::{
-    DEPTH_MAX, Error, check_round_trip,
+    DEPTH_MAX, Error, RoundTrip, Value, check_round_trip,
     encoder::Encoder,
     items::{Ignorable, Item, Place, Walk, are_equal, hash, take_value},
     tokens::{Token, Tokens},
@@ -40,12 +38,13 @@ type Suspect<'a> = (&'a str, Tokens<'a>);
 
 /// Fails if `value`, which was decoded from `input`, lacks a field of it. Also fails if a field has moved
 /// into or out of a flattened map.
-pub(super) fn check_complete<T: Serialize + DeserializeOwned>(
+pub(super) fn check_complete(
     input: &[u8],
-    value: &T,
+    value: Value<'_>,
+    round_trip: RoundTrip,
     ignorable: Ignorable<'_>,
 ) -> Result<(), Error> {
-    let again: Vec<u8> = Encoder::new(DEPTH_MAX).encode(value)?.bytes;
+    let again: Vec<u8> = value(Encoder::new(DEPTH_MAX))?.bytes;
     if are_equal(input, &again) {
         return Ok(());
     }
@@ -53,7 +52,7 @@ pub(super) fn check_complete<T: Serialize + DeserializeOwned>(
     count(&mut surplus, &Walk { ignorable, data_keys: &no_keys }, input, 1)?;
     count(&mut surplus, &Walk { ignorable, data_keys: &no_keys }, &again, -1)?;
     let data_keys: Option<HashSet<u64>> = match surplus.values().any(|count| *count > 0) {
-        true => Encoder::new(DEPTH_MAX).noting_data_keys().encode(value)?.data_keys,
+        true => value(Encoder::new(DEPTH_MAX).noting_data_keys())?.data_keys,
         false => None,
     };
     let walk = Walk { ignorable, data_keys: &data_keys.unwrap_or_default() };
@@ -63,7 +62,8 @@ pub(super) fn check_complete<T: Serialize + DeserializeOwned>(
         let before: &[u8] = &input[..input.len() - tokens.0.len()];
         take_value(&mut tokens, 0)?;
         let changed: Vec<u8> = [before, NONSENSE, tokens.0].concat();
-        if let Ok(Ok(())) = catch_unwind(AssertUnwindSafe(|| check_round_trip::<T>(&changed, &again))) {
+        if let Ok(Ok(())) = catch_unwind(AssertUnwindSafe(|| check_round_trip(round_trip, &changed, &again)))
+        {
             return Err(Error::new(format_args!("this build does not have the field {name:.80?}")));
         }
     }

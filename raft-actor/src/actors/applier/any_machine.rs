@@ -1,0 +1,140 @@
+//! The state machine without its type. This is the only part of the actors that an application compiles.
+
+use std::{any::Any, io};
+
+use super::turn::{Turn, undecodable};
+use crate::{
+    actors::messages::AnyOutput,
+    entry::SnapshotView,
+    state_machine::{
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, MachineType, RecordChange, Records,
+        StateMachineError,
+    },
+    types::{ClusterTime, LogId},
+};
+
+/// [`BatchStateMachine`] documents the methods with the same names.
+pub(crate) trait AnyMachine: Send {
+    fn machine_type(&self) -> &'static MachineType;
+    fn state(&mut self) -> &mut dyn Any;
+    /// Keeps the outputs that clients wait for.
+    fn apply_batch(&mut self, turn: &mut Turn<'_>) -> Result<(), StateMachineError>;
+    /// Passes on the kept outputs, in the order of the log. Only commands have one.
+    fn take_outputs(&mut self, receive: &mut dyn FnMut(LogId, Option<&mut dyn AnyOutput>));
+    fn next_deadline(&self) -> Option<ClusterTime>;
+    fn load_records(&mut self) -> Result<Option<Records>, StateMachineError>;
+    fn sync(&mut self) -> Result<(), StateMachineError>;
+    fn version(&self) -> u32;
+    fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError>;
+    fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError>;
+    fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError>;
+    fn digest(&mut self) -> Result<Option<Digest>, StateMachineError>;
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError>;
+}
+
+pub(crate) fn erase<S: BatchStateMachine>(state: S) -> Box<dyn AnyMachine> {
+    Box::new(Typed { state, outputs: Vec::new() })
+}
+
+struct Typed<S: BatchStateMachine> {
+    state: S,
+    /// The clients get these after the whole batch is applied.
+    outputs: Vec<(LogId, Option<S::Output>)>,
+}
+
+impl<S: BatchStateMachine> AnyMachine for Typed<S> {
+    fn machine_type(&self) -> &'static MachineType {
+        MachineType::of::<S>()
+    }
+
+    fn state(&mut self) -> &mut dyn Any {
+        &mut self.state
+    }
+
+    fn apply_batch(&mut self, turn: &mut Turn<'_>) -> Result<(), StateMachineError> {
+        self.state.apply_batch(&mut Batch::new(&mut Decoder { turn, outputs: &mut self.outputs }))
+    }
+
+    fn take_outputs(&mut self, receive: &mut dyn FnMut(LogId, Option<&mut dyn AnyOutput>)) {
+        for (id, output) in &mut self.outputs {
+            receive(*id, if output.is_some() { Some(output) } else { None });
+        }
+        self.outputs.clear();
+    }
+
+    fn next_deadline(&self) -> Option<ClusterTime> {
+        self.state.next_deadline()
+    }
+
+    fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
+        self.state.load_records()
+    }
+
+    fn sync(&mut self) -> Result<(), StateMachineError> {
+        self.state.sync()
+    }
+
+    fn version(&self) -> u32 {
+        self.state.version()
+    }
+
+    fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
+        self.state.snapshot()
+    }
+
+    fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        self.state.restore(records, reader)
+    }
+
+    fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError> {
+        self.state.lacks_restore_method()
+    }
+
+    fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
+        self.state.digest()
+    }
+
+    fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+        self.state.raise_counters(floor)
+    }
+}
+
+/// Decodes the commands of a turn, and collects their outputs.
+struct Decoder<'a, 'b, O> {
+    turn: &'a mut Turn<'b>,
+    outputs: &'a mut Vec<(LogId, Option<O>)>,
+}
+
+impl<O> Decoder<'_, '_, O> {
+    fn keep_output(&mut self, id: LogId, output: Option<O>) {
+        if self.turn.is_awaited {
+            self.outputs.push((id, output));
+        }
+    }
+}
+
+impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
+    fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
+        let Some((mut at, command)) = self.turn.next_entry()? else { return Ok(None) };
+        let Some(command) = command else {
+            self.keep_output(at.id, None);
+            return Ok(Some((at, None)));
+        };
+        at.encoding = S::ENCODING.of(command);
+        let decoded =
+            if at.is_first_layout() { S::decode_first_layout(command) } else { S::decode_command(command) };
+        let command = decoded.map_err(|error| undecodable(at.id, error))?;
+        self.turn.in_progress = Some(at.id);
+        Ok(Some((at, Some(command))))
+    }
+
+    fn reply(&mut self, output: S::Output) {
+        if let Some(id) = self.turn.in_progress.take() {
+            self.keep_output(id, Some(output));
+        }
+    }
+
+    fn records(&mut self) -> Vec<RecordChange> {
+        self.turn.records()
+    }
+}

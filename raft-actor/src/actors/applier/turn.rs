@@ -1,0 +1,136 @@
+//! Hands committed entries to the state machine.
+
+use std::collections::vec_deque;
+
+use bytes::Bytes;
+
+use super::watchdog::ProgressFlag;
+use crate::{
+    entry::{Entries, Entry, Payload, SnapshotMeta},
+    membership::Membership,
+    state_machine::{Layout, Position, RecordChange, StateMachineError, position_record},
+    types::{ClusterTime, LogId},
+};
+
+/// The applier reads the clock about once per this number of entries.
+pub(super) const CLOCK_EVERY: usize = 16;
+
+/// Committed entries.
+pub(super) struct Committed {
+    pub(super) entries: Entries,
+    /// The number of entries that the state machine has received.
+    pub(super) received: usize,
+    /// Whether clients wait for any of the entries.
+    pub(super) is_awaited: bool,
+}
+
+/// The entries that the state machine applies in one call. If this takes too long, the call ends before the
+/// last entry, so that the other actors can run.
+pub(crate) struct Turn<'a> {
+    /// The entries of the current batch that the state machine has not received yet.
+    pub(super) entries: &'a [Entry],
+    /// Whether clients wait for any entries of the current batch.
+    pub(super) is_awaited: bool,
+    /// The batches after the current one.
+    pub(super) later: vec_deque::Iter<'a, Committed>,
+    pub(super) membership: &'a mut (LogId, Box<Membership>),
+    pub(super) since_clock: &'a mut usize,
+    pub(super) is_over: &'a dyn Fn() -> bool,
+    pub(super) progress: &'a ProgressFlag,
+    /// The command that the state machine is applying.
+    pub(super) in_progress: Option<LogId>,
+    /// The last entry that the state machine has received.
+    pub(super) last: (LogId, ClusterTime),
+    /// Whether the state machine has received the end of the batch.
+    pub(super) is_complete: bool,
+    /// Whether the state machine has received the records that belong to `last`.
+    pub(super) has_records: bool,
+}
+
+/// An entry, with its encoded command if it has one.
+type EncodedEntry<'a> = (Position, Option<&'a Bytes>);
+
+impl<'a> Turn<'a> {
+    /// Returns the next entry, or `None` at the end of the turn.
+    #[inline]
+    pub(super) fn next_entry(&mut self) -> Result<Option<EncodedEntry<'a>>, StateMachineError> {
+        if let Some(id) = self.in_progress {
+            return Err(missing_reply(id));
+        }
+        self.has_records = false;
+        self.progress.set();
+        while self.entries.is_empty()
+            && let Some(batch) = self.later.next()
+        {
+            (self.entries, self.is_awaited) = (&batch.entries[batch.received..], batch.is_awaited);
+        }
+        let is_over = *self.since_clock >= CLOCK_EVERY && (self.is_over)();
+        let Some((entry, rest)) = self.entries.split_first().filter(|_| !is_over) else {
+            self.is_complete = true;
+            return Ok(None);
+        };
+        *self.since_clock = *self.since_clock % CLOCK_EVERY + 1;
+        self.entries = rest;
+        self.last = (entry.id, entry.time);
+        let version = self.membership.1.version();
+        let mut at = Position::new(entry.id).with_time(entry.time).with_version(version);
+        if self.membership.1.is_first_layout() {
+            let ends = matches!(&entry.payload, Payload::Membership(next) if !next.is_first_layout());
+            at.layout = if ends { Layout::EndOfFirst } else { Layout::First };
+        }
+        match &entry.payload {
+            Payload::Command(command) => return Ok(Some((at, Some(command)))),
+            Payload::Membership(membership) => self.change_members(entry.id, membership),
+            Payload::Noop => {}
+        }
+        Ok(Some((at, None)))
+    }
+
+    #[cold]
+    fn change_members(&mut self, id: LogId, membership: &Membership) {
+        *self.membership = (id, Box::new(membership.clone()));
+    }
+
+    pub(super) fn records(&mut self) -> Vec<RecordChange> {
+        self.has_records = true;
+        let ((last, time), (membership_log_id, membership)) = (self.last, self.membership.clone());
+        let contained = SnapshotMeta { last, time, membership, membership_log_id, ..SnapshotMeta::default() };
+        let (key, record) = position_record(&contained);
+        vec![(key, Some(record))]
+    }
+
+    /// Describes an error or a panic in `apply_batch`, with the entry and the remedies.
+    #[cold]
+    pub(super) fn explain(&self, event: &str, cause: &str) -> StateMachineError {
+        let index = self.last.0.index;
+        let sentence: String = match self.in_progress {
+            Some(_) => format!(
+                "the applier {event} at the command with index {index} ({cause}); if the command is the \
+                 cause, every node stops there: start a build that fixes `apply`, or stop all nodes and run \
+                 `raft-storage skip-command DIR --index {index}` on each, which discards the command, and \
+                 does not help if `fire` is the cause"
+            ),
+            None => format!(
+                "the applier {event} outside of a command, at index {index} ({cause}); if every node stops \
+                 there, start a build that fixes `fire` or `apply_batch`"
+            ),
+        };
+        sentence.into()
+    }
+}
+
+#[cold]
+fn missing_reply(id: LogId) -> StateMachineError {
+    format!("`apply_batch` has not called `Batch::reply` for the command at {id}").into()
+}
+
+#[cold]
+pub(super) fn undecodable(id: LogId, error: StateMachineError) -> StateMachineError {
+    let sentence = format!(
+        "cannot decode the command at {id} ({error}); start the build of the application that wrote it; if \
+         no build can decode it, stop all nodes and replace it with a no-op on each of them (on files: \
+         `raft-storage skip-command DIR --index {}`)",
+        id.index
+    );
+    sentence.into()
+}

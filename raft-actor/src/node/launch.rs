@@ -1,0 +1,424 @@
+//! Starts the actors of a node.
+
+use std::{
+    marker::PhantomData,
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use super::{
+    Node, Shared, Untyped,
+    restore::{FirstState, Restoration},
+    running_groups::RunningGroups,
+    scrub::scrub,
+    startup::{Recovered, recover},
+};
+use crate::{
+    actors::{
+        applier::{AnyMachine, Applier},
+        consensus::{
+            Actors, Consensus,
+            peers::{ExpectedPeers, Peers, StartReplicator},
+            snapshot_limits::SnapshotShare,
+        },
+        election_timer::ElectionTimer,
+        log_store::LogStore,
+        messages::{Scrubbed, ToConsensus},
+        replicator::{Replicator, Route},
+        snapshotter::Snapshotter,
+    },
+    config::Config,
+    core::Raft,
+    entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta},
+    error::StartError,
+    membership::{Membership, MembershipError},
+    observer::Observer,
+    runtime::{
+        Affinity, BoxFuture, Permits, Runtime, SharedRuntime, Shares,
+        actor::{Actor, Exit, start},
+        mailbox::Addr,
+    },
+    shutdown::{ActorGuard, ShutdownState},
+    storage::{LogStorage, SnapshotStorage},
+    transport::Transport,
+    types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
+};
+
+/// Maximum number of messages that wait for one peer. Further messages are dropped until the peer accepts
+/// some.
+const TO_REPLICATOR_MAX: usize = 8192;
+
+/// Capacity of the consensus actor's mailbox for messages from peers and from other actors. Messages from
+/// clients have their own limit.
+const TO_CONSENSUS_MAX: usize = 8192;
+
+/// The hard state of an initial member until the first election.
+const FIRST_TERM: HardState = HardState { term: Term(1), voted_for: None, fence: None };
+
+/// What a [`NodeBuilder`](super::NodeBuilder) collects besides the state machine.
+pub(super) struct Parts {
+    pub(super) id: NodeId,
+    pub(super) group: GroupId,
+    pub(super) members: Vec<(NodeId, String)>,
+    pub(super) priorities: Vec<(NodeId, u8)>,
+    pub(super) witnesses: Vec<NodeId>,
+    pub(super) joins: bool,
+    pub(super) joins_if_empty: bool,
+    pub(super) cluster_version: Option<u32>,
+    pub(super) config: Config,
+    pub(super) storage: Option<Box<dyn LogStorage>>,
+    pub(super) snapshots: Option<Arc<dyn SnapshotStorage>>,
+    pub(super) transport: Option<Arc<dyn Transport>>,
+    pub(super) runtime: Option<SharedRuntime>,
+    pub(super) observers: Vec<Arc<dyn Observer>>,
+    /// The other groups of this process, if there are any.
+    pub(super) groups: Option<Arc<RunningGroups>>,
+    pub(super) backup: Option<PathBuf>,
+    pub(super) first_state: Option<FirstState>,
+}
+
+impl Parts {
+    pub(super) fn new(id: NodeId) -> Box<Parts> {
+        Box::new(Parts {
+            id,
+            group: GroupId(0),
+            members: Vec::new(),
+            priorities: Vec::new(),
+            witnesses: Vec::new(),
+            joins: false,
+            joins_if_empty: false,
+            cluster_version: None,
+            config: Config::default(),
+            storage: None,
+            snapshots: None,
+            transport: None,
+            runtime: None,
+            observers: Vec::new(),
+            groups: None,
+            backup: None,
+            first_state: None,
+        })
+    }
+
+    /// The future is boxed, because an application would otherwise compile it again.
+    pub(super) fn start(
+        self: Box<Self>,
+        state_machine: Box<dyn AnyMachine>,
+    ) -> BoxFuture<'static, Result<Node<Untyped>, StartError>> {
+        Box::pin(self.recover_and_start(state_machine))
+    }
+
+    async fn recover_and_start(
+        mut self,
+        state_machine: Box<dyn AnyMachine>,
+    ) -> Result<Node<Untyped>, StartError> {
+        self.config.validate()?;
+        let reservation = self.groups.clone().map(|groups| groups.reserve(self.group)).transpose()?;
+        let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
+        let transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
+        let is_witness = state_machine.machine_type().is_witness;
+        let runtime = match self.runtime.take() {
+            Some(runtime) => runtime,
+            None => default_runtime()?,
+        };
+        let snapshots = self.snapshots.clone();
+        let restoration = self.restoration(&*state_machine);
+        let recovered =
+            recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, &*runtime).await?;
+        let Recovered {
+            state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
+        } = recovered;
+        self.joins |= self.joins_if_empty && state.last() == LogId::ZERO;
+        // A storage may write the term before the entry, so a crash can leave half of the first write.
+        let is_torn = state.hard_state == FIRST_TERM && state.last() == LogId::ZERO && self.backup.is_none();
+        if (state.is_new() || is_torn) && !self.joins {
+            // Don't combine this line with the `await`. The future would then hold a reference to the
+            // builder, and could not move between threads.
+            let first = self.bootstrap(&mut state, is_witness)?;
+            storage.write(&[first]).await?;
+        }
+        if self.id == NodeId(0) {
+            return Err(StartError::Membership(MembershipError::ZeroNodeId));
+        }
+        let (id, config) = (self.id, self.config.clone());
+        let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default())
+            .guarding_bootstrap()
+            .with_election_timer();
+        if reservation.is_some() {
+            raft = raft.in_group(self.group);
+        }
+        if self.joins {
+            raft = raft.joining();
+        }
+        if snapshots.is_some() {
+            raft = raft.with_snapshots(snapshot);
+        }
+        raft = raft.with_version(state_machine.version());
+        raft.set_cluster_version(self.cluster_version);
+        if has_lost_state {
+            raft = raft.with_lost_state();
+            tracing::warn!(node = %id, "the state is lost or too new: this node needs a snapshot");
+        } else if is_durable {
+            raft = raft.with_applied(contained.last.index);
+        }
+        raft = raft.with_unix_time(runtime.unix_time());
+        check_role(raft.membership(), id, is_witness)?;
+        self.log_start(&raft);
+        let is_alone = reservation.is_none();
+        let state = (state_machine, contained, is_durable, recovered.lacks_restore);
+        let node = self.start_actors(&runtime, storage, (transport, is_alone), raft, state);
+        if let Some(reservation) = reservation {
+            reservation.use_for(node.clone());
+        }
+        Ok(node)
+    }
+
+    fn log_start(&self, raft: &Raft) {
+        let id: NodeId = self.id;
+        tracing::info!(
+            node = %id,
+            term = %raft.term(),
+            last = %raft.last_log_id(),
+            voters = raft.membership().voters().len(),
+            "starting"
+        );
+        if let Some(fence) = raft.fence().filter(|_| !raft.has_yielded()) {
+            tracing::warn!(
+                node = %id,
+                %fence,
+                "the log was repaired: this node does not vote until its log has an entry from a newer leader"
+            );
+        }
+        // The members of other groups are often a part of the nodes in the settings.
+        if raft.is_main_group() && raft.membership().contains(id) {
+            for (node, address) in self.members.iter().filter(|(node, _)| !raft.membership().contains(*node))
+            {
+                tracing::warn!(
+                    node = %id,
+                    "`members` lists node {node}, which is not a member according to the log; to add it, \
+                     start it with an empty directory and `join`, and run `raftctl member add {node} \
+                     {address}`"
+                );
+            }
+        }
+    }
+
+    /// Returns the first write for an empty storage. This write makes the node an initial member of the
+    /// cluster: the log of every initial member begins with the same member list, in term 1. All elections
+    /// take place in later terms.
+    fn bootstrap(&self, state: &mut LogState, is_witness: bool) -> Result<LogWrite, StartError> {
+        let membership = self.initial_membership(is_witness)?;
+        let genesis = membership.genesis_of_voters();
+        let membership = Payload::Membership(Box::new(membership.with_genesis(genesis)));
+        let entries = vec![Entry::new(LogId::new(Term(1), LogIndex(1)), membership)];
+        let incarnation = state.incarnation;
+        *state = LogState { incarnation, ..LogState::from_entries(FIRST_TERM, entries) };
+        Ok(LogWrite { hard_state: Some(FIRST_TERM), entries: state.tail.clone(), ..LogWrite::default() })
+    }
+
+    /// Returns the members of a new cluster, without a genesis.
+    fn initial_membership(&self, is_witness: bool) -> Result<Membership, StartError> {
+        let node = self.id;
+        if self.members.is_empty() {
+            return Err(StartError::NoMembers { node });
+        }
+        let mut membership = Membership::new(self.members.iter().cloned())?;
+        if !membership.contains(node) {
+            return Err(StartError::NotAMember { node });
+        }
+        for (member, priority) in &self.priorities {
+            membership = membership.with_priority(*member, *priority)?;
+        }
+        for witness in &self.witnesses {
+            membership = membership.with_witness(*witness)?;
+        }
+        check_role(&membership, node, is_witness)?;
+        Ok(membership)
+    }
+
+    /// Returns what the node needs to restore the backup, if there is one.
+    fn restoration(&self, state_machine: &dyn AnyMachine) -> Option<Restoration> {
+        let file: PathBuf = self.backup.clone()?;
+        let is_witness = state_machine.machine_type().is_witness;
+        let reason = "a node that joins a cluster receives its data from there; start it without the backup, \
+                      or without `join` to restore a new cluster";
+        let membership = match self.joins {
+            true => Err(StartError::Backup { file: file.clone(), reason: reason.to_owned() }),
+            false => self.initial_membership(is_witness),
+        };
+        let (version, first_state): (u32, Option<FirstState>) =
+            (state_machine.version(), self.first_state.clone());
+        Some(Restoration { file, membership, version, is_witness, first_state })
+    }
+
+    /// Returns the permits for writes and for reads. Each group of a process gets a share of them.
+    fn permits(&self) -> (Permits, Permits) {
+        let Config { pending_writes_max, pending_write_bytes_max, pending_reads_max, .. } = self.config;
+        let Some(groups) = &self.groups else {
+            let writes: Permits = Permits::new(pending_writes_max, pending_write_bytes_max);
+            return (writes, Permits::new(pending_reads_max, u64::MAX));
+        };
+        let (writes, reads) = groups.permits.get_or_init(|| {
+            (
+                Shares::new(pending_writes_max, pending_write_bytes_max, self.config.command_bytes_max),
+                Shares::new(pending_reads_max, u64::MAX, 0),
+            )
+        });
+        (writes.add(self.group), reads.add(self.group))
+    }
+
+    fn start_actors(
+        self,
+        runtime: &SharedRuntime,
+        storage: Box<dyn LogStorage>,
+        (transport, is_alone): (Arc<dyn Transport>, bool),
+        raft: Raft,
+        (state_machine, contained, is_durable, lacks_restore): (
+            Box<dyn AnyMachine>,
+            SnapshotMeta,
+            bool,
+            bool,
+        ),
+    ) -> Node<Untyped> {
+        let (write_permits, read_permits) = self.permits();
+        let Parts { id, group, config, .. } = self;
+        let machine_type = state_machine.machine_type();
+        let clients_max = config.pending_writes_max.saturating_add(config.pending_reads_max);
+        // A group can use its share on top of the limits.
+        let clients_max: u64 =
+            clients_max.saturating_add(self.groups.as_ref().map_or(0, |_| clients_max / 2));
+        let clients_max = usize::try_from(clients_max).unwrap_or(usize::MAX);
+        let consensus = Addr::new(clients_max.saturating_add(TO_CONSENSUS_MAX));
+        // These actors hold resources of the application, so a shutdown waits for them.
+        let shutdown = Arc::new(ShutdownState::new(["consensus", "log store", "applier"]));
+        let starter = Arc::new(ActorStarter {
+            runtime: runtime.clone(),
+            group,
+            consensus: consensus.clone(),
+            shutdown: shutdown.clone(),
+        });
+
+        starter.start_scrubs(&*storage, self.snapshots.as_deref(), self.groups.as_ref(), &config);
+        let election_timer =
+            starter.start("election timer", Addr::new(0), ElectionTimer::new(consensus.clone()));
+        let log_store = LogStore::new(storage, consensus.clone());
+        let log_store = starter.start("log store", Addr::new(0), log_store);
+        let snapshots = self.snapshots.map(|storage| {
+            let snapshotter = Snapshotter::new(storage.clone(), consensus.clone(), machine_type.is_witness);
+            (storage, starter.start("snapshotter", Addr::new(0), snapshotter))
+        });
+        let snapshotter = snapshots.as_ref().map(|(_, snapshotter)| snapshotter.clone());
+        let applier =
+            Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
+        let applier = starter.start("applier", Addr::new(0), applier.lacking_restore(lacks_restore));
+
+        let expected_peers = Arc::new(ExpectedPeers::default());
+        let start_replicator = starter.clone().replicators(id, transport, is_alone);
+        let addresses = self.members.into_iter().collect();
+        let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft);
+        let actor = Consensus::new(
+            (raft, machine_type),
+            config.clone(),
+            Actors { election_timer, log_store, applier: applier.clone(), snapshotter },
+            peers,
+            shutdown.clone(),
+            write_permits.clone(),
+            runtime.random() as u32,
+        );
+        let share: Option<SnapshotShare> = (self.groups.as_ref()).map(|groups| {
+            SnapshotShare::new(groups.snapshot_limits.clone(), runtime.clone(), consensus.clone())
+        });
+        let actor: Consensus = actor.with_observers(self.observers).with_snapshot_share(share);
+        let consensus = starter.start("consensus", consensus, actor);
+
+        let shared = Shared {
+            id,
+            group,
+            machine_type,
+            runtime: runtime.clone(),
+            expected_peers,
+            consensus,
+            applier,
+            write_permits,
+            read_permits,
+            condition_permits: Permits::new(config.pending_reads_max, u64::MAX),
+            next_condition: AtomicU64::new(0),
+            config,
+            shutdown,
+        };
+        Node(Arc::new(shared), PhantomData)
+    }
+}
+
+/// Checks that the member list and the way the node was started agree on whether it is a witness.
+fn check_role(membership: &Membership, node: NodeId, is_witness: bool) -> Result<(), MembershipError> {
+    membership.role_mismatch(node, is_witness).map_or(Ok(()), Err)
+}
+
+#[cfg(feature = "actix")]
+fn default_runtime() -> Result<SharedRuntime, StartError> {
+    let runtime = crate::runtime::ActixRuntime::new(1).map_err(StartError::Runtime)?;
+    Ok(Arc::new(runtime))
+}
+
+#[cfg(not(feature = "actix"))]
+fn default_runtime() -> Result<SharedRuntime, StartError> {
+    Err(StartError::Missing { part: "runtime" })
+}
+
+/// Starts the actors of a node. If one of them panics, the node stops.
+struct ActorStarter {
+    runtime: SharedRuntime,
+    group: GroupId,
+    consensus: Addr<ToConsensus>,
+    shutdown: Arc<ShutdownState>,
+}
+
+impl ActorStarter {
+    fn start<A: Actor>(&self, name: &'static str, mailbox: Addr<A::Message>, actor: A) -> Addr<A::Message> {
+        let (consensus, shutdown) = (self.consensus.clone(), self.shutdown.clone());
+        let guard = ActorGuard::new(name, &shutdown);
+        start(&self.runtime, name, Affinity::Group(self.group), &mailbox, actor, move |exit| {
+            if let Exit::Panicked(message) = exit {
+                // If this is the consensus actor itself, it does not receive the message any more.
+                let reason = format!("{name} panicked: {message}");
+                shutdown.fail(reason.clone());
+                consensus.send(ToConsensus::Failed { reason });
+            }
+            drop(guard);
+        });
+        mailbox
+    }
+
+    /// Starts a task for each storage that has a scrubber.
+    fn start_scrubs(
+        &self,
+        log: &dyn LogStorage,
+        snapshots: Option<&dyn SnapshotStorage>,
+        groups: Option<&Arc<RunningGroups>>,
+        config: &Config,
+    ) {
+        let log = log.scrubber().map(|scrubber| (Scrubbed::Log, scrubber));
+        let snapshots = snapshots.and_then(|it| Some((Scrubbed::Snapshots, it.scrubber()?)));
+        for scrubber in log.into_iter().chain(snapshots) {
+            let (rate, groups) = (config.scrub_bytes_per_second, groups.cloned());
+            let task = scrub(self.runtime.clone(), scrubber, rate, groups, self.consensus.clone());
+            self.runtime.spawn("scrub", Affinity::Group(self.group), Box::pin(task));
+        }
+    }
+
+    /// Returns a function that starts the replicator of a peer. If the process runs only this group, the
+    /// replicator logs the state of its connection.
+    fn replicators(
+        self: Arc<Self>,
+        from: NodeId,
+        transport: Arc<dyn Transport>,
+        is_alone: bool,
+    ) -> StartReplicator {
+        Box::new(move |to, address, identity| {
+            let route = Route { group: self.group, from, to, address, identity };
+            let replicator = Replicator::new(route, transport.clone(), self.consensus.clone(), is_alone);
+            self.start("replicator", Addr::new(TO_REPLICATOR_MAX), replicator)
+        })
+    }
+}

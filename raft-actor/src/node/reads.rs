@@ -1,0 +1,98 @@
+//! Runs the functions of callers on the state, which has no type here.
+
+use std::{
+    any::Any,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::atomic::Ordering,
+};
+
+use tokio::sync::oneshot;
+
+use super::{Consistency, Node, Shared};
+use crate::{
+    actors::messages::{Read, ToApplier, ToConsensus},
+    error::ReadError,
+    runtime::mailbox::Addr,
+    state_machine::BatchStateMachine,
+};
+
+impl<S: BatchStateMachine> Node<S> {
+    /// See [`Node::read_with`].
+    pub(crate) async fn read_any<R: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&dyn Any) -> R + Send + 'static,
+    ) -> Result<R, ReadError> {
+        let permit = self.0.read_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
+        let (reply, result) = oneshot::channel();
+        self.0.consensus.send(ToConsensus::Read(Read::new(consistency, look, reply, permit)));
+        match result.await.unwrap_or(Err(ReadError::Stopped))? {
+            Ok(seen) => Ok(seen),
+            Err(panic) => resume_unwind(panic),
+        }
+    }
+
+    /// See [`Node::wait_for`].
+    pub(crate) async fn wait_for_any<R: Send + 'static>(
+        &self,
+        mut look: impl FnMut(&dyn Any) -> Option<R> + Send + 'static,
+    ) -> Result<R, ReadError> {
+        let Shared { applier, condition_permits, next_condition, .. } = &*self.0;
+        let permit = condition_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
+        let (reply, result) = oneshot::channel();
+        let mut caller = Some((reply, permit));
+        let condition = move |state: &dyn Any| {
+            if caller.as_ref().is_none_or(|(reply, _)| reply.is_closed()) {
+                return false;
+            }
+            // A panic of the caller's closure belongs to the caller.
+            let seen = catch_unwind(AssertUnwindSafe(|| look(state))).transpose();
+            if let Some(seen) = seen
+                && let Some((reply, permit)) = caller.take()
+            {
+                drop(permit);
+                // The caller may have stopped waiting. That is not an error.
+                let _ = reply.send(seen);
+            }
+            caller.is_some()
+        };
+        let id = next_condition.fetch_add(1, Ordering::Relaxed);
+        applier.send(ToApplier::WaitFor { id, condition: Box::new(condition) });
+        let mut waiting = Waiting { id, result, applier };
+        match (&mut waiting.result).await.map_err(|_| ReadError::Stopped)? {
+            Ok(seen) => Ok(seen),
+            Err(panic) => resume_unwind(panic),
+        }
+    }
+
+    /// A local read that can take a snapshot. `look` must neither panic nor change the replicated state.
+    /// Returns `None` if the node has stopped.
+    pub(crate) async fn inspect<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&mut dyn Any) -> R + Send + 'static,
+    ) -> Option<R> {
+        let (reply, result) = oneshot::channel();
+        self.0.applier.send(ToApplier::Inspect(Box::new(move |state| {
+            if !reply.is_closed() {
+                // The caller may have stopped waiting. That is not an error.
+                let _ = reply.send(look(state));
+            }
+        })));
+        result.await.ok()
+    }
+}
+
+/// A call of [`Node::wait_for`]. If it is dropped, the applier drops its function.
+struct Waiting<'a, R> {
+    id: u64,
+    result: oneshot::Receiver<R>,
+    applier: &'a Addr<ToApplier>,
+}
+
+impl<R> Drop for Waiting<'_, R> {
+    fn drop(&mut self) {
+        // If the applier has not called the function yet, it drops it because the channel is closed.
+        self.result.close();
+        self.applier.send(ToApplier::StopWaiting { id: self.id });
+    }
+}

@@ -1,0 +1,208 @@
+//! Everything that sharding does with the types of the application.
+//!
+//! The router and its tasks have no type parameter. Otherwise, each application would compile them again
+//! after every edit.
+
+use std::{any::Any, marker::PhantomData};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::{
+    Sharded,
+    data_group::{AnyShards, GroupCommand, Shards},
+    requests::{Reply, Request},
+    routing::{Outcome, Target},
+    shard::Shard,
+};
+use crate::{
+    error::{StartError, WriteError},
+    node::{ImpairmentWatch, Node, NodeBuilder, Untyped, downcast},
+    runtime::BoxFuture,
+    sessions::{SessionCommand, Sessions},
+    state_machine::{
+        BatchStateMachine, Encoding, StateMachineError, build_of, check_decodable, encode_or_explain,
+    },
+    types::{LogIndex, NodeId, Term},
+};
+
+const OWN_TYPES: &str = "a node handles only the types of its application";
+
+/// A command or a query.
+pub(super) struct Input(Box<dyn CloneAny>);
+
+trait CloneAny: Any + Send {
+    fn clone_box(&self) -> Box<dyn CloneAny>;
+}
+
+impl<T: Any + Clone + Send> CloneAny for T {
+    fn clone_box(&self) -> Box<dyn CloneAny> {
+        Box::new(self.clone())
+    }
+}
+
+impl Clone for Input {
+    fn clone(&self) -> Input {
+        Input((*self.0).clone_box())
+    }
+}
+
+impl Input {
+    pub(super) fn new<T: Any + Clone + Send>(value: T) -> Input {
+        Input(Box::new(value))
+    }
+
+    pub(super) fn take<T: Any>(self) -> T {
+        Output(self.0).take()
+    }
+}
+
+/// The output of a command, or the answer to a query.
+pub(super) struct Output(Box<dyn Any + Send>);
+
+impl Output {
+    pub(super) fn new<T: Any + Send>(value: T) -> Output {
+        Output(Box::new(value))
+    }
+
+    pub(super) fn take<T: Any>(self) -> T {
+        *self.0.downcast().expect(OWN_TYPES)
+    }
+}
+
+/// The reply of another node, with the leader of the group as that node knows it.
+type Replied = (Option<NodeId>, Outcome);
+
+pub(super) trait Application: Send + Sync {
+    fn encoding(&self) -> Encoding;
+    /// The newest version that this build can apply.
+    fn version(&self) -> u32;
+    /// Identifies the executable and the state machine.
+    fn build(&self) -> u64;
+
+    /// Restores a shard as a trial, and returns its index.
+    fn try_restore(&self, bytes: &[u8]) -> Result<LogIndex, StateMachineError>;
+
+    /// Starts the replica of a data group.
+    fn start(
+        &self,
+        builder: NodeBuilder<Untyped>,
+        impairment: ImpairmentWatch,
+    ) -> BoxFuture<'static, Result<Node<Untyped>, StartError>>;
+    fn shards<'a>(&self, state: &'a dyn Any) -> &'a dyn AnyShards;
+    fn shards_mut<'a>(&self, state: &'a mut dyn Any) -> &'a mut dyn AnyShards;
+    /// With a `term`, the command enters the log only while the replica leads that term.
+    fn submit(
+        &self,
+        replica: &Node<Untyped>,
+        term: Option<Term>,
+        command: GroupCommand<SessionCommand<Input>>,
+    ) -> BoxFuture<'static, Outcome>;
+
+    /// Returns a write in the encoding of the log, and the version that has introduced it.
+    fn encode_write(&self, write: SessionCommand<Input>) -> Result<(Bytes, u32), String>;
+    fn decode_write(&self, bytes: &Bytes) -> Result<SessionCommand<Input>, StateMachineError>;
+    fn encode_request(&self, target: Target, request: Request) -> Result<Bytes, StateMachineError>;
+    fn decode_request(&self, bytes: &[u8]) -> Result<(Target, Request), StateMachineError>;
+    fn encode_reply(&self, encoding: Encoding, reply: Replied) -> Result<Bytes, StateMachineError>;
+    fn decode_reply(&self, bytes: &[u8]) -> Result<Replied, StateMachineError>;
+}
+
+pub(super) fn application<S: Sharded>() -> &'static dyn Application {
+    const { &Typed::<S>(PhantomData) }
+}
+
+struct Typed<S>(PhantomData<fn() -> S>);
+
+impl<S: Sharded> Application for Typed<S> {
+    fn encoding(&self) -> Encoding {
+        S::ENCODING
+    }
+
+    fn version(&self) -> u32 {
+        S::default().version()
+    }
+
+    fn build(&self) -> u64 {
+        build_of::<S>()
+    }
+
+    fn try_restore(&self, bytes: &[u8]) -> Result<LogIndex, StateMachineError> {
+        Ok(Shard::<S>::restore(bytes)?.index)
+    }
+
+    fn start(
+        &self,
+        builder: NodeBuilder<Untyped>,
+        impairment: ImpairmentWatch,
+    ) -> BoxFuture<'static, Result<Node<Untyped>, StartError>> {
+        let mut shards = Shards::<S>::default();
+        shards.impairment = impairment;
+        builder.start_with(shards)
+    }
+
+    fn shards<'a>(&self, state: &'a dyn Any) -> &'a dyn AnyShards {
+        downcast::<Shards<S>>(state)
+    }
+
+    fn shards_mut<'a>(&self, state: &'a mut dyn Any) -> &'a mut dyn AnyShards {
+        state.downcast_mut::<Shards<S>>().expect(OWN_TYPES)
+    }
+
+    fn submit(
+        &self,
+        replica: &Node<Untyped>,
+        term: Option<Term>,
+        command: GroupCommand<SessionCommand<Input>>,
+    ) -> BoxFuture<'static, Outcome> {
+        let command = match command {
+            GroupCommand::Write(shard, write) => GroupCommand::Write(shard, write.map(Input::take)),
+            GroupCommand::Create(shards) => GroupCommand::Create(shards),
+            GroupCommand::Step(shard, generation, step) => GroupCommand::Step(shard, generation, step),
+        };
+        let (reply, result) = oneshot::channel();
+        replica.cast::<Shards<S>>().submit_in(term, &command, reply);
+        Box::pin(async {
+            let (_, reply) = result.await.unwrap_or(Err(WriteError::Unknown))?;
+            Ok(reply.map(Output::new, Output::new))
+        })
+    }
+
+    fn encode_write(&self, write: SessionCommand<Input>) -> Result<(Bytes, u32), String> {
+        let write = write.map(Input::take);
+        let command = encode_or_explain::<Sessions<S>>(&write)?;
+        check_decodable::<Sessions<S>>(&command)?;
+        Ok((command, Sessions::<S>::since(&write)))
+    }
+
+    fn decode_write(&self, bytes: &Bytes) -> Result<SessionCommand<Input>, StateMachineError> {
+        Ok(Sessions::<S>::decode_command(bytes)?.map(Input::new))
+    }
+
+    fn encode_request(&self, target: Target, request: Request) -> Result<Bytes, StateMachineError> {
+        S::ENCODING.encode_request(&(target, request.map::<S::Command, S::Query>(Input::take, Input::take)))
+    }
+
+    fn decode_request(&self, bytes: &[u8]) -> Result<(Target, Request), StateMachineError> {
+        let (target, request): (Target, Request<S::Command, S::Query>) = S::ENCODING.decode_request(bytes)?;
+        Ok((target, request.map(Input::new, Input::new)))
+    }
+
+    fn encode_reply(
+        &self,
+        encoding: Encoding,
+        (leader, outcome): Replied,
+    ) -> Result<Bytes, StateMachineError> {
+        let outcome = outcome.map(|reply| reply.map::<S::Output, S::Answer>(Output::take, Output::take));
+        encoding.encode(&(leader, outcome))
+    }
+
+    fn decode_reply(&self, bytes: &[u8]) -> Result<Replied, StateMachineError> {
+        let (leader, outcome): (_, Result<Reply<S::Output, S::Answer>, _>) = match S::ENCODING.of(bytes) {
+            // Postcard stores no names, so trailing bytes show that another type has written the reply.
+            Encoding::Postcard => Encoding::Postcard.decode_request(bytes)?,
+            encoding => encoding.decode(bytes)?,
+        };
+        Ok((leader, outcome.map(|reply| reply.map(Output::new, Output::new))))
+    }
+}

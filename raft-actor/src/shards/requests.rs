@@ -1,0 +1,106 @@
+//! The requests for a shard, and their replies. Their encodings are those of releases.
+//!
+//! In the router, they contain the application's values without a type. They have the types only while they
+//! are encoded or applied.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    application::{Input, Output},
+    copies::{BackupRequest, CopyInfo},
+    data_group::Owner,
+    versions::Release,
+};
+use crate::{
+    node::Consistency,
+    sessions::{SessionCommand, SessionOutput},
+    types::{GroupId, NodeId},
+};
+
+/// A request for one shard.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Request<C = Input, Q = Input> {
+    /// Between nodes, only release 9cbe1214 sends and receives this.
+    Write(SessionCommand<C>),
+    Query(Consistency, Q),
+    Freeze {
+        to: GroupId,
+        version: u32,
+    },
+    Export {
+        offset: u64,
+        bytes_max: u64,
+    },
+    /// A write in the encoding of the log, and the version that has introduced it.
+    Command {
+        since: u32,
+        command: Bytes,
+    },
+    Release,
+    /// Asks whether the receiver can restore the copy of a frozen shard that `exporter` has.
+    Check {
+        exporter: NodeId,
+        checksum: u32,
+    },
+    Backup(BackupRequest),
+    /// Asks whether the receiver leads a group. It needs none of the group's permits.
+    Leads(GroupId),
+}
+
+impl<C, Q> Request<C, Q> {
+    pub(super) fn map<D, R>(self, command: fn(C) -> D, query: fn(Q) -> R) -> Request<D, R> {
+        match self {
+            Request::Write(write) => Request::Write(write.map(command)),
+            Request::Query(consistency, value) => Request::Query(consistency, query(value)),
+            Request::Freeze { to, version } => Request::Freeze { to, version },
+            Request::Export { offset, bytes_max } => Request::Export { offset, bytes_max },
+            Request::Command { since, command } => Request::Command { since, command },
+            Request::Release => Request::Release,
+            Request::Check { exporter, checksum } => Request::Check { exporter, checksum },
+            Request::Backup(request) => Request::Backup(request),
+            Request::Leads(group) => Request::Leads(group),
+        }
+    }
+}
+
+/// The reply of a data group to a command or a read.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Reply<O = Output, A = Output> {
+    Output(SessionOutput<O>),
+    Answer(A),
+    /// The group does not serve the shard, and has changed nothing. If the shard has left the group, this
+    /// names its next owner.
+    Redirect(Option<Owner>),
+    /// The result of a step, or the reason why the group has ignored it. For a write or a read, the reason
+    /// why this replica has no result.
+    Step(Result<(), String>),
+    /// A part of a frozen shard, with the size and the checksum of the whole shard.
+    Part {
+        part: Bytes,
+        size: u64,
+        checksum: u32,
+    },
+    Release(Release),
+    /// Why the node has rejected a command of another node.
+    Undecodable(String),
+    /// The node holds this copy for a backup.
+    Copy(CopyInfo),
+    Leads(bool),
+}
+
+impl<O, A> Reply<O, A> {
+    pub(super) fn map<P, B>(self, output: fn(O) -> P, answer: fn(A) -> B) -> Reply<P, B> {
+        match self {
+            Reply::Output(value) => Reply::Output(value.map(output)),
+            Reply::Answer(value) => Reply::Answer(answer(value)),
+            Reply::Redirect(owner) => Reply::Redirect(owner),
+            Reply::Step(result) => Reply::Step(result),
+            Reply::Part { part, size, checksum } => Reply::Part { part, size, checksum },
+            Reply::Release(release) => Reply::Release(release),
+            Reply::Undecodable(reason) => Reply::Undecodable(reason),
+            Reply::Copy(copy) => Reply::Copy(copy),
+            Reply::Leads(leads) => Reply::Leads(leads),
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! What the actors know about the type of a state machine.
+//!
+//! The actors have no type parameter. Otherwise, each application would compile them again after every edit.
+
+use std::{any::TypeId, io};
+
+use bytes::Bytes;
+
+use super::{BatchStateMachine, Encoding, StateMachineError, build_of};
+
+/// The items of a [`BatchStateMachine`] that need no instance.
+pub(crate) struct MachineType {
+    pub(crate) id: TypeId,
+    pub(crate) is_witness: bool,
+    pub(crate) restores_atomically: bool,
+    pub(crate) encoding: Encoding,
+    /// Identifies the executable and the type.
+    pub(crate) build: fn() -> u64,
+    /// Decodes a command, and returns the version that introduced it.
+    pub(crate) since: fn(&Bytes) -> Result<u32, StateMachineError>,
+    pub(crate) decodes_first_layout: fn(&Bytes) -> bool,
+    pub(crate) check_snapshot: CheckSnapshot,
+}
+
+pub(crate) type CheckSnapshot = fn(&mut dyn io::Read) -> Result<(), StateMachineError>;
+
+impl MachineType {
+    pub(crate) fn of<S: BatchStateMachine>() -> &'static MachineType {
+        const {
+            &MachineType {
+                id: TypeId::of::<S>(),
+                is_witness: S::IS_WITNESS,
+                restores_atomically: S::RESTORES_ATOMICALLY,
+                encoding: S::ENCODING,
+                build: build_of::<S>,
+                since: |command| Ok(S::since(&S::decode_command(command)?)),
+                decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),
+                check_snapshot: S::check_snapshot,
+            }
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! A replicated map with queries and one route. `.ci/build_cost.py` measures what it costs to compile.
+
+use std::collections::HashMap;
+
+use raft_service::{Error, Position, Queries, Service, StateMachine, tokio, web};
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Map(HashMap<String, String>);
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Put { key: String, value: String },
+    Delete { key: String },
+}
+
+impl StateMachine for Map {
+    type Command = Command;
+    /// The previous value.
+    type Output = Option<String>;
+
+    fn apply(&mut self, _: Position, command: Command) -> Option<String> {
+        match command {
+            Command::Put { key, value } => self.0.insert(key, value),
+            Command::Delete { key } => self.0.remove(&key),
+        }
+    }
+}
+
+impl Queries for Map {
+    type Query = String;
+    type Answer = Option<String>;
+
+    fn answer(&self, key: String) -> Option<String> {
+        self.0.get(&key).cloned()
+    }
+}
+
+async fn change(raft: Service<Map>, command: web::Json<Command>) -> Result<web::Json<Option<String>>, Error> {
+    Ok(web::Json(raft.write(command.into_inner()).await?))
+}
+
+#[tokio::main]
+async fn main() -> std::process::ExitCode {
+    let raft = Service::start(Map::default()).await.with_queries();
+    raft.serve(|app| {
+        app.route("/change", web::post().to(change));
+    })
+    .await
+}
