@@ -25,7 +25,7 @@ files_with_tests() {
 
 # Prints the packages that these cargo options select, and all their dependencies, each with its features.
 resolved_features() {
-    cargo tree --locked --edges normal,build,dev --prefix none --no-dedupe --format '{p} {f}' "$@" | sort -u
+    cargo tree --locked --edges normal,build,dev --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//'
 }
 
 # Runs exactly what the README tells its readers to run.
@@ -61,7 +61,7 @@ step_doctests() {
 # Runs the tests of the packages that are not default members.
 step_other_tests() {
     local tested runner="target.'cfg(unix)'.runner = ['$PWD/.ci/unless-tested']"
-    tested=$(cargo tree --locked --depth 0 | cut -d' ' -f1 | xargs)
+    tested=$(cargo tree --locked --edges normal --depth 0 | cut -d' ' -f1 | xargs)
     TESTED_PACKAGES=$tested GIT_DIR=$scratch/none \
         cargo_test --workspace --locked --tests --config "$runner" -- "$many_threads"
 }
