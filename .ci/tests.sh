@@ -68,7 +68,6 @@ step_other_tests() {
 
 step_ignored_tests() {
     need_program chromedriver chromium chromium-driver
-    need_etcd_clients
     cargo_test --workspace --locked --tests -- --ignored
 }
 

@@ -190,7 +190,7 @@ fn every_picture_has_a_title_and_a_description_and_is_shown() {
 }
 
 /// Where the files are that the architecture page names.
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     "",
     "raft-actor/src",
     "raft-actor/testkit/src",
@@ -201,6 +201,7 @@ const SOURCES: [&str; 11] = [
     "raft-net-http/admin/src",
     "raft-net-http/ctl/src",
     "raft-net-http/service/src",
+    "raft-net-http/harness/src",
     "example-app/src",
 ];
 
