@@ -36,7 +36,7 @@ def libraries() -> list[str]:
 
 
 def lines_per_function(program: str, options: list[str]) -> collections.Counter[str]:
-    """Counts what rustc hands to LLVM in a release build."""
+    """Counts what rustc hands to LLVM when it optimizes the program, but not the libraries."""
     lines: collections.Counter[str] = collections.Counter()
     with tempfile.TemporaryDirectory() as directory:
         output = Path(directory, "program.ll")
@@ -67,6 +67,8 @@ def check_lines() -> None:
                 f"{program} generates {counts[program]:,} lines, but the limit is {limit:,}; find the new "
                 f"code with `.ci/build_cost.py functions {program}`, and move it out of the generic functions"
             )
+        if counts[program] < 0.8 * limit:
+            sys.exit(f"{program} generates only {counts[program]:,} lines; lower its limit in {__file__}")
 
 
 def list_functions(program: str) -> None:
@@ -88,6 +90,7 @@ def measure_rebuilds(clone: Path) -> None:
     try:
         sources = shutil.copytree(EXAMPLES, project / "src/bin")
         shutil.copy(clone / "Cargo.lock", project)
+        shutil.copy(clone / "rust-toolchain.toml", project)
         (project / "Cargo.toml").write_text(
             '[package]\nname = "maps"\nedition = "2024"\n\n[dependencies]\n'
             'actix-web = { version = "4", default-features = false, features = ["macros"] }\n'

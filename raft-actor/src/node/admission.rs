@@ -46,9 +46,9 @@ impl Shared {
             Err(error) => return reply.send(Err(error)),
         };
         // In the log, a command that cannot be decoded would block all later ones.
-        let write = match ((self.machine_type.since)(&command), term) {
-            (Ok(_), None) => ToConsensus::Write { command, since, waiter: Waiter::local(reply, permit) },
-            (Ok(_), Some(term)) => {
+        let write = match ((self.machine_type.check_command)(&command), term) {
+            (Ok(()), None) => ToConsensus::Write { command, since, waiter: Waiter::local(reply, permit) },
+            (Ok(()), Some(term)) => {
                 ToConsensus::WriteInTerm { term, command, since, waiter: Waiter::leader_task(reply, permit) }
             }
             (Err(error), _) => {

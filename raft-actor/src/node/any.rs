@@ -50,13 +50,16 @@ pub trait AnyNode: Send + Sync {
     fn has_stopped(&self) -> bool;
 }
 
-impl<S: BatchStateMachine> Node<S> {
-    /// Returns a handle to this node that hides the type of its state machine.
-    pub fn to_any(&self) -> Arc<dyn AnyNode> {
-        boxed(self.cast())
+/// Hides the type of the state machine. The result compiles faster than `Arc::new(node.clone())`.
+impl<S: BatchStateMachine> From<&Node<S>> for Arc<dyn AnyNode> {
+    fn from(node: &Node<S>) -> Arc<dyn AnyNode> {
+        boxed(node.cast())
     }
+}
 
-    /// Returns a handle with another type. To write or to look at the state, that must be the real one.
+impl<S: BatchStateMachine> Node<S> {
+    /// Returns a handle with another type. Never write or read through it unless `T` is the node's state
+    /// machine.
     pub(crate) fn cast<T: BatchStateMachine>(&self) -> Node<T> {
         Node(self.0.clone(), PhantomData)
     }
@@ -67,7 +70,7 @@ fn boxed(node: Node<Untyped>) -> Arc<dyn AnyNode> {
     Arc::new(node)
 }
 
-/// Takes the place of the state machine in a handle that neither writes nor looks at the state.
+/// Takes the place of the state machine in a handle that uses only methods without its types.
 pub(crate) struct Untyped;
 
 impl StateMachine for Untyped {

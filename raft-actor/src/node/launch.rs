@@ -44,6 +44,9 @@ use crate::{
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
 
+/// Log filters of released programs name this target.
+const LOG_TARGET: &str = "raft_actor::node::builder";
+
 /// Maximum number of messages that wait for one peer. Further messages are dropped until the peer accepts
 /// some.
 const TO_REPLICATOR_MAX: usize = 8192;
@@ -157,7 +160,11 @@ impl Parts {
         raft.set_cluster_version(self.cluster_version);
         if has_lost_state {
             raft = raft.with_lost_state();
-            tracing::warn!(node = %id, "the state is lost or too new: this node needs a snapshot");
+            tracing::warn!(
+                target: LOG_TARGET,
+                node = %id,
+                "the state is lost or too new: this node needs a snapshot"
+            );
         } else if is_durable {
             raft = raft.with_applied(contained.last.index);
         }
@@ -176,6 +183,7 @@ impl Parts {
     fn log_start(&self, raft: &Raft) {
         let id: NodeId = self.id;
         tracing::info!(
+            target: LOG_TARGET,
             node = %id,
             term = %raft.term(),
             last = %raft.last_log_id(),
@@ -184,6 +192,7 @@ impl Parts {
         );
         if let Some(fence) = raft.fence().filter(|_| !raft.has_yielded()) {
             tracing::warn!(
+                target: LOG_TARGET,
                 node = %id,
                 %fence,
                 "the log was repaired: this node does not vote until its log has an entry from a newer leader"
@@ -194,6 +203,7 @@ impl Parts {
             for (node, address) in self.members.iter().filter(|(node, _)| !raft.membership().contains(*node))
             {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     node = %id,
                     "`members` lists node {node}, which is not a member according to the log; to add it, \
                      start it with an empty directory and `join`, and run `raftctl member add {node} \

@@ -70,6 +70,14 @@ impl Output {
     }
 }
 
+pub(super) struct EncodedWrite {
+    /// The write in the encoding of the log.
+    pub(super) command: Bytes,
+    /// The version that has introduced it.
+    pub(super) since: u32,
+    pub(super) write: SessionCommand<Input>,
+}
+
 /// The reply of another node, with the leader of the group as that node knows it.
 type Replied = (Option<NodeId>, Outcome);
 
@@ -99,8 +107,7 @@ pub(super) trait Application: Send + Sync {
         command: GroupCommand<SessionCommand<Input>>,
     ) -> BoxFuture<'static, Outcome>;
 
-    /// Returns a write in the encoding of the log, and the version that has introduced it.
-    fn encode_write(&self, write: SessionCommand<Input>) -> Result<(Bytes, u32), String>;
+    fn encode_write(&self, write: SessionCommand<Input>) -> Result<EncodedWrite, String>;
     fn decode_write(&self, bytes: &Bytes) -> Result<SessionCommand<Input>, StateMachineError>;
     fn encode_request(&self, target: Target, request: Request) -> Result<Bytes, StateMachineError>;
     fn decode_request(&self, bytes: &[u8]) -> Result<(Target, Request), StateMachineError>;
@@ -168,11 +175,11 @@ impl<S: Sharded> Application for Typed<S> {
         })
     }
 
-    fn encode_write(&self, write: SessionCommand<Input>) -> Result<(Bytes, u32), String> {
+    fn encode_write(&self, write: SessionCommand<Input>) -> Result<EncodedWrite, String> {
         let write = write.map(Input::take);
         let command = encode_or_explain::<Sessions<S>>(&write)?;
         check_decodable::<Sessions<S>>(&command)?;
-        Ok((command, Sessions::<S>::since(&write)))
+        Ok(EncodedWrite { command, since: Sessions::<S>::since(&write), write: write.map(Input::new) })
     }
 
     fn decode_write(&self, bytes: &Bytes) -> Result<SessionCommand<Input>, StateMachineError> {

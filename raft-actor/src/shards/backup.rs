@@ -86,9 +86,9 @@ impl fmt::Debug for ShardedBackup {
     }
 }
 
+/// The futures are boxed, because their callers would otherwise compile them again.
 impl Router {
     /// Returns the header of a new backup, and the number of shards.
-    /// The futures are boxed, because their callers would otherwise compile them again.
     fn header(&self, cluster_id: ClusterId) -> BoxFuture<'_, Result<(Header, u32), ReadError>> {
         Box::pin(async move {
             let shards: u32 = self.known_map().await.map_err(read_error)?.shard_count();

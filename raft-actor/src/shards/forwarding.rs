@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use super::{
     MAP_GROUP,
-    application::Input,
+    application::{EncodedWrite, Input},
     peers::REPLY_BYTES_MAX,
     replica::Replica,
     requests::{Reply, Request},
@@ -32,7 +32,8 @@ impl Router {
         write: SessionCommand<Input>,
     ) -> Outcome {
         let unusable = |reason: String| malformed(self.application.encoding(), reason);
-        let (command, since) = self.application.encode_write(write.clone()).map_err(unusable)?;
+        let EncodedWrite { command, since, write } =
+            self.application.encode_write(write).map_err(unusable)?;
         match self.forward(node, target, Request::Command { since, command }).await {
             Ok(Reply::Undecodable(reason)) => return Err(unusable(reason)),
             // The node runs release 9cbe1214, which knows only `Request::Write`.

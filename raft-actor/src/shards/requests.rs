@@ -1,4 +1,4 @@
-//! The requests for a shard, and their replies. Their encodings are those of releases.
+//! The requests for a shard, and their replies. Released nodes use these encodings, so they must not change.
 //!
 //! In the router, they contain the application's values without a type. They have the types only while they
 //! are encoded or applied.

@@ -16,6 +16,7 @@ pub(crate) struct MachineType {
     pub(crate) encoding: Encoding,
     /// Identifies the executable and the type.
     pub(crate) build: fn() -> u64,
+    pub(crate) check_command: fn(&Bytes) -> Result<(), StateMachineError>,
     /// Decodes a command, and returns the version that introduced it.
     pub(crate) since: fn(&Bytes) -> Result<u32, StateMachineError>,
     pub(crate) decodes_first_layout: fn(&Bytes) -> bool,
@@ -33,6 +34,7 @@ impl MachineType {
                 restores_atomically: S::RESTORES_ATOMICALLY,
                 encoding: S::ENCODING,
                 build: build_of::<S>,
+                check_command: |command| S::decode_command(command).map(drop),
                 since: |command| Ok(S::since(&S::decode_command(command)?)),
                 decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),
                 check_snapshot: S::check_snapshot,

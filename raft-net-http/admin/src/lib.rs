@@ -46,7 +46,7 @@ impl Admin {
     /// With TLS, the routes check the role in the certificate of each caller. Without TLS, most of them
     /// answer only requests from this machine. See [`Admin::with_guard`].
     pub fn new<S: BatchStateMachine>(node: &Node<S>, endpoint: &Endpoint) -> Admin {
-        Admin::for_nodes(Nodes::Single(node.to_any()), endpoint)
+        Admin::for_nodes(Nodes::Single(node.into()), endpoint)
     }
 
     /// Creates the routes of a process with several Raft groups, including groups that start later.

@@ -35,7 +35,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
             Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
         let api = routes_of(Api::without_queries(&node, &endpoint), &settings);
         let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
-        let nodes = Nodes::Single(node.to_any());
+        let nodes = Nodes::Single((&node).into());
         Service { node, state, server: Arc::new(ServerParts { nodes, settings, endpoint, api, admin }) }
     }
 

@@ -31,17 +31,27 @@ pub(super) struct Routes<'a> {
 
 impl Routes<'_> {
     pub(super) fn post(&mut self, path: &str, callers: &RequestGuard, handler: Handler) {
-        self.add(web::resource(path), web::post(), callers, handler);
+        let handle = move |request: HttpRequest, body: Body| handler(request, body);
+        self.add(web::resource(path).post(handle), callers);
+    }
+
+    /// The handler gets an empty body, and does not wait for the real one.
+    pub(super) fn post_without_body(&mut self, path: &str, callers: &RequestGuard, handler: Handler) {
+        self.add(web::resource(path).route(without_body(web::post(), handler)), callers);
     }
 
     /// Leaves POST requests to a later route with the same path.
     pub(super) fn get(&mut self, path: &str, callers: &RequestGuard, handler: Handler) {
-        self.add(web::resource(path).guard(guard::Not(guard::Post())), web::get(), callers, handler);
+        let resource = web::resource(path).guard(guard::Not(guard::Post()));
+        self.add(resource.route(without_body(web::get(), handler)), callers);
     }
 
-    fn add(&mut self, resource: Resource, route: Route, callers: &RequestGuard, handler: Handler) {
-        let route = route.to(move |request: HttpRequest, body: Body| handler(request, body));
+    fn add(&mut self, resource: Resource, callers: &RequestGuard) {
         let headers = DefaultHeaders::new().add((FROM_HEADER, self.node.to_string()));
-        self.config.service(resource.route(route).wrap(headers).wrap(callers.clone()));
+        self.config.service(resource.wrap(headers).wrap(callers.clone()));
     }
+}
+
+fn without_body(route: Route, handler: Handler) -> Route {
+    route.to(move |request: HttpRequest| handler(request, Ok(web::Bytes::new())))
 }

@@ -73,7 +73,7 @@ impl<S: Sharded> ShardApi<S> {
             routes.post(WRITE_PATH, &clients, handler(shared.clone(), write::<S>));
             routes.post(QUERY_PATH, &clients, handler(shared.clone(), query::<S>));
             routes.post(SESSION_PATH, &clients, handler((shared.clone(), limits_max), open_session::<S>));
-            routes.post(SHARD_COUNT_PATH, &clients, handler(shared.clone(), count::<S>));
+            routes.post_without_body(SHARD_COUNT_PATH, &clients, handler(shared.clone(), count::<S>));
             routes.post(FIND_SHARD_PATH, &clients, handler(shared.clone(), find::<S>));
             routes.get(SHARDS_PATH, &clients, handler(shared.clone(), map::<S>));
             routes.post(SHARDS_PATH, &operators, handler(shared.clone(), change::<S>));

@@ -209,7 +209,7 @@ impl Screening {
                 let object = |(position, command): (u32, &Bytes)| {
                     Some((
                         position,
-                        format!("{:.300}", (self.machine_type.since)(command).err()?.to_string()),
+                        format!("{:.300}", (self.machine_type.check_command)(command).err()?.to_string()),
                     ))
                 };
                 // A node whose `version` is too old stores commands without reading them.

@@ -65,7 +65,7 @@ impl UnusableData {
         };
         let mut error_of = |entry: &Entry| match &entry.payload {
             Payload::Command(command) if is_checked => {
-                (machine_type.since)(command).err().filter(|_| !is_first_layout(entry, command))
+                (machine_type.check_command)(command).err().filter(|_| !is_first_layout(entry, command))
             }
             Payload::Membership(membership) => {
                 is_checked &= !is_too_new(membership);

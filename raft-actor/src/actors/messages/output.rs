@@ -12,6 +12,9 @@ use crate::{
     types::LogId,
 };
 
+/// Log filters of released programs name this target.
+const LOG_TARGET: &str = "raft_actor::actors::messages::waiter";
+
 /// The result of a write: its log ID and output, or an error.
 pub(crate) type WriteResult<O> = Result<(LogId, O), WriteError>;
 
@@ -71,6 +74,7 @@ impl<O: Serialize + DeserializeOwned + Send + 'static> Reply for oneshot::Sender
 /// Logs why the output of an applied write can't reach its client. The error has no field for the reason.
 fn lost_output(verb: &str, error: &StateMachineError) -> WriteError {
     tracing::warn!(
+        target: LOG_TARGET,
         reason = ?error.to_string(),
         "a forwarded write was applied, but this node cannot {verb} its output; if postcard does not support \
          the type, set `ENCODING` to `Encoding::MessagePack`"
