@@ -52,6 +52,10 @@ step_workspaces() {
     done
 }
 
+step_build_cost() {
+    python3 .ci/build_cost.py lines
+}
+
 step_rustdoc() {
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --all-features --no-deps --locked "${documented[@]}"
 }
