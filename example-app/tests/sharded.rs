@@ -152,7 +152,11 @@ impl Model for Register {
 
 /// Reads and writes until `is_over`. Then checks the history of each key. Returns the number of its
 /// own puts, and the number of all writes that the store has applied.
-pub(crate) async fn use_store(client: ShardClient<Store>, is_over: impl Fn() -> bool) -> (u64, u64) {
+pub(crate) async fn use_store(
+    client: ShardClient<Store>,
+    pause: Duration,
+    is_over: impl Fn() -> bool,
+) -> (u64, u64) {
     let (start, puts, histories) = (Instant::now(), Cell::new(0), RefCell::new(BTreeMap::<_, Vec<_>>::new()));
     let now = || start.elapsed().as_nanos() as u64;
     let call = async |number: u64, is_put| {
@@ -171,7 +175,7 @@ pub(crate) async fn use_store(client: ShardClient<Store>, is_over: impl Fn() -> 
         while !is_over() {
             // The keys change over time, so that each history stays short.
             call(puts.get() / 200 + fastrand::u64(..40), fastrand::bool()).await;
-            rt::time::sleep(Duration::from_millis(5)).await;
+            rt::time::sleep(pause).await;
         }
     }))
     .await;
@@ -210,7 +214,8 @@ fn nothing_is_lost_repeated_or_stale_while_groups_are_replaced_and_nodes_are_kil
     let client = system.block_on(connect_sharded(addresses(&cluster), config)).unwrap();
     thread::scope(|scope| {
         let operator = scope.spawn(|| replace_groups(&mut cluster, rounds));
-        let (puts, applied) = system.block_on(use_store(client, || operator.is_finished()));
+        let (puts, applied) =
+            system.block_on(use_store(client, Duration::from_millis(5), || operator.is_finished()));
         assert_eq!(applied, puts, "each put was applied exactly once");
     });
     let map: ShardMap = serde_json::from_str(&raftctl(&cluster, "shard list --json").unwrap()).unwrap();

@@ -59,7 +59,8 @@ fn nothing_is_lost_or_stale_while_three_machines_grow_to_six_and_shrink_to_three
             with_kills(&mut cluster, "shard drain 3 5 6");
             [3, 5, 6].into_iter().for_each(|node| cluster.kill(node));
         });
-        let (puts, applied) = system.block_on(use_store(client, || operator.is_finished()));
+        let (puts, applied) =
+            system.block_on(use_store(client, Duration::from_millis(5), || operator.is_finished()));
         assert_eq!(applied, puts, "each put was applied exactly once");
     });
     repeat(&cluster, "health");

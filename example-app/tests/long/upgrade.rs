@@ -22,6 +22,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// The pause between two requests of a writer. Several clusters run at once, and must not saturate the CPU.
+const PAUSE: Duration = Duration::from_millis(75);
 const SHARDS: u32 = 4;
 /// The key that the session writes. It is also valid base64, which the plain store needs.
 const KEY: &str = "a2V5";
@@ -328,7 +330,7 @@ fn a_rolling_upgrade_from_0_1_2_loses_no_write_and_applies_none_twice() {
 
 fn upgrade_the_store(old: Release) {
     let mut upgrade = Upgrade::start(old, Application::Store);
-    let load = Load::start(&addresses(&upgrade.cluster), 6, Duration::from_millis(5));
+    let load = Load::start(&addresses(&upgrade.cluster), 6, PAUSE);
     load.wait_for_writes(200);
     upgrade.run();
     load.wait_for_writes(200);
@@ -371,7 +373,7 @@ fn upgrade_the_shards(upgrade: &mut Upgrade) {
     let client = connect(addresses(&upgrade.cluster));
     let (puts, applied) = thread::scope(|scope| {
         let operator = scope.spawn(|| upgrade.run());
-        system.block_on(use_store(client, || operator.is_finished()))
+        system.block_on(use_store(client, PAUSE, || operator.is_finished()))
     });
     assert_eq!(applied, puts + upgrade.revisions.len() as u64, "each put was applied exactly once");
     let [first, second, third] = [1, 2, 3].map(|node| {
@@ -408,7 +410,7 @@ fn a_rolling_upgrade_of_a_service_from_0_1_2_loses_no_write_and_applies_none_twi
             let mut sums = Vec::new();
             while !operator.is_finished() {
                 sums.push(client.write(1).await.unwrap());
-                sleep(Duration::from_millis(5)).await;
+                sleep(PAUSE).await;
             }
             sums
         });
