@@ -65,7 +65,7 @@ def check_lines() -> None:
         if counts[program] > limit:
             sys.exit(
                 f"{program} generates {counts[program]:,} lines, but the limit is {limit:,}; find the new "
-                f"code with `.ci/build_cost.py functions {program}`, and move it out of the generic functions"
+                f"code with `python3 .ci/build_cost.py functions {program}`, and make it non-generic"
             )
         if counts[program] < 0.8 * limit:
             sys.exit(f"{program} generates only {counts[program]:,} lines; lower its limit in {__file__}")

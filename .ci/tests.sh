@@ -80,7 +80,8 @@ step_long_tests() {
     need_program ip iproute2
     need_program strace strace
     need_etcd_clients
-    long_tests -- --include-ignored --skip "$root_filter" --skip "$upgrade_filter" "$many_threads"
+    GIT_DIR=$scratch/none \
+        long_tests -- --include-ignored --skip "$root_filter" --skip "$upgrade_filter" "$many_threads"
 }
 
 step_root_tests() {

@@ -176,8 +176,6 @@ fn send_endless_body(server: &Server, path: &str, host: &str, expected: &str) {
     let until = Instant::now() + PATIENCE;
     while stream.write_all(&chunk).is_ok() {
         assert!(Instant::now() < until, "{path}: the server stops reading the body");
-        // actix-web checks its timers rarely while it discards data that arrives without a pause.
-        thread::sleep(Duration::from_millis(if response.is_finished() { 20 } else { 0 }));
     }
     let response = response.join().unwrap();
     assert!(response.starts_with(expected), "{path}: {response}");

@@ -1,5 +1,6 @@
 //! Replays the commands and requests in `transcript.txt`, and compares the output with that of the first
-//! release. To record the file, set `UPDATE=1`, and `FIRST_RELEASE` to that release's `example-app`.
+//! release. To record the file, set `UPDATE=1`, and `FIRST_RELEASE` to that release's `example-app`. Then
+//! run `cargo test --workspace --test slow first_release::`.
 
 use std::{
     env,

@@ -20,6 +20,9 @@ use crate::{ports, process::Process, wait_until};
 /// The timeout for a log line and for a shutdown. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Shorter than the 30 s for which actix-web would wait for open connections by default.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// The nodes of any program, numbered from 1. Dropping this kills them and deletes their files. During a
 /// panic, it also prints the end of each log.
 pub struct Processes {
@@ -153,7 +156,7 @@ impl Processes {
     /// Sends a signal by name, and waits until the node has exited.
     pub fn signal(&mut self, node: usize, signal: &str) -> ExitStatus {
         self.send_signal(node, signal);
-        self.running[node - 1].take().expect("the node runs").wait_for_exit(TIMEOUT)
+        self.running[node - 1].take().expect("the node runs").wait_for_exit(EXIT_TIMEOUT)
     }
 
     /// Suspends a node until `thaw` is called, as if its machine had frozen.

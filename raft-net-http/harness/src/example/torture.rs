@@ -157,17 +157,18 @@ pub fn run(program: PathBuf, kind: Kind, times: u64, seed: u64) -> Result<Row, S
 
 /// Kills the leader under load `kills` times. Checks that no acknowledged write is lost or applied twice.
 pub fn kill_leaders(program: &str, kills: usize) {
+    const TIMEOUT: Duration = Duration::from_secs(20);
     let mut cluster = Cluster::started(program, 3);
     let load = Load::start(&cluster.addresses(), 8, Duration::from_millis(2));
     let mut gaps = Vec::new();
     for _ in 0..kills {
         load.wait_for_writes(20);
-        let leader = cluster.wait_for_leader(PATIENCE);
+        let leader = cluster.wait_for_leader(TIMEOUT);
         let killed = Instant::now();
         cluster.kill(leader);
-        gaps.push(load.first_answer_after(killed, PATIENCE).expect("the other nodes accept writes"));
+        gaps.push(load.first_answer_after(killed, TIMEOUT).expect("the other nodes accept writes"));
         cluster.start(leader);
-        cluster.wait_until_caught_up(leader, PATIENCE);
+        cluster.wait_until_caught_up(leader, TIMEOUT);
     }
     let record = load.stop();
     println!("time without writes after each kill: {gaps:?}");
