@@ -8,6 +8,7 @@ declare -A releases=(
 declare -A released_programs=([0.1.1]="example-app raftctl" [0.1.2]="example-app raftctl counter")
 libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
     raftctl raft-actor-protocol raft-service)
+declare -A released_library_count=([0.1.1]=7 [0.1.2]=9)
 # The cache has a directory for each release in here. The format of rustdoc's JSON depends on the toolchain.
 released=$cache/releases-rust-$(rustc --version | cut -d' ' -f2)
 
@@ -82,6 +83,7 @@ collect_api() {
 compare_with() {
     local old=$scratch/api-$1 file broken=
     collect_api "$released/$1/api" "$old"
+    [ "$(ls "$old" | wc -l)" -eq "${released_library_count[$1]}" ] || fail "the API of $1 lacks a library"
     { list_features "$released/$1/source/Cargo.toml"; list_root_names "$old"; } >"$old/offered"
     ! grep -vxFf "$scratch/api/offered" "$old/offered" || broken=" the features or names above"
     for file in "$old"/*.json; do
@@ -116,5 +118,5 @@ step_upgrades() {
     need_releases
     # The name of the link selects one of the book's programs. cargo builds them for the slow tests of `docs`.
     ln -s "$(realpath -m "$CARGO_TARGET_DIR/debug/programs")" "$scratch/counter"
-    RELEASES=$released COUNTER=$scratch/counter long_tests -- --include-ignored "$upgrade_filter" "$many_threads"
+    RELEASES=$released COUNTER=$scratch/counter long_tests -- --include-ignored "$upgrade_filter"
 }

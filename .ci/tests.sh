@@ -33,7 +33,7 @@ step_tests() {
     local command
     command=$(awk '/<!-- test command -->/ { inside = 1; next } inside && /^```/ { fences++; next }
                    inside && fences == 1 { print } fences == 2 { exit }' README.md)
-    [ "$command" = "cargo test --tests" ] ||
+    [[ $command =~ ^"cargo test --tests -- --test-threads "[0-9]+$ ]] ||
         fail "README.md has another test command than the other steps in .ci/tests.sh assume: $command"
     echo "    $command"
     # Hide the repository, because the command must also pass in an unpacked archive.

@@ -91,7 +91,7 @@ pub fn command_line() -> Command {
 fn current_commands() -> Command {
     Command::new("example-app")
         .about("A replicated key-value store with etcd's v3 JSON API")
-        .version(concat!(env!("CARGO_PKG_VERSION"), " (raft-actor framework)"))
+        .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(with_settings(Command::new("serve").about("Run one node")).after_help(

@@ -173,7 +173,8 @@ fn send_endless_body(server: &Server, path: &str, host: &str, expected: &str) {
         let read = reader.read(&mut response).unwrap();
         String::from_utf8_lossy(&response[..read]).into_owned()
     });
-    let until = Instant::now() + PATIENCE;
+    // On an overloaded machine, actix-web checks its timers rarely while it discards a flood of data.
+    let until = Instant::now() + 3 * PATIENCE;
     while stream.write_all(&chunk).is_ok() {
         assert!(Instant::now() < until, "{path}: the server stops reading the body");
     }

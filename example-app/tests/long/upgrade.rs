@@ -22,8 +22,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// The pause between two requests of a writer. Several clusters run at once, and must not saturate the CPU.
-const PAUSE: Duration = Duration::from_millis(75);
+/// The pause between two requests of a writer.
+const PAUSE: Duration = Duration::from_millis(5);
 const SHARDS: u32 = 4;
 /// The key that the session writes. It is also valid base64, which the plain store needs.
 const KEY: &str = "a2V5";

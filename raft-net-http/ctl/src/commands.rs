@@ -120,7 +120,7 @@ pub fn command_line() -> Command {
     let shell = Arg::new("shell").required(true).value_parser(value_parser!(Shell));
     Command::new("raftctl")
         .about("Observe and control a cluster of raft-actor nodes")
-        .version(concat!(env!("CARGO_PKG_VERSION"), " (raft-actor framework)"))
+        .version(env!("CARGO_PKG_VERSION"))
         .after_help(
             "Exit codes: 0 done, 1 refused, 2 wrong usage, 3 no node responds, 4 outcome unknown or \
              partly done, 10 the cluster is not healthy",

@@ -45,8 +45,8 @@ fn the_status_invents_no_version() {
 }
 
 #[test]
-fn the_option_says_that_the_version_is_that_of_the_framework() {
+fn the_option_prints_the_version_of_the_framework() {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_raftctl")).arg("--version").output().unwrap();
-    let expected = format!("raftctl {FRAMEWORK_VERSION} (raft-actor framework)\n");
+    let expected = format!("raftctl {FRAMEWORK_VERSION}\n");
     assert_eq!((output.status.code(), String::from_utf8(output.stdout).unwrap()), (Some(0), expected));
 }

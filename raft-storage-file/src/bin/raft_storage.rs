@@ -121,7 +121,7 @@ pub(crate) fn command_line() -> Command {
     Command::new("raft-storage")
         .about("Check and repair the data directory of a stopped node")
         .after_help("Only commands with an option that begins with `--yes` change anything")
-        .version(concat!(env!("CARGO_PKG_VERSION"), " (raft-actor framework)"))
+        .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(
