@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "raft-net-http/service/examples"
 BASELINE = "plain_map"
 # About 10 % above the present counts. They depend on the toolchain, but not on the machine's speed.
-LINES_MAX = {"map": 154_000, "sharded_map": 350_000}
+LINES_MAX = {"map": 152_000, "sharded_map": 332_000}
 ROUNDS = 3
 
 

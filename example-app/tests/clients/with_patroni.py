@@ -22,7 +22,8 @@ print("leading", flush=True)
 # The primary keeps its role while the cluster replaces the node.
 for position in range(8):
     assert primary.update_leader(primary.get_cluster(), position)
-    assert standby.touch_member({"state": "running"})
+    # Patroni does not retry this write, which fails if the leader dies meanwhile. Its next loop repeats it.
+    assert any(standby.touch_member({"state": "running"}) for _ in range(3))
     assert standby.get_cluster().leader.name == "pg1"
     primary.watch(None, 1)
 
