@@ -106,9 +106,8 @@ pub struct PendingWrite<S: BatchStateMachine> {
 
 impl<S: BatchStateMachine> MessageResponse<RaftNode<S>, Write<S>> for PendingWrite<S> {
     fn handle(self, _: &mut Context<RaftNode<S>>, reply: Option<OneshotSender<WriteResult<S>>>) {
-        // `do_send` has no reply channel. The write still takes place.
-        let reply = reply.unwrap_or_else(|| tokio::sync::oneshot::channel().0);
-        self.node.submit_with_reply(&self.command, reply);
+        // `do_send` has no reply channel, and a caller may have stopped waiting. The write still takes place.
+        self.node.submit_calling(&self.command, |result| drop(reply.map(|reply| reply.send(result))));
     }
 }
 

@@ -590,6 +590,7 @@ impl Membership {
 
     /// Returns the version of the application's commands that is in force. All members can apply it. A new
     /// cluster has version 1.
+    #[inline]
     pub fn version(&self) -> u32 {
         if self.is_first_layout() { 1 } else { self.version.max(1) }
     }

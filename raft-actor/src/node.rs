@@ -19,7 +19,7 @@ pub(crate) use crate::{
 use crate::{
     actors::{
         consensus::peers::ExpectedPeers,
-        messages::{ToApplier, ToConsensus, WriteResult},
+        messages::{ToApplier, ToConsensus},
     },
     backup::Backup,
     config::Config,
@@ -205,7 +205,7 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// To retry a write without applying it twice, use a [`Client`](crate::client::Client).
     pub async fn write(&self, command: S::Command) -> Result<S::Output, WriteError> {
-        self.submit(command).await.unwrap_or(Err(WriteError::Unknown)).map(|(_, output)| output)
+        self.submit(None, command).result().await.map(|(_, output)| output)
     }
 
     /// Does the same as [`Node::write`], and also returns the log ID of the command.
@@ -214,14 +214,7 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// The same as [`Node::write`].
     pub async fn write_with_id(&self, command: S::Command) -> Result<(LogId, S::Output), WriteError> {
-        self.submit(command).await.unwrap_or(Err(WriteError::Unknown))
-    }
-
-    /// Submits a command and drops it, so that it takes no memory while the caller waits for the result.
-    fn submit(&self, command: S::Command) -> oneshot::Receiver<WriteResult<S::Output>> {
-        let (reply, result) = oneshot::channel();
-        self.submit_with_reply(&command, reply);
-        result
+        self.submit(None, command).result().await
     }
 
     /// Reads the state, including every write that succeeded before the read began (a linearizable read).

@@ -26,7 +26,7 @@ use self::{
     turn::{CLOCK_EVERY, Committed, Turn},
     watchdog::{ProgressFlag, ProgressReader, Watchdog},
 };
-use super::messages::{Condition, EntryWaiter, Output, Read, ToApplier, ToConsensus, ToSnapshotter};
+use super::messages::{Condition, EntryWaiter, Read, ToApplier, ToConsensus, ToSnapshotter};
 use crate::{
     config::Config,
     core::Input,
@@ -325,14 +325,14 @@ impl Applier {
 
 /// Gives clients the outputs of their commands. Both are in the order of the log.
 fn answer(waiters: impl Iterator<Item = EntryWaiter>, state_machine: &mut dyn AnyMachine) {
-    let mut waiters = waiters.peekable();
-    state_machine.take_outputs(&mut |applied, output| {
-        if let Some(EntryWaiter { id, waiter, .. }) = waiters.next_if(|it| it.id.index == applied.index) {
-            // If the log has another leader's entry at this index, the client's write was never committed.
-            let result = output.filter(|_| applied == id).map(|output| (id, Output::Applied(output)));
-            waiter.answer(result.ok_or(WriteError::NotLeader { leader: None }));
-        }
+    let mut position = 0;
+    waiters.for_each(|EntryWaiter { id, waiter, .. }| match state_machine.find_output(id, &mut position) {
+        Some(Some(output)) => waiter.applied(id, output),
+        // The log has another leader's entry at this index, so the client's write was never committed.
+        Some(None) => waiter.answer(Err(WriteError::NotLeader { leader: None })),
+        None => {}
     });
+    state_machine.clear_outputs();
 }
 
 /// The state machine, what the node knows about its state, and its pending work.

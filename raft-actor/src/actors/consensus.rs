@@ -365,9 +365,7 @@ impl Consensus {
         }
         match message {
             Message::ForwardWrites(forward) => self.receive_writes(from, forward, now),
-            Message::ForwardWritesReply(reply) => {
-                self.forwarding.writes_answered(reply, self.machine_type.encoding)
-            }
+            Message::ForwardWritesReply(reply) => self.forwarding.writes_answered(reply),
             Message::ForwardMembershipChange(forward) => self.receive_change(from, forward, now),
             Message::ForwardMembershipChangeReply(reply) => {
                 self.forwarding.change_ended(reply.id, reply.result);

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 pub use self::read::Consistency;
 pub(crate) use self::{
-    output::{AnyOutput, Output, Reply, WriteResult},
+    output::{AnyOutput, Pending, Reply},
     read::{Condition, Read, downcast},
     waiter::{EntryWaiter, ReceivedWrite, Waiter},
 };

@@ -1,11 +1,10 @@
 //! The checks that a command passes before the consensus actor receives it. They run on the caller's thread.
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use super::{Node, Shared};
 use crate::{
-    actors::messages::{Reply, ToConsensus, Waiter, WriteResult},
+    actors::messages::{Pending, Reply, ToConsensus, Waiter},
     error::WriteError,
     runtime::Permit,
     state_machine::{BatchStateMachine, StateMachineError, explain_decoding, explain_encoding},
@@ -13,23 +12,28 @@ use crate::{
 };
 
 impl<S: BatchStateMachine> Node<S> {
-    /// Encodes and submits a command. The result arrives through `reply`.
-    pub(crate) fn submit_with_reply(
-        &self,
-        command: &S::Command,
-        reply: oneshot::Sender<WriteResult<S::Output>>,
-    ) {
-        self.submit_in(None, command, reply);
+    /// Encodes and submits a command. With a `term`, it enters the log only while this node leads that term.
+    ///
+    /// This drops the command, so that it takes no memory while the caller waits for the result.
+    pub(crate) fn submit(&self, term: Option<Term>, command: S::Command) -> Pending<S::Output> {
+        let (reply, pending) = Reply::new(S::ENCODING);
+        self.0.submit(term, S::since(&command), S::encode_command(&command), reply);
+        pending
     }
 
-    /// Submits a command. With a `term`, it enters the log only while this node leads that term.
-    pub(crate) fn submit_in(
+    /// Encodes and submits a command, and passes the result to `receive`.
+    #[cfg(feature = "actix")]
+    pub(crate) fn submit_calling(
         &self,
-        term: Option<Term>,
         command: &S::Command,
-        reply: oneshot::Sender<WriteResult<S::Output>>,
+        receive: impl FnOnce(Result<(crate::types::LogId, S::Output), WriteError>) + Send + 'static,
     ) {
-        self.0.submit(term, S::since(command), S::encode_command(command), Box::new(reply));
+        self.0.submit(
+            None,
+            S::since(command),
+            S::encode_command(command),
+            Reply::calling(S::ENCODING, receive),
+        );
     }
 }
 
@@ -39,11 +43,11 @@ impl Shared {
         term: Option<Term>,
         since: u32,
         command: Result<Bytes, StateMachineError>,
-        reply: Box<dyn Reply>,
+        reply: Reply,
     ) {
         let (command, permit) = match self.admit(command) {
             Ok(admitted) => admitted,
-            Err(error) => return reply.send(Err(error)),
+            Err(error) => return reply.answer(Err(error)),
         };
         // In the log, a command that cannot be decoded would block all later ones.
         let write = match ((self.machine_type.check_command)(&command), term) {
@@ -68,6 +72,7 @@ impl Shared {
     }
 
     /// Reserves room for an encoded command within the limits for writes in progress.
+    #[inline(always)]
     fn admit(&self, command: Result<Bytes, StateMachineError>) -> Result<(Bytes, Permit), WriteError> {
         let Shared { config, write_permits, .. } = self;
         let command = command.map_err(|error| {

@@ -6,8 +6,6 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::oneshot;
-
 use super::Node;
 use crate::{
     actors::messages::ToConsensus,
@@ -117,10 +115,7 @@ impl<S: BatchStateMachine> Leading<S> {
     /// The same as [`Node::write`]. [`WriteError::NotLeader`] comes immediately, because this method waits
     /// for no other leader. After [`WriteError::Unknown`], the next leader may still commit the command.
     pub async fn write(&self, command: S::Command) -> Result<S::Output, WriteError> {
-        let (reply, result) = oneshot::channel();
-        self.node.submit_in(Some(self.term), &command, reply);
-        drop(command);
-        result.await.unwrap_or(Err(WriteError::Unknown)).map(|(_, output)| output)
+        self.node.submit(Some(self.term), command).result().await.map(|(_, output)| output)
     }
 
     /// Reads the state, like [`Node::read`].

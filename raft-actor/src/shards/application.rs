@@ -6,7 +6,6 @@
 use std::{any::Any, marker::PhantomData};
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use super::{
     Sharded,
@@ -16,7 +15,7 @@ use super::{
     shard::Shard,
 };
 use crate::{
-    error::{StartError, WriteError},
+    error::StartError,
     node::{ImpairmentWatch, Node, NodeBuilder, Untyped, downcast},
     runtime::BoxFuture,
     sessions::{SessionCommand, Sessions},
@@ -167,10 +166,9 @@ impl<S: Sharded> Application for Typed<S> {
             GroupCommand::Create(shards) => GroupCommand::Create(shards),
             GroupCommand::Step(shard, generation, step) => GroupCommand::Step(shard, generation, step),
         };
-        let (reply, result) = oneshot::channel();
-        replica.cast::<Shards<S>>().submit_in(term, &command, reply);
+        let pending = replica.cast::<Shards<S>>().submit(term, command);
         Box::pin(async {
-            let (_, reply) = result.await.unwrap_or(Err(WriteError::Unknown))?;
+            let (_, reply) = pending.result().await?;
             Ok(reply.map(Output::new, Output::new))
         })
     }

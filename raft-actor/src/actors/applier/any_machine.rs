@@ -19,8 +19,10 @@ pub(crate) trait AnyMachine: Send {
     fn state(&mut self) -> &mut dyn Any;
     /// Keeps the outputs that clients wait for.
     fn apply_batch(&mut self, turn: &mut Turn<'_>) -> Result<(), StateMachineError>;
-    /// Passes on the kept outputs, in the order of the log. Only commands have one.
-    fn take_outputs(&mut self, receive: &mut dyn FnMut(LogId, Option<&mut dyn AnyOutput>));
+    /// Searches the kept outputs from `position` on, and advances it. Returns `None` if no entry has this
+    /// index, and `Some(None)` if that entry is not this command.
+    fn find_output(&mut self, id: LogId, position: &mut usize) -> Option<Option<&mut dyn AnyOutput>>;
+    fn clear_outputs(&mut self);
     fn next_deadline(&self) -> Option<ClusterTime>;
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError>;
     fn sync(&mut self) -> Result<(), StateMachineError>;
@@ -55,10 +57,16 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
         self.state.apply_batch(&mut Batch::new(&mut Decoder { turn, outputs: &mut self.outputs }))
     }
 
-    fn take_outputs(&mut self, receive: &mut dyn FnMut(LogId, Option<&mut dyn AnyOutput>)) {
-        for (id, output) in &mut self.outputs {
-            receive(*id, if output.is_some() { Some(output) } else { None });
+    fn find_output(&mut self, id: LogId, position: &mut usize) -> Option<Option<&mut dyn AnyOutput>> {
+        while self.outputs.get(*position)?.0.index != id.index {
+            *position += 1;
         }
+        let (applied, output) = &mut self.outputs[*position];
+        *position += 1;
+        Some(if *applied == id && output.is_some() { Some(output) } else { None })
+    }
+
+    fn clear_outputs(&mut self) {
         self.outputs.clear();
     }
 

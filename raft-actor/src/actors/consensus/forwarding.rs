@@ -7,12 +7,12 @@ use tokio::sync::oneshot;
 
 use super::writes::NewWrite;
 use crate::{
-    actors::messages::{ChangeResult, Output, ReceivedWrite, ToReplicator, Waiter},
+    actors::messages::{ChangeResult, ReceivedWrite, ToReplicator, Waiter},
     error::WriteError,
     membership::ChangeError,
     message::{ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, Message},
     runtime::{Permits, mailbox::Addr},
-    state_machine::{Encoding, MachineType},
+    state_machine::MachineType,
     types::{NodeId, Term, Time},
 };
 
@@ -130,7 +130,7 @@ impl Forwarding {
     }
 
     /// Handles the leader's reply. Writes that the leader has not proposed wait for a retry.
-    pub(crate) fn writes_answered(&mut self, reply: ForwardWritesReply, encoding: Encoding) {
+    pub(crate) fn writes_answered(&mut self, reply: ForwardWritesReply) {
         let Some(forwarded) = self.forwarded.remove(&reply.id) else { return };
         let mut results = reply.results.into_iter();
         for write in forwarded.writes {
@@ -139,8 +139,7 @@ impl Forwarding {
                     self.waiting.push(write);
                     continue;
                 }
-                Some(Ok((id, output))) => Ok((id, Output::Encoded(encoding, output))),
-                Some(Err(error)) => Err(error),
+                Some(result) => result,
                 None => Err(WriteError::Unknown),
             };
             write.waiter.answer(result);

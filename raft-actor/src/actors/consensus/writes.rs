@@ -105,10 +105,8 @@ impl Writes {
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::oneshot;
-
     use super::*;
-    use crate::{actors::messages::WriteResult, runtime::Permits, types::Term};
+    use crate::{actors::messages::Reply, runtime::Permits, state_machine::Encoding, types::Term};
 
     /// Returns two batches of three writes. The first begins at index 5 in term 2, the second at index 8 in
     /// term 3.
@@ -117,7 +115,7 @@ mod tests {
         for first in [LogId::new(Term(2), LogIndex(5)), LogId::new(Term(3), LogIndex(8))] {
             let new = (0..3).map(|_| {
                 let permit = permits.try_acquire(0).expect("six of ten permits are free");
-                let waiter = Waiter::local(Box::new(oneshot::channel::<WriteResult<()>>().0), permit);
+                let waiter = Waiter::local(Reply::new::<()>(Encoding::Postcard).0, permit);
                 NewWrite { command: Bytes::new(), since: 1, waiter, deadline: Time(first.index.0) }
             });
             assert_eq!(writes.propose(&mut new.collect()).len(), 3);

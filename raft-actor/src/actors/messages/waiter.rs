@@ -4,7 +4,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::{Output, Reply, ToReplicator};
+use super::{
+    ToReplicator,
+    output::{AnyOutput, Reply, WriteResult, lost_output},
+};
 use crate::{
     error::WriteError,
     message::{ForwardWritesReply, Message},
@@ -24,21 +27,21 @@ pub(crate) struct Waiter {
 
 enum Client {
     /// A caller of this node's handle.
-    Local(Box<dyn Reply>),
+    Local(Reply),
     /// A task that runs while this node leads. It does not wait for another leader.
-    LeaderTask(Box<dyn Reply>),
+    LeaderTask(Reply),
     /// A client of another node, which has forwarded the write.
     Remote(ReceivedWrite),
 }
 
 impl Waiter {
     /// Creates the waiter for a caller of this node's handle.
-    pub(crate) fn local(reply: Box<dyn Reply>, permit: Permit) -> Waiter {
+    pub(crate) fn local(reply: Reply, permit: Permit) -> Waiter {
         Waiter { client: Some(Client::Local(reply)), permit }
     }
 
     /// Creates the waiter for a task that runs while this node leads.
-    pub(crate) fn leader_task(reply: Box<dyn Reply>, permit: Permit) -> Waiter {
+    pub(crate) fn leader_task(reply: Reply, permit: Permit) -> Waiter {
         Waiter { client: Some(Client::LeaderTask(reply)), permit }
     }
 
@@ -57,7 +60,20 @@ impl Waiter {
         self.client.is_some()
     }
 
-    pub(crate) fn answer(self, result: Result<(LogId, Output<'_>), WriteError>) {
+    /// Answers with the output of a command that this node has applied.
+    #[inline]
+    pub(crate) fn applied(self, id: LogId, output: &mut dyn AnyOutput) {
+        // See `answer` for the order.
+        drop(self.permit);
+        match self.client {
+            Some(Client::Local(reply) | Client::LeaderTask(reply)) => reply.applied(id, output),
+            Some(Client::Remote(write)) => write.applied(id, output),
+            None => {}
+        }
+    }
+
+    /// Answers with an error, or with the encoded output of a forwarded write.
+    pub(crate) fn answer(self, result: WriteResult<Bytes>) {
         // Release the permit first. Otherwise, a client that sends its next write at once could get an
         // overload error.
         drop(self.permit);
@@ -70,10 +86,10 @@ impl Waiter {
     }
 }
 
-fn answer(client: Option<Client>, result: Result<(LogId, Output<'_>), WriteError>) {
+fn answer(client: Option<Client>, result: WriteResult<Bytes>) {
     match client {
-        Some(Client::Local(reply) | Client::LeaderTask(reply)) => reply.send(result),
-        Some(Client::Remote(write)) => write.answer(result),
+        Some(Client::Local(reply) | Client::LeaderTask(reply)) => reply.answer(result),
+        Some(Client::Remote(write)) => write.set(result),
         None => {}
     }
 }
@@ -109,9 +125,9 @@ impl ReceivedWrite {
         })
     }
 
-    fn answer(self, result: Result<(LogId, Output<'_>), WriteError>) {
-        let encoding: Encoding = self.encoding;
-        self.set(result.and_then(|(id, output)| Ok((id, output.encode(encoding)?))));
+    fn applied(self, id: LogId, output: &dyn AnyOutput) {
+        let output = output.encode(self.encoding).map_err(|error| lost_output("encode", &error));
+        self.set(output.map(|output| (id, output)));
     }
 
     pub(crate) fn reject(self, error: WriteError) {
