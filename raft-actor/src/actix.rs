@@ -97,7 +97,7 @@ impl<S: BatchStateMachine, R: Send + 'static> fmt::Debug for Read<S, R> {
     }
 }
 
-/// The response to a write. The node sends it directly through actix's reply channel.
+/// The response to a write. The node sends it through actix's reply channel.
 #[derive(Debug)]
 pub struct PendingWrite<S: BatchStateMachine> {
     node: Node<S>,

@@ -1,6 +1,6 @@
 //! Carries the output of a command to its client, through actors that don't know its type.
 //!
-//! A channel of tokio would need a box to lose its type. A slot needs only one allocation per write.
+//! Erasing the type of a tokio channel would need a second allocation per write, so a caller waits on a slot.
 
 use std::{
     any::Any,
@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::oneshot;
 
 use crate::{
     error::WriteError,
@@ -43,7 +44,7 @@ impl<O: Serialize + 'static> AnyOutput for Option<O> {
 pub(crate) struct Reply(Option<Arc<dyn AnySlot>>);
 
 impl Reply {
-    /// Also returns the future of the result. `encoding` is that of the state machine.
+    /// Creates a reply and the caller's end of it. `encoding` is that of the state machine.
     pub(crate) fn new<O: Serialize + DeserializeOwned + Send + 'static>(
         encoding: Encoding,
     ) -> (Reply, Pending<O>) {
@@ -57,20 +58,27 @@ impl Reply {
         encoding: Encoding,
         receive: impl FnOnce(WriteResult<O>) + Send + 'static,
     ) -> Reply {
-        Reply(Some(Arc::new(Slot { encoding, state: Mutex::new(State::Calling(Box::new(receive))) })))
+        Reply(Some(Arc::new(Callback {
+            encoding,
+            receive: Mutex::new(Some(receive)),
+            output: std::marker::PhantomData,
+        })))
     }
 
     pub(super) fn applied(mut self, id: LogId, output: &mut dyn AnyOutput) {
-        if let Some(slot) = self.0.take() {
+        if let Some(slot) = &self.0 {
             slot.applied(id, output);
         }
+        self.0 = None;
     }
 
     /// Answers with an error, or with the encoded output of a forwarded write.
     pub(crate) fn answer(mut self, result: WriteResult<Bytes>) {
-        if let Some(slot) = self.0.take() {
+        if let Some(slot) = &self.0 {
             slot.answer(result);
         }
+        // This comes last, so that the caller also gets an answer if decoding panics.
+        self.0 = None;
     }
 }
 
@@ -87,7 +95,7 @@ pub(crate) struct Pending<O>(Option<Arc<Slot<O>>>);
 
 impl<O> Pending<O> {
     pub(crate) async fn result(mut self) -> WriteResult<O> {
-        let result = poll_fn(|task| {
+        let answered = poll_fn(|task| {
             let Some(slot) = &self.0 else { return Poll::Pending };
             let mut state = slot.lock();
             match mem::replace(&mut *state, State::Waiting(None)) {
@@ -97,20 +105,26 @@ impl<O> Pending<O> {
                     Poll::Pending
                 }
             }
-        })
-        .await;
-        self.0 = None;
-        // A rejection needs no waiting, so a caller that retries at once could starve its thread.
-        #[cfg(any(feature = "actix", feature = "tokio"))]
-        if result.is_err() {
-            tokio::task::coop::consume_budget().await;
-        }
-        result
+        });
+        // The output need not be `Sync`, so it must be gone before the next `await`.
+        let error = {
+            let result = answered.await;
+            self.0 = None;
+            match result {
+                Ok(done) => return Ok(done),
+                Err(error) => error,
+            }
+        };
+        // A rejection needs no waiting, so a caller that retries at once could starve its thread. A closed
+        // channel consumes tokio's budget, and needs none of its runtime features.
+        let (_, closed) = oneshot::channel::<()>();
+        let _ = closed.await;
+        Err(error)
     }
 }
 
 impl<O> Drop for Pending<O> {
-    /// A caller that has stopped waiting must not be woken.
+    /// Releases the waker, which would keep the caller's task in memory.
     fn drop(&mut self) {
         if let Some(slot) = &self.0 {
             let _previous = mem::replace(&mut *slot.lock(), State::Waiting(None));
@@ -125,8 +139,6 @@ struct Slot<O> {
 
 enum State<O> {
     Waiting(Option<Waker>),
-    #[cfg(feature = "actix")]
-    Calling(Box<dyn FnOnce(WriteResult<O>) + Send>),
     Answered(WriteResult<O>),
 }
 
@@ -139,20 +151,8 @@ impl<O> Slot<O> {
     #[inline]
     fn set(&self, result: WriteResult<O>) {
         let previous = mem::replace(&mut *self.lock(), State::Answered(result));
-        match previous {
-            State::Waiting(Some(waker)) => waker.wake(),
-            #[cfg(feature = "actix")]
-            State::Calling(receive) => self.call(receive),
-            _ => {}
-        }
-    }
-
-    #[cfg(feature = "actix")]
-    #[inline(never)]
-    fn call(&self, receive: Box<dyn FnOnce(WriteResult<O>) + Send>) {
-        let state = mem::replace(&mut *self.lock(), State::Waiting(None));
-        if let State::Answered(result) = state {
-            receive(result);
+        if let State::Waiting(Some(waker)) = previous {
+            waker.wake();
         }
     }
 }
@@ -165,22 +165,57 @@ trait AnySlot: Send + Sync {
 
 impl<O: Serialize + DeserializeOwned + Send + 'static> AnySlot for Slot<O> {
     fn applied(&self, id: LogId, output: &mut dyn AnyOutput) {
-        let output = (output as &mut dyn Any).downcast_mut().and_then(Option::take);
-        self.set(Ok((id, output.expect("a handle has the type of its node's state machine"))));
+        self.set(Ok((id, take(output))));
     }
 
     fn answer(&self, result: WriteResult<Bytes>) {
-        self.set(result.and_then(|(id, bytes)| match self.encoding.decode(&bytes) {
-            Ok(output) => Ok((id, output)),
-            Err(error) => Err(lost_output("decode", &error)),
-        }));
+        self.set(decode(self.encoding, result));
     }
 
     fn abandon(&self) {
-        if matches!(*self.lock(), State::Waiting(_)) {
-            self.answer(Err(WriteError::Unknown));
+        self.answer(Err(WriteError::Unknown));
+    }
+}
+
+#[cfg(feature = "actix")]
+struct Callback<O, F> {
+    encoding: Encoding,
+    receive: Mutex<Option<F>>,
+    output: std::marker::PhantomData<fn(O)>,
+}
+
+#[cfg(feature = "actix")]
+impl<O, F: FnOnce(WriteResult<O>)> Callback<O, F> {
+    fn call(&self, result: WriteResult<O>) {
+        let receive = self.receive.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(receive) = receive {
+            receive(result);
         }
     }
+}
+
+#[cfg(feature = "actix")]
+impl<O: Serialize + DeserializeOwned + 'static, F: FnOnce(WriteResult<O>) + Send> AnySlot for Callback<O, F> {
+    fn applied(&self, id: LogId, output: &mut dyn AnyOutput) {
+        self.call(Ok((id, take(output))));
+    }
+
+    fn answer(&self, result: WriteResult<Bytes>) {
+        self.call(decode(self.encoding, result));
+    }
+
+    fn abandon(&self) {}
+}
+
+#[inline]
+fn take<O: 'static>(output: &mut dyn AnyOutput) -> O {
+    let output = (output as &mut dyn Any).downcast_mut().and_then(Option::take);
+    output.expect("a handle has the type of its node's state machine")
+}
+
+fn decode<O: Serialize + DeserializeOwned>(encoding: Encoding, result: WriteResult<Bytes>) -> WriteResult<O> {
+    let (id, bytes) = result?;
+    Ok((id, encoding.decode(&bytes).map_err(|error| lost_output("decode", &error))?))
 }
 
 /// Logs why the output of an applied write can't reach its client. The error has no field for the reason.
@@ -203,6 +238,24 @@ mod tests {
         let (reply, pending) = Reply::new::<u8>(Encoding::Postcard);
         tokio::spawn(async { drop(reply) });
         assert_eq!(pending.result().await, Err(WriteError::Unknown));
+    }
+
+    #[tokio::test]
+    async fn the_outcome_is_unknown_if_decoding_the_output_panics() {
+        #[derive(Serialize)]
+        struct Panics(std::cell::Cell<u8>);
+
+        impl<'de> serde::Deserialize<'de> for Panics {
+            fn deserialize<D: serde::Deserializer<'de>>(_: D) -> Result<Panics, D::Error> {
+                panic!("the application has a bug")
+            }
+        }
+
+        let (reply, pending) = Reply::new::<Panics>(Encoding::Postcard);
+        assert!(tokio::spawn(async { reply.answer(Ok((LogId::ZERO, Bytes::new()))) }).await.is_err());
+        let result = pending.result();
+        let _: &dyn Sync = &result;
+        assert_eq!(futures_util::FutureExt::now_or_never(result).unwrap().err(), Some(WriteError::Unknown));
     }
 
     #[tokio::test]
