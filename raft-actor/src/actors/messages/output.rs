@@ -231,13 +231,16 @@ pub(super) fn lost_output(verb: &str, error: &StateMachineError) -> WriteError {
 
 #[cfg(test)]
 mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use futures_util::{FutureExt, future::join};
+
     use super::*;
 
     #[tokio::test]
     async fn the_outcome_is_unknown_if_the_reply_is_dropped() {
         let (reply, pending) = Reply::new::<u8>(Encoding::Postcard);
-        tokio::spawn(async { drop(reply) });
-        assert_eq!(pending.result().await, Err(WriteError::Unknown));
+        assert_eq!(join(pending.result(), async { drop(reply) }).await.0, Err(WriteError::Unknown));
     }
 
     #[tokio::test]
@@ -252,20 +255,21 @@ mod tests {
         }
 
         let (reply, pending) = Reply::new::<Panics>(Encoding::Postcard);
-        assert!(tokio::spawn(async { reply.answer(Ok((LogId::ZERO, Bytes::new()))) }).await.is_err());
+        assert!(catch_unwind(AssertUnwindSafe(|| reply.answer(Ok((LogId::ZERO, Bytes::new()))))).is_err());
         let result = pending.result();
         let _: &dyn Sync = &result;
-        assert_eq!(futures_util::FutureExt::now_or_never(result).unwrap().err(), Some(WriteError::Unknown));
+        assert_eq!(result.now_or_never().unwrap().err(), Some(WriteError::Unknown));
     }
 
     #[tokio::test]
     async fn a_caller_that_retries_rejected_writes_lets_other_tasks_run() {
-        let other = tokio::spawn(async {});
-        for _ in 0..1000 {
-            let (reply, pending) = Reply::new::<u8>(Encoding::Postcard);
-            reply.answer(Err(WriteError::Overloaded));
-            assert_eq!(pending.result().await, Err(WriteError::Overloaded));
-        }
-        assert!(other.is_finished());
+        let retries = async {
+            for _ in 0..1000 {
+                let (reply, pending) = Reply::new::<u8>(Encoding::Postcard);
+                reply.answer(Err(WriteError::Overloaded));
+                assert_eq!(pending.result().await, Err(WriteError::Overloaded));
+            }
+        };
+        assert_eq!(retries.now_or_never(), None);
     }
 }
