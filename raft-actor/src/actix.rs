@@ -1,5 +1,5 @@
 //! The actix integration: [`RaftNode`] is an actix actor that passes its messages on to a node. For a write,
-//! it passes actix's reply channel to the node, so the write needs no additional future or channel.
+//! the node sends the result through actix's reply channel, so the write needs no additional future.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What both kinds of service need for their HTTP server.
+//! The HTTP server of a `Service` or a `ShardedService`.
 //!
 //! Nothing here has a type parameter, and the futures are boxed. So an application does not compile the
 //! server again.
