@@ -62,7 +62,7 @@ step_packages() {
 step_outside() {
     echo "    from a git URL"
     cached "$scratch/repository" create_repository
-    cargo check --quiet --manifest-path "$outside/from-git/Cargo.toml"
+    cargo build --quiet --manifest-path "$outside/from-git/Cargo.toml"
 
     echo "    from the output of cargo package"
     cached "$scratch/packages" create_packages

@@ -52,6 +52,8 @@ step_targets() {
         cargo test --workspace --locked --no-run --message-format json-render-diagnostics "$targets"
     done >"$scratch/artifacts"
     files_with_tests '*.rs' "${elsewhere[@]/#/:!}" | python3 .ci/untested_files.py "$scratch/artifacts"
+    # Clippy finds neither errors in the instances of generic code, nor those of the linker.
+    cargo build --quiet --workspace --locked --examples
 }
 
 step_doctests() {

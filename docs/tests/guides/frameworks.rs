@@ -18,20 +18,21 @@ fn check(test: &str, program: fn() -> Result<(), Box<dyn Error>>) -> Result<(), 
     }
     let address = crate::ports::reserve().to_string();
     let directory = tempfile::tempdir()?;
-    let mut child = Command::new(env::current_exe()?)
+    let mut command = Command::new(env::current_exe()?);
+    command
         .args(["--nocapture", "--exact", test])
         .env("CHILD_OF_TEST", test)
         .env("ADDRESS", &address)
         .current_dir(directory.path())
-        .stdout(Stdio::piped())
-        .spawn()?;
+        .stdout(Stdio::piped());
+    let mut child = raft_harness::process::Process::spawn(&mut command)?;
     let mut output = BufReader::new(child.stdout.take().expect("the output is piped"));
     let mut line = String::new();
     while !line.ends_with("ready\n") {
         line.clear();
         assert!(output.read_line(&mut line)? > 0, "the program prints `ready`");
     }
-    raft_harness::process::signal(child.id(), "INT")?;
+    child.signal("INT");
     output.read_to_string(&mut line)?;
     assert!(child.wait()?.success(), "{line}");
     Ok(())

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::{ports, process::Process, wait_until};
 
-/// The timeout for a log line and for a shutdown. It is long enough for a busy machine.
+/// The timeout for a log line. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Shorter than the 30 s for which actix-web would wait for open connections by default.
