@@ -13,6 +13,7 @@
 //!
 //! Nodes with data ignore rejections, so a stray node cannot stop them. The exception is a cluster that has
 //! never had a second member: any other leader with its genesis proves that it has forgotten how it grew.
+//! A fenced log proves nothing of this kind, because the growth may be in the part that is lost.
 
 use std::time::Duration;
 
@@ -77,7 +78,13 @@ impl Raft {
 
     /// Returns whether this node has led a cluster that has never had another member.
     pub(super) fn was_always_alone(&self) -> bool {
-        self.membership().members().len() == 1 && self.is_initial() && !self.is_new()
+        let is_complete: bool = !self.is_fenced() || self.is_retired();
+        self.membership().members().len() == 1 && self.is_initial() && !self.is_new() && is_complete
+    }
+
+    /// Returns whether the fence stands for lost entries, and not for evidence of another cluster.
+    fn is_repaired(&self) -> bool {
+        self.is_fenced() && !self.has_yielded()
     }
 
     pub(crate) fn is_retired(&self) -> bool {
@@ -86,7 +93,10 @@ impl Raft {
 
     /// Returns whether this node has seen evidence of another cluster, and must not serve its own state.
     pub(crate) fn has_yielded(&self) -> bool {
-        self.is_retired() || (self.fence() == Some(self.log.last().term) && self.is_empty())
+        // A recorded member yields only by retiring, so any other fence comes from lost entries.
+        let is_unrecorded = || self.membership().incarnation(self.id) == 0;
+        self.is_retired()
+            || (self.fence() == Some(self.log.last().term) && self.is_empty() && is_unrecorded())
     }
 
     /// Returns whether a quorum of pre-votes is not enough yet, because a silent voter may still object.
@@ -109,10 +119,9 @@ impl Raft {
     /// Returns whether this node neither supports nor opposes the first election. It has no entries, but was
     /// told to join, or has been repaired.
     fn abstains(&self) -> bool {
-        let is_repaired: bool = self.is_fenced() && !self.has_yielded();
         self.identity.guards_bootstrap
             && self.log.last() <= FIRST
-            && (self.identity.is_joining || is_repaired)
+            && (self.identity.is_joining || self.is_repaired())
     }
 
     /// Yields if a message is evidence of another cluster. Returns whether the node goes on to handle it.
@@ -163,6 +172,9 @@ impl Raft {
     }
 
     fn yield_to_cluster(&mut self) {
+        if self.is_repaired() {
+            return;
+        }
         let retires: bool = self.membership().incarnation(self.id) != 0 || self.was_always_alone();
         let fence: Term = if retires { self.term() } else { self.log.last().term };
         let Some(later) = fence.next() else { return };

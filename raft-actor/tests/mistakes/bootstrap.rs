@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use raft_actor::{GroupId, MembershipChange, NodeId, node::recovery::ClusterRecovery};
+use raft_actor::{
+    GroupId, MembershipChange, NodeId, entry::LogWrite, node::recovery::ClusterRecovery, storage::LogStorage,
+    types::LogIndex,
+};
 
 use super::site::{Site, plain, plain_and_sharded, sharded};
 
@@ -103,6 +106,31 @@ fn a_wiped_first_node_that_has_served_alone_retires_and_never_mixes_its_log() {
         site.change(GroupId(0), add, |it| it.contains(NodeId(1))).await;
         site.assert_refuse(&[1]).await;
         site.assert_serve(&[2, 3]).await;
+    });
+}
+
+#[test]
+fn a_repaired_node_returns_although_its_log_ends_before_the_cluster_grew() {
+    plain_and_sharded(&[1], async |site| {
+        grow(&site).await;
+        site.machine(2).join = false;
+        for (id, lost_from) in [(1, 3), (1, 1), (1, 2), (1, 4), (1, 5), (2, 5)] {
+            site.stop(&[id]);
+            for group in site.groups() {
+                let mut log = site.machine(id).directory(group).0;
+                let (hard_state, truncate_from) =
+                    (log.state().hard_state.fenced(), Some(LogIndex(lost_from)));
+                log.write(&[LogWrite { hard_state, truncate_from, ..LogWrite::default() }]).await.unwrap();
+            }
+            site.start(&[id]).await;
+            site.sleep(5000).await;
+            assert!(
+                site.can_lose_one().await,
+                "node {id} from entry {lost_from}: {}",
+                site.refusal(id).await
+            );
+        }
+        site.assert_serve(ALL).await;
     });
 }
 

@@ -174,7 +174,9 @@ impl Peers {
     /// Updates the list of nodes from which this node accepts messages.
     pub(crate) fn update_expected(&self, raft: &Raft) {
         let has_leader = raft.leader().is_some() && !raft.membership().voters().is_empty();
-        let needs_strangers: bool = raft.is_main_group() && raft.may_be_second_cluster();
+        // The members in a repaired log can be older than the leader.
+        let needs_strangers: bool =
+            raft.is_main_group() && (raft.may_be_second_cluster() || raft.fence().is_some());
         self.expected.set((has_leader && !needs_strangers).then(|| raft.peers().keys().copied().collect()));
     }
 }
