@@ -15,9 +15,10 @@ fn rows(page: &str, header: &str) -> Vec<(String, String)> {
 
 /// Returns what is wrong with a row, if anything is.
 fn problem_with((row, test): &(String, String)) -> Option<String> {
-    let Some((module, name)) = test.split_once("::") else {
+    let Some((module, name)) = test.rsplit_once("::") else {
         return Some(format!("row {row}: `{test}` is not of the form `module::test`"));
     };
+    let module = module.replace("::", "/");
     let source = read(&format!("raft-storage-file/tests/{module}.rs"));
     let is_test = source.contains(&format!("#[test]\nfn {name}() {{"));
     (!is_test).then(|| format!("row {row}: raft-storage-file/tests/{module}.rs has no test {name}"))
@@ -31,14 +32,14 @@ fn check(rows: &[(String, String)]) {
 fn the_recovery_table_is_complete_and_names_existing_tests() {
     let rows = rows(&read("docs/src/contributing/storage.md"), "#");
     let numbers: Vec<String> = rows.iter().map(|(number, _)| number.clone()).collect();
-    assert_eq!(numbers, (1..=32).map(|number: u32| number.to_string()).collect::<Vec<_>>());
+    assert_eq!(numbers, (1..=33).map(|number: u32| number.to_string()).collect::<Vec<_>>());
     check(&rows);
 }
 
 #[test]
 fn the_table_of_repairs_is_complete_and_names_existing_tests() {
     let rows = rows(&read("docs/src/contributing/storage.md"), "Damage");
-    assert_eq!(rows.len(), 9);
+    assert_eq!(rows.len(), 13);
     check(&rows);
 }
 

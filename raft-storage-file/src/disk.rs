@@ -31,6 +31,10 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
+    /// Opens an existing file for reading, also on a read-only volume. The default calls [`Disk::open`].
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.open(path)
+    }
     /// Creates an empty file. Truncates it if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
     /// Opens an existing file for direct I/O (`O_DIRECT`), which bypasses the page cache. Returns `None` if
@@ -53,6 +57,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
     /// Locks a file against all other users, in this process and in others. Creates it if it is missing.
     fn lock(&self, path: &Path) -> io::Result<Lock>;
+    /// Locks an existing file against [`Disk::lock`] without writing, so it also works on a read-only or full
+    /// volume. Fails with [`io::ErrorKind::NotFound`] if the file is missing. The default calls `lock`.
+    fn lock_read_only(&self, path: &Path) -> io::Result<Lock> {
+        self.open_read_only(path).and_then(|_| self.lock(path))
+    }
     /// Returns a future that waits until all earlier calls have taken effect. Simulated disks need this,
     /// because their calls return immediately. Returns `None` if there is nothing to wait for, which is the
     /// default.
@@ -96,7 +105,7 @@ pub enum Lock {
     Held(Box<dyn Any + Send>),
     /// Another process, or another part of this process, holds the lock.
     InUse {
-        /// The process id of the holder, as written in the file.
+        /// The process id of the holder, as written in the file, or "raft-storage" if the holder only reads.
         by: String,
     },
 }
@@ -132,6 +141,10 @@ impl Disk for RealDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(RealFile(OpenOptions::new().read(true).write(true).open(path)?)))
+    }
+
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(RealFile(File::open(path)?)))
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -186,14 +199,30 @@ impl Disk for RealDisk {
                 writeln!(file, "{}", std::process::id())?;
                 Ok(Lock::Held(Box::new(Held(file))))
             }
-            Err(TryLockError::WouldBlock) => {
-                let mut by = String::new();
-                file.read_to_string(&mut by)?;
-                Ok(Lock::InUse { by: by.trim().to_owned() })
+            // Readers leave the process id of an earlier holder in the file.
+            Err(TryLockError::WouldBlock) if file.try_lock_shared().is_ok() => {
+                drop(Held(file));
+                Ok(Lock::InUse { by: "raft-storage".to_owned() })
             }
+            Err(TryLockError::WouldBlock) => holder_of(file),
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
+
+    fn lock_read_only(&self, path: &Path) -> io::Result<Lock> {
+        let file = File::open(path)?;
+        match file.try_lock_shared() {
+            Ok(()) => Ok(Lock::Held(Box::new(Held(file)))),
+            Err(TryLockError::WouldBlock) => holder_of(file),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
+
+fn holder_of(mut file: File) -> io::Result<Lock> {
+    let mut by = String::new();
+    file.read_to_string(&mut by)?;
+    Ok(Lock::InUse { by: by.trim().to_owned() })
 }
 
 /// Creates a missing file with mode 0600. An existing file keeps its mode.

@@ -95,7 +95,9 @@ fn the_next_file_is_prepared_for_small_frames_but_not_for_large_ones() {
 #[test]
 fn a_file_without_zeros_is_left_when_a_better_one_is_ready() {
     let disk = SimulatedDisk::new();
-    let (mut log, _) = open_with(&disk, Options::default()).unwrap();
+    // On a busy machine, marks would lower the average size of a frame.
+    let options = Options::default().with_idle_mark_after(Duration::from_secs(3600));
+    let (mut log, _) = open_with(&disk, options).unwrap();
     let mut model = Model::default();
     // The first segment has 1 MiB, the second 4 MiB. Large frames prepare no file, so the second segment has
     // no zeros.

@@ -1,5 +1,5 @@
-//! Repairs damaged directories. A repair keeps the intact entries before the damage and fences the node. If a
-//! crash interrupts a repair, the directory can be repaired again.
+//! Repairs damaged directories. A repair keeps the entries up to the first lost one, and fences the node if
+//! there may be one. If a crash interrupts a repair, the directory can be repaired again.
 
 use std::{
     io::ErrorKind,
@@ -8,7 +8,7 @@ use std::{
 };
 
 use raft_actor::{
-    entry::{Entry, LogState},
+    entry::{Entry, LogState, SnapshotMeta},
     storage::{LogStorage, SnapshotStorage, StorageError},
     types::{HardState, LogId, LogIndex, NodeId, Term},
 };
@@ -21,7 +21,10 @@ use raft_storage_file::{
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 
-use crate::support::{BLOCK, IDENTITY, append, block_on, command, options, segments, some_below, vote};
+use crate::support::{
+    self, BLOCK, FOLDER, IDENTITY, Model, Step, append, block_on, command, options, segments, some_below,
+    vote, workload,
+};
 
 const NODE: &str = "/node";
 const LOG: &str = "/node/raft";
@@ -40,9 +43,14 @@ fn snapshots(disk: &SimulatedDisk) -> FileSnapshots {
     FileSnapshots::open_on(Arc::new(disk.clone()), SNAPSHOTS, IDENTITY).unwrap()
 }
 
-/// Creates a node's directory with a snapshot at index 2 and entries in several segments. Each entry has a
-/// frame of two blocks. If `purged`, the log is purged through the snapshot.
+/// Creates a node's directory with a snapshot at index 2. If `purged`, the log is purged through it.
 fn node(purged: bool) -> SimulatedDisk {
+    node_with(2, if purged { 2 } else { 0 }, false)
+}
+
+/// Creates a node's directory with a snapshot, and entries in several segments. Each entry has a frame of two
+/// blocks.
+fn node_with(covered: u64, purged: u64, without_state: bool) -> SimulatedDisk {
     let disk = SimulatedDisk::new();
     disk.create_folder(Path::new(NODE)).unwrap();
     let mut log = FileLog::open_on(Arc::new(disk.clone()), LOG, IDENTITY, options()).unwrap();
@@ -50,13 +58,20 @@ fn node(purged: bool) -> SimulatedDisk {
     block_on(log.write(&[vote(1, 3)])).unwrap();
     for index in 1..=LAST {
         block_on(log.write(&[append(vec![command(index, 1, 5001)])])).unwrap();
-        if index == 4 && purged {
-            block_on(log.purge(LogId::new(Term(1), LogIndex(2)))).unwrap();
+        if index == purged + 2 {
+            block_on(log.purge(LogId::new(Term(1), LogIndex(purged)))).unwrap();
         }
     }
     let kept = snapshots(&disk);
     block_on(kept.recover()).unwrap();
-    block_on(kept.write(describe(9, 2, 0), Box::new(|writer| writer.write_all(&[1; 1000])))).unwrap();
+    let snapshot = SnapshotMeta { last: LogId::new(Term(1), LogIndex(covered)), ..describe(9, 2, 0) };
+    block_on(
+        kept.write(
+            SnapshotMeta { without_state, ..snapshot },
+            Box::new(|writer| writer.write_all(&[1; 1000])),
+        ),
+    )
+    .unwrap();
     // Copy the disk before the log is closed, so that no mark proves where the log ends.
     let crashed = disk.crash(Unflushed::Kept);
     drop(log);
@@ -75,19 +90,22 @@ fn flip(disk: &SimulatedDisk, path: &Path, offset: usize) {
     disk.damage(path, |bytes| bytes[offset] ^= 4);
 }
 
+const VOTED: HardState = HardState { term: Term(1), voted_for: Some(NodeId(3)), fence: None };
 const FENCED: HardState = HardState { term: Term(2), voted_for: None, fence: Some(Term(1)) };
 
-/// Repairs a damaged directory and opens it. Returns how many entries are left, counted from index 1.
+/// Repairs a damaged directory and opens it. Returns the last index that is left.
 fn repair_and_count(disk: &SimulatedDisk, what: &str) -> u64 {
     assert!(matches!(verdict(disk), Verdict::Damaged { .. }), "{what}: {:?}", verdict(disk));
     let done = repair_node(disk, true).unwrap_or_else(|error| panic!("{what}: {error}"));
     let (entries, state) = open(disk).unwrap_or_else(|error| panic!("{what}: {error}"));
-    assert_eq!(state.hard_state, FENCED, "{what}");
-    assert_eq!((done.kept, done.hard_state), ((state.purged(), state.last()), FENCED), "{what}");
+    assert_eq!((done.kept, done.hard_state), ((state.purged(), state.last()), state.hard_state), "{what}");
     assert!(!done.put_aside.is_empty() || what.contains("missing"), "{what}: a damaged file is put aside");
-    let expected: Vec<Entry> = (1..=entries.len() as u64).map(|index| command(index, 1, 5001)).collect();
-    assert!(entries == expected, "{what}: {:?}", state.last());
-    entries.len() as u64
+    let (purged, last) = (state.purged().index.0, state.last().index.0);
+    let expected: Vec<Entry> = (purged + 1..=last).map(|index| command(index, 1, 5001)).collect();
+    assert!(entries == expected && purged <= 2, "{what}: {:?}", state.last());
+    assert_eq!(state.hard_state, if done.losses.is_empty() { VOTED } else { FENCED }, "{what}");
+    assert!(last == LAST || done.losses[0].kept.0 == last.max(2), "{what}: {:?}", done.losses);
+    last
 }
 
 /// Returns the index of the entry whose frame covers this offset of the segment.
@@ -146,13 +164,13 @@ fn a_repair_keeps_all_entries_before_a_missing_segment() {
 fn a_segment_of_the_wrong_size_and_missing_segments_are_repaired() {
     let whole = node(false);
     let disk = whole.crash(Unflushed::Kept);
-    disk.damage(&segments(&disk)[2], |bytes| bytes.truncate(9000));
-    assert_eq!(repair_and_count(&disk, "cut off") + 1, entry_at(&whole, 2, 0));
+    disk.damage(&segments(&disk)[2], |bytes| bytes.truncate(13_000));
+    assert_eq!(repair_and_count(&disk, "cut off"), entry_at(&whole, 2, 0));
     let disk = whole.crash(Unflushed::Kept);
     for path in segments(&disk) {
         disk.remove(&path).unwrap();
     }
-    assert_eq!(repair_and_count(&disk, "all missing"), 0);
+    assert_eq!(repair_and_count(&disk, "all missing"), 2, "the log continues after the snapshot");
 }
 
 #[test]
@@ -160,8 +178,13 @@ fn a_damaged_last_frame_is_removed_and_the_node_is_fenced() {
     let disk = node(false);
     let last = segments(&disk).pop().unwrap();
     let end = disk.bytes(&last).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
-    flip(&disk, &last, end);
-    assert_eq!(repair_and_count(&disk, "the tail"), LAST - 1);
+    let padding = disk.crash(Unflushed::Kept);
+    flip(&disk, &last, end - BLOCK);
+    assert_eq!(repair_and_count(&disk, "the last entry"), LAST - 1);
+    // The damage could extend over a later frame, so the node is fenced although it keeps every entry.
+    flip(&padding, &last, end);
+    assert_eq!(repair_and_count(&padding, "the padding"), LAST);
+    assert_eq!(open(&padding).unwrap().1.hard_state, FENCED);
 }
 
 #[test]
@@ -169,7 +192,7 @@ fn damaged_files_are_kept_under_new_names() {
     let disk = node(false);
     let path = &segments(&disk)[1];
     flip(&disk, path, 4096 + 40);
-    let before: Vec<Vec<u8>> = segments(&disk)[1..].iter().map(|path| disk.bytes(path).unwrap()).collect();
+    let before: Vec<Vec<u8>> = segments(&disk).iter().map(|path| disk.bytes(path).unwrap()).collect();
     let mut aside = repair_node(&disk, true).unwrap().put_aside;
     aside.sort();
     let after: Vec<Vec<u8>> = aside.iter().map(|path| disk.bytes(path).unwrap()).collect();
@@ -208,15 +231,88 @@ fn without_a_damaged_snapshot_a_complete_log_stays_valid() {
         disk.paths().into_iter().find(|path| path.extension().is_some_and(|it| it == "snap")).unwrap();
     flip(&disk, &snapshot, 5000);
     let done = repair_node(&disk, true).unwrap();
-    assert_eq!(done.hard_state, HardState { term: Term(1), voted_for: Some(NodeId(3)), fence: None });
+    assert_eq!(done.hard_state, VOTED);
     assert_eq!(verdict(&disk), Verdict::Valid);
     assert_eq!(open(&disk).unwrap().1.last().index, LogIndex(LAST), "the log is complete");
     assert_eq!(block_on(snapshots(&disk).recover()).unwrap(), None);
 }
 
 #[test]
-fn a_log_that_starts_after_a_damaged_snapshot_becomes_empty() {
+fn purged_entries_that_are_still_in_the_files_replace_a_damaged_snapshot() {
     let disk = node(true);
+    flip(&disk, disk.paths().last().unwrap(), 5000);
+    assert_eq!(repair_and_count(&disk, "the snapshot"), LAST);
+    let (_, state) = open(&disk).unwrap();
+    assert_eq!((state.purged(), state.hard_state), (LogId::ZERO, VOTED));
+}
+
+#[test]
+fn damage_in_data_that_nobody_needs_costs_neither_an_entry_nor_the_vote() {
+    // Entry 4 is purged, and the snapshot covers entry 5. Then come a segment's header, and its seal.
+    for (segment, offset) in [(0, BLOCK + 40), (0, 3 * BLOCK + 400), (2, 40), (2, 7 * BLOCK + 40)] {
+        // The tool finds the snapshot even if the operator names only the log.
+        for named in [NODE, LOG] {
+            let disk = node_with(5, 4, false);
+            flip(&disk, &segments(&disk)[segment], offset);
+            let done = repair(&(Arc::new(disk.clone()) as Arc<dyn Disk>), Path::new(named), true).unwrap();
+            let (_, state) = open(&disk).unwrap();
+            assert_eq!((state.last().index.0, state.hard_state, done.losses), (LAST, VOTED, Vec::new()));
+            assert!(state.purged().index.0 <= 5);
+        }
+    }
+}
+
+#[test]
+fn a_snapshot_without_state_does_not_make_up_for_lost_entries() {
+    let disk = node_with(5, 4, true);
+    flip(&disk, &segments(&disk)[0], 3 * BLOCK + 400);
+    let done = repair_node(&disk, true).unwrap();
+    assert_eq!((done.kept.1.index.0, done.hard_state), (LAST, FENCED));
+}
+
+#[test]
+fn after_a_repair_a_log_with_truncations_is_whole_or_fenced() {
+    let (disk, mut history) = (SimulatedDisk::new(), vec![Model::default()]);
+    let (mut log, _) = support::open(&disk).unwrap();
+    for step in workload().into_iter().filter(|step| matches!(step, Step::Write(_))) {
+        let mut model = history[history.len() - 1].clone();
+        model.run(&mut log, step);
+        history.push(model);
+    }
+    drop(log);
+    let (last, mut whole) = (&history[history.len() - 1], 0);
+    for path in segments(&disk) {
+        for offset in (0..disk.bytes(&path).unwrap().len()).step_by(BLOCK).flat_map(|at| [at + 40, at + 400])
+        {
+            let copy = disk.crash(Unflushed::Kept);
+            flip(&copy, &path, offset);
+            if Model::open(&copy).is_err() {
+                repair(&(Arc::new(copy.clone()) as Arc<dyn Disk>), Path::new(FOLDER), true).unwrap();
+                let found = Model::open(&copy).unwrap();
+                let is_start = history.iter().any(|model| model.entries.starts_with(&found.entries));
+                let is_fenced = Some(found.hard_state) == last.hard_state.fenced();
+                assert!(found == *last || (is_start && is_fenced), "{path:?} at {offset}");
+                whole += usize::from(found == *last);
+            }
+        }
+    }
+    assert!(whole > 10, "{whole}");
+}
+
+#[test]
+fn a_repair_without_space_changes_nothing() {
+    let disk = node(false);
+    flip(&disk, &segments(&disk)[3], 4096 + 40);
+    let files =
+        |disk: &SimulatedDisk| Vec::from_iter(disk.paths().iter().map(|path| disk.bytes(path).unwrap()));
+    let before = files(&disk);
+    disk.set_bytes_max(Some(before.concat().len() as u64 + 20_000));
+    assert!(repair_node(&disk, true).is_err() && files(&disk) == before);
+}
+
+#[test]
+fn a_log_that_starts_after_a_damaged_snapshot_becomes_empty() {
+    let disk = node_with(5, 4, false);
     let snapshot =
         disk.paths().into_iter().find(|path| path.extension().is_some_and(|it| it == "snap")).unwrap();
     flip(&disk, &snapshot, 5000);
@@ -272,7 +368,7 @@ fn a_repaired_directory_can_be_repaired_again() {
     let disk = node(false);
     flip(&disk, &segments(&disk)[2], 4096 + 40);
     let first = repair_and_count(&disk, "once");
-    flip(&disk, &segments(&disk)[1], 4096 + 40);
+    flip(&disk, &segments(&disk)[0], 6 * BLOCK);
     let done = repair_node(&disk, true).unwrap();
     assert_eq!(done.hard_state, HardState { term: Term(3), voted_for: None, fence: Some(Term(2)) });
     let (entries, state) = open(&disk).unwrap();

@@ -9,7 +9,7 @@ use raft_actor::{
     types::{ClusterId, HardState, LogId, LogIndex, NodeId, Term},
 };
 use raft_actor_testkit::seeds;
-use raft_storage_file::{FileLog, Identity, Options, simulated_disk::SimulatedDisk};
+use raft_storage_file::{FileLog, Identity, Options, disk::Disk, simulated_disk::SimulatedDisk};
 
 pub(crate) const FOLDER: &str = "/store";
 pub(crate) const IDENTITY: Identity = Identity { cluster_id: ClusterId(7), node_id: NodeId(3) };
@@ -55,6 +55,13 @@ pub(crate) fn segments(disk: &SimulatedDisk) -> Vec<PathBuf> {
     segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
     segments.sort_by_key(|path| path.to_string_lossy().split_once('-').map(|(_, id)| id.to_owned()));
     segments
+}
+
+/// Copies the files that `to` lacks.
+pub(crate) fn add_missing_files(from: &SimulatedDisk, to: &SimulatedDisk) {
+    for path in from.paths().iter().filter(|path| to.bytes(path).is_none()) {
+        to.create(path).unwrap().write_at(0, &from.bytes(path).unwrap()).unwrap();
+    }
 }
 
 /// Returns the offset after the last frame of a segment. Each block of a frame starts with other bytes than

@@ -13,7 +13,10 @@ use raft_actor::{
     types::{LogId, LogIndex, NodeId, Term},
 };
 use raft_actor_testkit::suite::snapshot_storage::describe;
-use raft_storage_file::{FileLog, FileSnapshots, Identity};
+use raft_storage_file::{
+    FileLog, FileSnapshots, Identity,
+    disk::{Disk, RealDisk},
+};
 
 use crate::support::{IDENTITY, append, block_on, command, options, vote};
 
@@ -78,7 +81,7 @@ fn text_of(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
-/// Returns all files below a directory with their content, except LOCK, which changes with each inspection.
+/// Returns all files below a directory with their content, except LOCK, which contains a process id.
 fn content(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut all = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {
@@ -121,6 +124,14 @@ fn list_verify_and_dump_show_a_valid_directory_and_change_nothing() {
     let listed = text_of(&run(&["list", "--json"], &node));
     assert!(listed.contains("\"hard_state\":{\"term\":1,\"voted_for\":3,\"fence\":null}"), "{listed}");
     assert!(content(&node) == before, "the command changes no file");
+}
+
+#[test]
+fn a_node_names_the_tool_while_that_reads_its_directory() {
+    let (_folder, node) = node();
+    let _held = RealDisk.lock_read_only(&node.join("raft/LOCK")).unwrap();
+    let error = FileLog::open(node.join("raft"), IDENTITY).unwrap_err().to_string();
+    assert!(error.contains("in use by process raft-storage"), "{error}");
 }
 
 #[test]
@@ -259,6 +270,10 @@ fn repair_shows_what_it_would_do_and_then_does_it() {
     let done = run(&["repair", "--yes"], &node);
     assert_eq!(done.status.code(), Some(0), "{}", text_of(&done));
     assert!(text_of(&done).contains("the node is fenced, in term 2"), "{}", text_of(&done));
+    let advice = format!("raft-storage recover {} --yes-i-know-that-writes-may-be-lost", node.display());
+    for text in ["has lost the entries from 4 to at least 6", &advice] {
+        assert!(text_of(&done).contains(text), "{}", text_of(&done));
+    }
     let aside = PathBuf::from(format!("{}.damaged-1", damaged.display()));
     assert!(before.contains(&(damaged, fs::read(&aside).unwrap())), "the damaged file is kept");
     assert_eq!(run(&["verify"], &node).status.code(), Some(0));

@@ -21,9 +21,12 @@ pub enum RecoveryError {
     /// What to do: Stop the node if it still runs. If files are damaged, use another surviving node.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The log is empty: the node was never part of a cluster.
-    /// What to do: Use the data directory of a node that was part of the cluster.
-    #[error("the log is empty: this node was never part of a cluster; recover from another node")]
+    /// The log is empty: the node was never part of a cluster, or has lost all entries.
+    /// What to do: Use the data directory of another node, or restore a backup.
+    #[error(
+        "the log is empty: this node was never part of a cluster, or has lost all entries; recover from \
+         another node, or restore a backup"
+    )]
     Empty,
     /// The members in the log do not include this node: it was removed, or never added.
     /// What to do: Use a node that was a member.
@@ -81,7 +84,7 @@ impl<'a> ClusterRecovery<'a> {
         // Such a node has started empty, and has stored only its member list and the evidence of the cluster.
         let has_yielded: bool =
             state.last().index == LogIndex(1) && state.hard_state.fence == Some(state.last().term);
-        if state.is_new() || has_yielded {
+        if (state.last() == LogId::ZERO && snapshot.is_none()) || has_yielded {
             return Err(RecoveryError::Empty);
         }
         Ok(ClusterRecovery { log, state, snapshot, unix_time: system_unix_time() })

@@ -222,7 +222,7 @@ pub(super) fn check(
         if state.purged().index > LogIndex(0) {
             return refuse(format!(
                 "the log starts after {}, but there is no snapshot of the entries before that; restore the \
-                 snapshots that belong to this log",
+                 snapshots that belong to this log, or replace the node",
                 state.purged()
             ));
         }
@@ -246,7 +246,7 @@ pub(super) fn check(
     if state.purged().index > snapshot.last.index {
         return refuse(format!(
             "the log starts after {}, but the latest snapshot ends at {}; restore the snapshots that belong \
-             to this log",
+             to this log, or replace the node",
             state.purged(),
             snapshot.last
         ));

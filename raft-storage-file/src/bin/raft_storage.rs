@@ -19,7 +19,7 @@ use raft_storage_file::{
     convert::{Direction, convert},
     disk::{Disk, RealDisk},
     inspect::{Damage, LogReport, Record, Report, SegmentReport, SnapshotReport, Verdict, dump, inspect},
-    repair::{repair, set_aside, skip_command},
+    repair::{Loss, repair, set_aside, skip_command},
     survivor::recover,
 };
 
@@ -143,7 +143,7 @@ pub(crate) fn command_line() -> Command {
                 Command::new("repair")
                     .about("Keep the valid part of a damaged directory. The leader sends the rest"),
             )
-            .after_help("The node does not vote until its log is complete again")
+            .after_help("If entries may be lost, the node does not vote until its log is complete again")
             .arg(yes()),
         )
         .subcommand(
@@ -350,28 +350,57 @@ fn repair_one(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> 
     print_verdict(&done.why, out)?;
     let (is, are) = if really { ("is", "are") } else { ("would be", "would be") };
     for path in &done.put_aside {
-        writeln!(out, "{} {is} the damaged file, or a copy of it", path.display())?;
+        writeln!(out, "{} {is} the new name of an old file", path.display())?;
     }
     let (purged, last) = done.kept;
-    match done.is_shared_log {
-        true => {
-            writeln!(out, "the records of the shared log up to {} {are} kept, for all groups", last.index)?
-        }
-        false => writeln!(out, "entries after {purged} up to {last} {are} kept")?,
+    if !done.is_shared_log {
+        writeln!(out, "entries after {purged} up to {last} {are} kept")?;
     }
-    if let Some(fence) = done.hard_state.fence {
-        let term = done.hard_state.term;
-        writeln!(
+    for Loss { folder, kept, last_known, .. } in &done.losses {
+        let folder = folder.display();
+        match kept < last_known {
+            true => {
+                writeln!(out, "{folder} has lost the entries from {} to at least {last_known}", kept.next())?
+            }
+            false => writeln!(out, "{folder} may have lost a vote, or entries after {kept}")?,
+        }
+    }
+    match done.hard_state.fence {
+        _ if done.losses.is_empty() => writeln!(out, "no vote and no entry is lost")?,
+        Some(fence) if !done.is_shared_log => writeln!(
             out,
-            "the node {is} fenced, in term {term}: it does not vote until its log has an entry from a term \
-             after {fence}"
-        )?;
+            "the node {is} fenced, in term {}: it does not vote until its log has an entry from a term after \
+             {fence}",
+            done.hard_state.term
+        )?,
+        _ => {
+            writeln!(out, "these groups {are} fenced: the node does not vote in them until it has caught up")?
+        }
     }
     match really {
-        true => writeln!(out, "next: start the node as usual; its status shows when the fence is gone")?,
+        true => print_next_step(&done.losses, out)?,
         false => writeln!(out, "nothing was changed; add `--yes` to do it")?,
     }
     Ok(0)
+}
+
+fn print_next_step(losses: &[Loss], out: &mut dyn Write) -> io::Result<()> {
+    if losses.is_empty() {
+        return writeln!(out, "next: start the node as usual");
+    }
+    writeln!(out, "next: start the node as usual; its status shows when the fence is gone")?;
+    writeln!(
+        out,
+        "if the other voters are no quorum, the fence stays; then recover the node with the longest log"
+    )?;
+    writeln!(out, "if this node is the only voter, restore a backup, or accept the loss:")?;
+    for Loss { folder, kept, .. } in losses {
+        match kept.0 {
+            0 => writeln!(out, "  {} has no entries left, so only a backup helps", folder.display())?,
+            _ => writeln!(out, "  raft-storage recover {} --{CONSENT}", folder.display())?,
+        }
+    }
+    Ok(())
 }
 
 fn set_one_aside(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed> {

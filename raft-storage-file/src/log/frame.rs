@@ -188,6 +188,11 @@ impl FrameHeader {
     }
 }
 
+/// Returns the salt of the frame at the start of `bytes`. It is valid only if the header decodes with it.
+pub(crate) fn salt_of(bytes: &[u8]) -> u32 {
+    u32_at(bytes, 0) ^ MAGIC
+}
+
 fn header_crc(bytes: &[u8; HEADER_BYTES], position: FramePosition) -> u32 {
     crc32c_of([&position.segment_id.to_le_bytes(), &position.offset.to_le_bytes(), &bytes[8..]])
 }
@@ -420,6 +425,27 @@ pub(crate) fn decode_entries(header: &FrameHeader, mut frame: Vec<u8>) -> Result
     let bytes = Bytes::from(frame);
     let entry = |descriptor: &Descriptor| descriptor.entry(&bytes, payloads_at(header) + descriptor.start);
     descriptors.iter().map(entry).collect()
+}
+
+/// Decodes the intact entries of a frame that may be damaged, each with the id of the entry before it. The
+/// error describes an unknown format.
+pub(crate) fn intact_entries(
+    header: &FrameHeader,
+    mut frame: Vec<u8>,
+) -> Result<Vec<(LogId, Entry)>, String> {
+    frame[HEADER_BYTES + header.body_bytes() as usize..].fill(PADDING);
+    let descriptors = open_frame(header, &mut frame).unwrap_or_default();
+    let (bytes, mut entries) = (Bytes::from(frame), Vec::new());
+    let mut previous = LogId::new(header.prev_term, header.first_index.previous());
+    for descriptor in descriptors {
+        match descriptor.entry(&bytes, payloads_at(header) + descriptor.start) {
+            Ok(entry) => entries.push((previous, entry)),
+            Err(EntryError::Damaged(_)) => {}
+            Err(EntryError::UnknownFormat(detail)) => return Err(detail),
+        }
+        previous = descriptor.id;
+    }
+    Ok(entries)
 }
 
 /// Unscrambles a frame, and decodes its descriptors.

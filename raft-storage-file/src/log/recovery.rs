@@ -6,14 +6,23 @@
 //! complete once. An incomplete frame contains a sector of zeros, because segments are filled with zeros in
 //! advance, and complete frames never contain such a sector. Everything else is damage, and the error names
 //! the file and the offset.
+//!
+//! The exception is a *leftover*: an old segment without any entry of the log. A copy of a directory that was
+//! made in two passes has such segments, often incomplete ones. The log opens without them.
 
-use std::{collections::VecDeque, io, path::Path, sync::Arc, thread};
+use std::{
+    collections::VecDeque,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+};
 
 use raft_actor::{
     entry::{Entries, LogState},
     membership::Membership,
     storage::StorageError,
-    types::LogId,
+    types::{LogId, LogIndex},
 };
 
 use super::{
@@ -94,16 +103,18 @@ impl LockedLog {
         let (disk, layout) = (&*folder.disk, &folder.layout);
         disk.sync_folder(layout.folder()).map_err(io_error("flush directory", layout.folder()))?;
         let hard_state = HardStateFile::open(disk, layout.hard_state(), folder.incarnation)?;
-        let mut segments = open_segments(&folder)?;
-        let mut scan = Scan::new(&segments[0].header);
-        read_sealed_segments(&mut scan, &mut segments, folder.options.recovery_threads())?;
-        let last = segments.len() - 1;
-        let end = scan.read_last_segment(&mut segments[last], hard_state.newest.log_seq)?;
-        check_seals(&segments, end)?;
+        let (segments, scan, end, leftovers) = read_without_leftovers(&folder, hard_state.newest.log_seq)?;
         let log = CheckedLog { folder, lock, hard_state, segments, scan, end };
-        log.check_start()?;
         log.check_hard_state()?;
         remove_spares(&log.folder)?;
+        for (_, _, path) in leftovers {
+            tracing::warn!(
+                target: "raft_storage_file::recovery",
+                path = %path.display(),
+                "removing an old segment that contains no entry of the log"
+            );
+            log.folder.disk.remove(&path).map_err(io_error("remove", &path))?;
+        }
         Ok(log)
     }
 }
@@ -138,15 +149,59 @@ pub(crate) fn create(folder: &LogFolder, mut meta: Meta) -> Result<(), StorageEr
 }
 
 /// Creates the first segment of an empty log.
-pub(crate) fn create_first_segment(folder: &LogFolder) -> Result<(), StorageError> {
+fn create_first_segment(folder: &LogFolder) -> Result<(), StorageError> {
     let (disk, layout) = (&*folder.disk, &folder.layout);
     let prepared = PreparedSegment::create(disk, &layout.spare(0), folder.capacity(1))?;
     let header = SegmentHeader::first(folder.incarnation, folder.salt(1));
     Segment::create(disk, layout, prepared, header).map(drop)
 }
 
-/// Opens all segments, and checks that none is missing between the first and the last.
-fn open_segments(folder: &LogFolder) -> Result<VecDeque<Segment>, StorageError> {
+/// The id, the first index and the path of a segment.
+type SegmentName = (u64, LogIndex, PathBuf);
+
+/// Reads the log. After damage, it tries again with the later segments alone. If they contain every entry
+/// that is not purged, the earlier ones are leftovers, which it also returns. Otherwise, it reports the first
+/// damage.
+fn read_without_leftovers(
+    folder: &LogFolder,
+    flushed_seq: u64,
+) -> Result<(VecDeque<Segment>, Scan, LogEnd, Vec<SegmentName>), StorageError> {
+    let mut names = list_segments(folder)?;
+    let (mut start, mut first_error) = (0, None);
+    loop {
+        let error = match read_segments(folder, &names[start..], flushed_seq) {
+            Ok((segments, scan, end)) => {
+                scan.check_start(&segments[0]).map_err(|error| first_error.unwrap_or(error))?;
+                names.truncate(start);
+                return Ok((segments, scan, end, names));
+            }
+            Err(error) => error,
+        };
+        let StorageError::Corrupt { path: damaged, .. } = &error else { return Err(error) };
+        let next = names.iter().position(|(_, _, path)| path == damaged).map(|number| number + 1);
+        match next.filter(|next| *next < names.len()) {
+            Some(next) => (start, first_error) = (next, first_error.or(Some(error))),
+            None => return Err(first_error.unwrap_or(error)),
+        }
+    }
+}
+
+fn read_segments(
+    folder: &LogFolder,
+    names: &[SegmentName],
+    flushed_seq: u64,
+) -> Result<(VecDeque<Segment>, Scan, LogEnd), StorageError> {
+    let mut segments = open_segments(folder, names)?;
+    let mut scan = Scan::new(&segments[0].header);
+    read_sealed_segments(&mut scan, &mut segments, folder.options.recovery_threads())?;
+    let last = segments.len() - 1;
+    let end = scan.read_last_segment(&mut segments[last], flushed_seq)?;
+    check_seals(&segments, end)?;
+    Ok((segments, scan, end))
+}
+
+/// Lists the segments, from the oldest.
+fn list_segments(folder: &LogFolder) -> Result<Vec<SegmentName>, StorageError> {
     let (disk, path) = (&*folder.disk, folder.layout.log());
     disk.sync_folder(&path).map_err(io_error("flush directory", &path))?;
     let mut names = Vec::new();
@@ -166,8 +221,14 @@ fn open_segments(folder: &LogFolder) -> Result<VecDeque<Segment>, StorageError> 
         }
     }
     names.sort_unstable();
+    Ok(names)
+}
+
+/// Opens the segments, and checks that none is missing between the first and the last.
+fn open_segments(folder: &LogFolder, names: &[SegmentName]) -> Result<VecDeque<Segment>, StorageError> {
+    let (disk, path) = (&*folder.disk, folder.layout.log());
     let mut segments: VecDeque<Segment> = VecDeque::new();
-    for (id, first, path) in names {
+    for (id, first, path) in names.iter().cloned() {
         if let Some(before) = segments.back()
             && before.header.id + 1 != id
         {
@@ -280,18 +341,6 @@ pub(crate) struct CheckedLog {
 }
 
 impl CheckedLog {
-    /// Checks that no segment is missing at the start of the log.
-    fn check_start(&self) -> Result<(), StorageError> {
-        let (base, purged) = (self.scan.index.base(), self.scan.index.purged);
-        if base.index <= purged.index {
-            return Ok(());
-        }
-        let first = &self.segments[0];
-        let (id, from, to) = (first.header.prev_id, purged.index.next(), base.index);
-        let detail = format!("segment *-{id:016x}.seg with entries {from} to {to} is missing; {ADVICE}");
-        Err(corrupt(&first.path, 64, detail))
-    }
-
     /// Checks that neither HARDSTATE nor the log was replaced with an older copy.
     fn check_hard_state(&self) -> Result<(), StorageError> {
         let (newest, path) = (self.hard_state.newest, self.hard_state.path());
@@ -405,7 +454,7 @@ enum Found {
 }
 
 impl Scan {
-    pub(crate) fn new(first: &SegmentHeader) -> Scan {
+    fn new(first: &SegmentHeader) -> Scan {
         let base = LogId::new(first.prev_term, first.first_index.previous());
         Scan {
             index: FrameIndex::starting_at(base),
@@ -483,19 +532,15 @@ impl Scan {
         }
     }
 
-    /// Reads the valid frames at the start of a segment, and ignores what follows. Returns false if the
-    /// segment does not continue the log.
-    pub(crate) fn read_valid_part(&mut self, segment: &mut Segment) -> bool {
-        if self.enter(segment).is_err() {
-            return false;
+    /// Checks that no segment is missing before `first`.
+    fn check_start(&self, first: &Segment) -> Result<(), StorageError> {
+        let (base, purged) = (self.index.base(), self.index.purged);
+        if base.index <= purged.index {
+            return Ok(());
         }
-        while segment.has_room_for(BLOCK_BYTES) {
-            let Ok(Found::Frame(header, summary)) = self.next_frame(segment) else { break };
-            if self.accept(segment, &header, &summary).is_err() {
-                break;
-            }
-        }
-        true
+        let (id, from, to) = (first.header.prev_id, purged.index.next(), base.index);
+        let detail = format!("segment *-{id:016x}.seg with entries {from} to {to} is missing; {ADVICE}");
+        Err(corrupt(&first.path, 64, detail))
     }
 
     /// Checks that a segment continues the log.

@@ -78,7 +78,7 @@ impl SegmentHeader {
         bytes
     }
 
-    fn decode(bytes: &[u8], path: &Path) -> Result<SegmentHeader, StorageError> {
+    pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<SegmentHeader, StorageError> {
         if u32_at(bytes, 0) != MAGIC || u32_at(bytes, 4) != crc32c(&bytes[8..]) {
             return Err(corrupt(path, 0, format!("the checksum of the segment's header is wrong; {ADVICE}")));
         }

@@ -126,6 +126,12 @@ impl LogStorage for GroupLog {
                 "a write of {bytes} bytes is too large; the maximum is {WRITE_BYTES_MAX}"
             ));
         }
+        if group.hard_state.is_some_and(HardState::is_retired) {
+            // The writer's thread must not do this, because its errors stop all groups.
+            let (disk, member) = (self.disk.clone(), self.member.clone());
+            let noted = self.log.read(move || member.note_retirement(&*disk)).await;
+            self.keep_failure(noted)?;
+        }
         self.hard_state = group.hard_state.unwrap_or(self.hard_state);
         group.truncate_from.into_iter().for_each(|from| self.index.truncate(from));
         group.entries.iter().flat_map(|run| run.iter()).for_each(|entry| self.index.terms.push(entry.id));

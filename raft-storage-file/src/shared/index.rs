@@ -18,7 +18,7 @@ pub(crate) struct Run {
     /// The number of the record, which is its index in the shared log.
     pub(crate) record: LogIndex,
     pub(crate) first: LogIndex,
-    term: Term,
+    pub(crate) term: Term,
     count: u32,
     /// The size in the file. For a part of a record, this is an estimate.
     pub(crate) bytes: u32,
@@ -46,7 +46,7 @@ pub(crate) struct Replica {
     pub(crate) newest: LogIndex,
     /// Sorted by index. While the log is being read, they can have gaps, which later copies fill.
     pub(crate) runs: VecDeque<Run>,
-    memberships: BTreeMap<LogIndex, (LogId, Membership)>,
+    pub(crate) memberships: BTreeMap<LogIndex, (LogId, Membership)>,
 }
 
 impl Replica {

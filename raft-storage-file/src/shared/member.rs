@@ -57,6 +57,17 @@ impl Member {
         )))
     }
 
+    /// Records in META that the group has retired, so that no repair brings it back.
+    pub(super) fn note_retirement(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+        match Member::read(disk, self.layout.folder())? {
+            Some(mut member) if member.key == self.key && !member.meta.is_mixed => {
+                member.meta.is_mixed = true;
+                member.write(disk)
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
         self.meta.write(disk, &self.layout)?;
         let (path, folder) = (self.layout.shared(), self.layout.folder());

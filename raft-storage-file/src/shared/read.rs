@@ -111,7 +111,7 @@ impl Place {
 
 impl Record {
     /// Returns the entries of a run of this record.
-    pub(super) fn part(&self, run: &Run) -> Entries {
+    pub(crate) fn part(&self, run: &Run) -> Entries {
         let before = |index: LogIndex| self.entries.partition_point(|entry| entry.id.index < index);
         self.entries.slice(before(run.first), before(run.last().next()))
     }

@@ -32,7 +32,7 @@ use crate::{
 const SCAN_BYTES: u64 = 1 << 20;
 
 /// The vote of a node that has retired. See [`HardState::is_retired`].
-pub(super) const RETIRED: NodeId = NodeId(u64::MAX);
+pub(crate) const RETIRED: NodeId = NodeId(u64::MAX);
 
 #[derive(Debug)]
 pub(crate) struct SharedStore {
@@ -89,9 +89,6 @@ impl SharedStore {
     pub(crate) fn append(&mut self, records: &[Record]) -> Result<(), StorageError> {
         let known: HardState = self.store.hard_state.newest.hard_state;
         let term: Term = records.iter().map(|it| it.state.hard_state.term).max().unwrap_or_default();
-        for record in records.iter().filter(|record| record.state.hard_state.is_retired()) {
-            self.note_retirement(record.key)?;
-        }
         let entry = |(record, number): (&Record, u64)| {
             Entry::new(LogId::new(Term(0), LogIndex(number)), Payload::Command(record.bytes.clone()))
         };
@@ -103,18 +100,8 @@ impl SharedStore {
         Ok(())
     }
 
-    /// Records in the group's META that it has retired, so that no repair brings it back.
-    fn note_retirement(&self, key: Key) -> Result<(), StorageError> {
-        match Member::read(self.disk(), &self.layout.log(key.group))? {
-            Some(mut member) if member.key == key && !member.meta.is_mixed => {
-                member.meta.is_mixed = true;
-                member.write(self.disk())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Completes a repair: fences every group, and ends its log at the first missing entry.
+    /// Completes an interrupted repair of release 0.1.2: fences every group, and ends its log at the first
+    /// missing entry.
     fn pass_fence_to_groups(&mut self) -> Result<(), StorageError> {
         let fenced: HardState = self.store.hard_state.newest.hard_state;
         if fenced.fence.is_none() {

@@ -119,7 +119,7 @@ impl SnapshotFile {
         path: &Path,
         identity: Option<Identity>,
     ) -> Result<SnapshotFile, StorageError> {
-        let file = disk.open(path).map_err(io_error("open", path))?;
+        let file = disk.open_read_only(path).map_err(io_error("open", path))?;
         let (header, header_bytes) = decode_header(&*file, path)?;
         if let Some(identity) = identity {
             check_owner(&header, identity, path)?;

@@ -59,7 +59,8 @@ pub fn inspect(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Report, StorageErr
 ///
 /// # Errors
 ///
-/// The same as for [`inspect`], and [`StorageError::Refused`] if a file has an unknown format.
+/// The same as for [`inspect`], [`StorageError::Refused`] if a file has an unknown format, and
+/// [`StorageError::Io`] if a segment cannot be opened.
 pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -> Result<(), StorageError> {
     let found: Vec<PathBuf> = DataFolder::find(&**disk, folder)?.logs;
     let is_one_log: bool = found.len() == 1;
@@ -75,10 +76,10 @@ pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -
         for (path, name) in segments_of(&disk, &Layout::of(&log)) {
             match Segment::open(&disk, path.clone(), name, None) {
                 Ok(segment) => dump_segment(&segment, view, &mut each)?,
-                Err(error @ StorageError::Refused(_)) => return Err(error),
-                Err(error) => {
+                Err(error @ StorageError::Corrupt { .. }) => {
                     each(Record::Damage { file: path, offset: 0, bytes: 0, what: error.to_string() })
                 }
+                Err(error) => return Err(error),
             }
         }
     }

@@ -55,7 +55,7 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = Some(self.disk.open(path)?);
+        let file = Some(self.disk.open_read_only(path)?);
         Ok(Arc::new(ReadOnlyFile { file, name: name_of(path), disk: self.clone() }))
     }
 
@@ -79,10 +79,9 @@ impl Disk for ReadOnlyDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {
         // In a copy of a directory, the lock file can be missing. Then nothing holds the lock.
-        match self.disk.open(path) {
-            Ok(_) => self.disk.lock(path),
+        match self.disk.lock_read_only(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Lock::Held(Box::new(()))),
-            Err(error) => Err(error),
+            locked => locked,
         }
     }
 }

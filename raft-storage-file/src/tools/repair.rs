@@ -1,13 +1,19 @@
 //! Repairs the data directory of a stopped node.
 //!
-//! * [`repair`] keeps all data before the first damage, and puts the rest aside. The leader then sends the
-//!   missing entries.
+//! * [`repair`] copies the intact entries to a new segment, and puts the old files aside. The leader then
+//!   sends what is missing.
 //! * [`set_aside`] renames a directory that cannot be repaired, so that a new node can start in its place.
 //! * [`skip_command`] replaces a command with a no-op if no version of the application can apply it.
 //!
 //! Each function can be interrupted at any time, and called again. Nothing is deleted.
 
 mod groups;
+mod own_log;
+mod replica;
+mod rewrite;
+mod salvage;
+mod shared;
+mod snapshots;
 
 use std::{
     path::{Path, PathBuf},
@@ -20,23 +26,23 @@ use raft_actor::{
     types::{HardState, LogId, LogIndex},
 };
 
+use self::{rewrite::DamagedLog, snapshots::Snapshots};
 use super::{
     data_folder::DataFolder,
-    inspect::{Verdict, inspect, inspect_log, inspect_snapshot, segments_of},
+    inspect::{Verdict, inspect},
     read_only_disk::{ReadOnlyDisk, disk_for},
     shared_log,
 };
 use crate::{
     Options,
-    disk::Disk,
+    disk::{Disk, Lock},
     error::io_error,
     identity::{Contents, Meta},
     layout::{BLOCK_BYTES, Layout},
     log::{
         frame::{self, FrameHeader, HEADER_BYTES},
-        hard_state::HardStateFile,
         preallocation::PreparedSegment,
-        recovery::{LockedLog, Scan, create_first_segment, lock},
+        recovery::{LockedLog, lock},
         segment::Segment,
         store::LogFolder,
     },
@@ -57,73 +63,84 @@ pub struct Repaired {
     pub kept: (LogId, LogId),
     /// The new term, vote and fence. There is no fence if no entries were lost.
     pub hard_state: HardState,
-    /// The new names of damaged files, and the copies of files that were replaced.
+    /// The new names of the damaged snapshots, and of the segments that were replaced.
     pub put_aside: Vec<PathBuf>,
-    /// Whether a shared log was damaged. Then `kept` refers to its records, and all groups get `hard_state`.
+    /// Whether a shared log was damaged. Then `kept` refers to its records, and `hard_state` is that of a
+    /// fenced group, if there is one.
     pub is_shared_log: bool,
+    /// The logs that the repair has fenced, one for each group. If there are none, nothing is lost.
+    pub losses: Vec<Loss>,
 }
 
-/// Repairs a data directory: puts damaged files aside, and fences the node. If `really` is false, changes
-/// nothing and returns what would be done.
+impl Repaired {
+    fn new(why: &Verdict, kept: (LogId, LogId), hard_state: HardState) -> Repaired {
+        let (put_aside, losses) = (Vec::new(), Vec::new());
+        Repaired { why: why.clone(), kept, hard_state, put_aside, is_shared_log: false, losses }
+    }
+}
+
+/// A log that may have lost a vote or an acknowledged entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Loss {
+    /// The directory of the node or the group, as [`recover`](crate::survivor::recover) needs it.
+    pub folder: PathBuf,
+    /// The last entry that is left, in the log or in a snapshot.
+    pub kept: LogIndex,
+    /// The last entry that the log is known to have had. If it equals `kept`, the damage may have hit no
+    /// entry.
+    pub last_known: LogIndex,
+}
+
+/// Repairs a data directory. If `really` is false, changes nothing and returns what would be done.
 ///
-/// The lost part may contain entries that the node has acknowledged. So the first step is to write a fence
-/// ([`HardState::fence`]): the node neither votes nor starts an election until a later leader has completed
-/// its log. Damaged files are renamed: `.damaged-1` (or `-2` and so on) is added to their names. If the
-/// damage is within a segment, that segment is replaced with a copy that ends before the damage.
+/// The repair reads past the damage, and keeps each log up to the first lost entry that no snapshot covers.
+/// It copies these entries to a new segment, so the disk needs space for them. The old segments and damaged
+/// snapshots are renamed: `.damaged-1` (or `-2` and so on) is added to their names.
 ///
-/// Damage in a shared log fences all its groups.
+/// Unless the intact data proves that nothing is lost, the repair sets a fence ([`HardState::fence`]): the
+/// node neither votes nor starts an election until a later leader has completed its log. In a shared log, it
+/// decides this for each group.
 ///
 /// # Errors
 ///
 /// [`StorageError::Refused`] if nothing is damaged, if the directory is in use, or if the owner or the vote
 /// of the node is lost. In the last case, use [`set_aside`] instead. Also the errors of [`inspect`].
 pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repaired, StorageError> {
+    let disk = &disk_for(disk, really);
     let why = inspect(disk, folder)?.verdict();
     let found = DataFolder::find(&**disk, folder)?;
     let refused = |reason: &str| refuse(format!("cannot repair {}: {reason}", folder.display()));
     let is_shared: bool = found.logs.iter().any(|log| shared_log::is_part(disk, log));
     match (&why, &found.logs[..]) {
-        (Verdict::Damaged { .. }, _) if is_shared => groups::repair(disk, &found, why, really),
-        (Verdict::Damaged { .. }, [log]) => repair_log(disk, log, &found, why, really),
+        (Verdict::Damaged { .. }, _) if is_shared => groups::repair(disk, found, &why),
+        (Verdict::Damaged { .. }, [log]) if found.snapshots.is_empty() && log == folder => {
+            let snapshots = Snapshots::next_to(&**disk, log)?;
+            let named = log.parent().filter(|_| snapshots.newest.is_some()).unwrap_or(log);
+            own_log::repair(disk, (named, log), &snapshots, &why)
+        }
+        (Verdict::Damaged { .. }, [log]) => {
+            own_log::repair(disk, (folder, log), &Snapshots::check(&**disk, &found.snapshots)?, &why)
+        }
         (Verdict::Damaged { .. }, _) => refused("name the data directory of a single node, or of one group"),
         (Verdict::Unknown { detail }, _) => refused(detail),
         _ => refused(NOTHING_DAMAGED),
     }
 }
 
-/// Repairs the log in the directory `log`, and the snapshots of `found`.
-fn repair_log(
-    disk: &Arc<dyn Disk>,
-    log: &Path,
-    found: &DataFolder,
-    why: Verdict,
-    really: bool,
-) -> Result<Repaired, StorageError> {
-    let is_log_damaged = matches!(inspect_log(disk, log).verdict, Verdict::Damaged { .. });
-    let (disk, layout) = (disk_for(disk, really), Layout::of(log));
-    let _lock = lock(&*disk, &layout)?;
-    let Some(meta) = Meta::read(&*disk, &layout).map_err(cannot_repair)?.filter(|meta| meta.is_complete)
+/// Locks the directory of a log, and reads its owner.
+fn lock_log(disk: &Arc<dyn Disk>, log: &Path) -> Result<(LogFolder, Meta, Lock), StorageError> {
+    let layout = Layout::of(log);
+    let lock = lock(&**disk, &layout)?;
+    let Some(meta) = Meta::read(&**disk, &layout).map_err(cannot_repair)?.filter(|meta| meta.is_complete)
     else {
         return refuse(format!(
             "{} was never completely created; start the node, which creates it again",
             log.display()
         ));
     };
-    let (covered, damaged_snapshots) = check_snapshots(&*disk, found)?;
-    // A shared log deletes only records that no group needs.
-    let covered: LogIndex = if meta.contents == Contents::Records { LogIndex(u64::MAX) } else { covered };
-    let folder = LogFolder { disk, layout, options: Options::for_tools(), incarnation: meta.incarnation };
-    let mut repair = Repair::new(folder, covered)?;
-    if is_log_damaged || repair.kept.is_empty() {
-        repair.fence()?;
-        repair.truncate()?;
-    }
-    for snapshot in damaged_snapshots {
-        repair.put_aside(&snapshot)?;
-    }
-    let hard_state = repair.hard_state.newest.hard_state;
-    let is_shared_log: bool = meta.contents == Contents::Records;
-    Ok(Repaired { why, kept: repair.kept_entries(), hard_state, put_aside: repair.put_aside, is_shared_log })
+    let (disk, options) = (disk.clone(), Options::for_tools());
+    Ok((LogFolder { disk, layout, options, incarnation: meta.incarnation }, meta, lock))
 }
 
 const NOTHING_DAMAGED: &str = "nothing is damaged, and the node itself cleans up after a crash";
@@ -137,151 +154,18 @@ fn cannot_repair(error: StorageError) -> StorageError {
     StorageError::Refused(format!("this cannot be repaired, only set aside: {error}"))
 }
 
-/// Returns the last index that a valid snapshot covers, and the files of damaged snapshots.
-fn check_snapshots(disk: &dyn Disk, folder: &DataFolder) -> Result<(LogIndex, Vec<PathBuf>), StorageError> {
-    let (mut covered, mut damaged) = (LogIndex(0), Vec::new());
-    for path in &folder.snapshots {
-        let report = inspect_snapshot(disk, path);
-        match report.verdict {
-            Verdict::Damaged { .. } => damaged.push(path.clone()),
-            Verdict::Unknown { detail } => return refuse(detail),
-            _ => covered = covered.max(report.last.unwrap_or_default().index),
-        }
-    }
-    Ok((covered, damaged))
+/// Reports that an entry was intact at first, but not when it was copied.
+fn changed(log: &DamagedLog) -> StorageError {
+    StorageError::Refused(format!(
+        "two reads of {} returned different data; copy the data directory to another disk, and repair \
+         the copy",
+        log.folder.layout.log().display()
+    ))
 }
 
-/// A repair in progress.
-struct Repair {
-    folder: LogFolder,
-    hard_state: HardStateFile,
-    /// The segments up to the first damage. `length` is where the valid frames end.
-    kept: Vec<Segment>,
-    scan: Option<Scan>,
-    /// All other segments, sorted by id.
-    others: Vec<PathBuf>,
-    put_aside: Vec<PathBuf>,
-}
-
-impl Repair {
-    /// Finds the valid part of the log. `covered` is the last index that a valid snapshot covers: if the log
-    /// starts later than that, it is useless.
-    fn new(folder: LogFolder, covered: LogIndex) -> Result<Repair, StorageError> {
-        let (disk, layout) = (folder.disk.clone(), folder.layout.clone());
-        let hard_state =
-            HardStateFile::open(&*disk, layout.hard_state(), folder.incarnation).map_err(cannot_repair)?;
-        disk.create_folder(&layout.log()).map_err(io_error("create directory", &layout.log()))?;
-        let (kept, others, put_aside) = (Vec::new(), Vec::new(), Vec::new());
-        let mut repair = Repair { folder, hard_state, kept, scan: None, others, put_aside };
-        let mut known_seq = 0;
-        for (path, name) in segments_of(&*disk, &layout) {
-            match Segment::open(&*disk, path.clone(), name, Some(repair.folder.incarnation)) {
-                Ok(segment) => {
-                    known_seq = known_seq.max(newest_hard_state_seq(&segment));
-                    repair.add_segment(segment);
-                }
-                Err(StorageError::Corrupt { .. }) => repair.others.push(path),
-                Err(error) => return Err(error),
-            }
-        }
-        repair.check_hard_state(known_seq)?;
-        let is_useful = repair.scan.as_ref().is_some_and(|Scan { index, .. }| {
-            index.base().index <= index.purged.index && index.purged.index <= covered
-        });
-        if !is_useful {
-            let useless = std::mem::take(&mut repair.kept).into_iter().map(|segment| segment.path);
-            repair.others.splice(..0, useless);
-            repair.scan = None;
-        }
-        Ok(repair)
-    }
-
-    /// Keeps a segment if it continues the valid part of the log, and at least its first frames are valid.
-    fn add_segment(&mut self, mut segment: Segment) {
-        if self.others.is_empty() && self.is_next(&segment) {
-            let scan = self.scan.get_or_insert_with(|| Scan::new(&segment.header));
-            if scan.read_valid_part(&mut segment) {
-                return self.kept.push(segment);
-            }
-        }
-        self.others.push(segment.path);
-    }
-
-    /// Returns whether `next` directly continues the last valid segment.
-    fn is_next(&self, next: &Segment) -> bool {
-        let (Some(last), Some(scan)) = (self.kept.last(), &self.scan) else { return true };
-        let header = &next.header;
-        let is_sealed = last.read_seal().ok().flatten().is_some_and(|seal| {
-            (seal.next_segment_id, seal.valid_length, seal.seq) == (header.id, last.length, scan.last_seq)
-        });
-        let follows = (header.prev_id, header.prev_length, header.last_seq);
-        is_sealed && follows == (last.header.id, last.length, scan.last_seq)
-    }
-
-    /// Returns an error if HARDSTATE is older than the log. Then the latest vote is lost.
-    fn check_hard_state(&self, known_seq: u64) -> Result<(), StorageError> {
-        let newest = self.hard_state.newest;
-        let last = self.scan.as_ref().map_or(LogId::ZERO, |scan| scan.index.last());
-        if newest.seq >= known_seq && newest.hard_state.term >= last.term {
-            return Ok(());
-        }
-        let detail =
-            format!("term and vote are from write {}, but the log refers to write {known_seq}", newest.seq);
-        Err(cannot_repair(StorageError::Corrupt { path: self.hard_state.path().clone(), offset: 8, detail }))
-    }
-
-    /// Fences the node. This must come first: after the log is truncated, nothing shows that it was longer.
-    fn fence(&mut self) -> Result<(), StorageError> {
-        let Some(fenced) = self.hard_state.newest.hard_state.fenced() else {
-            return refuse("the node is in the highest possible term, so it cannot be fenced".to_owned());
-        };
-        self.hard_state.write(fenced, self.scan.as_ref().map_or(0, |scan| scan.last_seq))
-    }
-
-    /// Removes everything after the valid part of the log.
-    fn truncate(&mut self) -> Result<(), StorageError> {
-        // Rename the newest segment first. So after a crash, the remaining files still form the same log, and
-        // it ends at the same place.
-        for path in std::mem::take(&mut self.others).into_iter().rev() {
-            self.put_aside(&path)?;
-        }
-        let Some(last) = self.kept.last() else {
-            return create_first_segment(&self.folder);
-        };
-        let capacity = last.header.capacity;
-        let copy = self.create_file(0, capacity)?;
-        for offset in (0..capacity).step_by(BLOCK_BYTES as usize) {
-            // Blocks that the disk can't read are lost. They stay zeros in the copy.
-            if let Ok(block) = last.read(offset, BLOCK_BYTES) {
-                copy.file.write_at(offset, &block).map_err(io_error("write", &copy.path))?;
-            }
-        }
-        copy.file.sync_data().map_err(io_error("flush", &copy.path))?;
-        let replacement = self.create_file(1, capacity)?;
-        copy_start(last, last.length, &replacement)?;
-        replacement.file.sync_data().map_err(io_error("flush", &replacement.path))?;
-        let path = last.path.clone();
-        let aside = unused_name(&*self.folder.disk, &path)?;
-        rename(&*self.folder.disk, &copy.path, &aside)?;
-        self.put_aside.push(aside);
-        rename(&*self.folder.disk, &replacement.path, &path)
-    }
-
-    /// Creates a file of zeros. If a crash leaves it behind, the next start deletes it.
-    fn create_file(&self, number: u64, capacity: u64) -> Result<PreparedSegment, StorageError> {
-        PreparedSegment::create(&*self.folder.disk, &self.folder.layout.spare(number), capacity)
-    }
-
-    /// Renames a damaged file.
-    fn put_aside(&mut self, path: &Path) -> Result<(), StorageError> {
-        self.put_aside.push(put_aside(&*self.folder.disk, path)?);
-        Ok(())
-    }
-
-    fn kept_entries(&self) -> (LogId, LogId) {
-        let index = self.scan.as_ref().map(|scan| &scan.index);
-        index.map_or((LogId::ZERO, LogId::ZERO), |index| (index.purged, index.last()))
-    }
+fn fenced(hard_state: HardState) -> Result<HardState, StorageError> {
+    let highest = || refuse("the node is in the highest possible term, so it cannot be fenced".to_owned());
+    hard_state.fenced().map_or_else(highest, Ok)
 }
 
 /// Renames a damaged file, and returns its new name.
@@ -306,17 +190,6 @@ fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
 
 fn parent_of(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
-}
-
-/// Returns the latest write to HARDSTATE that anything in the segment refers to, even behind damage.
-fn newest_hard_state_seq(segment: &Segment) -> u64 {
-    let offsets = (BLOCK_BYTES..segment.header.capacity).step_by(BLOCK_BYTES as usize);
-    let seqs = offsets.filter_map(|offset| {
-        let block = segment.read(offset, BLOCK_BYTES).ok()?;
-        FrameHeader::decode(&block[..HEADER_BYTES], segment.position(offset))
-            .map(|frame| frame.hard_state_seq)
-    });
-    seqs.fold(segment.header.hard_state_seq, u64::max)
 }
 
 /// Copies the first `bytes` of a segment to another file.
@@ -458,7 +331,7 @@ pub fn skip_command(
 }
 
 fn check_skippable(disk: &dyn Disk, found: &DataFolder, index: LogIndex) -> Result<(), StorageError> {
-    let (covered, _) = check_snapshots(disk, found)?;
+    let covered = Snapshots::check(disk, &found.snapshots)?.covered().index;
     if index <= covered {
         return refuse(format!(
             "a snapshot covers all entries up to {covered}, so this node does not apply entry {index} again"

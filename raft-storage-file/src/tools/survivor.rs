@@ -10,10 +10,12 @@ use raft_actor::{
     types::{LogId, Term},
 };
 
-use super::data_folder::DataFolder;
+use super::{data_folder::DataFolder, read_only_disk::disk_for};
 use crate::{
-    FileLog, FileSnapshots, Identity, SharedGroupStorage,
+    FileLog, FileSnapshots, Identity, Options, SharedGroupStorage,
     disk::{Disk, RealDisk},
+    identity::Meta,
+    layout::Layout,
     shared::member::Member,
 };
 
@@ -44,20 +46,24 @@ pub struct Survivor {
 ///
 /// The same as for [`ClusterRecovery`]. In particular, the node must not be running.
 pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryError> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk = disk_for(&(Arc::new(RealDisk) as Arc<dyn Disk>), really);
     let DataFolder { logs, snapshots } = DataFolder::find(&*disk, folder)?;
-    let owner = logs.first().map(Identity::of_folder).transpose()?.flatten();
+    let meta = logs.first().map(|log| Meta::read_from(&*disk, &Layout::of(log).meta()));
+    let owner = meta.transpose()?.flatten().map(|meta| meta.identity);
     let ([log], Some(owner)) = (&logs[..], owner) else {
         let message = format!("{} does not contain the log of one node in one group", folder.display());
         return Err(StorageError::Refused(message).into());
     };
     // This locks the log, so it returns an error if the node is running.
     let mut log: Box<dyn LogStorage> = match Member::read(&*disk, log)? {
-        Some(member) => SharedGroupStorage::new(member.data()?.folder(), owner).open(member.key.group)?.log,
-        None => Box::new(FileLog::open(log, owner)?),
+        Some(member) => {
+            let storage = SharedGroupStorage::new(member.data()?.folder(), owner);
+            storage.with_options(Options::for_tools()).with_disk(disk.clone()).open(member.key.group)?.log
+        }
+        None => Box::new(FileLog::open_on(disk.clone(), log, owner, Options::for_tools())?),
     };
     let snapshots = snapshots.first().and_then(|file| file.parent());
-    let snapshots = snapshots.map(|snapshots| FileSnapshots::open(snapshots, owner)).transpose()?;
+    let snapshots = snapshots.map(|snapshots| FileSnapshots::open_on(disk, snapshots, owner)).transpose()?;
     let snapshots = snapshots.as_ref().map(|snapshots| snapshots as &dyn SnapshotStorage);
     let recovery = ClusterRecovery::inspect(&mut *log, snapshots).await?;
     let mut survivor = Survivor {

@@ -14,8 +14,8 @@ use raft_storage_file::{
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 
-use super::{Models, Node, last, random_step, segments, shared};
-use crate::support::{BLOCK, FOLDER, Step, some_below};
+use super::{Models, Node, random_step, segments, shared};
+use crate::support::{BLOCK, FOLDER, Step, add_missing_files, append, command, replace, some_below, vote};
 
 /// Returns a closed log in which some records were copied, and every state that each group has had.
 fn written(seed: u64) -> (SimulatedDisk, Vec<Models>) {
@@ -65,22 +65,123 @@ fn damaged(disk: &SimulatedDisk, path: &Path, block: usize) -> SimulatedDisk {
     copy
 }
 
-/// Checks that every group is fenced above all its votes, and has the start of a log that it once had.
-fn check_repaired(disk: &SimulatedDisk, history: &[Models]) {
-    let node = Node::open(disk, 0..3).unwrap();
-    for (group, found) in &node.models {
+/// Checks that each group is unchanged, or fenced above all its votes with the start of a log that it once
+/// had. Returns the number of fenced groups.
+fn check_repaired(disk: &SimulatedDisk, history: &[Models]) -> usize {
+    let mut models = Node::open(disk, 0..3).unwrap().models;
+    models.retain(|group, found| *found != history.last().unwrap()[group]);
+    for (group, found) in &models {
         let (before, HardState { term, fence, voted_for }) =
             (history.last().unwrap()[group].hard_state, found.hard_state);
         assert!(term > before.term && fence >= Some(before.term) && voted_for.is_none(), "{found:?}");
         let had = |models: &Models| {
-            models[group].purged == found.purged && models[group].entries.starts_with(&found.entries)
+            let later = models[group].entries.iter().filter(|entry| entry.id.index > found.purged.index);
+            later.take(found.entries.len()).eq(&found.entries)
         };
-        assert!(last(found).index == LogIndex(0) || history.iter().any(had), "{found:?}");
+        assert!(history.iter().any(had), "{found:?}");
+    }
+    models.len()
+}
+
+#[test]
+fn after_a_repair_each_group_is_whole_or_fenced() {
+    let (mut whole, mut fenced) = (0, 0);
+    for seed in 0..seeds(3) {
+        let ((disk, history), mut random) = (written(seed), fastrand::Rng::with_seed(seed));
+        let paths = segments(&disk);
+        for _ in 0..30 {
+            let copy = disk.crash(Unflushed::Kept);
+            for _ in 0..random.u8(1..4) {
+                let path = random.choice(&paths).unwrap();
+                let offset = random.usize(..disk.bytes(path).unwrap().len() / BLOCK) * BLOCK;
+                copy.flip_bit(path, (offset + random.usize(..600)) as u64, 0);
+            }
+            if Node::open(&copy, 0..3).is_err() {
+                let losses = repair(&shared(&copy), FOLDER.as_ref(), true).unwrap().losses;
+                assert_eq!(check_repaired(&copy, &history), losses.len());
+                (whole, fenced) = (whole + 3 - losses.len(), fenced + losses.len());
+            }
+        }
+    }
+    assert!(whole > 20 && fenced > 20, "{whole} whole, {fenced} fenced");
+}
+
+/// Damages the record with a command of 2,000 such bytes, repairs the log, and returns its groups.
+fn repaired_without(disk: &SimulatedDisk, byte: u8) -> Models {
+    let find =
+        |path: PathBuf| Some((disk.bytes(&path)?.windows(2000).position(|it| it == [byte; 2000])?, path));
+    let (offset, path) = segments(disk).into_iter().find_map(find).unwrap();
+    disk.flip_bit(&path, offset as u64 + 5, 0);
+    repair(&shared(disk), FOLDER.as_ref(), true).unwrap();
+    Node::open(disk, 0..3).unwrap().models
+}
+
+#[test]
+fn damage_in_a_purged_record_fences_only_a_group_that_wrote_nothing_after_it() {
+    let disk = SimulatedDisk::new();
+    let mut node = Node::open(&disk, 0..3).unwrap();
+    (0..3).for_each(|group| node.push(group, 1, 10));
+    node.push(1, 1, 2000);
+    (0..4).for_each(|number| node.push(1 + number % 2, 1, 10));
+    node.run(1, Step::Purge(node.models[&1].entries[1].id));
+    let mut models = std::mem::take(&mut node.models);
+    drop(node);
+    models.entry(0).and_modify(|idle| idle.hard_state = idle.hard_state.fenced().unwrap());
+    assert_eq!(repaired_without(&disk, 2 * 7 + 1), models);
+}
+
+#[test]
+fn a_repair_never_joins_replaced_entries_with_later_ones() {
+    // Term 2 splits the write into two records, of which the first one stays intact.
+    for (term, kept) in [(4, 4), (2, 1)] {
+        let disk = SimulatedDisk::new();
+        let mut node = Node::open(&disk, 0..3).unwrap();
+        node.run(1, Step::Write(vec![vote(3, 1), append(vec![command(1, 1, 9), command(2, 3, 9)])]));
+        (0..2).for_each(|_| node.push(1, 3, 10));
+        let mut history = vec![node.models.clone()];
+        let entries = vec![command(2, term, 10), command(3, term, 10), command(4, 4, 2000)];
+        node.run(1, Step::Write(vec![vote(4, 1), replace(2, entries)]));
+        (0..3).for_each(|group| node.push(group, 4, 10));
+        history.push(std::mem::take(&mut node.models));
+        drop(node);
+        assert_eq!(repaired_without(&disk, 4 * 7 + 4)[&1].entries.len(), kept);
+        assert_eq!(check_repaired(&disk, &history), 1);
     }
 }
 
 #[test]
-fn a_repair_fences_every_group_above_the_votes_that_it_has_lost() {
+fn a_shared_log_opens_beside_old_segments() {
+    let disk = SimulatedDisk::new();
+    let mut node = Node::open(&disk, 0..3).unwrap();
+    (0..3).for_each(|group| node.push(group, 1, 10));
+    let early = disk.crash(Unflushed::Kept);
+    node.churn(1, 40);
+    let copy = disk.crash(Unflushed::Kept);
+    add_missing_files(&early, &copy);
+    assert_ne!(segments(&copy), segments(&disk));
+    assert_eq!(Node::open(&copy, 0..3).unwrap().models, node.models);
+}
+
+#[test]
+fn the_damaged_meta_of_a_retired_group_does_not_stop_the_others() {
+    let disk = SimulatedDisk::new();
+    let mut node = Node::open(&disk, 0..2).unwrap();
+    let retired = HardState { term: Term(3), voted_for: Some(NodeId(u64::MAX)), fence: Some(Term(3)) };
+    let retire =
+        Step::Write(vec![raft_actor::entry::LogWrite { hard_state: Some(retired), ..Default::default() }]);
+    node.run(1, retire.clone());
+    for offset in [20, BLOCK as u64 + 20] {
+        disk.flip_bit("/store/group1/raft/META".as_ref(), offset, 0);
+    }
+    assert!(matches!(node.try_run(1, &retire), Err(StorageError::Corrupt { .. })));
+    node.groups.remove(&1);
+    let oldest = segments(&disk).remove(0);
+    node.churn(0, 60);
+    assert!(!segments(&disk).contains(&oldest), "the record of the retired group was copied");
+}
+
+#[test]
+fn a_repaired_log_keeps_its_incarnations_and_accepts_writes() {
     for seed in 0..seeds(3) {
         let (disk, history) = written(seed);
         let incarnations = Node::open(&disk, 0..3).unwrap().incarnations;

@@ -80,24 +80,75 @@ fn skip_command_changes_one_entry_of_one_group() {
 }
 
 #[test]
-fn the_repair_of_a_snapshot_fences_only_its_group() {
-    for name in [".", "group1"] {
-        let (data, models) = written();
+fn the_repair_of_a_snapshot_fences_only_its_group_and_only_if_the_purged_entries_are_gone() {
+    for (name, is_reclaimed) in [(".", true), ("group1", true), (".", false)] {
+        let (data, _) = written();
+        let mut node = open(data.path());
+        node.churn(0, if is_reclaimed { 30 } else { 0 });
+        let models = std::mem::take(&mut node.models);
+        drop(node);
         let snapshot = fs::read_dir(data.path().join("group1/snapshots")).unwrap().next().unwrap().unwrap();
         fs::write(snapshot.path(), [7; 2000]).unwrap();
         assert_eq!(
             ["verify .", "verify group1", "verify group0"].map(|it| tool(data.path(), it).0),
             [2, 2, 0]
         );
-        assert!(tool(data.path(), &format!("repair {name}")).1.contains("would be fenced"));
+        assert_eq!(tool(data.path(), &format!("repair {name}")).1.contains("would be fenced"), is_reclaimed);
         assert_eq!(open(data.path()).models, models);
-        assert_eq!(tool(data.path(), &format!("repair {name} --yes")).0, 0);
+        let (code, text) = tool(data.path(), &format!("repair {name} --yes"));
+        assert!(code == 0 && text.contains("group1 has no entries left") == is_reclaimed, "{text}");
         let found = open(data.path()).models;
-        assert_eq!((&found[&0], found[&1].purged), (&models[&0], LogId::ZERO));
         assert_eq!(
-            (found[&1].hard_state, snapshot.path().exists()),
-            (models[&1].hard_state.fenced().unwrap(), false)
+            (&found[&0], found[&1].purged, snapshot.path().exists()),
+            (&models[&0], LogId::ZERO, false)
         );
+        let before = models[&1].hard_state;
+        let expected = if is_reclaimed { (before.fenced().unwrap(), 0) } else { (before, 4) };
+        assert_eq!((found[&1].hard_state, found[&1].entries.len()), expected);
+    }
+}
+
+/// A read-only or full volume refuses each of these events.
+#[cfg(target_os = "linux")]
+#[test]
+fn commands_that_only_read_open_no_file_for_writing() {
+    use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+
+    for layout in ["shared", "separate"] {
+        let (data, _) = written();
+        assert_eq!(tool(data.path(), &format!("convert . --to {layout} --yes")).0, 0);
+        let snapshots = data.path().join("group1/snapshots");
+        fs::write(snapshots.join("00000000000000000001-0000000000000001.snap"), [7; 2000]).unwrap();
+        fs::write(snapshots.join("write-0000000000000002.part"), [7; 2000]).unwrap();
+        let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+        let mut folders = vec![data.path().to_owned()];
+        while let Some(folder) = folders.pop() {
+            let changes =
+                WatchFlags::CLOSE_WRITE | WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
+            inotify::add_watch(&events, &folder, changes).unwrap();
+            folders
+                .extend(fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).filter(|it| it.is_dir()));
+        }
+        for (command, code) in [
+            ("list .", 0),
+            ("verify .", 2),
+            ("dump .", 0),
+            ("repair group1", 0),
+            ("recover group1", 0),
+            ("skip-command group1 --index 3", 0),
+            ("set-aside ../DATA", 0),
+            ("convert . --to shared", 0),
+            ("convert . --to separate", 0),
+        ] {
+            let command = command.replace("DATA", data.path().file_name().unwrap().to_str().unwrap());
+            let found = tool(data.path(), &command);
+            assert_eq!(found.0, code, "{layout}, {command}: {}", found.1);
+            assert_eq!(
+                rustix::io::read(&events, &mut [0; 4096]),
+                Err(rustix::io::Errno::AGAIN),
+                "{layout}, {command}"
+            );
+        }
     }
 }
 

@@ -6,19 +6,22 @@ use std::{
 };
 
 use raft_actor::{
-    entry::{Entries, Entry, LogState, Payload},
+    entry::{Entries, Entry, Payload},
     storage::StorageError,
-    types::{HardState, LogIndex},
+    types::LogIndex,
 };
 
 use super::{
-    Repaired, Skipped, check_skippable, check_snapshots, no_entry, put_aside, refuse, repair_log, unused_name,
+    Repaired, Skipped, cannot_repair, check_skippable, lock_log, no_entry, own_log, put_aside, refuse,
+    shared, snapshots::Snapshots,
 };
 use crate::{
     disk::Disk,
+    identity::{Contents, Meta},
+    layout::{GroupLayout, Layout},
     shared::{
         member::Member,
-        record::{Record, State, records},
+        record::{State, records},
         store::SharedStore,
     },
     tools::{
@@ -28,81 +31,79 @@ use crate::{
     },
 };
 
-/// Repairs the shared log, and then the groups of `found` that have damaged snapshots. `found` can also have
-/// groups with a log of their own.
+/// Repairs the shared log, and the snapshots of the groups in `found`. `found` can also have groups with a
+/// log of their own.
 pub(super) fn repair(
     disk: &Arc<dyn Disk>,
-    found: &DataFolder,
-    why: Verdict,
-    really: bool,
+    found: DataFolder,
+    why: &Verdict,
 ) -> Result<Repaired, StorageError> {
-    let (members, logs): (Vec<Member>, Vec<PathBuf>) = shared_log::split(disk, found.logs.clone());
+    let (members, logs): (Vec<Member>, Vec<PathBuf>) = shared_log::split(disk, found.logs);
     let mut results: Vec<Repaired> = Vec::new();
     for log in &logs {
-        let files: DataFolder = files_of(found, log);
         let is_damaged: bool = matches!(inspect_log(disk, log).verdict, Verdict::Damaged { .. });
-        if is_damaged || !check_snapshots(&**disk, &files)?.1.is_empty() {
-            results.push(repair_log(disk, log, &files, why.clone(), really)?);
-        }
-    }
-    // In a dry run, a damaged log stays damaged, and does not open.
-    let can_open: bool = really || results.iter().all(|result| !result.is_shared_log);
-    if let Some(first) = members.first().filter(|_| can_open) {
-        let mut shared: SharedStore =
-            shared_log::open_around(disk, first, really).map_err(super::cannot_repair)?;
-        for member in &members {
-            let files: DataFolder = files_of(found, member.layout.folder());
-            results.extend(repair_member(&mut shared, member, &files, &why)?);
-        }
-        shared.store.close()?;
-    } else if let Some(result) = results.first_mut() {
-        for member in &members {
-            for file in check_snapshots(&**disk, &files_of(found, member.layout.folder()))?.1 {
-                result.put_aside.push(unused_name(&**disk, &file)?);
+        match Meta::read_from(&**disk, &Layout::of(log).meta()) {
+            Ok(Some(meta)) if meta.contents == Contents::Records => {
+                results.extend(repair_shared(disk, &meta.data_around(log), &members, is_damaged, why)?);
+            }
+            _ => {
+                let snapshots: Snapshots = Snapshots::next_to(&**disk, log)?;
+                if is_damaged || !snapshots.damaged.is_empty() {
+                    let group: &Path = log.parent().unwrap_or(log);
+                    results.push(own_log::repair(disk, (group, log), &snapshots, why)?);
+                }
             }
         }
     }
     let all = |mut first: Repaired, next: Repaired| {
         first.put_aside.extend(next.put_aside);
+        first.losses.extend(next.losses);
         first
     };
-    results.into_iter().reduce(all).map_or_else(|| refuse(format!("cannot repair this damage: {why:?}")), Ok)
+    match (results.into_iter().reduce(all), why) {
+        (Some(done), _) => Ok(done),
+        (None, Verdict::Damaged { detail, .. }) => {
+            refuse(format!("this cannot be repaired, only set aside: {detail}"))
+        }
+        (None, _) => refuse(super::NOTHING_DAMAGED.to_owned()),
+    }
 }
 
-/// Returns the snapshots next to the directory of a group's log.
-fn files_of(found: &DataFolder, log: &Path) -> DataFolder {
-    let folder: PathBuf = log.with_file_name("snapshots");
-    let snapshots = found.snapshots.iter().filter(|file| log.ends_with("raft") && file.starts_with(&folder));
-    DataFolder { logs: Vec::new(), snapshots: snapshots.cloned().collect() }
-}
-
-/// Puts the damaged snapshots of a group aside. If its log is useless without them, empties it and fences the
-/// group.
-fn repair_member(
-    shared: &mut SharedStore,
-    member: &Member,
-    files: &DataFolder,
+/// Puts the damaged snapshots of `members` aside. First rewrites the shared log, if it is damaged or a group
+/// depends on such a snapshot.
+fn repair_shared(
+    disk: &Arc<dyn Disk>,
+    data: &GroupLayout,
+    members: &[Member],
+    is_damaged: bool,
     why: &Verdict,
 ) -> Result<Option<Repaired>, StorageError> {
-    let mut state: LogState = shared.log_state(member).map_err(super::cannot_repair)?;
-    let (covered, damaged): (LogIndex, Vec<PathBuf>) = check_snapshots(shared.disk(), files)?;
-    if damaged.is_empty() {
-        return Ok(None);
+    let (mut damaged, mut needs_rewrite, mut done): (Vec<PathBuf>, bool, Option<Repaired>) =
+        Default::default();
+    let intact = members.first().filter(|_| !is_damaged).map(|it| shared_log::open_around(disk, it, false));
+    let intact: Option<SharedStore> = intact.transpose().map_err(cannot_repair)?;
+    for member in members {
+        let snapshots: Snapshots = Snapshots::next_to(&**disk, member.layout.folder())?;
+        if let Some(shared) = &intact {
+            let state = shared.log_state(member).map_err(cannot_repair)?;
+            needs_rewrite |= snapshots.lack(state.purged());
+            if !snapshots.damaged.is_empty() {
+                done = Some(Repaired::new(why, (state.purged(), state.last()), state.hard_state));
+            }
+        }
+        damaged.extend(snapshots.damaged);
     }
-    if covered < state.purged().index {
-        let Some(hard_state): Option<HardState> = state.hard_state.fenced() else {
-            return refuse("the node is in the highest possible term, so it cannot be fenced".to_owned());
-        };
-        shared.append(&[Record::without_entries(member.key, State { hard_state, ..State::default() })])?;
-        state = LogState { hard_state, ..LogState::default() };
+    drop(intact);
+    if is_damaged || needs_rewrite {
+        done = Some(shared::rewrite(disk, data, is_damaged, why)?);
     }
-    Ok(Some(Repaired {
-        why: why.clone(),
-        kept: (state.purged(), state.last()),
-        hard_state: state.hard_state,
-        put_aside: damaged.iter().map(|file| put_aside(shared.disk(), file)).collect::<Result<_, _>>()?,
-        is_shared_log: false,
-    }))
+    if let Some(done) = &mut done {
+        let _locked = lock_log(disk, &data.shared())?;
+        for path in &damaged {
+            done.put_aside.push(put_aside(&**disk, path)?);
+        }
+    }
+    Ok(done)
 }
 
 /// Appends a record with a no-op in the place of the command.
