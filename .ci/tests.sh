@@ -81,6 +81,7 @@ step_alerts() {
 step_long_tests() {
     need_program ip iproute2
     need_program strace strace
+    need_program haproxy haproxy
     need_etcd_clients
     GIT_DIR=$scratch/none \
         long_tests -- --include-ignored --skip "$root_filter" --skip "$upgrade_filter" "$many_threads"

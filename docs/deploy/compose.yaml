@@ -8,11 +8,13 @@ x-node: &node
     context: ../..
     dockerfile: docs/deploy/Dockerfile
   restart: unless-stopped
-  stop_grace_period: 30s
+  stop_grace_period: 45s
 
 x-settings: &settings
   RAFT_MEMBERS: 1=node1:7001,2=node2:7001,3=node3:7001
   RAFT_INSECURE: "true"
+  # After SIGTERM, /readyz fails for this long while the node still serves.
+  RAFT_DRAIN_PERIOD_MS: "3000"
 
 services:
   node1:

@@ -62,7 +62,7 @@ spec:
       labels:
         app: raft
     spec:
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 45
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
@@ -91,6 +91,9 @@ spec:
               value: 1=raft-1.raft:7001,2=raft-2.raft:7001,3=raft-3.raft:7001
             - name: RAFT_PEER_ADDRESS
               value: 0.0.0.0:8001
+            # Kubernetes sends SIGTERM while the service still routes to the pod, so keep serving for a while.
+            - name: RAFT_DRAIN_PERIOD_MS
+              value: "5000"
             - name: RAFT_CERTS
               value: /certs/node-$(RAFT_NODE_ID)
           ports:

@@ -24,7 +24,7 @@ fn kubernetes_stops_no_pod_for_an_update_or_a_slow_start() {
 
 #[test]
 fn systemd_restarts_a_node_unless_that_cannot_help() {
-    let permanent = format!("RestartPreventExitStatus={EXIT_REFUSED} {EXIT_FAILED} TimeoutStopSec=30");
+    let permanent = format!("RestartPreventExitStatus={EXIT_REFUSED} {EXIT_FAILED} TimeoutStopSec=45");
     let reload = "ExecReload=/bin/kill -HUP $MAINPID";
     assert_has("raft.service", &["Restart=always", "StartLimitIntervalSec=0", &permanent, reload]);
 }
@@ -39,4 +39,12 @@ fn state_and_backups_are_private() {
 #[test]
 fn the_image_has_the_repair_tool() {
     assert_has("Dockerfile", &["--features raft-storage-file/tool", "/source/target/release/raft-storage"]);
+}
+
+#[test]
+fn a_node_drains_before_it_stops() {
+    assert_has("raft.service", &["Environment=RAFT_DRAIN_PERIOD_MS=5000"]);
+    assert_has("compose.yaml", &[r#"RAFT_DRAIN_PERIOD_MS: "3000""#, "stop_grace_period: 45s"]);
+    let drain = r#"name: RAFT_DRAIN_PERIOD_MS value: "5000""#;
+    assert_has("kubernetes.yaml", &[drain, "terminationGracePeriodSeconds: 45"]);
 }

@@ -23,8 +23,8 @@ const OWN_DEFINITIONS: &[Definition] = &[
         "Maximum size of the store, in bytes, including old versions of keys and 200 bytes per version. If\n\
          three quarters are in use, the leader deletes the older half of the old versions on all nodes. If\n\
          the store is full anyway, the node raises the alarm NOSPACE. Writes then fail until you deactivate\n\
-         it, but you can still delete keys. The store is in memory, so set this to less than half of the\n\
-         memory that the node may use.",
+         it, but you can still delete keys. The store is in memory, and twice while a node installs a\n\
+         snapshot. So set this to at most a quarter of the memory that the node may use.",
     ),
     Definition::new(
         "auto_compaction_retention",

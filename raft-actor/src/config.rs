@@ -72,6 +72,12 @@ pub struct Config {
     pub request_timeout: Duration,
     /// Maximum time that a shutdown waits for the disk and the state machine. Default: 10 s.
     pub shutdown_timeout: Duration,
+    /// How long the server of `raft-net-http` keeps serving after SIGINT or SIGTERM, while `/readyz` fails.
+    /// The node itself does not use this. Default: 0 ns.
+    pub drain_period: Duration,
+    /// How long the server of `raft-net-http` keeps an idle client connection open. The node itself does not
+    /// use this. Default: 620 s.
+    pub idle_timeout: Duration,
     /// Number of applied entries after which a node takes a snapshot. At least 1. If the last snapshot is
     /// larger than 1 MiB, the node also waits until the log has grown by the size of that snapshot. Default:
     /// 100,000.
@@ -118,6 +124,8 @@ impl Default for Config {
             apply_inline: false,
             request_timeout: Duration::from_secs(5),
             shutdown_timeout: Duration::from_secs(10),
+            drain_period: Duration::ZERO,
+            idle_timeout: Duration::from_secs(620),
             snapshot_entries: 100_000,
             snapshot_bytes: 256 << 20,
             trailing_entries: 10_000,

@@ -247,6 +247,9 @@ impl Groups {
     /// Stops all groups cleanly. See [`Node::shutdown`]. If a group has failed, waits for the others, and
     /// then returns that failure. If a group times out, returns at once.
     pub async fn shutdown(&self) -> ShutdownOutcome {
+        if let Some(extension) = self.extension() {
+            extension.prepare_shutdown().await;
+        }
         let groups = self.running.all();
         groups.values().for_each(|node| node.start_shutdown());
         let mut outcome = ShutdownOutcome::Clean;

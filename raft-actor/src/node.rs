@@ -439,7 +439,7 @@ impl<S: BatchStateMachine> Node<S> {
     }
 
     /// Stops the node cleanly: rejects new writes, completes those in progress, transfers leadership, and
-    /// closes the storage.
+    /// closes the storage. Writes that other nodes forward meanwhile go to the next leader.
     ///
     /// Returns when all of this is done, even if another call has started the shutdown. If the disk or the
     /// state machine does not finish within [`Config::shutdown_timeout`], this method returns

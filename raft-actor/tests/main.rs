@@ -30,6 +30,7 @@ mod mutants;
 mod network;
 mod node;
 mod overload;
+mod planned_stops;
 mod promises;
 mod promotions;
 mod reads;

@@ -63,7 +63,7 @@ pub use self::{
     values::{SettingsError, Values},
 };
 use crate::{
-    HttpTransport, LogWriter, RequestGuard, Tls, Tokens,
+    FrameLimits, HttpTransport, LogWriter, RequestGuard, Tls, Tokens,
     run::{EXIT_REFUSED, Listen},
 };
 
@@ -340,7 +340,10 @@ impl Settings {
 
     /// Returns the transport that [`Settings::configure`] and [`Settings::groups`] use.
     pub fn transport(&self) -> HttpTransport {
-        let transport = HttpTransport::new(self.cluster_id, self.node_id);
+        let mut transport = HttpTransport::new(self.cluster_id, self.node_id);
+        if let Some(bytes) = FrameLimits::bytes_beyond_default(&self.raft) {
+            transport = transport.with_limits(FrameLimits::default().with_frame_bytes_max(bytes));
+        }
         match &self.tls {
             Some(tls) => transport.with_tls(tls.clone()),
             None => transport,
@@ -371,6 +374,7 @@ impl From<&Settings> for Listen {
             .with_data_directory(&settings.data)
             .with_workers(settings.http_workers)
             .with_body_bytes_max(settings.body_bytes_max)
+            .with_config(&settings.raft)
             .with_guard(settings.guard());
         if let Some(tls) = &settings.tls {
             listen = listen.with_tls(tls.clone());
@@ -411,6 +415,8 @@ fn raft(values: &mut Values) -> Config {
     raft.election_timeout_max = values.duration("election_timeout_max_ms");
     raft.request_timeout = values.duration("request_timeout_ms");
     raft.shutdown_timeout = values.duration("shutdown_timeout_ms");
+    raft.drain_period = values.duration("drain_period_ms");
+    raft.idle_timeout = values.duration("idle_timeout_ms");
     raft.promotion_lag_max = values.number("promotion_lag_max", 0);
     raft.lease_reads = values.flag("lease_reads");
     raft.clock_drift_percent_max = values.number("clock_drift_percent_max", 0);
@@ -435,6 +441,9 @@ fn raft(values: &mut Values) -> Config {
     raft.snapshot_bytes_per_second = values.number("snapshot_bytes_per_second", 0);
     raft.scrub_bytes_per_second = values.number("scrub_bytes_per_second", 0);
     raft.digest_interval = values.duration("digest_interval_ms");
+    if values.problems.len() == before && raft.idle_timeout.is_zero() {
+        values.report("idle_timeout_ms must be more than zero");
+    }
     // If a number could not be read, `validate` would only report the same problem again.
     if values.problems.len() == before
         && let Err(error) = raft.validate()

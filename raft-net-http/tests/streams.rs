@@ -130,7 +130,7 @@ fn only_a_stream_that_the_application_accepts_outlives_the_limits_of_a_body() {
     let (server, _) = start(RequestGuard::local().with_body_budget(1000));
     let mut claim = open(&server, "GET /length", "", UPGRADE);
     claim.write_all(large.as_bytes()).unwrap();
-    assert_eq!(read_until(&mut claim, "\r\n"), "HTTP/1.1 503 Service Unavailable\r\n");
+    assert_eq!(read_until(&mut claim, "\r\n"), "HTTP/1.1 413 Payload Too Large\r\n");
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod hanging;
 mod killed_leaders;
 mod lease_reads;
 mod lost_majority;
+mod rolling_restarts;
 mod simulate;
 mod torture;
 mod traces;

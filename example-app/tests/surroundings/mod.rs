@@ -3,6 +3,7 @@
 mod connections;
 mod logs;
 mod network;
+mod process_1;
 mod sighup;
 
 use std::{path::PathBuf, time::Duration};

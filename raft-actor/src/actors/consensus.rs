@@ -10,6 +10,7 @@
 //! ([`metering`]).
 
 mod addresses;
+mod barrier;
 mod digests;
 mod effects;
 mod forwarding;
@@ -32,6 +33,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use self::{
+    barrier::Barrier,
     digests::Digests,
     forwarding::{ChangeClient, Forwarding, accept_writes},
     metering::Metering,
@@ -111,6 +113,7 @@ pub(crate) struct Consensus {
     metering: Metering,
     shutdown: Arc<ShutdownState>,
     phase: Phase,
+    barrier: Barrier,
 
     /// The work of the current batch. Between batches, these lists are empty, and only keep their memory.
     inputs: Vec<Input>,
@@ -149,6 +152,10 @@ enum Phase {
         until: Time,
     },
     TransferringLeadership {
+        until: Time,
+    },
+    /// The node no longer leads, and returns forwarded writes to their senders. See [`barrier`].
+    ReturningWrites {
         until: Time,
     },
     Stopped,
@@ -196,6 +203,7 @@ impl Consensus {
             metering: Metering::default(),
             shutdown,
             phase: Phase::Running,
+            barrier: Barrier::default(),
             inputs: Vec::new(),
             effects: Effects::new(),
             new_writes: Vec::new(),
@@ -362,6 +370,12 @@ impl Consensus {
             message.term().is_some() || matches!(message, Message::IdentityMismatch(_));
         if !skips_identity_check && let Some(reason) = self.raft.identity_mismatch(from, identity) {
             return self.reject(from, identity.genesis, reason, now);
+        }
+        if self.raft.leader() == Some(from) {
+            self.forwarding.heard_from_leader(now);
+        }
+        if let Message::ReadIndexReply(reply) = &message {
+            self.barrier.replied(from, reply.id);
         }
         match message {
             Message::ForwardWrites(forward) => self.receive_writes(from, forward, now),
@@ -583,14 +597,15 @@ impl Consensus {
         }
     }
 
-    /// Continues a clean shutdown: finishes pending writes, transfers leadership, then stops the node.
+    /// Continues a clean shutdown: finishes pending writes, transfers leadership, returns the writes that
+    /// were forwarded meanwhile, then stops the node.
     fn continue_shutdown(&mut self, now: Time) {
         if let Phase::FinishingWrites { until } = self.phase {
             self.forwarding.reject_waiting();
             // Wait for the applier as well: it answers clients, and needs the replicators to answer those of
             // other nodes.
             let is_finished = !self.writes.any_waiting()
-                && !self.forwarding.any_forwarded()
+                && self.forwarding.is_empty()
                 && self.raft.applied_index() >= self.raft.commit_index();
             if is_finished || now >= until {
                 let until = now.after(self.config.election_timeout_max);
@@ -604,6 +619,11 @@ impl Consensus {
             if self.raft.role() != Role::Leader || is_alone || now >= until {
                 self.phase = Phase::Stopped;
             }
+        }
+        if let Phase::ReturningWrites { until } = self.phase
+            && (self.barrier.advance(&self.raft, &mut self.peers) || now >= until)
+        {
+            self.phase = Phase::Stopped;
         }
     }
 

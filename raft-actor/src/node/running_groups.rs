@@ -15,7 +15,7 @@ use crate::{
     actors::consensus::snapshot_limits::SnapshotLimits,
     error::StartError,
     message::Envelope,
-    runtime::{Shares, Slots, Watch},
+    runtime::{BoxFuture, Shares, Slots, Watch},
     state_machine::BatchStateMachine,
     status::Evidence,
     transport::Inbox,
@@ -32,6 +32,9 @@ const SCRUB_STALL_MAX: Duration = Duration::from_secs(5);
 pub(crate) trait Extension: Any + Send + Sync {
     /// Receives a message that belongs to no group. Returns `false` if it drops the message.
     fn deliver(&self, envelope: Envelope) -> bool;
+
+    /// Finishes the requests of other nodes, while the groups still run.
+    fn prepare_shutdown(&self) -> BoxFuture<'_, ()>;
 
     /// Returns what this layer adds to the statuses of the groups.
     fn evidence(&self) -> Evidence;

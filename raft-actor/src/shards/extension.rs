@@ -15,7 +15,7 @@ use crate::{
     groups::Groups,
     message::Envelope,
     node::{Consistency, running_groups::Extension},
-    runtime::Watch,
+    runtime::{BoxFuture, Watch},
     status::{Alarm, Evidence, Impact, ShardLayout},
     types::{ClusterId, GroupId},
 };
@@ -63,6 +63,14 @@ impl ShardExtension {
 impl Extension for ShardExtension {
     fn deliver(&self, envelope: Envelope) -> bool {
         self.mailbox.try_send(envelope).is_ok()
+    }
+
+    fn prepare_shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let Some(router) = self.source.upgrade() {
+                router.announce_stop().await;
+            }
+        })
     }
 
     fn evidence(&self) -> Evidence {

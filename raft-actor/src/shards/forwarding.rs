@@ -1,6 +1,6 @@
 //! Both ends of a request to another node.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use super::{
     MAP_GROUP,
     application::{EncodedWrite, Input},
+    concurrent::try_for_each,
     peers::REPLY_BYTES_MAX,
     replica::Replica,
     requests::{Reply, Request},
@@ -16,7 +17,8 @@ use super::{
 use crate::{
     error::{SessionError, WriteError},
     message::{Envelope, ShardMessage},
-    runtime::{Affinity, Permit},
+    node::AnyNode,
+    runtime::{Affinity, Permit, timeout},
     sessions::{SessionCommand, SessionOutput},
     state_machine::{Encoding, StateMachineError, cannot_decode},
     types::{GroupId, NodeId},
@@ -68,6 +70,20 @@ impl Router {
             self.application.decode_request(&body).map_err(unusable)?;
         }
         outcome
+    }
+
+    /// Tells the other nodes that this one stops, and waits until their requests to it have ended.
+    pub(super) async fn announce_stop(&self) {
+        if self.map_node.has_stopped() {
+            return;
+        }
+        let announce = |node: NodeId| async move {
+            // A node that is down sends no requests, and an older release rejects the announcement.
+            let _ = self.forward(node, Target::NODE, Request::Stopping(self.groups.id())).await;
+            Ok::<(), Infallible>(())
+        };
+        let announced = try_for_each(self.peers.others(), usize::MAX, announce);
+        timeout(self.runtime(), self.config.election_timeout_max, announced).await;
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     groups::Groups,
     membership::Membership,
     message::{Envelope, Message, ShardMessage},
-    runtime::{Permit, Permits, Shares, timeout, until},
+    runtime::{Permit, Permits, Shares, sleep, timeout, until},
     transport::PeerLink,
     types::{GroupId, NodeId, SenderIdentity, Time},
 };
@@ -27,6 +27,9 @@ use crate::{
 /// chance.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 const AVOID_MAX: Duration = Duration::from_secs(10);
+
+/// How often to check whether the requests to a stopping node have ended.
+const CHECK_EVERY: Duration = Duration::from_millis(2);
 
 /// The maximum size of a reply. A larger one would delay the heartbeats behind it.
 pub(super) const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -53,6 +56,8 @@ struct State {
     waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Bytes>>,
     /// The time of the first request to each node since its last reply.
     silent_since: BTreeMap<NodeId, Time>,
+    /// When each node has announced that it stops. An entry lasts for [`AVOID_MAX`].
+    stopping_since: BTreeMap<NodeId, Time>,
     /// All messages to a node use one link. So together they get the same share of the connection as one
     /// group, and can't crowd out heartbeats.
     links: BTreeMap<NodeId, SharedLink>,
@@ -115,6 +120,32 @@ impl Peers {
         let mut state = self.lock();
         state.silent_since.retain(|_, since| now.since(*since) < AVOID_MAX);
         state.silent_since.get(&node).is_some_and(|since| now.since(*since) > SILENCE_MAX)
+    }
+
+    pub(super) fn stopping_since(&self, node: NodeId) -> Option<Time> {
+        let now = self.groups.runtime().now();
+        let mut state = self.lock();
+        state.stopping_since.retain(|_, since| now.since(*since) < AVOID_MAX);
+        state.stopping_since.get(&node).copied()
+    }
+
+    /// Makes new requests prefer other nodes to one that stops, and waits until the present requests to it
+    /// have ended. They would otherwise end with its connection, with an unknown outcome.
+    pub(super) async fn avoid(&self, node: NodeId) {
+        let runtime = self.groups.runtime();
+        self.lock().stopping_since.insert(node, runtime.now());
+        let mut requests: Vec<(NodeId, u64)> =
+            self.lock().waiting.keys().copied().filter(|(to, _)| *to == node).collect();
+        while !requests.is_empty() {
+            sleep(runtime, CHECK_EVERY).await;
+            let state = self.lock();
+            requests.retain(|request| state.waiting.contains_key(request));
+        }
+    }
+
+    /// Returns all nodes except this one.
+    pub(super) fn others(&self) -> Vec<NodeId> {
+        self.lock().nodes.nodes().filter(|node| *node != self.groups.id()).collect()
     }
 
     /// Sends a request once, and returns the reply. The node has not received the request if the error is

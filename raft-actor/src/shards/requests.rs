@@ -46,6 +46,8 @@ pub(super) enum Request<C = Input, Q = Input> {
     Backup(BackupRequest),
     /// Asks whether the receiver leads a group. It needs none of the group's permits.
     Leads(GroupId),
+    /// Announces that this node stops. The receiver replies when its requests to that node have ended.
+    Stopping(NodeId),
 }
 
 impl<C, Q> Request<C, Q> {
@@ -60,6 +62,7 @@ impl<C, Q> Request<C, Q> {
             Request::Check { exporter, checksum } => Request::Check { exporter, checksum },
             Request::Backup(request) => Request::Backup(request),
             Request::Leads(group) => Request::Leads(group),
+            Request::Stopping(node) => Request::Stopping(node),
         }
     }
 }

@@ -206,7 +206,8 @@ impl Router {
         let mut members: Vec<NodeId> = members.copied().filter(|node| *node != self.groups.id()).collect();
         let leader = self.routes().leaders.get(&group).copied();
         members.sort_by_cached_key(|node| {
-            (self.peers.is_unresponsive(*node), Some(*node) != leader, self.runtime().random())
+            let avoidance = (self.peers.is_unresponsive(*node), self.peers.stopping_since(*node));
+            (avoidance, Some(*node) != leader, self.runtime().random())
         });
         members
     }
@@ -257,6 +258,10 @@ impl Router {
                 self.export(&replica()?, target, offset, bytes_max).await
             }
             Request::Leads(group) => Ok(Reply::Leads(self.leads(group).await)),
+            Request::Stopping(node) => {
+                self.peers.avoid(node).await;
+                Ok(Reply::Step(Ok(())))
+            }
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,

@@ -1,7 +1,8 @@
 //! Groups join and leave, their members change, and mistakes are rejected.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cell::Cell, collections::BTreeMap, time::Duration};
 
+use futures_util::future::{self, join_all};
 use raft_actor::{
     ClientConfig, ClientError, GroupId, MembershipChange, NodeId, ReadError, ShardId, ShutdownOutcome,
     WriteError,
@@ -79,6 +80,33 @@ fn nodes_forward_requests_even_while_the_map_has_no_majority() {
         assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(1));
         assert_eq!(cluster.node(1).query(Some(7)).await.unwrap().value(7), 1);
         assert_eq!(cluster.node(1).leader_of(ShardId(0)), Some(NodeId(2)));
+    });
+}
+
+#[test]
+fn a_rolling_restart_fails_no_request_that_another_node_forwards() {
+    simulate(2, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        concentrate(&cluster, &[2, 3, 4]).await;
+        cluster.network.delay(Duration::from_millis(2)..=Duration::from_millis(10));
+        let is_over = Cell::new(false);
+        let clients = (0..6).map(async |key| {
+            let mut count = 0;
+            while !is_over.get() {
+                count += 1;
+                assert_eq!(cluster.node(1).write(Increment(key)).await, Ok(count));
+                assert_eq!(cluster.node(1).query(Some(key)).await.unwrap().value(key), count);
+            }
+        });
+        let restarts = async {
+            for id in [2, 3, 4, 2, 3, 4] {
+                cluster.sleep(1000).await;
+                assert_eq!(cluster.groups(id).shutdown().await, ShutdownOutcome::Clean);
+                cluster.restart(NodeId(id)).await;
+            }
+            is_over.set(true);
+        };
+        future::join(join_all(clients), restarts).await;
     });
 }
 

@@ -13,7 +13,7 @@ use raft_actor::{
 };
 use raft_net_http::{
     Settings, cannot_start,
-    run::{EXIT_FAILED, EXIT_PORT_BUSY, EXIT_REFUSED},
+    run::{EXIT_FAILED, EXIT_PORT_BUSY, EXIT_REFUSED, exit_on_early_signal},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -36,6 +36,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
     /// [`cannot_start`]. To handle the error yourself, use [`Service::builder`]. A witness has no state, so
     /// with the setting `witness`, this function [runs the witness](serve_witness) and then ends the process.
     pub async fn start(state: S) -> Service<S> {
+        exit_on_early_signal();
         let settings = Settings::of_this_process_with(storage::check);
         if settings.witness {
             exit(serve_witness(&settings).await);

@@ -36,6 +36,7 @@ where
     /// If the node can't start, this function logs the reason and ends the process with the exit code of
     /// [`cannot_start`].
     pub async fn start() -> ShardedService<S> {
+        raft_net_http::run::exit_on_early_signal();
         Self::builder().start_or_exit().await
     }
 

@@ -1,16 +1,8 @@
 //! What the routes of an application get, with actix-web and with axum alike.
 
-use std::{
-    env, fs,
-    io::Write,
-    path::Path,
-    process::{self, Command, ExitCode},
-    sync::Arc,
-};
+use std::{fs, sync::Arc};
 
-use raft_harness::process::Process;
 use raft_service::{
-    Service,
     actix_web::{self, rt},
     raft_actor::{
         ClusterId, NodeId,
@@ -24,10 +16,7 @@ use raft_service::{
 };
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use crate::support::{
-    Counters, FRAMEWORKS, Framework, Single, connect, eventually, exchange, head, read_until, receive,
-    settings,
-};
+use crate::support::{FRAMEWORKS, Framework, Single, connect, eventually, exchange};
 
 const JSON: &str = "content-type: application/json";
 
@@ -182,35 +171,18 @@ async fn the_routes_of_the_application_use_the_current_certificates_of_the_node(
     }
 }
 
-/// The server outlives the node, so a request that is in progress learns that its write was not applied.
-async fn check_shutdown(framework: Framework, test: &str) {
-    if let (Ok(address), Ok(data)) = (env::var("CHILD_ADDRESS"), env::var("CHILD_DATA")) {
-        let settings = settings(Path::new(&data), &[("address", &address)]);
-        let raft = Service::builder(Counters::default()).settings(settings).start().await.unwrap();
-        return assert_eq!(framework.serve(raft).await, ExitCode::SUCCESS);
-    }
-    let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
-    let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--exact", test]).env("CHILD_ADDRESS", &address).env("CHILD_DATA", directory.path());
-    let mut child = Process::spawn(command.stdout(process::Stdio::null())).unwrap();
-    assert_eq!(exchange(connect(&address), "POST /add", &[], "a").parts(), (200, "1"));
-
-    let mut slow = connect(&address);
-    slow.write_all(head("POST /add", &["content-length: 4", "expect: 100-continue"]).as_bytes()).unwrap();
-    read_until(&mut slow, "100 Continue\r\n\r\n");
-    slow.write_all(b"late").unwrap();
-    child.signal("TERM");
-    let response = receive(slow);
-    assert_eq!((response.status, response.json()["done"].as_str()), (503, Some("no")));
-    assert!(child.wait().unwrap().success());
+#[tokio::test(flavor = "multi_thread")]
+async fn a_body_can_be_as_large_as_the_setting_allows() {
+    let node = Single::serving(Framework::Actix, &[("body_bytes_max", "66MiB")]).await;
+    // This route has a second guard. The type is wrong, so that the node does not parse the body.
+    let response = node.send("POST /raft/v1/write", &[JSON], &("1".to_owned() + &" ".repeat(65 << 20)));
+    assert!(response.status == 400 && response.body.contains("invalid type"), "{response:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sigterm_stops_the_node_and_then_actix_web() {
-    check_shutdown(Framework::Actix, "frameworks::sigterm_stops_the_node_and_then_actix_web").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn sigterm_stops_the_node_and_then_axum() {
-    check_shutdown(Framework::Axum, "frameworks::sigterm_stops_the_node_and_then_axum").await;
+async fn json_does_not_change_a_float() {
+    let node = Single::serving(Framework::Actix, &[]).await;
+    // The error for a wrong type shows the number as the node has read it.
+    let response = node.send("POST /raft/v1/write", &[JSON], "449.49106478873813");
+    assert!(response.body.contains("`449.49106478873813`"), "{response:?}");
 }

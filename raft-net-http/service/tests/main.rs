@@ -9,6 +9,7 @@ mod remote;
 mod scheduling;
 mod sharded;
 mod sharded_data;
+mod shutdown;
 mod support;
 mod threads;
 

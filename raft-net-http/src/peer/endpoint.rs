@@ -203,7 +203,7 @@ pub struct Endpoint {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     inbox: Arc<dyn Inbox>,
-    limits: FrameLimits,
+    pub(crate) limits: FrameLimits,
     peer_filter: Option<PeerFilter>,
     is_sharded: Option<bool>,
     links: Arc<Mutex<Links>>,

@@ -5,7 +5,8 @@
 //!   to. With DNS rebinding, an attacker can make `Origin` match the `Host` header, but then `Host` contains
 //!   the name of the attacker's site.
 //! * **Endless request bodies.** A body must arrive within 10 s, and all unfinished bodies together may take
-//!   at most 64 MiB. If the application responds before it has read the whole body, the connection is closed.
+//!   at most 64 MiB. Both limits grow with [`Listen::with_body_bytes_max`](crate::run::Listen). If the
+//!   application responds before it has read the whole body, the connection is closed.
 //!   These limits end when the application accepts a WebSocket, or begins a successful streamed response.
 //!
 //! With TLS or [`Tokens`], it also checks the role of the caller. Health checks need none. Other `GET`
@@ -45,9 +46,10 @@ use actix_web::{
 };
 use raft_actor_protocol::{ApiError, CallerRole, error::ErrorKind};
 
+pub(super) use self::body::BodyBytesMax;
 pub use self::routes::{for_everyone, for_viewers};
 use self::{
-    body::{Body, Budget},
+    body::{Body, Limits},
     origin::Addresses,
 };
 use crate::{
@@ -68,8 +70,7 @@ const UNKNOWN_TOKEN_DELAY: Duration = Duration::from_secs(1);
 #[doc(alias("CSRF", "cross-origin"))]
 pub struct RequestGuard {
     addresses: Arc<Addresses>,
-    body_timeout: Duration,
-    budget: Arc<Budget>,
+    limits: Limits,
     is_for_operators: bool,
     tokens: Option<Tokens>,
 }
@@ -95,8 +96,7 @@ impl RequestGuard {
     fn with_addresses(addresses: Addresses) -> RequestGuard {
         RequestGuard {
             addresses: Arc::new(addresses),
-            body_timeout: Duration::from_secs(10),
-            budget: Arc::new(Budget::new(64 << 20)),
+            limits: Limits::default(),
             is_for_operators: false,
             tokens: None,
         }
@@ -167,16 +167,18 @@ impl RequestGuard {
         })
     }
 
-    /// Sets the timeout for receiving a request body. Default: 10 s.
+    /// Sets the timeout for receiving a request body. Default: 10 s, or 1 s per MiB of the server's maximum
+    /// body size if that is longer.
     pub fn with_body_timeout(mut self, timeout: Duration) -> RequestGuard {
-        self.body_timeout = timeout;
+        self.limits.timeout = Some(timeout);
         self
     }
 
-    /// Sets how much memory all unfinished request bodies may take together, in bytes. Default: 64 MiB. The
-    /// first 16 KiB of each body don't count, so that small requests always get through.
+    /// Sets how much memory all unfinished request bodies may take together, in bytes. Default: 64 MiB, or
+    /// twice the server's maximum body size if that is more. The first 16 KiB of each body don't count, so
+    /// that small requests always get through.
     pub fn with_body_budget(mut self, bytes: usize) -> RequestGuard {
-        self.budget = Arc::new(Budget::new(bytes));
+        self.limits = Limits { bytes_max: Some(bytes), used: Arc::default(), ..self.limits };
         self
     }
 }
@@ -241,7 +243,7 @@ where
         if let Some(grant) = &grant {
             revocation::guard_body(&mut request, grant);
         }
-        let body = Body::guard(&mut request, self.guard.body_timeout, &self.guard.budget);
+        let body = Body::guard(&mut request, &self.guard.limits);
         let revocable = grant.map(|grant| (grant, body.clone()));
         let answer = self.service.call(request);
         let answer = async {

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak, mpsc},
+    sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak, atomic::Ordering, mpsc},
     thread,
 };
 
@@ -11,6 +11,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
+use super::signals::{EXITS_EARLY, catch_early_signals};
 use crate::{Tls, Tokens};
 
 const LOG_TARGET: &str = "raft_net_http::run";
@@ -58,6 +59,8 @@ impl Credentials {
 ///
 /// [`run()`](crate::run()) calls this, and `Settings` does before the node starts. Without `Settings`, call
 /// it at the beginning of `main`, so that it also covers a long recovery.
+///
+/// In process 1 of a container, this also keeps SIGINT and SIGTERM for `run()`. The kernel would drop them.
 pub fn catch_sighup() {
     static CAUGHT: Once = Once::new();
     CAUGHT.call_once(|| {
@@ -78,10 +81,21 @@ pub fn catch_sighup() {
     });
 }
 
+/// Makes SIGINT and SIGTERM end process 1 of a container at once, until [`run()`](crate::run()) begins. Call
+/// this at the beginning of `main`. Without it, such a process stops only after the node has loaded its data.
+///
+/// This also calls [`catch_sighup`]. It has no other effect in any other process, which these signals end
+/// anyway.
+pub fn exit_on_early_signal() {
+    EXITS_EARLY.store(true, Ordering::Relaxed);
+    catch_sighup();
+}
+
 /// tokio delivers a signal to all its listeners, and also calls the handler that was installed before.
 fn install() -> io::Result<(Runtime, Signal)> {
     let runtime: Runtime = Builder::new_current_thread().enable_io().build()?;
-    let hangups: Signal = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+    let hangups: Signal =
+        runtime.block_on(async { catch_early_signals().and_then(|()| signal(SignalKind::hangup())) })?;
     Ok((runtime, hangups))
 }
 

@@ -15,6 +15,7 @@ use actix_web::{
     web,
 };
 use raft_actor::{
+    config::Config,
     runtime::{BoxFuture, use_batch_scheduling},
     types::NodeId,
 };
@@ -23,10 +24,13 @@ use super::{
     admission::{Admission, admit},
     bind::{ListenError, bind_both},
     connections,
+    drain::Drain,
     exit::report,
+    guard::BodyBytesMax,
     hangup::Credentials,
+    timeouts::Timeouts,
 };
-use crate::{Endpoint, RequestGuard, Tls, common::file_budget::FileBudget, nodes::Served};
+use crate::{Endpoint, FrameLimits, RequestGuard, Tls, common::file_budget::FileBudget, nodes::Served};
 
 /// The addresses and the limits of the HTTP servers that [`run()`](crate::run()) starts.
 #[derive(Clone)]
@@ -39,6 +43,8 @@ pub struct Listen {
     tls: Option<Tls>,
     is_insecure: bool,
     data: Option<PathBuf>,
+    timeouts: Timeouts,
+    frame_bytes_min: usize,
 }
 
 impl Listen {
@@ -55,6 +61,8 @@ impl Listen {
             tls: None,
             is_insecure: false,
             data: None,
+            timeouts: Timeouts::default(),
+            frame_bytes_min: 0,
         }
     }
 
@@ -93,6 +101,15 @@ impl Listen {
     /// Sets the maximum size of a request body, in bytes. Default: 2 MiB.
     pub fn with_body_bytes_max(mut self, bytes: usize) -> Listen {
         self.body_bytes_max = bytes;
+        self
+    }
+
+    /// Takes `drain_period`, `idle_timeout`, `request_timeout` and `shutdown_timeout` from the configuration
+    /// of the node. Also accepts frames from peers that are large enough for its commands. Default:
+    /// [`Config::default`].
+    pub fn with_config(mut self, config: &Config) -> Listen {
+        self.timeouts = Timeouts::of(config);
+        self.frame_bytes_min = FrameLimits::bytes_beyond_default(config).unwrap_or(0);
         self
     }
 
@@ -142,7 +159,13 @@ pub(super) fn start_servers(
 
 type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
-pub(super) type Starting = BoxFuture<'static, Result<Vec<ServerHandle>, ListenError>>;
+pub(super) type Starting = BoxFuture<'static, Result<Servers, ListenError>>;
+
+pub(super) struct Servers {
+    pub(super) handles: Vec<ServerHandle>,
+    pub(super) drain: Arc<Drain>,
+    pub(super) timeouts: Timeouts,
+}
 
 fn start_boxed(node: NodeId, endpoint: Endpoint, listen: Listen, routes: Routes) -> Starting {
     Box::pin(bind_and_start(node, endpoint, listen, routes))
@@ -150,10 +173,11 @@ fn start_boxed(node: NodeId, endpoint: Endpoint, listen: Listen, routes: Routes)
 
 async fn bind_and_start(
     node: NodeId,
-    endpoint: Endpoint,
+    mut endpoint: Endpoint,
     listen: Listen,
     routes: Routes,
-) -> Result<Vec<ServerHandle>, ListenError> {
+) -> Result<Servers, ListenError> {
+    endpoint.limits.frame_bytes_max = endpoint.limits.frame_bytes_max.max(listen.frame_bytes_min);
     connections::raise_open_files_limit();
     if let Some(tls) = &listen.tls {
         endpoint.use_tls(tls.clone());
@@ -165,11 +189,18 @@ async fn bind_and_start(
     let (for_clients, for_peers): (TcpListener, Option<TcpListener>) =
         bind_both(&listen.address, listen.peer_address.as_deref(), is_loopback_only).await?;
     let (guard, body_bytes_max) = (listen.guard.clone(), listen.body_bytes_max);
+    let drain: Arc<Drain> = Arc::default();
+    let shared_drain = drain.clone();
     let app = move |for_clients: bool, for_nodes: bool| {
         // Each worker calls this on its own thread.
         use_batch_scheduling();
-        let app =
-            App::new().wrap(guard.clone()).wrap_fn(admit).app_data(web::PayloadConfig::new(body_bytes_max));
+        let drain = shared_drain.clone();
+        let app = App::new()
+            .wrap(guard.clone())
+            .wrap_fn(admit)
+            .wrap_fn(move |request, service| drain.clone().track(request, service))
+            .app_data(web::PayloadConfig::new(body_bytes_max))
+            .app_data(BodyBytesMax(body_bytes_max));
         let app = if for_nodes { app.configure(endpoint.routes()) } else { app };
         if for_clients { app.configure(|config| routes(config)) } else { app }
     };
@@ -193,7 +224,7 @@ async fn bind_and_start(
     }
     let scheme = if listen.tls.is_some() { "https" } else { "http" };
     report(&format!("node {node} is ready at {scheme}://{address}"));
-    Ok(handles)
+    Ok(Servers { handles, drain, timeouts: listen.timeouts })
 }
 
 /// Starts one server, with or without TLS.
@@ -221,10 +252,8 @@ where
     let admission: Arc<Admission> = Admission::new(clients_max, spare);
     #[cfg(feature = "tls")]
     if let Some(tls) = &listen.tls {
-        return tls.serve_with(listener, workers, connections_max, Some(admission), app);
+        return tls.serve_with(listener, workers, connections_max, Some(admission), listen.timeouts, app);
     }
-    #[cfg(not(feature = "tls"))]
-    let _ = listen;
     let server = HttpServer::new(app)
         .on_connect(move |connection, data| {
             connections::close_when_stalled(connection, data);
@@ -237,7 +266,8 @@ where
         .tcp_nodelay(true)
         // Otherwise, an open stream such as a watch does not notice that its client has gone.
         .h1_allow_half_closed(false)
+        .keep_alive(listen.timeouts.idle)
         .disable_signals()
-        .shutdown_timeout(2);
+        .shutdown_timeout(listen.timeouts.shutdown_seconds);
     Ok(server.listen(listener)?.run())
 }

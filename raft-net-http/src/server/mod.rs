@@ -3,6 +3,7 @@
 mod admission;
 mod bind;
 pub mod connections;
+mod drain;
 mod exit;
 pub mod guard;
 mod hangup;
@@ -10,5 +11,6 @@ mod listen;
 pub(crate) mod resources;
 pub mod run;
 mod signals;
+mod timeouts;
 #[cfg(feature = "tls")]
 mod tls;

@@ -2,27 +2,28 @@
 
 use std::{future::pending, process::ExitCode, time::Duration};
 
-use actix_web::{dev::ServerHandle, web};
+use actix_web::web;
+use futures_util::future::join_all;
 use raft_actor::node::ShutdownOutcome;
 use tokio::time::{sleep, timeout};
 
 use super::{
     bind::ListenError,
     exit::{report, report_error},
-    listen::{Starting, start_servers},
+    listen::{Servers, Starting, start_servers},
     signals::StopSignals,
 };
 pub use super::{
     exit::{EXIT_FAILED, EXIT_FORCED, EXIT_PORT_BUSY, EXIT_REFUSED, cannot_start},
-    hangup::catch_sighup,
+    hangup::{catch_sighup, exit_on_early_signal},
     listen::Listen,
     signals::EXIT_WITH_PARENT,
 };
 pub use crate::nodes::Served;
 use crate::{Endpoint, LogWriter};
 
-/// How long the HTTP servers wait for open requests during a shutdown.
-const SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the threads of the HTTP servers get to end, after their own timeout for open requests.
+const THREADS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the servers get to stop accepting. actix does not confirm it.
 const PAUSE_DELAY: Duration = Duration::from_millis(20);
@@ -37,9 +38,15 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 /// automatically, and the limits in [`connections`] apply. Beyond them, clients get status 503, but peers and
 /// probes still connect.
 ///
-/// To stop, the node completes the requests in progress, transfers leadership, and closes its files. Only
-/// then do the servers stop. If this takes too long, or after a second signal, the process exits at once,
-/// with [`EXIT_FORCED`]. No acknowledged write is lost.
+/// A shutdown has four steps, whose durations come from [`Listen::with_config`]:
+///
+/// 1. For `drain_period`, `/readyz` fails while the node still serves. Each response closes its connection.
+/// 2. The requests in progress get `request_timeout` to finish.
+/// 3. The node transfers leadership, and closes its files.
+/// 4. The servers stop accepting. The remaining responses and streams get `shutdown_timeout` to finish.
+///
+/// If the node does not stop in time, or after a second signal, the process exits at once, with
+/// [`EXIT_FORCED`]. No acknowledged write is lost.
 ///
 /// Call this on an actix or tokio runtime. The handlers run on threads of the server in both cases.
 ///
@@ -70,13 +77,14 @@ pub async fn run(
 /// Starts the servers, and runs them until the node stops. A signal also ends the wait for an address.
 async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenError> {
     let mut signals: StopSignals = StopSignals::new().map_err(ListenError::Signals)?;
-    let mut servers: Vec<ServerHandle> = Vec::new();
+    let mut servers: Option<Servers> = None;
     let serving = async {
-        servers = start.await?;
+        servers = Some(start.await?);
         pending::<Result<ExitCode, ListenError>>().await
     };
     tokio::select! {
         biased;
+        signal = signals.next() => report(&format!("{signal}: shutting down")),
         failed = serving => return failed,
         reason = node.stopped() => {
             let reason = reason.unwrap_or_else(|| "the program has shut it down".to_owned());
@@ -85,12 +93,11 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
             ));
             return Ok(ExitCode::from(EXIT_FAILED));
         }
-        signal = signals.next() => report(&format!("{signal}: shutting down")),
     }
     // Standard input often ends after the first signal. So from now on, wait only for another signal.
     signals.parent = None;
     let outcome = tokio::select! {
-        outcome = shut_down(node, &servers) => outcome,
+        outcome = shut_down(node, servers) => outcome,
         signal = signals.next() => {
             ShutdownOutcome::TimedOut { reason: format!("{signal} again: exiting without waiting") }
         }
@@ -119,27 +126,43 @@ fn exit_code(outcome: ShutdownOutcome) -> ExitCode {
     }
 }
 
-/// Shuts down the node, and then the servers. Until then, the servers answer the requests in progress.
-async fn shut_down(node: &impl Served, servers: &[ServerHandle]) -> ShutdownOutcome {
-    let outcome = node.shutdown().await;
-    if outcome != ShutdownOutcome::Clean {
-        return outcome;
+/// Drains the servers, shuts down the node, and then the servers, which a leadership transfer still needs.
+async fn shut_down(node: &impl Served, servers: Option<Servers>) -> ShutdownOutcome {
+    let Some(servers) = servers else { return node.shutdown().await };
+    tokio::select! {
+        () = drain(&servers) => {}
+        _ = node.stopped() => {}
     }
+    match node.shutdown().await {
+        ShutdownOutcome::Clean => stop(&servers).await,
+        outcome => outcome,
+    }
+}
+
+async fn drain(Servers { drain, timeouts, .. }: &Servers) {
+    drain.begin();
+    if !timeouts.drain.is_zero() {
+        report(&format!("/readyz fails; serving clients for another {:?}", timeouts.drain));
+        sleep(timeouts.drain).await;
+    }
+    // A handler that waits for longer, such as a long poll, gets an error when the node stops.
+    let _ = timeout(timeouts.requests, drain.end()).await;
+}
+
+async fn stop(Servers { handles, timeouts, .. }: &Servers) -> ShutdownOutcome {
     let stopped = async {
         // actix stops its workers and its acceptor at once, and logs an error for a connection in between.
-        for server in servers {
+        for server in handles {
             server.pause().await;
         }
         sleep(PAUSE_DELAY).await;
-        for server in servers {
-            server.stop(true).await;
-        }
+        join_all(handles.iter().map(|server| server.stop(true))).await;
     };
-    match timeout(SERVERS_TIMEOUT, stopped).await {
+    let limit: Duration = Duration::from_secs(timeouts.shutdown_seconds).saturating_add(THREADS_TIMEOUT);
+    match timeout(limit, stopped).await {
         Ok(()) => ShutdownOutcome::Clean,
-        Err(_) => {
-            let reason = format!("HTTP requests are still in progress after {SERVERS_TIMEOUT:?}");
-            ShutdownOutcome::TimedOut { reason }
-        }
+        Err(_) => ShutdownOutcome::TimedOut {
+            reason: format!("HTTP requests are still in progress after {limit:?}"),
+        },
     }
 }

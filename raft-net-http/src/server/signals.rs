@@ -1,15 +1,58 @@
 //! The signals that stop the process, including the end of its parent.
+//!
+//! Process 1 of a container receives only the signals that it handles (`pid_namespaces(7)`). So it installs
+//! its handlers before the node starts. Any other process needs none until then: the default action ends it.
 
-use std::{future::pending, io};
+use std::{
+    future::pending,
+    io, process,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::oneshot,
 };
 
+use super::exit::report;
+use crate::LogWriter;
+
 /// If this environment variable is set, [`run()`](crate::run()) also stops the node when standard input
 /// closes. A supervisor sets it, so that no node keeps running if the supervisor is killed.
 pub const EXIT_WITH_PARENT: &str = "RAFT_EXIT_WITH_PARENT";
+
+/// In process 1, this keeps the signals that arrive before [`run()`](crate::run()) takes it.
+static EARLY: Mutex<Option<StopSignals>> = Mutex::new(None);
+
+/// Whether such a signal ends the process at once.
+pub(super) static EXITS_EARLY: AtomicBool = AtomicBool::new(false);
+
+/// Installs the handlers if this is process 1. Call this on a runtime that runs until the process ends.
+pub(super) fn catch_early_signals() -> io::Result<()> {
+    if process::id() != 1 {
+        return Ok(());
+    }
+    let mut signals: StopSignals = StopSignals::without_parent()?;
+    *early() = Some(StopSignals::without_parent()?);
+    tokio::spawn(async move {
+        let signal: &str = signals.next().await;
+        if EXITS_EARLY.load(Ordering::Relaxed) && early().is_some() {
+            report(&format!("{signal}: stopped during the start"));
+            LogWriter::drain();
+            // The node has served nothing yet, and its storage tolerates a crash at any point.
+            process::exit(0);
+        }
+    });
+    Ok(())
+}
+
+fn early() -> MutexGuard<'static, Option<StopSignals>> {
+    // Nothing panics while it holds this lock.
+    EARLY.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The events that ask the process to stop.
 pub(super) struct StopSignals {
@@ -21,10 +64,16 @@ pub(super) struct StopSignals {
 
 impl StopSignals {
     pub(super) fn new() -> io::Result<StopSignals> {
+        let signals: StopSignals = early().take().map_or_else(StopSignals::without_parent, Ok)?;
+        let parent = raft_actor_protocol::is_variable_on(EXIT_WITH_PARENT).then(parent_ended);
+        Ok(StopSignals { parent, ..signals })
+    }
+
+    fn without_parent() -> io::Result<StopSignals> {
         Ok(StopSignals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            parent: raft_actor_protocol::is_variable_on(EXIT_WITH_PARENT).then(parent_ended),
+            parent: None,
         })
     }
 

@@ -15,6 +15,7 @@ use tokio_rustls::server::TlsStream;
 use super::{
     admission::{Admission, Ticket},
     connections::close_when_stalled,
+    timeouts::Timeouts,
 };
 use crate::auth::tls::Tls;
 
@@ -43,7 +44,7 @@ impl Tls {
             > + 'static,
         B: MessageBody + 'static,
     {
-        self.serve_with(listener, workers, connections_max, None, app)
+        self.serve_with(listener, workers, connections_max, None, Timeouts::default(), app)
     }
 
     pub(super) fn serve_with<T, B>(
@@ -52,6 +53,7 @@ impl Tls {
         workers: usize,
         connections_max: usize,
         admission: Option<Arc<Admission>>,
+        timeouts: Timeouts,
         app: impl Fn() -> App<T> + Clone + Send + 'static,
     ) -> io::Result<Server>
     where
@@ -64,12 +66,13 @@ impl Tls {
             > + 'static,
         B: MessageBody + 'static,
     {
-        let tls = self.clone();
+        let (tls, address) = (self.clone(), listener.local_addr()?);
         let server = Server::build()
             .workers(workers)
             .max_concurrent_connections(connections_max)
             .disable_signals()
-            .shutdown_timeout(2);
+            .shutdown_timeout(timeouts.shutdown_seconds);
+        let stopping = server.graceful_shutdown_signal();
         let server = server.listen("https", listener, move || {
             let (accepting, identifying) = (tls.clone(), tls.clone());
             // A connection needs its ticket before the handshake. `and_then` calls the HTTP service in the
@@ -77,7 +80,17 @@ impl Tls {
             let handed: Rc<Cell<Option<Ticket>>> = Rc::default();
             let (admission, received) = (admission.clone(), handed.clone());
             let app = app().into_factory().map_err(|error: Error| error.error_response());
+            // This is the only constructor with which handlers see the scheme `https`.
+            let config = move |()| AppConfig::__priv_test_new(true, address.to_string(), address);
+            let stopping = stopping.clone();
+            let stop_requested = move || {
+                let stopping = stopping.clone();
+                async move { stopping.notified().await }
+            };
             let http = HttpService::build()
+                .graceful_shutdown_signal(stop_requested.clone())
+                .keep_alive(timeouts.idle)
+                .local_addr(address)
                 .client_disconnect_timeout(Duration::from_secs(1))
                 .h1_allow_half_closed(false)
                 .on_connect_ext(move |stream: &TlsStream<TcpStream>, data: &mut Extensions| {
@@ -86,9 +99,9 @@ impl Tls {
                         data.insert(ticket);
                     }
                 })
-                .h1(map_config(app, |()| AppConfig::default()));
+                .h1(map_config(app, config));
             let accept = fn_service(move |stream: TcpStream| {
-                let (tls, handed) = (accepting.clone(), handed.clone());
+                let (tls, handed, stop) = (accepting.clone(), handed.clone(), stop_requested());
                 let ticket: Option<Ticket> = admission.as_ref().map(|admission| admission.enter(&stream));
                 async move {
                     close_when_stalled(&stream, &mut Extensions::new());
@@ -97,7 +110,10 @@ impl Tls {
                     if let Some(ticket) = &ticket {
                         ticket.await_handshake(&stream).await;
                     }
-                    let stream: TlsStream<TcpStream> = tls.accept(stream).await?;
+                    let stream: TlsStream<TcpStream> = tokio::select! {
+                        accepted = tls.accept(stream) => accepted?,
+                        () = stop => return Err(()),
+                    };
                     handed.set(ticket);
                     Ok::<_, ()>((stream, address))
                 }

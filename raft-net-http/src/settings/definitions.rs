@@ -176,6 +176,18 @@ pub const DEFINITIONS: &[Definition] = &[
          longer, the process exits with code 75.",
     ),
     Definition::new(
+        "drain_period_ms",
+        "0",
+        "How long the node keeps serving after SIGINT or SIGTERM while /readyz fails, in milliseconds. Set\n\
+         it to more than your load balancer needs to take the node out of service.",
+    ),
+    Definition::new(
+        "idle_timeout_ms",
+        "620000",
+        "How long the node keeps an idle client connection open, in milliseconds. Set it to more than the\n\
+         idle timeout of your proxy. Otherwise, a request can cross the close, and fail.",
+    ),
+    Definition::new(
         "lease_reads",
         "false",
         "Let the leader answer lease reads without contacting the other nodes. This is safe only if the\n\

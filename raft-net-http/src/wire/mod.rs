@@ -87,6 +87,9 @@ const CHECKSUM: std::ops::Range<usize> = 8..12;
 /// receiver can process the first frame while the second one is being sent.
 const FRAME_BYTES_TARGET: usize = 256 << 10;
 
+/// Room for the headers of a frame, and of all entries in its last message.
+const HEADERS_BYTES_MAX: u64 = 4 << 20;
+
 /// The maximum sizes that this node sends and accepts. Both ends of a link need the same limits: if a frame
 /// exceeds the limits of the receiver, the link breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +118,14 @@ impl Default for FrameLimits {
 }
 
 impl FrameLimits {
+    /// Returns the frame size that the messages of a node need, if the default is too small. A command that
+    /// fits into no frame would block the replication of all later ones.
+    pub(crate) fn bytes_beyond_default(config: &raft_actor::Config) -> Option<usize> {
+        let payload = config.command_bytes_max.max(config.append_bytes_max).max(config.snapshot_chunk_bytes);
+        let bytes = u32::try_from(payload.saturating_add(HEADERS_BYTES_MAX)).unwrap_or(u32::MAX) as usize;
+        (bytes > FrameLimits::default().frame_bytes_max).then_some(bytes)
+    }
+
     /// Sets [`frame_bytes_max`](FrameLimits::frame_bytes_max).
     pub fn with_frame_bytes_max(mut self, frame_bytes_max: usize) -> FrameLimits {
         self.frame_bytes_max = frame_bytes_max;
@@ -252,4 +263,19 @@ fn checksum_of(frame: &[u8]) -> u32 {
     checksum.update(&frame[..CHECKSUM.start]);
     checksum.update(&frame[CHECKSUM.end..]);
     checksum.finalize() as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::Config;
+
+    use super::FrameLimits;
+
+    #[test]
+    fn the_largest_command_fits_into_a_frame() {
+        let mut config = Config::default();
+        assert_eq!(FrameLimits::bytes_beyond_default(&config), None);
+        config.command_bytes_max = 64 << 20;
+        assert_eq!(FrameLimits::bytes_beyond_default(&config), Some(68 << 20));
+    }
 }

@@ -1,6 +1,6 @@
 //! How the consensus actor carries out the effects of the core.
 
-use super::{Consensus, Phase};
+use super::{Consensus, Phase, barrier::Barrier};
 use crate::{
     actors::messages::{ToApplier, ToLogStore, ToSnapshotter},
     core::Effect,
@@ -49,7 +49,7 @@ impl Consensus {
                 self.metering.reads_confirmed(deadline, self.config.request_timeout, now);
             }
             Effect::ReadFailed { ids } => self.reads.failed(&ids),
-            Effect::RoleChanged { role, term, leader } => self.role_changed(role, term, leader),
+            Effect::RoleChanged { role, term, leader } => self.role_changed(role, term, leader, now),
             Effect::TransferEnded { outcome } => self.transfer_ended(&outcome),
             Effect::MembershipChanged { id, log_id } => self.forwarding.change_ended(id, Ok(log_id)),
             Effect::MembershipRefused { id, reason } => self.forwarding.change_ended(id, Err(reason)),
@@ -112,7 +112,7 @@ impl Consensus {
         }
     }
 
-    fn role_changed(&mut self, role: Role, term: Term, leader: Option<NodeId>) {
+    fn role_changed(&mut self, role: Role, term: Term, leader: Option<NodeId>, now: Time) {
         tracing::info!(
             target: LOG_TARGET,
             node = %self.raft.id(), %term, %role, leader = leader.map(|node| node.0), "new role"
@@ -121,7 +121,7 @@ impl Consensus {
         // All writes in the log are from an earlier role of this node.
         self.writes.leadership_lost();
         if leader.is_some() {
-            self.forwarding.new_leader(term);
+            self.forwarding.new_leader(term, self.config.election_timeout_min, now);
         }
         self.peers.update_expected(&self.raft);
         self.retry();
@@ -134,8 +134,9 @@ impl Consensus {
         }
         self.new_writes.extend(self.forwarding.take_waiting());
         // A shutdown tries only once to transfer leadership.
-        if matches!(self.phase, Phase::TransferringLeadership { .. }) {
-            self.phase = Phase::Stopped;
+        if let Phase::TransferringLeadership { until } = self.phase {
+            self.barrier = Barrier::begin(&self.raft);
+            self.phase = if result.is_ok() { Phase::ReturningWrites { until } } else { Phase::Stopped };
         }
     }
 

@@ -1,7 +1,10 @@
 //! Writes and membership changes that are forwarded to the leader, or wait until there is one. This file
 //! contains both ends: the requests that this node has forwarded, and those that it has received from others.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use tokio::sync::oneshot;
 
@@ -37,6 +40,8 @@ pub(crate) struct Forwarding {
     changes: BTreeMap<u64, (ChangeClient, Time)>,
     /// The lowest message ID that is new, for each of the latest runs of each other node.
     expected: BTreeMap<NodeId, VecDeque<u64>>,
+    /// When this node last received a message from a node that it knew as the leader.
+    leader_heard: Time,
 }
 
 /// Writes that were forwarded in one message.
@@ -65,17 +70,13 @@ impl Forwarding {
             forwarded: BTreeMap::new(),
             changes: BTreeMap::new(),
             expected: BTreeMap::new(),
+            leader_heard: Time(0),
         }
     }
 
     fn next_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
-    }
-
-    /// Returns whether the leader has not replied to all forwarded writes yet.
-    pub(crate) fn any_forwarded(&self) -> bool {
-        !self.forwarded.is_empty()
     }
 
     /// Returns whether nothing waits here.
@@ -157,11 +158,19 @@ impl Forwarding {
         self.give_up(|forwarded| forwarded.to == peer);
     }
 
-    /// Called when `term` has a leader. Gives up on writes that were forwarded to earlier leaders. Such a
-    /// leader may be gone. This node no longer sends anything to it, so it would not notice a broken
-    /// connection.
-    pub(crate) fn new_leader(&mut self, term: Term) {
-        self.give_up(|forwarded| forwarded.term < term);
+    pub(crate) fn heard_from_leader(&mut self, now: Time) {
+        self.leader_heard = now;
+    }
+
+    /// Called when `term` has a leader. Gives up on writes that were forwarded to the previous leader, once
+    /// it has been silent for `silence_max`. This node no longer sends anything to it, so it would not notice
+    /// a broken connection. But after a leadership transfer, the replies are still in flight.
+    pub(crate) fn new_leader(&mut self, term: Term, silence_max: Duration, now: Time) {
+        let deadline = self.leader_heard.after(silence_max);
+        for forwarded in self.forwarded.values_mut().filter(|forwarded| forwarded.term < term) {
+            forwarded.deadline = forwarded.deadline.min(deadline);
+        }
+        self.give_up(|forwarded| forwarded.deadline <= now);
     }
 
     fn give_up(&mut self, is_hopeless: impl Fn(&Forwarded) -> bool) {

@@ -28,17 +28,29 @@ use crate::common::close_after::close_after;
 /// The first bytes of each body do not count towards the limit, so that small requests always get through.
 const FREE_BYTES: usize = 16 << 10;
 
+/// The default limits are never lower than these.
+const TIMEOUT_MIN: Duration = Duration::from_secs(10);
+const BUDGET_MIN: usize = 64 << 20;
+
+/// The maximum size of a body on this server. It is application data, so that the guards of single routes
+/// find it, too.
+pub(crate) struct BodyBytesMax(pub(crate) usize);
+
+/// The limits of a guard. A limit that is `None` follows [`BodyBytesMax`].
+#[derive(Clone, Default)]
+pub(super) struct Limits {
+    pub(super) timeout: Option<Duration>,
+    pub(super) bytes_max: Option<usize>,
+    pub(super) used: Arc<AtomicUsize>,
+}
+
 /// Limits the total memory used by unfinished request bodies.
-pub(super) struct Budget {
-    used: AtomicUsize,
+struct Budget {
+    used: Arc<AtomicUsize>,
     max: usize,
 }
 
 impl Budget {
-    pub(super) fn new(max: usize) -> Budget {
-        Budget { used: AtomicUsize::new(0), max }
-    }
-
     /// Reserves some bytes. Returns false if there are not enough left.
     fn reserve(&self, bytes: usize) -> bool {
         let fits = self.used.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.max;
@@ -61,7 +73,7 @@ pub(super) struct Body {
     received: usize,
     /// How many bytes of the budget this body uses.
     charged: usize,
-    budget: Arc<Budget>,
+    budget: Budget,
     state: State,
 }
 
@@ -73,26 +85,27 @@ enum State {
     Finished,
     TimedOut,
     OverBudget,
+    /// This body alone exceeds the budget, so a retry can't help.
+    TooLarge,
 }
 
 impl Body {
     /// Replaces the body of a request with a limited one. Returns `None` if the request has no body.
-    pub(super) fn guard(
-        request: &mut ServiceRequest,
-        timeout: Duration,
-        budget: &Arc<Budget>,
-    ) -> Option<Rc<RefCell<Body>>> {
+    pub(super) fn guard(request: &mut ServiceRequest, limits: &Limits) -> Option<Rc<RefCell<Body>>> {
         let payload = request.take_payload();
         if matches!(payload, Payload::None) {
             return None;
         }
+        let largest: usize = request.app_data::<BodyBytesMax>().map_or(0, |bytes| bytes.0);
+        let timeout = limits.timeout.unwrap_or(TIMEOUT_MIN.max(Duration::from_secs(largest as u64 >> 20)));
+        let max = limits.bytes_max.unwrap_or(BUDGET_MIN.max(largest.saturating_mul(2)));
         let body = Rc::new(RefCell::new(Body {
             payload,
             timeout,
             deadline: Instant::now() + timeout,
             received: 0,
             charged: 0,
-            budget: budget.clone(),
+            budget: Budget { used: limits.used.clone(), max },
             state: State::Unfinished,
         }));
         let pieces = stream::unfold(Reader(body.clone()), |reader| async {
@@ -108,8 +121,8 @@ impl Body {
         body: Rc<RefCell<Body>>,
         answer: ServiceResponse<B>,
     ) -> ServiceResponse<EitherBody<B>> {
-        let Body { state, timeout, .. } = *body.borrow();
-        let (status, reason) = match state {
+        let Body { state, timeout, budget: Budget { max, .. }, .. } = *body.borrow();
+        let (status, kind, reason) = match state {
             State::Finished => return answer.map_into_left_body(),
             State::Unfinished | State::Streaming => {
                 // The response decides, because every client can claim an upgrade in its request.
@@ -122,14 +135,22 @@ impl Body {
             }
             State::TimedOut => (
                 StatusCode::REQUEST_TIMEOUT,
+                ErrorKind::Invalid,
                 format!("the request body was not complete after {timeout:?}\n"),
             ),
             State::OverBudget => (
                 StatusCode::SERVICE_UNAVAILABLE,
+                ErrorKind::Unavailable,
                 "too many large requests are being received; try again later\n".to_owned(),
             ),
+            State::TooLarge => (
+                StatusCode::PAYLOAD_TOO_LARGE,
+                ErrorKind::TooLarge,
+                format!(
+                    "the request body is larger than {max} bytes; send less, or raise the node's limit\n"
+                ),
+            ),
         };
-        let kind = if matches!(state, State::TimedOut) { ErrorKind::Invalid } else { ErrorKind::Unavailable };
         let refusal = match answer.request().path().starts_with("/raft/v1/") {
             // Without `done`, the clients of these routes assume that a write may have been applied.
             true => HttpResponse::build(status).json(ApiError::new(kind, reason.trim_end()).body()),
@@ -150,7 +171,8 @@ impl Body {
         self.received += bytes.len();
         let due = self.received.saturating_sub(FREE_BYTES) - self.charged;
         if !self.budget.reserve(due) {
-            return self.fail(State::OverBudget);
+            let fits_alone: bool = self.charged + due <= self.budget.max;
+            return self.fail(if fits_alone { State::OverBudget } else { State::TooLarge });
         }
         self.charged += due;
         piece

@@ -1,0 +1,61 @@
+//! A planned stop or a leadership transfer fails no request on the other nodes.
+
+use std::{cell::Cell, time::Duration};
+
+use futures_util::future::{join, join_all};
+use raft_actor::{Config, NodeId, Position, ShutdownOutcome, StateMachine};
+use raft_actor_testkit::Cluster;
+
+use crate::support::simulate_on_one_machine;
+
+#[derive(Default)]
+struct Counter(u64);
+
+impl StateMachine for Counter {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {
+        self.0 += 1;
+    }
+}
+
+/// Runs `event` on the leader while both followers forward writes. The links between the leader and one
+/// follower are slow, so that its requests and their replies are in flight during the transfer.
+fn check(event: impl AsyncFn(&Cluster<Counter>, NodeId) + Copy) {
+    simulate_on_one_machine(1, async move |runtime| {
+        let cluster = Cluster::start(runtime, 3, Config::default(), Counter::default).await.unwrap();
+        let leader = cluster.leader().await;
+        let (near, far) = (NodeId(leader.0 % 3 + 1), NodeId((leader.0 + 1) % 3 + 1));
+        cluster.network().slow(leader, far, Duration::from_millis(30));
+        cluster.network().slow(far, leader, Duration::from_millis(30));
+        let (is_over, acknowledged) = (Cell::new(false), Cell::new(0));
+        let writers = (0..16).zip([near, far].into_iter().cycle()).map(async |(delay, id)| {
+            cluster.sleep(Duration::from_millis(4 * delay)).await;
+            while !is_over.get() {
+                assert_eq!(cluster.node(id).write(()).await, Ok(()), "node {id}");
+                acknowledged.set(acknowledged.get() + 1);
+                cluster.sleep(Duration::from_millis(10)).await;
+            }
+        });
+        let event = async {
+            cluster.sleep(Duration::from_millis(150)).await;
+            event(&cluster, leader).await;
+            cluster.sleep(Duration::from_millis(100)).await;
+            is_over.set(true);
+        };
+        join(join_all(writers), event).await;
+        assert_eq!(cluster.node(near).read(|counter| counter.0).await, Ok(acknowledged.get()));
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
+fn a_leader_that_stops_returns_the_writes_that_are_on_their_way_to_it() {
+    check(async |cluster, leader| assert_eq!(cluster.node(leader).shutdown().await, ShutdownOutcome::Clean));
+}
+
+#[test]
+fn a_follower_waits_for_the_replies_of_a_leader_that_has_transferred_leadership() {
+    check(async |cluster, leader| cluster.node(leader).transfer_leadership(None).await.unwrap());
+}

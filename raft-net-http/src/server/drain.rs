@@ -1,0 +1,97 @@
+//! Moves the clients away from a node that is about to stop, while it still serves them.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use actix_web::{
+    Error, HttpResponse,
+    body::EitherBody,
+    dev::{Service, ServiceRequest, ServiceResponse},
+    http::{ConnectionType, StatusCode},
+};
+use tokio::time::sleep;
+
+const CHECK_EVERY: Duration = Duration::from_millis(2);
+
+/// The state that the servers share with the shutdown.
+#[derive(Default)]
+pub(super) struct Drain {
+    has_begun: AtomicBool,
+    /// New requests no longer count, so that steady load can't delay the shutdown.
+    has_ended: AtomicBool,
+    /// The number of requests whose handler has not returned.
+    requests: AtomicUsize,
+}
+
+impl Drain {
+    /// Makes `/readyz` fail, and closes each connection after its next response.
+    pub(super) fn begin(&self) {
+        self.has_begun.store(true, SeqCst);
+    }
+
+    /// Waits until each request that has arrived so far has its response.
+    pub(super) async fn end(&self) {
+        self.has_ended.store(true, SeqCst);
+        while self.requests.load(SeqCst) > 0 {
+            sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// The middleware.
+    pub(super) fn track<S, B>(
+        self: Arc<Self>,
+        request: ServiceRequest,
+        service: &S,
+    ) -> impl Future<Output = Result<ServiceResponse<EitherBody<B>>, Error>> + use<S, B>
+    where
+        S: Service<ServiceRequest, Response = ServiceResponse<EitherBody<B>>, Error = Error>,
+    {
+        let is_probe: bool = self.has_begun.load(SeqCst) && request.path() == "/readyz";
+        let pending: Pending = Pending::new(self);
+        let responding = if is_probe { Err(request) } else { Ok(service.call(request)) };
+        async move {
+            let mut response = match responding {
+                Ok(responding) => responding.await?,
+                Err(probe) => {
+                    let refusal =
+                        HttpResponse::ServiceUnavailable().body("not ready: this node is stopping\n");
+                    probe.into_response(refusal).map_into_right_body()
+                }
+            };
+            // Otherwise, the next request on this connection could cross its close.
+            if pending.has_drain_begun() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
+            }
+            Ok(response)
+        }
+    }
+}
+
+/// A request whose handler has not returned.
+struct Pending {
+    drain: Arc<Drain>,
+    is_counted: bool,
+}
+
+impl Pending {
+    fn new(drain: Arc<Drain>) -> Pending {
+        let is_counted: bool = !drain.has_ended.load(SeqCst);
+        drain.requests.fetch_add(is_counted.into(), SeqCst);
+        Pending { drain, is_counted }
+    }
+
+    fn has_drain_begun(&self) -> bool {
+        self.drain.has_begun.load(SeqCst)
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.drain.requests.fetch_sub(self.is_counted.into(), SeqCst);
+    }
+}
