@@ -4,9 +4,8 @@
 
 x-node: &node
   image: raft-example
-  build:
-    context: ../..
-    dockerfile: docs/deploy/Dockerfile
+  # Only node1 builds the image. Concurrent builds of one tag can fail.
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 45s
 
@@ -19,6 +18,9 @@ x-settings: &settings
 services:
   node1:
     <<: *node
+    build:
+      context: ../..
+      dockerfile: docs/deploy/Dockerfile
     environment:
       <<: *settings
       RAFT_NODE_ID: "1"
@@ -26,6 +28,7 @@ services:
     volumes: ["node1:/data"]
   node2:
     <<: *node
+    depends_on: [node1]
     environment:
       <<: *settings
       RAFT_NODE_ID: "2"
@@ -33,6 +36,7 @@ services:
     volumes: ["node2:/data"]
   node3:
     <<: *node
+    depends_on: [node1]
     environment:
       <<: *settings
       RAFT_NODE_ID: "3"

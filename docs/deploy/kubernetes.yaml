@@ -67,6 +67,8 @@ spec:
         runAsNonRoot: true
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -77,6 +79,13 @@ spec:
       containers:
         - name: node
           image: raft-example
+          # Kubernetes first evicts the pods that use more than they request. Raise the memory as the store grows.
+          resources:
+            requests: { cpu: 500m, memory: 1Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
           env:
             - name: RAFT_NODE_ID
               valueFrom:

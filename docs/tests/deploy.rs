@@ -48,3 +48,18 @@ fn a_node_drains_before_it_stops() {
     let drain = r#"name: RAFT_DRAIN_PERIOD_MS value: "5000""#;
     assert_has("kubernetes.yaml", &[drain, "terminationGracePeriodSeconds: 45"]);
 }
+
+#[test]
+fn the_pods_request_resources_and_are_restricted() {
+    let restricted =
+        ["allowPrivilegeEscalation: false", "drop: [ALL]", "seccompProfile: type: RuntimeDefault"];
+    assert_has("kubernetes.yaml", &restricted);
+    assert_has("kubernetes.yaml", &["runAsNonRoot: true", "resources: requests: { cpu: 500m, memory: 1Gi }"]);
+}
+
+#[test]
+fn one_service_builds_the_image_without_secrets() {
+    assert_has("compose.yaml", &["node1: <<: *node build:", "pull_policy: never"]);
+    assert_eq!(read("docs/deploy/compose.yaml").matches("build:").count(), 1);
+    assert_has("Dockerfile.dockerignore", &["**/certs", "**/data", "**/*.backup"]);
+}

@@ -191,10 +191,10 @@ fn sources(flags: &ArgMatches) -> Sources {
     sources
 }
 
-fn load(flags: &ArgMatches) -> Result<Settings, ExitCode> {
+fn load(flags: &ArgMatches) -> Result<Settings, settings::SettingsError> {
     let sources: Sources = sources(flags);
     sources.warnings(&definitions()).into_iter().for_each(logs::print_error);
-    Settings::read(&sources).map_err(refuse)
+    Settings::read(&sources)
 }
 
 fn run_serve(
@@ -204,16 +204,19 @@ fn run_serve(
     raft_net_http::run::exit_on_early_signal();
     let settings = match load(flags) {
         Ok(settings) => settings,
-        Err(code) => return code,
+        Err(error) => {
+            logs::print_error(&error);
+            return ExitCode::from(error.exit_code());
+        }
     };
     logs::start(settings.node.node_id, &settings.log);
     actix_web::rt::System::new().block_on(serve(&settings)).unwrap_or_else(cannot_start)
 }
 
 fn check_config(flags: &ArgMatches) -> ExitCode {
-    match load(flags).and_then(|settings| settings.check().map(|()| settings).map_err(refuse)) {
+    match load(flags).and_then(|settings| settings.check().map(|()| settings)) {
         Ok(settings) => say(format!("the configuration of node {} is valid\n", settings.node.node_id)),
-        Err(code) => code,
+        Err(error) => refuse(error),
     }
 }
 

@@ -156,7 +156,8 @@ impl Settings {
         });
         read.unwrap_or_else(|error| {
             let _ = writeln!(io::stderr(), "{error}");
-            std::process::exit(EXIT_REFUSED.into())
+            let code: u8 = if matches.get_flag("check-config") { EXIT_REFUSED } else { error.exit_code() };
+            std::process::exit(code.into())
         })
     }
 

@@ -10,7 +10,7 @@ use raft_actor_client::{
     certificates::{self, Certificates},
 };
 use raft_actor_testkit::suite::transport::Collector;
-use raft_net_http::{Endpoint, RequestGuard, Tls};
+use raft_net_http::{Endpoint, RequestGuard, Tls, cannot_start, settings::SettingsError};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType,
     ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
@@ -190,6 +190,17 @@ fn an_unusable_file_is_refused_with_its_name_and_the_cause() {
         assert!(error.file.ends_with(file) && error.reason.contains(cause), "{cause}: {error}");
         let client = HttpClient::new(["127.0.0.1:1"], PATIENCE).with_certificates(files.path());
         assert_eq!(client.err(), Some(error));
+    }
+}
+
+#[test]
+fn only_a_certificate_that_is_not_valid_yet_is_worth_a_restart() {
+    let authority = Authority::new();
+    let early = authority.issue_with(NODE_2, |it| it.not_before = date_time_ymd(4000, 1, 1));
+    for (contents, code) in [(early, 75), (authority.issue(WILDCARD), 1)] {
+        let error = Tls::load(directory(&contents).path(), CLUSTER, TWO).map(drop).unwrap_err();
+        assert_eq!(SettingsError { problems: vec![format!("certs: {error}")] }.exit_code(), code);
+        assert_eq!(cannot_start(error), code.into());
     }
 }
 

@@ -28,7 +28,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 use self::names::Names;
 use crate::{
-    auth::{caller::Caller, expiry::Expiry},
+    auth::{
+        caller::Caller,
+        expiry::{Expiry, NOT_VALID_YET},
+    },
     common::{
         log_limit::LogLimit,
         stream::{Connection, CountingStream, unreachable},
@@ -331,9 +334,7 @@ fn describe(error: &rustls::Error) -> String {
         }
         rustls::Error::InvalidCertificate(Invalid::NotValidYetContext { time, not_before }) => {
             let seconds: u64 = not_before.as_secs().saturating_sub(time.as_secs());
-            format!(
-                "the certificate is not valid yet, but only in {seconds} s; check the clock of this machine"
-            )
+            format!("{NOT_VALID_YET}, but only in {seconds} s; check the clock of this machine")
         }
         rustls::Error::InvalidCertificate(Invalid::InvalidPurposeContext { required, .. }) => {
             let is_client: bool = matches!(required, ExtendedKeyPurpose::ClientAuth);

@@ -10,7 +10,7 @@ use std::{
 use raft_actor::{error::StartError, storage::StorageError};
 use tracing::level_filters::LevelFilter;
 
-use crate::LogWriter;
+use crate::{LogWriter, auth::expiry::NOT_VALID_YET};
 
 const LOG_TARGET: &str = "raft_net_http::run";
 
@@ -21,12 +21,13 @@ pub const EXIT_REFUSED: u8 = 1;
 pub const EXIT_FAILED: u8 = 70;
 /// The exit code if the node did not shut down in time, or if the process received a second signal.
 pub const EXIT_FORCED: u8 = 75;
-/// The exit code if the port of the node is in use. As after [`EXIT_FORCED`], start the process again.
+/// The exit code if the port of the node is in use, or if its certificate is not valid yet. As after
+/// [`EXIT_FORCED`], start the process again.
 pub const EXIT_PORT_BUSY: u8 = 75;
 
 /// Reports why a node could not start, and returns the exit code for the process: [`EXIT_FAILED`] for a
-/// failing disk or a corrupt file, [`EXIT_PORT_BUSY`] for a port in use, and [`EXIT_REFUSED`] for
-/// everything else.
+/// failing disk or a corrupt file, [`EXIT_PORT_BUSY`] for a port in use or a certificate that is not valid
+/// yet, and [`EXIT_REFUSED`] for everything else.
 pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     let error = error.into();
     report_error(&format!("cannot start: {error}"));
@@ -41,8 +42,13 @@ pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     };
     match storage {
         Some(StorageError::Io { .. } | StorageError::Corrupt { .. }) => ExitCode::from(EXIT_FAILED),
-        _ => ExitCode::from(EXIT_REFUSED),
+        _ => ExitCode::from(code_for_refusal(&error.to_string())),
     }
+}
+
+/// A machine can boot with a wrong clock, and correct it later. The public errors have only text for this.
+pub(crate) fn code_for_refusal(reason: &str) -> u8 {
+    if reason.contains(NOT_VALID_YET) { EXIT_PORT_BUSY } else { EXIT_REFUSED }
 }
 
 pub(super) fn report(message: &str) {

@@ -4,7 +4,7 @@ mod admission;
 mod bind;
 pub mod connections;
 mod drain;
-mod exit;
+pub(crate) mod exit;
 pub mod guard;
 mod hangup;
 mod listen;

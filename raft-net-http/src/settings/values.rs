@@ -16,6 +16,7 @@ use raft_actor_protocol::{
 };
 
 use super::Definition;
+use crate::server::exit::{EXIT_REFUSED, code_for_refusal};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -28,6 +29,14 @@ type Converted<T> = Result<T, Box<dyn Error>>;
 pub struct SettingsError {
     /// One sentence per problem.
     pub problems: Vec<String>,
+}
+
+impl SettingsError {
+    /// Returns the exit code for a node that can't start because of this error: 75 if a later attempt can
+    /// succeed, because its certificate is not valid yet, and otherwise 1.
+    pub fn exit_code(&self) -> u8 {
+        self.problems.iter().map(|problem| code_for_refusal(problem)).min().unwrap_or(EXIT_REFUSED)
+    }
 }
 
 /// Looks up each setting by name, converts its value, and collects all problems. [`Values::finish`] returns
