@@ -19,7 +19,7 @@ pub enum Encoding {
     Postcard,
     /// [MessagePack](https://msgpack.org) supports these attributes and types. It stores the names of fields
     /// and variants, so a release can add some. A command or query can be nested 256 levels deep, and any
-    /// other value 400.
+    /// other value 400. If a value fits several `untagged` variants, it silently becomes the first one.
     ///
     /// Each value is marked as MessagePack. A value without the mark is read as postcard, so an application
     /// can switch to this encoding and keep its data.

@@ -1,4 +1,4 @@
-//! MessagePack that preserves every serde value, and never drops a field unnoticed.
+//! MessagePack that preserves everything that a value serializes, and never drops a field unnoticed.
 //!
 //! The serde layer is our own, because the libraries for self-describing formats read `Some(None)` back as
 //! `None`. `docs/src/reference/file-format.md` describes the format.
@@ -136,7 +136,7 @@ fn check_restored(read: Read<'_>, value: Value<'_>, round_trip: RoundTrip) -> Re
     read.check_complete(value, round_trip, &|_, value| value.next_has_no_data())
 }
 
-/// Fails unless a snapshot of this build restores the state that it was taken from.
+/// Fails unless a snapshot of this build restores a state with the same encoding.
 pub(super) fn check_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), Error> {
     check_round_trip(round_trip::<T>, bytes, bytes)
 }
@@ -152,7 +152,8 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, 
     encode_state(&read::<T>(bytes, DEPTH_MAX)?.0)
 }
 
-/// Fails unless `bytes` decode to the value whose encoding is `expected`.
+/// Fails unless `bytes` decode to a value whose encoding is `expected`, in any order. Different values can
+/// have the same encoding, such as two `untagged` variants.
 fn check_round_trip(round_trip: RoundTrip, bytes: &[u8], expected: &[u8]) -> Result<(), Error> {
     if items::are_equal(expected, &round_trip(bytes)?) {
         return Ok(());

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Debug, thread};
 
 use raft_actor::{Encoding::MessagePack, Position, SerdeMachine, StateMachine};
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::{Value, json, value::RawValue};
 
 use super::shapes::{Shape, shapes};
 
@@ -166,4 +166,24 @@ fn version_1_keeps_its_bytes() {
             .unwrap_err()
             .contains("unknown version")
     );
+}
+
+#[test]
+fn raw_json_keeps_its_text() {
+    let text = r#"{"b": 1.50, "a": [null]}"#;
+    let bytes = MessagePack.encode_request(&RawValue::from_string(text.to_owned()).unwrap()).unwrap();
+    assert_eq!(MessagePack.decode_request::<Box<RawValue>>(&bytes).unwrap().get(), text);
+}
+
+/// The guide warns about this.
+#[test]
+fn a_value_that_fits_two_untagged_variants_becomes_the_first() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Booking {
+        Credit { amount: u64 },
+        Debit { amount: u64 },
+    }
+    let bytes = MessagePack.encode_request(&Booking::Debit { amount: 1 }).unwrap();
+    assert_eq!(MessagePack.decode_request::<Booking>(&bytes).unwrap(), Booking::Credit { amount: 1 });
 }

@@ -15,6 +15,9 @@ use super::{
     tokens::{Token, Tokens},
 };
 
+/// serde_json's `RawValue` asks for a newtype with this name, but writes and expects a map.
+const RAW_JSON: &str = "$serde_json::private::RawValue";
+
 pub(super) struct Decoder<'de> {
     tokens: Tokens<'de>,
     /// Whether the type has skipped a value, accepted one of any kind, or read the key of a flattened map.
@@ -147,10 +150,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_newtype_struct(self)
+        if name == RAW_JSON { self.visit(visitor) } else { visitor.visit_newtype_struct(self) }
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
