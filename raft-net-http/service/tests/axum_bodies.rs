@@ -48,6 +48,23 @@ async fn the_heads_of_requests_and_responses_are_preserved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_response_claims_no_false_length_and_can_close_its_connection() {
+    let streaming = async || Body::from_stream(stream::iter(["text"]).map(Ok::<_, io::Error>));
+    let router = Router::new().route("/stream", get(streaming)).route("/old", get(StatusCode::NOT_MODIFIED));
+    let node = serve(router.route("/last", get(([("connection", "Close")], "bye")))).await;
+    for (request, status) in [("HEAD /stream", 200), ("GET /old", 304)] {
+        let response = node.send(request, &[], "");
+        assert!(
+            response.parts() == (status, "") && !response.head.contains("content-length"),
+            "{response:?}"
+        );
+    }
+    let mut stream = connect(&node.address);
+    stream.write_all(b"GET /last HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    assert!(receive(stream).head.contains("connection: close"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn handlers_and_their_streams_run_on_the_runtime_of_the_application() {
     let ours = Handle::current().id();
     let is_ours = move || format!("<{}>", Handle::current().id() == ours);

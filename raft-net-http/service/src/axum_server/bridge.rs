@@ -2,16 +2,20 @@
 
 use actix_web::{
     HttpRequest, HttpResponse,
-    body::{BodyStream, SizedStream},
+    body::{self, BodyStream, SizedStream},
     dev::Payload,
-    http::{StatusCode, Version},
+    http::{Method, StatusCode, Version},
     rt, web,
 };
 use axum::{
     Router,
     body::{Body, HttpBody},
     extract::{ConnectInfo, Request},
-    http::{self, header::CONTENT_LENGTH, response::Parts},
+    http::{
+        self,
+        header::{CONNECTION, CONTENT_LENGTH},
+        response::Parts,
+    },
 };
 use raft_actor_client::error::ErrorKind;
 use tokio::{runtime::Handle, sync::oneshot};
@@ -35,6 +39,7 @@ pub(super) async fn forward(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, Error> {
+    let is_head: bool = request.method() == Method::HEAD;
     let request: Request = convert_request(&request, payload.into_inner())
         .map_err(|error| Error::new(ErrorKind::Invalid, format!("cannot read the request: {error}")))?;
     let (reply, response) = oneshot::channel();
@@ -42,7 +47,7 @@ pub(super) async fn forward(
     let response: Response = response.await.map_err(|_| {
         Error::new(ErrorKind::Unknown, "the handler has ended without a response; see the log of the node")
     })?;
-    Ok(convert_response(response))
+    Ok(convert_response(response, is_head))
 }
 
 async fn respond(mut router: Router, request: Request, mut reply: oneshot::Sender<Response>) {
@@ -83,14 +88,25 @@ fn convert_request(request: &HttpRequest, payload: Payload) -> Result<Request, h
     builder.body(Body::from_stream(body.into_stream()))
 }
 
-fn convert_response(Response { head, length, body }: Response) -> HttpResponse {
+fn convert_response(Response { mut head, length, body }: Response, is_head: bool) -> HttpResponse {
     // Both versions of `http` accept the same statuses and header values.
     let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut builder = HttpResponse::build(status);
+    // axum gives a 304 the length 0, which a cache would take for that of the resource.
+    if status == StatusCode::NOT_MODIFIED {
+        head.headers.remove(CONTENT_LENGTH);
+    }
+    // actix-web ignores the header.
+    let options = head.headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    if options.flat_map(|list| list.split(',')).any(|option| option.trim().eq_ignore_ascii_case("close")) {
+        builder.force_close();
+    }
     for (name, value) in &head.headers {
         builder.append_header((name.as_str(), value.as_bytes()));
     }
     match length {
+        // axum has removed the body, so the length of a stream is unknown.
+        _ if is_head && !head.headers.contains_key(CONTENT_LENGTH) => builder.body(body::None::new()),
         Some(length) => builder.body(SizedStream::new(length, body.into_stream())),
         None => builder.body(BodyStream::new(body.into_stream())),
     }
