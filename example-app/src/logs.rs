@@ -1,7 +1,7 @@
 //! Logs one line per event to standard error, with the time and the id of the node.
 
 use std::{
-    fmt,
+    env, fmt,
     io::{IsTerminal, Write},
 };
 
@@ -32,7 +32,7 @@ pub fn start(node: NodeId, filter: &str) {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(filter))
         .with_timer(Stamp(node))
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_ansi(std::io::stderr().is_terminal() && env::var_os("NO_COLOR").is_none_or(|it| it.is_empty()))
         .with_writer(LogWriter::stderr);
     // An error means that logging has already started.
     if lines.try_init().is_ok() {

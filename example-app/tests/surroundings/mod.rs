@@ -1,10 +1,13 @@
-//! Log readers, signals, DNS and clients cannot stop a node.
+//! Log readers, signals, DNS, clients and restrictions of the system cannot stop a node unexpectedly.
 
 mod connections;
+mod files;
 mod logs;
 mod network;
 mod process_1;
 mod sighup;
+#[cfg(target_arch = "x86_64")]
+mod system_calls;
 
 use std::{path::PathBuf, time::Duration};
 

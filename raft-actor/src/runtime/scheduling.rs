@@ -9,8 +9,8 @@
 /// The runtimes, the file log and the HTTP server call this on the threads that they start. Call it on the
 /// threads of your own storage or transport. Threads and child processes inherit the policy.
 ///
-/// A thread keeps its policy if it has another policy or niceness than the default, or if systemd filters its
-/// system calls. An error only costs speed, so it is not reported.
+/// A thread keeps its policy if it has another policy or niceness than the default, or if it has a system call
+/// filter other than that of its container. An error only costs speed, so it is not reported.
 pub fn use_batch_scheduling() {
     #[cfg(target_os = "linux")]
     linux::use_batch_scheduling();
@@ -30,10 +30,7 @@ mod linux {
 
     pub(super) fn use_batch_scheduling() {
         let read = |name: &str| fs::read_to_string(format!("/proc/thread-self/{name}")).unwrap_or_default();
-        // With `SystemCallFilter=~@resources`, the attempt would kill the process.
-        let is_filtered: bool =
-            env::var_os("INVOCATION_ID").is_some() && read("status").contains("\nSeccomp:\t2");
-        if is_filtered || !has_default_scheduling(&read("stat")) {
+        if may_be_killed(&read("status")) || !has_default_scheduling(&read("stat")) {
             return;
         }
         let Ok(priority) = NICENESS_ZERO.try_into().map(ThreadPriority::Crossplatform) else { return };
@@ -41,6 +38,17 @@ mod linux {
         if let Err(error) = set_thread_priority_and_policy(thread_native_id(), priority, policy) {
             tracing::debug!(?error, "cannot set the scheduling policy SCHED_BATCH");
         }
+    }
+
+    /// A filter such as systemd's `SystemCallFilter=~@resources` kills the process for the attempt. The
+    /// default filter of a container, which its process 1 has too, allows it. Under systemd, the node itself
+    /// can be process 1.
+    fn may_be_killed(status: &str) -> bool {
+        let filters =
+            |status: &str| status.lines().filter(|line| line.starts_with("Seccomp")).collect::<String>();
+        let of_container = || filters(&fs::read_to_string("/proc/1/status").unwrap_or_default());
+        status.contains("\nSeccomp:\t2")
+            && (env::var_os("INVOCATION_ID").is_some() || filters(status) != of_container())
     }
 
     /// Checks the fields 19 (niceness) and 41 (policy) of `proc_pid_stat(5)`. Field 2 can contain spaces.

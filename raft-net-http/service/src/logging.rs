@@ -18,7 +18,7 @@ pub(crate) fn start() {
         raft_actor_client::normalize_log_filter(&env::var("RUST_LOG").unwrap_or_default());
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(format!("{DEFAULT_FILTER},{directives}")))
-        .with_ansi(stderr().is_terminal())
+        .with_ansi(stderr().is_terminal() && env::var_os("NO_COLOR").is_none_or(|it| it.is_empty()))
         .with_writer(LogWriter::stderr);
     // An error means that there is a subscriber already.
     if subscriber.try_init().is_ok() {

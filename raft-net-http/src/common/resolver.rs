@@ -78,6 +78,8 @@ pub(crate) fn prefer(address: &str, working: SocketAddr) {
 
 fn split(address: &str) -> Option<(&str, u16)> {
     let (name, port): (&str, &str) = address.rsplit_once(':')?;
+    // getaddrinfo reads a named zone, as in `[fe80::1%eth0]`, only without the brackets.
+    let name: &str = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
     let is_invalid = |letter: char| letter.is_whitespace() || letter.is_control() || letter == '/';
     (!name.is_empty() && !name.contains(is_invalid)).then_some((name, port.parse().ok()?))
 }
@@ -121,4 +123,12 @@ fn look_up(name: String) {
 fn hosts() -> MutexGuard<'static, BTreeMap<String, Host>> {
     // Nothing panics while it holds this lock.
     HOSTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    #[tokio::test]
+    async fn an_ipv6_zone_can_have_a_name() {
+        assert_eq!(super::resolve("[fe80::1%lo]:7").await.unwrap(), ["[fe80::1%1]:7".parse().unwrap()]);
+    }
 }

@@ -10,7 +10,11 @@ use raft_actor::{
     backup::BackupReader,
     membership::{Membership, MembershipError},
 };
-use rustix::fs::{Access, access};
+use raft_actor_protocol::Address;
+use rustix::{
+    fs::{Access, access},
+    io::Errno,
+};
 
 use super::{Settings, SettingsError};
 
@@ -98,7 +102,8 @@ impl Settings {
     fn check_exposure(&self, address: &str) -> Result<(), String> {
         // A name that does not resolve yet proves nothing.
         let is_exposed = || {
-            let first = address.to_socket_addrs().ok().and_then(|mut resolved| resolved.next());
+            let resolve = |address: Address| (address.host(), 0).to_socket_addrs().ok()?.next();
+            let first = Address::parse(address).ok().and_then(resolve);
             first.is_some_and(|first| !first.ip().to_canonical().is_loopback())
         };
         if self.tls.is_some() || self.insecure || !is_exposed() {
@@ -162,7 +167,36 @@ fn contains(directory: &Path, depth: usize, is_wanted: &dyn Fn(&Path) -> bool) -
 /// The node creates the missing part of the path.
 fn check_data(data: &Path) -> Result<(), String> {
     let existing: Option<&Path> = data.ancestors().find(|path| path.symlink_metadata().is_ok());
-    check_directory(existing.unwrap_or(Path::new(".")))
+    check_directory(existing.unwrap_or(Path::new(".")))?;
+    // Other entries belong to the application or to the operator.
+    let is_storage = |name: &str| {
+        let is_group: bool = name.strip_prefix("group").is_some_and(|id| id.parse::<u32>().is_ok());
+        is_group || ["raft", "snapshots", "wal"].contains(&name)
+    };
+    let mut names = entries(data).filter(|name| name.to_str().is_some_and(is_storage));
+    names.try_for_each(|name| check_access(&data.join(name), DEPTH_MAX))
+}
+
+/// Finds a file or a directory that the node can't open, such as one from a start as root.
+fn check_access(path: &Path, depth: usize) -> Result<(), String> {
+    let needed: Access = match path.extension() {
+        _ if path.is_dir() => Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK,
+        Some(extension) if extension == "snap" => Access::READ_OK,
+        _ => Access::READ_OK | Access::WRITE_OK,
+    };
+    // A running node can delete a file at any time.
+    if let Some(error) = access(path, needed).err().filter(|error| *error != Errno::NOENT) {
+        return Err(format!(
+            "cannot use {}: {error}; give the data directory to the user that runs the node, with `chown -R`",
+            path.display()
+        ));
+    }
+    let is_used = |name: &str| {
+        !(name.starts_with('.')
+            || ["lost+found", ".damaged-", ".set-aside-"].iter().any(|it| name.contains(it)))
+    };
+    let mut names = entries(path).filter(|name| depth > 0 && is_used(&name.to_string_lossy()));
+    names.try_for_each(|name| check_access(&path.join(name), depth - 1))
 }
 
 fn check_trace(file: &Path) -> Result<(), String> {
