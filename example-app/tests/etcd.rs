@@ -22,8 +22,16 @@ use super::{
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd.txt");
 
-/// Requests that the service answers differently on purpose.
-const DIFFERENT: [(&str, &str); 5] = [
+/// Requests that the service answers differently on purpose. Newer builds of etcd accept the first two.
+const DIFFERENT: [(&str, &str); 7] = [
+    (
+        r#"POST /v3/kv/range {"key":"YQ"}"#,
+        concat!(
+            r#"200 {"count":"1","header":"6","kvs":[{"create_revision":"2","key":"YQ==","#,
+            r#""mod_revision":"6","value":"Mw==","version":"4"}]}"#
+        ),
+    ),
+    (r#"POST /v3/kv/range {"key":"_-8="}"#, r#"200 {"header":"6"}"#),
     ("POST /v3/kv/txn {\"success\":[{}]}", r#"400 {"code":3,"message":".."}"#),
     ("POST /v3/nothing {}", r#"404 {"code":5,"message":".."}"#),
     ("GET /v3/kv/range", r#"405 {"code":12,"message":".."}"#),

@@ -6,7 +6,11 @@
 
 use std::fmt;
 
-use base64::{Engine, display::Base64Display, engine::general_purpose::STANDARD};
+use base64::{
+    Engine, alphabet,
+    display::Base64Display,
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig, general_purpose::STANDARD},
+};
 use bytes::Bytes;
 use serde::{
     Deserialize, Deserializer, Serializer,
@@ -14,7 +18,15 @@ use serde::{
 };
 use serde_json::Value;
 
-/// Reads base64 with the standard alphabet and padding. Ignores line breaks, as etcd does.
+const ANY_PADDING: GeneralPurposeConfig =
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
+const LENIENT: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, ANY_PADDING);
+const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, ANY_PADDING);
+
+/// A float with a larger magnitude may be a rounded integer.
+const EXACT_MAX: f64 = ((1u64 << 53) - 1) as f64;
+
+/// Reads standard or URL-safe base64, with or without padding. Ignores line breaks, as etcd does.
 pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     struct Visitor;
 
@@ -26,12 +38,11 @@ pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Err
         }
 
         fn visit_str<E: de::Error>(self, text: &str) -> Result<Bytes, E> {
-            let decoded = STANDARD.decode(text).or_else(|_| STANDARD.decode(text.replace(['\r', '\n'], "")));
-            decoded.map(Bytes::from).map_err(|error| {
-                E::custom(format_args!(
-                    "illegal base64 (the standard alphabet with padding is expected): {error}"
-                ))
-            })
+            let decoded = STANDARD.decode(text).or_else(|_| {
+                let engine = if text.contains(['-', '_']) { &URL_SAFE } else { &LENIENT };
+                engine.decode(text.replace(['\r', '\n'], ""))
+            });
+            decoded.map(Bytes::from).map_err(|error| E::custom(format_args!("illegal base64: {error}")))
         }
 
         fn visit_unit<E>(self) -> Result<Bytes, E> {
@@ -46,7 +57,7 @@ pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Err
     }
 }
 
-/// Reads a 64-bit integer from a number or a string.
+/// Reads a 64-bit integer from a string or a number, which can have the form `1.0` or `1e3`.
 pub fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
     if !deserializer.is_human_readable() {
         return i64::deserialize(deserializer);
@@ -54,7 +65,9 @@ pub fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Erro
     let number = match Value::deserialize(deserializer)? {
         Value::Null => Some(0),
         Value::String(text) => text.parse().ok(),
-        other => other.as_i64(),
+        other => other.as_i64().or_else(|| {
+            other.as_f64().filter(|it| it.fract() == 0.0 && it.abs() <= EXACT_MAX).map(|it| it as i64)
+        }),
     };
     number.ok_or_else(|| de::Error::custom("expected a 64-bit integer, as a string or a number"))
 }

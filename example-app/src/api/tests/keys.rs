@@ -77,6 +77,17 @@ async fn base64_can_contain_line_breaks() {
 }
 
 #[actix_web::test]
+async fn base64_can_be_url_safe_or_unpadded_and_an_integer_can_look_like_a_float() {
+    let keys = start().await;
+    assert_eq!(post(&keys, "/v3/kv/put", json!({ "key": "-_8", "value": "Zm8" })).await.0, 200);
+    let (_, answer) = post(&keys, "/v3/kv/range", json!({ "key": "+/8=", "limit": 1.0 })).await;
+    assert_eq!(answer["kvs"][0]["value"], "Zm8=", "{answer}");
+    for wrong in [json!({ "key": "-/8=" }), json!({ "key": "YQ==", "limit": 1e17 })] {
+        assert_eq!(post(&keys, "/v3/kv/range", wrong).await.0, 400);
+    }
+}
+
+#[actix_web::test]
 async fn an_operation_can_have_unknown_and_empty_fields() {
     let operation = json!({ "comment": 1, "request_range": null, "request_put": { "key": "YQ==" } });
     let (_, answer) = post(&start().await, "/v3/kv/txn", json!({ "success": [operation] })).await;

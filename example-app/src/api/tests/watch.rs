@@ -193,3 +193,12 @@ async fn a_quiet_watch_reports_progress_next_to_a_busy_one() {
     }
     panic!("the quiet watch has received nothing");
 }
+
+#[actix_web::test]
+async fn a_watch_from_a_negative_revision_is_canceled() {
+    let request = json!({ "create_request": { "key": "YQ==", "start_revision": -1 } });
+    let request = TestRequest::post().uri("/v3/watch").set_payload(request.to_string());
+    let keys = start().await;
+    let mut messages = Messages(Box::pin(call(&keys, request).await.into_body()));
+    assert_eq!(messages.result().await["canceled"], true);
+}

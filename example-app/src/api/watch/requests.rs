@@ -25,7 +25,7 @@ pub(super) struct Create {
     key: Bytes,
     #[serde(alias = "rangeEnd", deserialize_with = "json::bytes")]
     range_end: Bytes,
-    /// The first revision to watch. 0 or less means the next one.
+    /// The first revision to watch. 0 means the next one.
     #[serde(alias = "startRevision", deserialize_with = "json::number")]
     pub(super) start_revision: i64,
     #[serde(alias = "progressNotify", deserialize_with = "json::nullable")]

@@ -211,7 +211,9 @@ impl WatchStream {
         let (start, fragment) = (create.start_revision, create.fragment);
         let progress_due = create.progress_notify.then(|| Instant::now() + PROGRESS_EVERY);
         let filter = create.filter();
-        let problem = if filter.is_empty() {
+        let problem = if start < 0 {
+            "etcdserver: mvcc: required revision has been compacted"
+        } else if filter.is_empty() {
             "mvcc: watcher range is empty"
         } else if self.watches.contains_key(&id) {
             "mvcc: duplicate watch ID provided on the WatchStream"
