@@ -15,6 +15,7 @@ mod member_changes;
 mod membership;
 mod operate;
 mod placement;
+mod removed_node;
 mod second_cluster;
 mod setting_forms;
 mod sharded;

@@ -9,8 +9,8 @@
 /// The runtimes, the file log and the HTTP server call this on the threads that they start. Call it on the
 /// threads of your own storage or transport. Threads and child processes inherit the policy.
 ///
-/// A thread keeps its policy if it has another policy or niceness than the default, or if it has a system call
-/// filter other than that of its container. An error only costs speed, so it is not reported.
+/// A thread keeps its policy if it has another policy or niceness than the default, or if it has a system
+/// call filter other than that of its container. An error only costs speed, so it is not reported.
 pub fn use_batch_scheduling() {
     #[cfg(target_os = "linux")]
     linux::use_batch_scheduling();

@@ -14,6 +14,7 @@ use raft_actor_protocol::{
     status::Members,
     summary::Summary,
 };
+use raft_net_http::handshake::HandshakeError;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,12 +46,15 @@ pub(crate) struct Survey {
     statuses: BTreeMap<NodeId, Statuses>,
     evidence: BTreeMap<NodeId, Evidence>,
     pub(crate) health: Health,
+    /// Replaces the verdict if the node that has asked was removed. The members seem silent to such a node.
+    removal: Option<Summary>,
 }
 
 impl Survey {
     pub(crate) fn overview(&self) -> Judged<Overview> {
         let mut state = Overview::new(&self.addresses, &self.statuses);
-        Judged { health: self.with_versions(state.judge(&self.evidence)), state }
+        let report = state.judge(&self.evidence);
+        Judged { health: self.complete(report, &mut state.summary), state }
     }
 
     /// Returns the state of the only group of this survey, or `None` if no node that has responded runs it.
@@ -61,10 +65,17 @@ impl Survey {
             state.collected_by = own.id;
             state.nodes.entry(own.id).or_default().status = Some(own.clone());
         }
-        Some(Judged { health: self.with_versions(state.judge(&self.evidence)), state })
+        let report = state.judge(&self.evidence);
+        Some(Judged { health: self.complete(report, &mut state.summary), state })
     }
 
-    fn with_versions(&self, mut report: HealthReport) -> HealthReport {
+    /// Adds what the health model does not know.
+    fn complete(&self, mut report: HealthReport, summary: &mut String) -> HealthReport {
+        if let Some(removal) = &self.removal {
+            (report.summary, *summary) = (removal.clone(), removal.to_string());
+            report.problems.clear();
+            report.groups.clear();
+        }
         report.framework_versions =
             self.evidence.iter().map(|(node, it)| (*node, it.framework_version.clone())).collect();
         report
@@ -160,6 +171,26 @@ impl Survey {
             }
         }
         self.health = Health::of(&self.evidence);
+        self.removal = self.removal_of(asked);
+    }
+
+    /// Only a node with a leader rejects a stranger, so the cluster works without the node that has asked.
+    fn removal_of(&self, asked: NodeId) -> Option<Summary> {
+        let refusal = HandshakeError::NotAMember { node: asked }.to_string();
+        let refuses = |node: &NodeId| match self.statuses.get(node) {
+            Some(Err(error)) => error.contains(&refusal),
+            _ => false,
+        };
+        let members = self.addresses.iter().filter(|(node, _)| refuses(node));
+        let members = Vec::from_iter(members.map(|(node, address)| format!("node {node} at {address}")));
+        // A node that waits to be added is rejected, too.
+        let has_joined = |status: &Status| status.commit_index.0 > 0 || status.last_log_id.index.0 > 1;
+        let was_member: bool = self.evidence.get(&asked)?.groups.values().any(has_joined);
+        (was_member && !members.is_empty() && !self.health.is_writable()).then(|| Summary {
+            headline: format!("Node {asked} was removed from the cluster."),
+            meaning: "The members reject it, so it does not know their state.".to_owned(),
+            advice: format!("Stop it, and ask a member: {}.", members.join(", ")),
+        })
     }
 }
 

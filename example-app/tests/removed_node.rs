@@ -1,0 +1,32 @@
+//! A removed node that still runs reports no outage, although the members reject its requests.
+
+use std::time::Duration;
+
+use crate::{
+    PROGRAM,
+    harness::{Cluster, wait_until},
+    sharded::{self, repeat},
+};
+
+fn check(cluster: &Cluster) {
+    repeat(cluster, "health");
+    repeat(cluster, "member remove 3");
+    let members = format!("node 1 at {}, node 2 at {}.", cluster.address(1), cluster.address(2));
+    wait_until(Duration::from_secs(60), "node 3 to name the members", || {
+        let (line, mut out) = (format!("raftctl --node {} health", cluster.address(3)), Vec::new());
+        let result = raftctl::commands::run(line.split(' ').map(Into::into), &mut out);
+        let text = String::from_utf8(out).unwrap();
+        let is_expected = text.starts_with("Node 3 was removed") && text.trim_end().ends_with(&members);
+        result.is_err() && is_expected
+    });
+}
+
+#[test]
+fn a_removed_node_says_so_and_names_the_members() {
+    check(&Cluster::started(PROGRAM, 3));
+}
+
+#[test]
+fn a_removed_node_with_shards_says_so_and_names_the_members() {
+    check(&sharded::start(3, 0, 2));
+}
