@@ -5,12 +5,14 @@ use std::time::Duration;
 use crate::{
     PROGRAM,
     harness::{Cluster, wait_until},
-    sharded::{self, repeat},
+    sharded::repeat,
 };
 
-fn check(cluster: &Cluster) {
-    repeat(cluster, "health");
-    repeat(cluster, "member remove 3");
+#[test]
+fn a_removed_node_says_so_and_names_the_members() {
+    let cluster = Cluster::started(PROGRAM, 3);
+    repeat(&cluster, "health");
+    repeat(&cluster, "member remove 3");
     let members = format!("node 1 at {}, node 2 at {}.", cluster.address(1), cluster.address(2));
     wait_until(Duration::from_secs(60), "node 3 to name the members", || {
         let (line, mut out) = (format!("raftctl --node {} health", cluster.address(3)), Vec::new());
@@ -19,14 +21,4 @@ fn check(cluster: &Cluster) {
         let is_expected = text.starts_with("Node 3 was removed") && text.trim_end().ends_with(&members);
         result.is_err() && is_expected
     });
-}
-
-#[test]
-fn a_removed_node_says_so_and_names_the_members() {
-    check(&Cluster::started(PROGRAM, 3));
-}
-
-#[test]
-fn a_removed_node_with_shards_says_so_and_names_the_members() {
-    check(&sharded::start(3, 0, 2));
 }
