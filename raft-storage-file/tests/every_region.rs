@@ -234,11 +234,10 @@ impl Site {
         let each = |record| match record {
             Record::Frame { file, offset, .. } if file == path && offset <= block as u64 => hit.clear(),
             Record::Group { group, .. } => current = group.0 as usize,
+            Record::Entry { index, .. } if current == of_snapshot && index.0 <= covered => {}
             Record::Entry { file, offset, index, .. } if file == path && offset <= block as u64 => {
-                if current != of_snapshot || index.0 > covered {
-                    let first: &mut u64 = hit.entry(current).or_insert(index.0);
-                    *first = index.0.min(*first);
-                }
+                let first: &mut u64 = hit.entry(current).or_insert(index.0);
+                *first = index.0.min(*first);
             }
             _ => {}
         };

@@ -391,7 +391,7 @@ fn print_next_step(losses: &[Loss], out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "next: start the node as usual; its status shows when the fence is gone")?;
     writeln!(
         out,
-        "if the other voters are no quorum, the fence stays; then recover the node with the longest log"
+        "if the other voters can never form a quorum, recover from the node with the newest last entry"
     )?;
     writeln!(out, "if this node is the only voter, restore a backup, or accept the loss:")?;
     for Loss { folder, kept, .. } in losses {
