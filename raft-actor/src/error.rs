@@ -112,8 +112,9 @@ pub enum ReadError {
     /// What to do: Use another node. See the field `failure` in the node's status for the reason.
     #[error("the node has stopped")]
     Stopped,
-    /// The client could not connect to a node in another process, or the shard of the query is unavailable.
-    /// What to do: Start the node, or correct its address. If a shard is moving, retry after a moment.
+    /// The client could not connect to a node in another process, the shard of the query is unavailable, or a
+    /// local read would lack entries that the node had applied before it stopped.
+    /// What to do: Start the node, or correct its address. Otherwise, retry after a moment.
     #[error("{reason}")]
     Unreachable {
         /// The address of the node, and the problem.
@@ -159,6 +160,13 @@ pub enum SnapshotError {
     #[error("the application's snapshot code has failed: {reason}")]
     Failed {
         /// The step that has failed, and the application's error or panic.
+        reason: String,
+    },
+    /// The node can't return to the state that it had before its restart. This happens only for backups.
+    /// What to do: Use another node, or follow the advice in `reason`.
+    #[error("{reason}")]
+    Outdated {
+        /// The reason, with advice.
         reason: String,
     },
 }

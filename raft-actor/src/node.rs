@@ -243,7 +243,8 @@ impl<S: BatchStateMachine> Node<S> {
     /// # Errors
     ///
     /// The same as [`Node::read`]. A read with [`Consistency::Local`] needs no leader, so it never returns
-    /// [`ReadError::NotLeader`].
+    /// [`ReadError::NotLeader`]. After a restart, it waits until the node has applied its log again. It
+    /// returns [`ReadError::Unreachable`] if the node can't do that, for example after a repair of its log.
     pub async fn read_with<R: Send + 'static>(
         &self,
         consistency: Consistency,
@@ -389,12 +390,14 @@ impl<S: BatchStateMachine> Node<S> {
     /// no snapshot storage.
     ///
     /// With [`Consistency::Linearizable`], the copy contains every write that succeeded before this call.
-    /// With [`Consistency::Local`], it contains what this node has, even if there is no leader.
+    /// With [`Consistency::Local`], it contains what this node has applied, even if there is no leader. The
+    /// entries after [`Backup::last`] through [`Status::last_log_id`] are missing, and can be committed.
     ///
     /// # Errors
     ///
     /// * [`SnapshotError::Unsupported`]: the state machine has no snapshots, or the node is a witness.
     /// * [`SnapshotError::Unconfirmed`]: no leader could confirm that the state is current.
+    /// * [`SnapshotError::Outdated`]: the node can't return to the state that it had before its restart.
     /// * [`SnapshotError::Busy`]: no entry has been applied yet, or the state machine did not respond within
     ///   [`Config::request_timeout`].
     /// * [`SnapshotError::Failed`]: `snapshot` has failed, or the state machine lacks `restore`.
@@ -407,6 +410,7 @@ impl<S: BatchStateMachine> Node<S> {
         match self.read_any(consistency, |_| ()).await {
             Ok(()) => {}
             Err(ReadError::Stopped) => return Err(SnapshotError::Stopped),
+            Err(ReadError::Unreachable { reason }) => return Err(SnapshotError::Outdated { reason }),
             Err(_) if self.status().await.apply_stalled_for.is_some() => return Err(SnapshotError::Busy),
             Err(error) => return Err(SnapshotError::Unconfirmed(error)),
         }

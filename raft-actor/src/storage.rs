@@ -61,6 +61,23 @@ pub trait LogStorage: Send + 'static {
         Ok(())
     }
 
+    /// Records the last entry that the node has applied, in place of the previous one. After a restart, the
+    /// node applies its log up to this entry without a leader. Default: does nothing, so the node has only
+    /// its snapshot until it hears from a leader.
+    ///
+    /// The node calls this method up to 50 times per second, and when it stops. The next `write` waits for
+    /// the call. The record needs no flush, because an older one is safe. For the same reason, an error must
+    /// not affect other calls. A storage that wraps another one should forward the call.
+    async fn record_applied(&mut self, last: LogId) {
+        let _ = last;
+    }
+
+    /// Returns the entry from [`LogStorage::record_applied`], or [`LogId::ZERO`] if there is none. The node
+    /// calls this method once, after `recover`. A storage that wraps another one should forward the call.
+    async fn last_applied(&mut self) -> LogId {
+        LogId::ZERO
+    }
+
     /// Returns the background checks of this storage. The node calls this method once, after `recover`. A
     /// storage that wraps another one should forward the call. Default: `None`.
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {

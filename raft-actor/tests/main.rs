@@ -35,6 +35,7 @@ mod promises;
 mod promotions;
 mod reads;
 mod replay;
+mod restarts;
 mod restored_ids;
 mod runtime;
 mod scripts;

@@ -535,6 +535,26 @@ fn a_new_command_waits_for_the_next_leader_if_this_one_has_an_old_release() {
 }
 
 #[test]
+fn an_old_release_does_not_pass_the_state_before_the_upgrade_off_as_its_own() {
+    simulate_on_one_machine(7, async |runtime| {
+        let test = TestCluster::new(runtime, Config::default());
+        let (one, two) = (test.start(1, Release::<2>::new()).await, test.start(2, Release::<2>::new()).await);
+        let three = test.start(3, Release::<2>::new()).await;
+        test.sleep(2).await;
+        three.write(Command::Add(1)).await.expect("the write succeeds");
+        test.sleep(1).await;
+        test.stop(three).await;
+        let old = test.start(3, Release::<1>::new()).await;
+        let error = old.read_with(Consistency::Local, |_| ()).await.expect_err("the write is missing");
+        assert!(error.to_string().ends_with("start the newer build"), "{error}");
+        test.stop(old).await;
+        for node in [one, two] {
+            test.stop(node).await;
+        }
+    });
+}
+
+#[test]
 fn an_old_release_never_restores_the_state_of_a_new_one() {
     simulate_on_one_machine(7, async |runtime| {
         let mut config = Config::default();

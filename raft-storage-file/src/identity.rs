@@ -357,10 +357,9 @@ fn check_unowned_folder(folder: &Path, names: &[String]) -> Result<(), StorageEr
     if names.iter().any(|name| name == "HARDSTATE" || name == "SHARED") {
         return Err(corrupt(&folder.join("META"), 0, format!("the file is missing; {ADVICE}")));
     }
-    match names
-        .iter()
-        .find(|name| !is_foreign(name) && !["LOCK", "META.tmp", "SET-ASIDE"].contains(&name.as_str()))
-    {
+    match names.iter().find(|name| {
+        !is_foreign(name) && !["LOCK", "META.tmp", "SET-ASIDE", "APPLIED"].contains(&name.as_str())
+    }) {
         None => Ok(()),
         Some(name) => Err(StorageError::Refused(format!(
             "the directory {} is not empty (it contains {name}), but has no META; for a new node, use an \

@@ -59,6 +59,11 @@ impl Layout {
         self.folder.join("SHARED")
     }
 
+    /// The file with the last applied entry.
+    pub(crate) fn applied(&self) -> PathBuf {
+        self.folder.join("APPLIED")
+    }
+
     /// The file with term and vote.
     pub fn hard_state(&self) -> PathBuf {
         self.folder.join("HARDSTATE")

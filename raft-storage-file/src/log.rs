@@ -1,5 +1,6 @@
 //! The log of a node, and its term and vote. Begin with `file_log`.
 
+pub(crate) mod applied;
 pub(crate) mod file_log;
 pub(crate) mod frame;
 pub(crate) mod frame_index;

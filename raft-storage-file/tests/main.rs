@@ -1,5 +1,6 @@
 //! The integration tests of raft-storage-file, in one binary. Most of them use a disk in memory.
 
+mod applied;
 mod crash;
 mod damage;
 mod deleted_files;

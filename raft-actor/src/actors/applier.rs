@@ -40,7 +40,7 @@ use crate::{
     },
     state_machine::{Records, StateMachineError, guarded, panic_message, position_record},
     storage::SnapshotStorage,
-    types::{ClusterTime, LogId, Time},
+    types::{ClusterTime, LogId, LogIndex, Time},
 };
 
 /// How long the state machine works on the thread of the actors before it lets them run. A fraction of a
@@ -107,6 +107,7 @@ impl Applier {
             next_deadline: None,
             new_conditions: Vec::new(),
             conditions: BTreeMap::new(),
+            replay_end: LogIndex(0),
         };
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
         Applier { machine: Some(Box::new(machine)), watchdog, consensus, snapshots, turns, deadline: None }
@@ -115,6 +116,12 @@ impl Applier {
     /// Makes every snapshot fail if the state machine could not restore it.
     pub(crate) fn lacking_restore(mut self, lacks_restore: bool) -> Applier {
         self.machine.iter_mut().for_each(|machine| machine.lacks_restore = lacks_restore);
+        self
+    }
+
+    /// Hides the states before `end` from [`Node::wait_for`](crate::Node::wait_for).
+    pub(crate) fn replaying_to(mut self, end: LogIndex) -> Applier {
+        self.machine.iter_mut().for_each(|machine| machine.replay_end = end);
         self
     }
 
@@ -354,6 +361,8 @@ struct Machine {
     /// The functions of [`Node::wait_for`](crate::Node::wait_for), by id. The new ones were never called.
     new_conditions: Vec<(u64, Condition)>,
     conditions: BTreeMap<u64, Condition>,
+    /// Before this entry, the state is older than it was before the restart.
+    replay_end: LogIndex,
 }
 
 /// Limits how long the state machine works on the thread of the actors.
@@ -470,6 +479,9 @@ impl Machine {
     fn check_conditions(&mut self, has_changed: bool) {
         if self.conditions.is_empty() && self.new_conditions.is_empty() {
             return;
+        }
+        if self.applied.0.index < self.replay_end {
+            return self.conditions.extend(self.new_conditions.drain(..));
         }
         let state = &*self.state_machine.state();
         if has_changed {

@@ -20,6 +20,7 @@ mod outdated_members;
 pub(crate) mod peers;
 mod reads;
 mod rejections;
+mod restart;
 mod screening;
 pub(crate) mod snapshot_limits;
 mod stalled_peers;
@@ -41,6 +42,7 @@ use self::{
     peers::Peers,
     reads::Reads,
     rejections::Rejections,
+    restart::Restart,
     screening::Screening,
     snapshot_limits::SnapshotShare,
     stalled_peers::StalledPeers,
@@ -89,6 +91,7 @@ pub(crate) struct Consensus {
     write_permits: Permits,
     forwarding: Forwarding,
     reads: Reads,
+    restart: Restart,
     transfer_clients: Vec<oneshot::Sender<Result<(), TransferError>>>,
     snapshot_clients: Vec<oneshot::Sender<Result<SnapshotMeta, SnapshotError>>>,
     /// `None` unless the node is one of the groups of a process.
@@ -186,6 +189,7 @@ impl Consensus {
             write_permits,
             forwarding: Forwarding::new(run),
             reads: Reads::new(run),
+            restart: Restart::default(),
             transfer_clients: Vec::new(),
             snapshot_clients: Vec::new(),
             snapshot_share: None,
@@ -228,6 +232,7 @@ impl Actor for Consensus {
 
     fn started(&mut self, context: &mut Context<ToConsensus>) {
         self.observers.iter().for_each(|observer| observer.started(context.now(), &self.raft));
+        self.begin_replay(context.now());
         self.set_timers(context.now(), context);
     }
 
@@ -241,6 +246,7 @@ impl Actor for Consensus {
                 self.check_clients(now);
                 self.step(now);
             }
+            self.follow_applied(now);
             self.continue_shutdown(now);
             self.rejections.follow(&self.raft, now);
             self.check_disk(now);
@@ -249,6 +255,7 @@ impl Actor for Consensus {
             self.events.time_passed(now, &self.raft, self.config.election_timeout_min);
         }
         if self.phase == Phase::Stopped {
+            self.record_at_stop();
             self.shutdown.set_final_status(self.status(now));
             context.stop();
         } else {
@@ -283,7 +290,7 @@ impl Consensus {
             ToConsensus::Read(read) if self.rejections.bars_reads(&self.raft) => {
                 read.answer(Err(ReadError::NotLeader { leader: None }));
             }
-            ToConsensus::Read(read) => self.new_reads.push(read),
+            ToConsensus::Read(read) => self.collect_read(read),
             ToConsensus::ChangeMembership { change, reply } => self.change_membership(change, reply, now),
             ToConsensus::TransferLeadership { to, reply } => {
                 self.transfer_clients.push(reply);
@@ -314,7 +321,10 @@ impl Consensus {
                 self.metering.flushed(sequence, now);
                 self.inputs.push(Input::Flushed { sequence });
             }
-            ToConsensus::Applied { index } => self.inputs.push(Input::Applied { index }),
+            ToConsensus::Applied { index } => {
+                self.schedule_record(now);
+                self.inputs.push(Input::Applied { index });
+            }
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => self.connection_refused(peer, now),
             ToConsensus::PeerConnected { peer, address } => {

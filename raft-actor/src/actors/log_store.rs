@@ -44,6 +44,7 @@ impl LogStore {
                     self.storage.purge(through).await?;
                     self.consensus.send(Input::Purged { through }.into());
                 }
+                ToLogStore::RecordApplied(last) => self.storage.record_applied(last).await,
                 ToLogStore::Stop => context.stop(),
             }
         }

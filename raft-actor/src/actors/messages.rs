@@ -152,6 +152,8 @@ pub(crate) enum ToLogStore {
     },
     /// Delete all entries up to and including this one.
     Purge(LogId),
+    /// See `LogStorage::record_applied`.
+    RecordApplied(LogId),
     Stop,
 }
 

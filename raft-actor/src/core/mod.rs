@@ -79,6 +79,7 @@ mod readiness;
 mod reads;
 mod reconfiguration;
 mod replication;
+mod restart;
 mod retention;
 mod skip;
 mod snapshots;
@@ -89,9 +90,12 @@ mod transfer;
 mod log;
 mod progress;
 
-pub(crate) use self::skip::{TICK, counter_floor, first_term};
 pub use self::{
     interface::{Effect, Effects, Input, LogReader},
     state::Raft,
     step::TERM_JUMP_MAX,
+};
+pub(crate) use self::{
+    restart::{Contradiction, Obstacle},
+    skip::{TICK, counter_floor, first_term},
 };

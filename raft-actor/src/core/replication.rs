@@ -290,7 +290,9 @@ impl Raft {
         }
         // ANCHOR_END: same-log
         let last = LogIndex(prev.index.0 + request.entries.len() as u64);
-        self.append_missing(&request);
+        if !self.append_missing(&request) {
+            return;
+        }
         self.following.verified = self.following.verified.max(last);
         // Raft Figure 2, AppendEntries 5: commit only entries that this request has verified. Later entries
         // in the log can be from another leader.
@@ -303,13 +305,17 @@ impl Raft {
 
     /// Appends the entries that the log does not contain yet. Truncates the log only if one of its entries
     /// has a different term than the leader's entry at the same index (Raft Figure 2, AppendEntries 3 and 4).
-    fn append_missing(&mut self, request: &AppendEntries) {
+    /// Returns `false` if that entry is committed.
+    fn append_missing(&mut self, request: &AppendEntries) -> bool {
         let entries = &request.entries;
         let purged = self.log.purged().index;
         let is_there = |id: LogId| id.index <= purged || self.log.holds(id);
-        let Some(start) = entries.iter().position(|entry| !is_there(entry.id)) else { return };
+        let Some(start) = entries.iter().position(|entry| !is_there(entry.id)) else { return true };
         let first = entries[start].id.index;
         if first <= self.log.last().index {
+            if self.is_contradicted_by(entries[start].id) {
+                return false;
+            }
             assert!(
                 first > self.commit_index,
                 "node {}: the leader of term {} contradicts entry {first}, which is committed (through {}); \
@@ -321,6 +327,7 @@ impl Raft {
             self.log.truncate(first);
         }
         self.log.append(entries.slice(start, entries.len()));
+        true
     }
 
     /// Rejects entries because the log does not contain the entry before them. The leader must try an earlier

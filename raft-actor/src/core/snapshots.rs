@@ -300,6 +300,9 @@ impl Raft {
         }
         self.follow(from);
         let InstallSnapshot { snapshot, offset, data, .. } = request;
+        if self.is_contradicted_by(snapshot.last) {
+            return;
+        }
         if !self.snapshots.enabled || self.snapshots.restoring.is_some() || self.is_covered(&snapshot) {
             return;
         }

@@ -55,6 +55,9 @@ pub struct Raft {
     /// The index of the last entry sent to the state machine. It may not be applied yet.
     pub(super) dispatched_index: LogIndex,
     pub(super) applied_index: LogIndex,
+    /// The last entry that the node had applied before it started. `None` in a core without a node.
+    pub(super) applied_before_start: Option<LogId>,
+    pub(super) contradiction: Option<super::restart::Contradiction>,
     pub(super) applying: Applying,
     pub(super) snapshots: Snapshots,
     /// The latest read index, and when it was requested.
@@ -365,10 +368,12 @@ impl Raft {
                 timeouts_to_skip: None,
             },
             term_window: TermWindow { since: now, first: hard_state.term },
-            // The commit index is not stored (Raft Figure 2). The node learns it from the next leader.
+            // The commit index is not part of the hard state (Raft Figure 2). See also `restart.rs`.
             commit_index: purged,
             dispatched_index: purged,
             applied_index: purged,
+            applied_before_start: None,
+            contradiction: None,
             applying: Applying::default(),
             snapshots: Snapshots::default(),
             latest_read_index: None,

@@ -168,7 +168,7 @@ impl Parts {
         } else if is_durable {
             raft = raft.with_applied(contained.last.index);
         }
-        raft = raft.with_unix_time(runtime.unix_time());
+        raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(storage.last_applied().await);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft);
         let is_alone = reservation.is_none();
@@ -320,7 +320,8 @@ impl Parts {
         let snapshotter = snapshots.as_ref().map(|(_, snapshotter)| snapshotter.clone());
         let applier =
             Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
-        let applier = starter.start("applier", Addr::new(0), applier.lacking_restore(lacks_restore));
+        let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.replay_end());
+        let applier = starter.start("applier", Addr::new(0), applier);
 
         let expected_peers = Arc::new(ExpectedPeers::default());
         let start_replicator = starter.clone().replicators(id, transport, is_alone);
@@ -339,6 +340,7 @@ impl Parts {
             SnapshotShare::new(groups.snapshot_limits.clone(), runtime.clone(), consensus.clone())
         });
         let actor: Consensus = actor.with_observers(self.observers).with_snapshot_share(share);
+        let actor: Consensus = actor.counting_groups(move || self.groups.as_ref().map_or(1, |it| it.count()));
         let consensus = starter.start("consensus", consensus, actor);
 
         let shared = Shared {

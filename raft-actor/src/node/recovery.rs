@@ -64,6 +64,7 @@ pub struct ClusterRecovery<'a> {
     log: &'a mut dyn LogStorage,
     state: LogState,
     snapshot: Option<SnapshotMeta>,
+    applied: LogId,
     unix_time: Duration,
 }
 
@@ -87,7 +88,8 @@ impl<'a> ClusterRecovery<'a> {
         if (state.last() == LogId::ZERO && snapshot.is_none()) || has_yielded {
             return Err(RecoveryError::Empty);
         }
-        Ok(ClusterRecovery { log, state, snapshot, unix_time: system_unix_time() })
+        let applied: LogId = log.last_applied().await;
+        Ok(ClusterRecovery { log, state, snapshot, applied, unix_time: system_unix_time() })
     }
 
     /// Sets the wall-clock time that determines the first term of the new cluster. In a simulation, pass
@@ -111,6 +113,12 @@ impl<'a> ClusterRecovery<'a> {
     /// be committed too, but the log does not record that.
     pub fn committed(&self) -> LogId {
         self.snapshot.as_ref().map_or(LogId::ZERO, |snapshot| snapshot.last)
+    }
+
+    /// Returns the last entry that the node had applied, if its log has lost that entry, as after a repair.
+    /// The new cluster would lack the entries through this one, so prefer another node or a newer backup.
+    pub fn lost_entry(&self) -> Option<LogId> {
+        Some(self.applied).filter(|applied| *applied > self.last_log_id())
     }
 
     /// Returns the time of the last entry.

@@ -56,6 +56,7 @@ struct LogContent {
     hard_state: HardState,
     purged: LogId,
     last: LogId,
+    applied: LogId,
     /// The entries of the log, with one run per write. No run is empty.
     runs: VecDeque<Entries>,
 }
@@ -115,6 +116,14 @@ impl LogStorage for MemoryLog {
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.content().purge(through)
+    }
+
+    async fn record_applied(&mut self, last: LogId) {
+        self.content().applied = last;
+    }
+
+    async fn last_applied(&mut self) -> LogId {
+        self.content().applied
     }
 }
 

@@ -484,6 +484,14 @@ fn recover_cluster(flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed
     writeln!(out, "  term:         {}", survivor.term)?;
     writeln!(out, "  voters:       {}", list(members.voters()))?;
     writeln!(out, "  learners:     {}\n", list(members.learners()))?;
+    if let Some(lost) = survivor.lost_entry {
+        writeln!(
+            out,
+            "The node had applied entry {lost}, but its log has lost the entries after {}. A new cluster\n\
+             from this node lacks their writes. Another node or a backup may have them.\n",
+            survivor.last_log_id
+        )?;
+    }
     match survivor.new_cluster_from {
         Some(log_id) => writeln!(
             out,

@@ -29,7 +29,7 @@ use raft_actor::{
 use tokio::sync::oneshot;
 
 use self::log_scrub::LogScrubber;
-use super::{hard_state::has_term, recovery::LockedLog, store::Store};
+use super::{applied::AppliedFile, hard_state::has_term, recovery::LockedLog, store::Store};
 use crate::{
     Options,
     disk::{Disk, RealDisk},
@@ -56,6 +56,8 @@ use crate::{
 #[derive(Debug)]
 pub struct FileLog {
     mode: Mode,
+    /// `None` until the log is recovered.
+    applied: Option<Arc<AppliedFile>>,
 }
 
 #[derive(Debug)]
@@ -94,7 +96,7 @@ impl FileLog {
         options: Options,
     ) -> Result<FileLog, StorageError> {
         let thread = LogThread::start(disk, folder.as_ref(), identity, options)?;
-        Ok(FileLog { mode: Mode::Thread(thread) })
+        Ok(FileLog { mode: Mode::Thread(thread), applied: None })
     }
 
     /// Like [`FileLog::open_on`], but without a thread, for simulators.
@@ -113,7 +115,7 @@ impl FileLog {
         options: Options,
     ) -> Result<FileLog, StorageError> {
         let log = SimulatedLog::open(runtime, disk, folder.as_ref(), identity, options)?;
-        Ok(FileLog { mode: Mode::Simulated(log) })
+        Ok(FileLog { mode: Mode::Simulated(log), applied: None })
     }
 
     /// Runs `work` with the recovered log. See [`OpenLog::with_store`].
@@ -154,7 +156,16 @@ impl FileLog {
 #[async_trait]
 impl LogStorage for FileLog {
     async fn recover(&mut self) -> Result<LogState, StorageError> {
-        self.with_log(OpenLog::recover).await
+        let (state, applied): (LogState, Arc<AppliedFile>) = self
+            .with_log(|log| {
+                let state: LogState = log.recover()?;
+                let folder = log.with_store(|store| Ok(store.folder.clone()))?;
+                let applied = AppliedFile::new(folder.disk, &folder.layout, state.incarnation);
+                Ok((state, applied))
+            })
+            .await?;
+        self.applied = Some(applied);
+        Ok(state)
     }
 
     async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
@@ -183,6 +194,22 @@ impl LogStorage for FileLog {
 
     async fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
         self.with_store(Store::exclude_older_releases).await
+    }
+
+    async fn record_applied(&mut self, last: LogId) {
+        let Some(applied) = self.applied.clone() else { return };
+        match &self.mode {
+            // The next write does not wait for a response from the thread.
+            Mode::Thread(thread) => {
+                let _ = thread.work.as_ref().map(|work| work.send(Box::new(move |_| applied.write(last))));
+            }
+            Mode::Simulated(_) => applied.write(last),
+        }
+    }
+
+    async fn last_applied(&mut self) -> LogId {
+        let Some(applied) = self.applied.clone() else { return LogId::ZERO };
+        self.with_log(move |_| Ok(applied.read())).await.unwrap_or_default()
     }
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {

@@ -18,7 +18,10 @@ use super::{
 };
 use crate::{
     disk::Disk,
-    log::{frame::BODY_BYTES_MAX, frame_index::FrameIndex, live_files::check_in_place, store::WriteGroup},
+    log::{
+        applied::AppliedFile, frame::BODY_BYTES_MAX, frame_index::FrameIndex, live_files::check_in_place,
+        store::WriteGroup,
+    },
 };
 
 /// The maximum size of one write. The rest of a frame is for other groups, and for copies.
@@ -29,6 +32,7 @@ pub(super) struct GroupLog {
     scrub: Arc<Scrub>,
     disk: Arc<dyn Disk>,
     member: Member,
+    applied: Arc<AppliedFile>,
     /// The result of `recover`, until that is called.
     recovered: Option<LogState>,
     /// The terms of the entries, including those of a write in progress. It has no frames.
@@ -50,6 +54,7 @@ impl GroupLog {
         GroupLog {
             log,
             scrub,
+            applied: AppliedFile::new(disk.clone(), &member.layout, state.incarnation),
             disk,
             member,
             index,
@@ -158,6 +163,17 @@ impl LogStorage for GroupLog {
         self.index.check_purge(through)?;
         self.index.purge(through);
         self.store(&[]).await
+    }
+
+    async fn record_applied(&mut self, last: LogId) {
+        let applied: Arc<AppliedFile> = self.applied.clone();
+        // The work runs after the next frame, and the next write of this group does not wait for it.
+        drop(self.log.ask(move |_| applied.write(last)));
+    }
+
+    async fn last_applied(&mut self) -> LogId {
+        let applied: Arc<AppliedFile> = self.applied.clone();
+        self.log.ask(move |_| applied.read()).await.unwrap_or_default()
     }
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {

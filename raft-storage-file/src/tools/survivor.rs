@@ -30,6 +30,8 @@ pub struct Survivor {
     pub last_log_id: LogId,
     /// The last entry that was certainly committed.
     pub committed: LogId,
+    /// The last entry that the node had applied, if its log has lost that entry.
+    pub lost_entry: Option<LogId>,
     /// The current term of the node.
     pub term: Term,
     /// The members of the old cluster.
@@ -70,6 +72,7 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
         owner,
         last_log_id: recovery.last_log_id(),
         committed: recovery.committed(),
+        lost_entry: recovery.lost_entry(),
         term: recovery.hard_state().term,
         membership: recovery.membership(),
         new_cluster_from: None,

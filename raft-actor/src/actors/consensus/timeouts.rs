@@ -47,9 +47,10 @@ impl Consensus {
         let anyone_waits = !self.writes.is_empty()
             || !self.forwarding.is_empty()
             || !self.reads.is_empty()
+            || !self.restart.held_reads.is_empty()
             || self.phase != Phase::Running;
         let check = anyone_waits.then_some(self.next_check);
         let event = self.events.committed_event_due(&self.raft);
-        [check, event, self.next_tick(now)].into_iter().flatten().min()
+        [check, event, self.restart.record_at, self.next_tick(now)].into_iter().flatten().min()
     }
 }

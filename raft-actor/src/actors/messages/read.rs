@@ -34,7 +34,8 @@ pub enum Consistency {
     /// If this node has confirmed another read within this time, it answers immediately, without contacting
     /// other nodes. Otherwise, this is the same as [`Linearizable`](Consistency::Linearizable).
     Within(Duration),
-    /// The current state of this node. It can be out of date by any amount.
+    /// The current state of this node. It can be out of date by any amount, but a restart does not take it
+    /// back to a snapshot (see [`LogStorage::record_applied`](crate::storage::LogStorage::record_applied)).
     Local,
 }
 

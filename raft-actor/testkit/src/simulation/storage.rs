@@ -206,6 +206,14 @@ impl LogStorage for GradualLog {
         self.log.read(first, last, bytes_max).await
     }
 
+    async fn record_applied(&mut self, last: LogId) {
+        self.log.record_applied(last).await;
+    }
+
+    async fn last_applied(&mut self) -> LogId {
+        self.log.last_applied().await
+    }
+
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.check_disk()?;
         self.log.purge(through).await
@@ -306,6 +314,14 @@ impl LogStorage for MonitoredLog {
     ) -> Result<Entries, StorageError> {
         self.context.delay().await;
         self.log.read(first, last, bytes_max).await
+    }
+
+    async fn record_applied(&mut self, last: LogId) {
+        self.log.record_applied(last).await;
+    }
+
+    async fn last_applied(&mut self) -> LogId {
+        self.log.last_applied().await
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {

@@ -87,6 +87,14 @@ impl LogStorage for SlowLog {
         self.log.read(first, last, bytes_max).await
     }
 
+    async fn record_applied(&mut self, last: LogId) {
+        self.log.record_applied(last).await;
+    }
+
+    async fn last_applied(&mut self) -> LogId {
+        self.log.last_applied().await
+    }
+
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.speed.delay(&self.runtime).await;
         self.log.purge(through).await

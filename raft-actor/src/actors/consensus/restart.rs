@@ -1,0 +1,140 @@
+//! A local read includes what the node had applied before its restart, or fails. For this, the node records
+//! its last applied entry, and holds local reads until it has applied that entry again.
+
+use std::time::Duration;
+
+use super::Consensus;
+use crate::{
+    actors::messages::{Consistency, Read, ToLogStore},
+    core::{Contradiction, Input, Obstacle},
+    error::ReadError,
+    types::{LogId, Time},
+};
+
+/// How far the record can lag. It is multiplied by the number of groups, which limits the load on a process.
+const RECORD_DELAY: Duration = Duration::from_millis(20);
+const RECORD_DELAY_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Restart {
+    /// The entry that the storage has received last.
+    recorded: LogId,
+    /// When to record the next one. `None` until the node applies another entry.
+    pub(super) record_at: Option<Time>,
+    /// Returns the number of groups in the process.
+    count_groups: Option<Box<dyn Fn() -> usize + Send + Sync>>,
+    /// Their timeout begins after the replay, because a long log can take longer than `request_timeout`.
+    pub(super) held_reads: Vec<Read>,
+}
+
+impl Consensus {
+    pub(crate) fn counting_groups(mut self, count: impl Fn() -> usize + Send + Sync + 'static) -> Consensus {
+        self.restart.count_groups = Some(Box::new(count));
+        self
+    }
+
+    pub(super) fn begin_replay(&mut self, now: Time) {
+        self.restart.recorded = self.raft.applied_before_start();
+        if let Some(reason) = self.replay_error() {
+            tracing::warn!(node = %self.raft.id(), "{reason}");
+        }
+        if self.is_replaying() {
+            self.inputs.push(Input::Tick);
+            self.step(now);
+        }
+    }
+
+    fn is_replaying(&self) -> bool {
+        self.raft.applied_index() < self.raft.replay_end()
+    }
+
+    /// Returns why the node can't return to the state that it had before its restart.
+    fn replay_error(&self) -> Option<String> {
+        let problem: &str = match self.raft.replay_obstacle()? {
+            Obstacle::LostEntries => {
+                "its log has lost that entry; use another node until this one has caught up with a leader; \
+                 if the majority is gone for good, use a backup or `raft-storage recover`"
+            }
+            Obstacle::OlderBuild => "this build is too old for that entry; start the newer build",
+        };
+        let (node, applied) = (self.raft.id(), self.raft.applied_before_start());
+        Some(format!(
+            "node {node} serves no local reads or stale backups: it had applied entry {applied} before it \
+             stopped, but {problem}"
+        ))
+    }
+
+    pub(super) fn collect_read(&mut self, read: Read) {
+        if read.consistency != Consistency::Local {
+            self.new_reads.push(read);
+        } else if let Some(reason) = self.replay_error() {
+            read.answer(Err(ReadError::Unreachable { reason }));
+        } else if self.is_replaying() {
+            self.restart.held_reads.push(read);
+        } else {
+            self.new_reads.push(read);
+        }
+    }
+
+    /// Called after the steps of each batch.
+    pub(super) fn follow_applied(&mut self, now: Time) {
+        if !self.restart.held_reads.is_empty() {
+            self.release_reads(now);
+        }
+        if let Some(contradiction) = self.raft.contradiction() {
+            return self.stop_after(contradiction);
+        }
+        if self.restart.record_at.take_if(|at| now >= *at).is_some() {
+            self.record_applied(false);
+        }
+    }
+
+    fn release_reads(&mut self, now: Time) {
+        let stalled_for: Option<Duration> =
+            self.raft.apply_stalled_for(now).max(self.raft.disk_stalled_for(now));
+        if !self.is_replaying() {
+            self.new_reads.append(&mut self.restart.held_reads);
+            self.step(now);
+        } else if stalled_for >= Some(self.config.request_timeout) {
+            self.restart.held_reads.drain(..).for_each(|read| read.answer(Err(ReadError::TimedOut)));
+        }
+    }
+
+    /// Called when the state machine has applied entries.
+    pub(super) fn schedule_record(&mut self, now: Time) {
+        if self.restart.record_at.is_none() {
+            let groups: usize = self.restart.count_groups.as_ref().map_or(1, |count| count().max(1));
+            self.restart.record_at = Some(now.after(RECORD_DELAY_MAX.min(RECORD_DELAY * groups as u32)));
+        }
+    }
+
+    /// The applier finishes its pending entries before it stops. After a failure, one of them may be the
+    /// cause, and would keep the next start from serving what the node has.
+    pub(super) fn record_at_stop(&mut self) {
+        if self.raft.contradiction().is_none() {
+            self.record_applied(self.shutdown.failure().is_none());
+        }
+    }
+
+    fn record_applied(&mut self, includes_pending: bool) {
+        let last: LogId = self.raft.last_applied(includes_pending);
+        if last > self.restart.recorded {
+            self.restart.recorded = last;
+            self.actors.log_store.send(ToLogStore::RecordApplied(last));
+        }
+    }
+
+    /// The state can't drop an entry, so the node stops. Without the record, its next start follows the
+    /// leader.
+    fn stop_after(&mut self, Contradiction { leader, entry }: Contradiction) {
+        self.actors.log_store.send(ToLogStore::RecordApplied(LogId::ZERO));
+        let (node, index, commit) = (self.raft.id(), entry.index, self.raft.commit_index());
+        self.fail(format!(
+            "the cluster has lost committed entries: the leader, node {leader}, contradicts entry {index}, \
+             but node {node} had seen the entries through {commit} committed; this happens if a voter runs \
+             with an old copy of its data, or if a disk loses flushed data; copy the data directory of node \
+             {node}, which may have the only copy of acknowledged writes; then start the node again to drop \
+             these entries, and replace it if it stops again"
+        ));
+    }
+}

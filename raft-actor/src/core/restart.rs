@@ -1,0 +1,87 @@
+//! A restarted node returns to the last entry that it had applied, without a leader.
+//!
+//! Raft keeps the commit index in memory (Figure 2), which leaves a restarted node with its snapshot until a
+//! leader confirms the log. So the node also stores its last applied entry, and commits it at the start. That
+//! is safe, because a committed entry stays committed. For the same reason, the record may lag.
+
+use super::state::Raft;
+use crate::types::{LogId, LogIndex, NodeId};
+
+/// What keeps a node from returning to the state that it had before its restart.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Obstacle {
+    LostEntries,
+    OlderBuild,
+}
+
+/// The proof that the cluster has lost a committed entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contradiction {
+    pub(crate) leader: NodeId,
+    /// The leader's entry at an index at which this node has committed another one.
+    pub(crate) entry: LogId,
+}
+
+impl Raft {
+    /// Commits the entry that the node had applied before its restart. From then on, the core reports a
+    /// [`Contradiction`] instead of panicking, so that the node can reset the record before it stops.
+    pub(crate) fn with_last_applied(mut self, last: LogId) -> Raft {
+        if self.log.holds(last) {
+            self.commit_to(last.index);
+        }
+        self.applied_before_start = Some(last);
+        self
+    }
+
+    pub(crate) fn applied_before_start(&self) -> LogId {
+        self.applied_before_start.unwrap_or_default()
+    }
+
+    /// Returns the index up to which the node applies its log without a leader.
+    pub(crate) fn replay_end(&self) -> LogIndex {
+        let last: LogId = self.applied_before_start();
+        if self.is_committed(last) { last.index.min(self.last_applicable()) } else { LogIndex(0) }
+    }
+
+    /// Returns why the node can't return to the entry that it had applied before its restart. A state with an
+    /// entry of a later term counts as newer, because a recovered cluster continues there.
+    pub(crate) fn replay_obstacle(&self) -> Option<Obstacle> {
+        let last: LogId = self.applied_before_start();
+        if self.has_lost_state || self.log_id_at(self.applied_index).max(self.log.purged()) >= last {
+            None
+        } else if !self.is_committed(last) {
+            Some(Obstacle::LostEntries)
+        } else {
+            (self.last_applicable() < last.index).then_some(Obstacle::OlderBuild)
+        }
+    }
+
+    fn is_committed(&self, entry: LogId) -> bool {
+        entry.index <= self.commit_index && self.log.holds(entry)
+    }
+
+    /// Returns the last entry that the state machine has received, or only the last one that it has applied.
+    pub(crate) fn last_applied(&self, includes_pending: bool) -> LogId {
+        self.log_id_at(if includes_pending { self.dispatched_index } else { self.applied_index })
+    }
+
+    fn log_id_at(&self, index: LogIndex) -> LogId {
+        self.term_at(index).map_or(LogId::ZERO, |term| LogId::new(term, index))
+    }
+
+    /// Returns whether the leader's `entry` differs from a committed one. The state may contain that entry,
+    /// so the caller must ignore the message, and the node must stop.
+    pub(super) fn is_contradicted_by(&mut self, entry: LogId) -> bool {
+        let differs: bool =
+            entry.index <= self.commit_index && self.term_at(entry.index).is_some_and(|it| it != entry.term);
+        let Some(leader) = self.leader.filter(|_| differs && self.applied_before_start.is_some()) else {
+            return false;
+        };
+        self.contradiction = Some(Contradiction { leader, entry });
+        true
+    }
+
+    pub(crate) fn contradiction(&self) -> Option<Contradiction> {
+        self.contradiction
+    }
+}

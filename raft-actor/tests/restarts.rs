@@ -1,0 +1,189 @@
+//! What a restarted node has before it hears from a leader.
+
+use std::time::Duration;
+
+use raft_actor::{
+    Config, Consistency, LogIndex, NodeId, ReadError, entry::LogWrite, error::SnapshotError,
+    node::recovery::ClusterRecovery, runtime::timeout, storage::LogStorage, types::LogId,
+};
+
+use crate::support::{Sum, TestCluster, simulate};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+impl TestCluster {
+    /// Writes 1 through the leader until the sum is 100, with a snapshot of the leader at 10.
+    async fn count_to_100(&self) -> u64 {
+        let leader = self.cluster.leader().await.0;
+        for sum in 1..=100 {
+            self.node(leader).write(1).await.unwrap();
+            if sum == 10 {
+                self.node(leader).snapshot().await.unwrap();
+            }
+        }
+        leader
+    }
+
+    async fn local_sum(&self, node: u64) -> Result<u64, ReadError> {
+        self.node(node).read_with(Consistency::Local, |sum| sum.0).await
+    }
+
+    fn crash_all(&mut self) {
+        (1..=3).for_each(|node| self.crash(node));
+    }
+}
+
+#[test]
+fn a_node_without_a_leader_has_what_it_had_applied_before_it_stopped() {
+    for is_clean in [true, false] {
+        simulate(1, async |simulator| {
+            // The replay takes many steps.
+            let mut config = Config::default();
+            (config.append_entries_max, config.inflight_max) = (2, 1);
+            let mut test = TestCluster::with(&simulator, config, Sum::default);
+            test.start_all().await;
+            let node = test.count_to_100().await;
+            let applied = test.node(node).status().await.last_log_id;
+            (1..=3).filter(|other| *other != node).for_each(|other| test.crash(other));
+            match is_clean {
+                true => drop(test.node(node).shutdown().await),
+                false => test.cluster.sleep(SECOND / 20).await,
+            }
+            for first_call in 0..3 {
+                test.crash(node);
+                test.start(node).await;
+                match first_call {
+                    0 => assert_eq!(test.local_sum(node).await, Ok(100)),
+                    1 => assert_eq!(test.node(node).wait_for(|sum| Some(sum.0)).await, Ok(100)),
+                    _ => {
+                        assert_eq!(test.node(node).backup(Consistency::Local).await.unwrap().last(), applied)
+                    }
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn a_shutdown_records_the_last_write_without_a_delay() {
+    simulate(1, async |simulator| {
+        let mut test = TestCluster::new(&simulator);
+        let machine = test.machines.boot(NodeId(1));
+        test.cluster.start_with(NodeId(1), machine, vec![(NodeId(1), "node 1".into())]).await.unwrap();
+        let (written, _) = test.node(1).write_with_id(5).await.unwrap();
+        test.node(1).shutdown().await;
+        assert!(test.cluster.log(NodeId(1)).last_applied().await >= written);
+    });
+}
+
+#[test]
+fn a_restart_applies_no_entry_that_was_not_committed() {
+    simulate(1, async |simulator| {
+        let mut test = TestCluster::running(&simulator).await;
+        let node = test.count_to_100().await;
+        (1..=3).filter(|other| *other != node).for_each(|other| test.crash(other));
+        assert_eq!(
+            timeout(test.machines.machine(NodeId(node)), SECOND / 10, test.node(node).write(1)).await,
+            None
+        );
+        test.crash(node);
+        test.start(node).await;
+        assert_eq!(test.local_sum(node).await, Ok(100));
+        let status = test.node(node).status().await;
+        assert_eq!(status.last_log_id.index, status.applied_index.next());
+    });
+}
+
+#[test]
+fn a_node_without_a_record_answers_from_its_snapshot() {
+    simulate(1, async |simulator| {
+        let mut test = TestCluster::running(&simulator).await;
+        let node = test.count_to_100().await;
+        test.crash_all();
+        test.cluster.log(NodeId(node)).record_applied(LogId::ZERO).await;
+        test.start(node).await;
+        assert_eq!(test.local_sum(node).await, Ok(10));
+    });
+}
+
+#[test]
+fn a_node_whose_log_has_lost_applied_entries_says_so_until_it_has_caught_up_or_is_recovered() {
+    for is_recovered in [false, true] {
+        simulate(1, async |simulator| {
+            let mut test = TestCluster::running(&simulator).await;
+            let node = test.count_to_100().await;
+            test.cluster.sleep(SECOND).await;
+            let applied = test.node(node).status().await.last_log_id;
+            test.crash_all();
+            let mut log = test.cluster.log(NodeId(node));
+            let truncate_from = Some(LogIndex(applied.index.0 - 4));
+            let hard_state = log.state().hard_state.fenced();
+            log.write(&[LogWrite { hard_state, truncate_from, ..LogWrite::default() }]).await.unwrap();
+
+            test.start(node).await;
+            let error = test.local_sum(node).await.unwrap_err().to_string();
+            assert!(error.contains("its log has lost that entry") && error.contains("recover"), "{error}");
+            let refusal = test.node(node).backup(Consistency::Local).await.err();
+            assert_eq!(refusal, Some(SnapshotError::Outdated { reason: error }));
+
+            if is_recovered {
+                test.crash(node);
+                let snapshots = test.cluster.snapshots(NodeId(node));
+                let recovery = ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.unwrap();
+                assert_eq!(recovery.lost_entry(), Some(applied));
+                recovery.force_new_cluster(NodeId(node)).await.unwrap();
+                test.start(node).await;
+            } else {
+                for other in (1..=3).filter(|other| *other != node) {
+                    test.start(other).await;
+                }
+            }
+            test.cluster.sleep(5 * SECOND).await;
+            assert_eq!(test.local_sum(node).await, Ok(if is_recovered { 95 } else { 100 }));
+        });
+    }
+}
+
+#[test]
+fn the_last_node_with_a_committed_entry_stops_before_it_drops_the_entry() {
+    for is_compacted in [false, true] {
+        simulate(1, async |simulator| {
+            let mut config = Config::default();
+            config.trailing_entries = 0;
+            let mut test = TestCluster::with(&simulator, config, Sum::default);
+            let old = test.start_all().await.0;
+            let (reverted, behind) = (old % 3 + 1, (old + 1) % 3 + 1);
+            test.node(old).write(1).await.unwrap();
+            test.cluster.sleep(2 * SECOND).await;
+            test.crash(behind);
+            let mut log = test.cluster.log(NodeId(reverted));
+            let image = log.state().last();
+            for _ in 0..5 {
+                test.node(old).write(10).await.unwrap();
+            }
+            test.cluster.sleep(SECOND).await;
+            [old, reverted].into_iter().for_each(|node| test.crash(node));
+            log.write(&[LogWrite { truncate_from: Some(image.index.next()), ..LogWrite::default() }])
+                .await
+                .unwrap();
+            log.record_applied(image).await;
+
+            test.start(reverted).await;
+            test.start(behind).await;
+            let leader = test.cluster.leader().await.0;
+            assert_eq!(test.node(leader).write(1).await, Ok(2));
+            if is_compacted {
+                test.node(leader).snapshot().await.unwrap();
+            }
+            test.start(old).await;
+            test.cluster.sleep(5 * SECOND).await;
+            let reason = test.node(old).status().await.failure.expect("the node has stopped");
+            assert!(reason.starts_with("the cluster has lost committed entries"), "{reason}");
+            assert_eq!(test.cluster.log(NodeId(old)).state().last().index.0, image.index.0 + 5);
+
+            test.crash(old);
+            test.start(old).await;
+            assert_eq!(test.sum_on(old).await, 2);
+        });
+    }
+}

@@ -1,0 +1,85 @@
+//! The record of the last applied entry, with both kinds of log.
+
+use std::{io::ErrorKind, path::PathBuf, sync::Arc};
+
+use raft_actor::{
+    storage::{GroupStorage, LogStorage},
+    types::{GroupId, LogId, LogIndex, Term},
+};
+use raft_storage_file::{SharedGroupStorage, simulated_disk::SimulatedDisk};
+
+use crate::support::{self, FOLDER, IDENTITY, block_on, options, vote};
+
+const FIRST: LogId = LogId { term: Term(2), index: LogIndex(7) };
+const SECOND: LogId = LogId { term: Term(3), index: LogIndex(9) };
+
+/// Returns the log and its record, as a node that starts.
+fn open(disk: &SimulatedDisk, is_shared: bool) -> (Box<dyn LogStorage>, LogId) {
+    let mut log: Box<dyn LogStorage> = if is_shared {
+        let storage = SharedGroupStorage::new(FOLDER, IDENTITY).with_options(options());
+        let mut log = storage.with_disk(Arc::new(disk.clone())).open(GroupId(1)).unwrap().log;
+        block_on(log.recover()).unwrap();
+        log
+    } else {
+        Box::new(support::open(disk).unwrap().0)
+    };
+    let last = block_on(log.last_applied());
+    (log, last)
+}
+
+fn with_record(is_shared: bool) -> (SimulatedDisk, PathBuf) {
+    let disk = SimulatedDisk::new();
+    let (mut log, last) = open(&disk, is_shared);
+    assert_eq!(last, LogId::ZERO);
+    block_on(log.record_applied(FIRST));
+    drop(log);
+    let path = disk.paths().into_iter().find(|path| path.ends_with("APPLIED")).unwrap();
+    (disk, path)
+}
+
+#[test]
+fn the_record_survives_a_stop_on_a_full_disk() {
+    for is_shared in [false, true] {
+        let (disk, _) = with_record(is_shared);
+        let (mut log, last) = open(&disk, is_shared);
+        assert_eq!(last, FIRST);
+        disk.set_bytes_max(Some(
+            disk.paths().iter().map(|path| disk.bytes(path).unwrap().len() as u64).sum(),
+        ));
+        block_on(log.record_applied(SECOND));
+        drop(log);
+        disk.set_bytes_max(None);
+        assert_eq!(open(&disk, is_shared).1, SECOND);
+    }
+}
+
+#[test]
+fn a_failed_record_leaves_the_log_usable() {
+    for is_shared in [false, true] {
+        let (disk, _) = with_record(is_shared);
+        let (mut log, _) = open(&disk, is_shared);
+        disk.fail_once(0, ErrorKind::Other);
+        block_on(log.record_applied(SECOND));
+        assert_eq!(block_on(log.last_applied()), FIRST);
+        block_on(log.write(&[vote(4, 1)])).unwrap();
+    }
+}
+
+#[test]
+fn a_damaged_or_foreign_record_counts_as_missing() {
+    let (disk, path) = with_record(false);
+    let (intact, (other, of_other)) = (disk.bytes(&path).unwrap(), with_record(true));
+    let flipped = (0..intact.len()).map(|at| [&intact[..at], &[intact[at] ^ 1], &intact[at + 1..]].concat());
+    for bytes in flipped.chain([Vec::new(), other.bytes(&of_other).unwrap()]) {
+        disk.damage(&path, |content| *content = bytes);
+        assert_eq!(open(&disk, false).1, LogId::ZERO);
+    }
+}
+
+#[test]
+fn the_record_has_the_documented_bytes() {
+    let (disk, path) = with_record(false);
+    let (bytes, incarnation) = (disk.bytes(&path).unwrap(), support::open(&disk).unwrap().1.incarnation);
+    let fields = [1, incarnation, 7, 2].map(u64::to_le_bytes).concat();
+    assert_eq!(bytes, [b"FRAP", &crc32c::crc32c(&fields).to_le_bytes(), &fields[..]].concat());
+}
