@@ -47,6 +47,12 @@ pub(crate) fn genesis_of(backup_id: u64, last: LogId) -> u64 {
 }
 
 impl SnapshotMeta {
+    /// Returns a description with which a state machine knows that it restores a backup.
+    pub(crate) fn of_any_backup() -> SnapshotMeta {
+        let membership: Membership = Membership::default().with_genesis(genesis_of(0, LogId::ZERO));
+        SnapshotMeta { membership: Box::new(membership), ..SnapshotMeta::default() }
+    }
+
     /// Returns whether this snapshot is the backup from which the cluster starts, at its original position.
     pub(crate) fn is_backup_before_skip(&self) -> bool {
         let backup_id = self.id.wrapping_sub(u64::from(self.without_state));

@@ -326,6 +326,9 @@ pub trait StateMachine: Send + 'static {
     /// The node calls this method whenever [`StateMachine::restore`] has loaded the backup. The method must
     /// be deterministic, like `apply`, so it has the same result in every restore of a backup. For counters
     /// whose values must never repeat, use [`StateMachine::raise_counters`].
+    ///
+    /// In a sharded cluster, one node calls it for each shard, and the replicas receive the result. The
+    /// recovery of a data group starts no new cluster, so it calls only `raise_counters`.
     fn start_from_backup(&mut self) {}
 
     /// Whether [`StateMachine::raise_counters`] replaces [`StateMachine::start_from_backup`]. If so, the node

@@ -89,6 +89,7 @@ pub(super) trait Application: Send + Sync {
 
     /// Restores a shard as a trial, and returns its index.
     fn try_restore(&self, bytes: &[u8]) -> Result<LogIndex, StateMachineError>;
+    fn start_from_backup(&self, bytes: &[u8]) -> Result<Vec<u8>, StateMachineError>;
 
     /// Starts the replica of a data group.
     fn start(
@@ -135,6 +136,10 @@ impl<S: Sharded> Application for Typed<S> {
 
     fn try_restore(&self, bytes: &[u8]) -> Result<LogIndex, StateMachineError> {
         Ok(Shard::<S>::restore(bytes)?.index)
+    }
+
+    fn start_from_backup(&self, bytes: &[u8]) -> Result<Vec<u8>, StateMachineError> {
+        Shard::<S>::start_from_backup(bytes)
     }
 
     fn start(

@@ -12,7 +12,7 @@ use super::{
     data_group::Owner,
     map::Placement,
     requests::{Reply, Request},
-    routing::{Outcome, RETRY_MAX, RETRY_MIN, Router, Target, read_error},
+    routing::{Outcome, RETRY_MAX, RETRY_MIN, Router, Target},
 };
 use crate::{
     backup::{Header, SavedShard, ShardWriter},
@@ -91,7 +91,7 @@ impl Router {
     /// Returns the header of a new backup, and the number of shards.
     fn header(&self, cluster_id: ClusterId) -> BoxFuture<'_, Result<(Header, u32), ReadError>> {
         Box::pin(async move {
-            let shards: u32 = self.known_map().await.map_err(read_error)?.shard_count();
+            let shards: u32 = self.known_map().await.map_err(without_map)?.shard_count();
             // The position of group 0 becomes the starting point of the restored cluster.
             let of_map = self.map_node.backup(Consistency::Local).await;
             let of_map = of_map.map_err(|error| ReadError::Unreachable { reason: error.to_string() })?;
@@ -123,6 +123,11 @@ impl Router {
             }
         })
     }
+}
+
+fn without_map(error: WriteError) -> ReadError {
+    let advice: &str = "if its majority is gone for good, run `raft-storage recover` on one `group0`";
+    ReadError::Unreachable { reason: format!("{error}; {advice}") }
 }
 
 /// One attempt to get a shard.

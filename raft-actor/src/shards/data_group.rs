@@ -170,7 +170,8 @@ pub(super) trait AnyShards {
     /// there is none.
     fn copy(&mut self, id: ShardId, generation: u64) -> Result<(CopyInfo, Arc<Export>), Reply>;
 
-    /// Returns the index of a shard if the group serves the generation before this one.
+    /// Returns the index of a shard if the group serves the generation before this one. Deadlines since its
+    /// arrival do not count, because they would make it look newer than a copy with more writes.
     fn previous_index(&self, shard: ShardId, generation: u64) -> Result<Option<LogIndex>, String>;
 
     /// Returns the parts that the group has stored of an arriving shard.
@@ -224,7 +225,9 @@ impl<S: Sharded> AnyShards for Shards<S> {
 
     fn previous_index(&self, shard: ShardId, generation: u64) -> Result<Option<LogIndex>, String> {
         match self.slots.get(&shard).filter(|it| it.generation + 1 == generation).map(|it| &it.content) {
-            Some(Content::Serving(shard)) => Ok(Some(shard.index)),
+            Some(Content::Serving(shard)) => {
+                Ok(Some(LogIndex(shard.index.0.saturating_sub(shard.idle_entries))))
+            }
             Some(Content::Unreadable(reason)) => Err(reason.clone()),
             _ => Ok(None),
         }
@@ -518,9 +521,13 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
         })
     }
 
-    /// Writes the stages of all shards, and then the length and the data of each shard.
+    /// Writes the [`Head`], and then the length and the data of each shard.
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
-        let head = encode(&(FORMAT, self.stages()), &[])?;
+        let idle_entries = self.slots.iter().filter_map(|(id, slot)| match &slot.content {
+            Content::Serving(shard) if shard.idle_entries > 0 => Some((*id, shard.idle_entries)),
+            _ => None,
+        });
+        let head = Head { stages: self.stages(), idle_entries: idle_entries.collect() }.encode()?;
         let views = self.slots.values_mut().map(Slot::snapshot).collect::<Result<Vec<_>, _>>()?;
         Ok(Some(Box::new(move |writer| {
             write_section(writer, &head)?;
@@ -529,7 +536,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     }
 
     fn restore(&mut self, _: &Records, reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        let stages = read_stages(reader)?;
+        let Head { stages, idle_entries } = Head::read(reader)?;
         // A complete state is better than an incomplete one, so the replica keeps it and falls behind. It
         // must be able to restart from any snapshot that it accepts.
         let is_complete: bool = !self.slots.is_empty() && self.unreadable.is_empty();
@@ -539,7 +546,10 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
             let content = match stage {
                 Stage::Receiving => Content::Receiving(vec![bytes.into()]),
                 Stage::Serving => match guarded(|| Shard::restore(&bytes)) {
-                    Ok(shard) => Content::Serving(Box::new(shard)),
+                    Ok(mut shard) => {
+                        shard.idle_entries = idle_entries.get(&id).copied().unwrap_or(0);
+                        Content::Serving(Box::new(shard))
+                    }
                     Err(cause) if is_complete => return Err(format!("shard {id}: {cause}").into()),
                     Err(cause) => Content::Unreadable(log_unreadable(id, &cause)),
                 },
@@ -562,7 +572,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     /// Restores one shard at a time. `Sharded` requires `Default`, so this needs no help from the
     /// application.
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        for (id, (_, stage)) in read_stages(reader)? {
+        for (id, (_, stage)) in Head::read(reader)?.stages {
             let bytes: Vec<u8> = read_section(reader)?;
             let checked: Result<(), StateMachineError> = match stage {
                 Stage::Serving => Shard::<S>::check_snapshot(&bytes),
@@ -592,12 +602,30 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     }
 }
 
-fn read_stages(reader: &mut dyn Read) -> Result<BTreeMap<ShardId, (u64, Stage)>, StateMachineError> {
-    let head: Vec<u8> = read_section(reader)?;
-    let Some((&FORMAT, stages)) = head.split_first() else {
-        return Err("the snapshot of the group has an unknown format; upgrade this node".into());
-    };
-    Ok(postcard::from_bytes(stages)?)
+/// The first section of a snapshot.
+struct Head {
+    stages: BTreeMap<ShardId, (u64, Stage)>,
+    /// See [`Shard::idle_entries`]. It is written only if it is not empty, and older releases ignore it.
+    idle_entries: BTreeMap<ShardId, u64>,
+}
+
+impl Head {
+    fn encode(&self) -> Result<Bytes, StateMachineError> {
+        match self.idle_entries.is_empty() {
+            true => encode(&(FORMAT, &self.stages), &[]),
+            false => encode(&(FORMAT, &self.stages, &self.idle_entries), &[]),
+        }
+    }
+
+    fn read(reader: &mut dyn Read) -> Result<Head, StateMachineError> {
+        let head: Vec<u8> = read_section(reader)?;
+        let Some((&FORMAT, stages)) = head.split_first() else {
+            return Err("the snapshot of the group has an unknown format; upgrade this node".into());
+        };
+        let (stages, rest) = postcard::take_from_bytes(stages)?;
+        let idle_entries = if rest.is_empty() { BTreeMap::new() } else { postcard::from_bytes(rest)? };
+        Ok(Head { stages, idle_entries })
+    }
 }
 
 fn write_section(writer: &mut dyn io::Write, bytes: &[u8]) -> io::Result<()> {

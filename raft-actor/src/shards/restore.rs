@@ -127,6 +127,12 @@ impl Router {
         let Some(target) = self.awaiting(saved.shard).await? else { return Ok(()) };
         // Each initial member has allowed this version at its first start, so a quorum is enough to use it.
         self.decide(saved.version.min(self.release().allowed));
+        // The log gets the result. If the replicas called the method, their states would depend on their
+        // releases.
+        let (application, data) = (self.application, saved.data.clone());
+        let start = move || guarded(|| application.start_from_backup(&data));
+        let started = on_worker(self.runtime(), "backup", start).await.ok_or(WriteError::Stopped)?;
+        let saved: SavedShard = SavedShard { data: started.map_err(MapError::Refused)?.into(), ..*saved };
         self.install(target, true, saved.data.clone()).await?;
         self.open(target, saved.version, saved.checksum()).await
     }

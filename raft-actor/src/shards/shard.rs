@@ -4,10 +4,11 @@ use std::io;
 
 use super::Sharded;
 use crate::{
-    entry::SnapshotView,
+    entry::{SnapshotMeta, SnapshotView},
     sessions::{SessionCommand, SessionOutput, Sessions},
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Position, RecordChange, Records, StateMachineError,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Position, RecordChange, Records,
+        StateMachineError, position_record,
     },
     types::{ClusterTime, LogId, LogIndex, Term},
 };
@@ -17,6 +18,8 @@ pub(super) struct Shard<S> {
     pub(super) machine: Sessions<S>,
     /// The number of entries that the shard has applied, in all its groups.
     pub(super) index: LogIndex,
+    /// How many of the last entries only had deadlines, since the last command or the arrival in this group.
+    pub(super) idle_entries: u64,
     /// The time of the shard at the moment when its group had the time `group_time`. Both advance at the same
     /// speed while the group serves the shard.
     time: ClusterTime,
@@ -33,6 +36,7 @@ impl<S: Sharded> Shard<S> {
     ) -> Result<Option<SessionOutput<S::Output>>, StateMachineError> {
         self.advance(at.time);
         self.index = self.index.next();
+        self.idle_entries = if command.is_some() { 0 } else { self.idle_entries + 1 };
         let at = Position { id: LogId::new(Term(generation), self.index), time: self.time, ..at };
         let mut single = SingleEntry { entry: Some((at, command)), output: None };
         self.machine.apply_batch(&mut Batch::new(&mut single))?;
@@ -40,7 +44,7 @@ impl<S: Sharded> Shard<S> {
     }
 
     pub(super) fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
-        self.index = self.index.max(LogIndex(floor));
+        (self.index, self.idle_entries) = (self.index.max(LogIndex(floor)), 0);
         self.machine.raise_counters(floor)
     }
 
@@ -76,10 +80,20 @@ impl<S: Sharded> Shard<S> {
     }
 
     pub(super) fn restore(bytes: &[u8]) -> Result<Shard<S>, StateMachineError> {
+        Shard::restore_with(&Records::new(), bytes)
+    }
+
+    /// Returns a saved shard as it is after `start_from_backup`.
+    pub(super) fn start_from_backup(bytes: &[u8]) -> Result<Vec<u8>, StateMachineError> {
+        let records: Records = Records::from([position_record(&SnapshotMeta::of_any_backup())]);
+        Ok(to_bytes(Shard::<S>::restore_with(&records, bytes)?.snapshot()?)?)
+    }
+
+    fn restore_with(records: &Records, bytes: &[u8]) -> Result<Shard<S>, StateMachineError> {
         let ((index, time, group_time), mut rest) = postcard::take_from_bytes(bytes)?;
         let mut machine = Sessions::default();
-        machine.restore(&Records::new(), &mut rest)?;
-        Ok(Shard { machine, index, time, group_time })
+        machine.restore(records, &mut rest)?;
+        Ok(Shard { machine, index, idle_entries: 0, time, group_time })
     }
 
     /// Checks that the application accepts a snapshot, and can restore it.
