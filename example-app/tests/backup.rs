@@ -119,3 +119,35 @@ fn the_log_mentions_a_backup_and_a_restore_with_the_old_cluster_id() {
         wait_until(TIMEOUT, "a warning only for the old id", || has_warned() == warns);
     }
 }
+
+#[test]
+fn the_stale_backup_of_a_restarted_survivor_has_its_writes_or_counts_the_missing_entries() {
+    let mut cluster = Cluster::started(PROGRAM, 2);
+    let survivor = cluster.wait_for_leader(TIMEOUT);
+    (0..20).for_each(|n| assert_eq!(cluster.put(survivor, &format!("key{n}"), "value").0, 200));
+    let last = cluster.status(survivor).expect("the node runs").last_index.0;
+    cluster.kill(3 - survivor);
+    let file = cluster.path("rest.backup").display().to_string();
+    let restart_and_save = |cluster: &mut Cluster, record: Option<&[u8]>| {
+        cluster.signal(survivor, "TERM");
+        if let Some(record) = record {
+            fs::write(cluster.data(survivor).join("raft/APPLIED"), record).expect("the record exists");
+        }
+        cluster.start(survivor);
+        wait_until(TIMEOUT, "the start", || cluster.status(survivor).is_some());
+        raftctl(&cluster.address(survivor), &["backup", "save", "--stale", &file])
+    };
+    let saved = restart_and_save(&mut cluster, None);
+    assert!(saved.contains(&format!("up to entry {last},")) && !saved.contains("warning"), "{saved}");
+
+    // A power failure can bring an earlier record back.
+    let earlier = fs::read(cluster.data(survivor).join("raft/APPLIED")).expect("the record exists");
+    cluster.start(3 - survivor);
+    cluster.wait_for_leader(TIMEOUT);
+    assert_eq!(cluster.put(survivor, "newest", "value").0, 200);
+    cluster.kill(3 - survivor);
+    let missing = cluster.status(survivor).expect("the node runs").last_index.0 - last;
+    let saved = restart_and_save(&mut cluster, Some(&earlier));
+    assert!(saved.contains(&format!("lacks the last {missing} entries of the node's log")), "{saved}");
+    assert!(saved.contains("`raft-storage recover`"), "{saved}");
+}

@@ -109,6 +109,12 @@ fn one_command_recovers_a_lost_group() {
     cluster.kill(2);
     fs::write(&cut, fs::read(&file).unwrap().split_last().unwrap().1).unwrap();
     assert!(raftctl(&cluster, &recover(&cut)).unwrap_err().contains("the end of the file is missing"));
+    // The same cluster id, number of shards and initial members.
+    let foreign = directory.path().join("foreign.backup");
+    repeat(&start(1, 0, 1), &format!("backup save {}", foreign.display()));
+    assert!(raftctl(&cluster, &recover(&foreign)).unwrap_err().contains("belongs to another cluster"));
+    let accepted = raftctl(&cluster, &format!("shard recover 2 {} --other-cluster", foreign.display()));
+    assert!(accepted.unwrap_err().contains("is complete"));
     let question = raftctl(&cluster, &format!("shard recover 2 {}", file.display())).unwrap_err();
     assert!(
         question.contains("16 of 32") && repeat(&cluster, "shard list").lines().count() == 3,
@@ -122,8 +128,13 @@ fn one_command_recovers_a_lost_group() {
     wait_until(Duration::from_secs(60), "the alarm", reports);
     assert!(raftctl(&cluster, "health").is_err());
 
-    assert!(raftctl(&cluster, &recover(&file)).unwrap().ends_with(": 16\n"));
-    assert!(raftctl(&cluster, &recover(&file)).unwrap().ends_with(": 0\n"));
+    let pipe = directory.path().join("pipe");
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    thread::scope(|scope| {
+        scope.spawn(|| fs::write(&pipe, fs::read(&file).unwrap()).unwrap());
+        assert!(raftctl(&cluster, &recover(&pipe)).unwrap().ends_with(": 16\n"));
+    });
+    assert!(raftctl(&cluster, &recover(&file)).unwrap_err().starts_with("nothing was restored"));
     assert_eq!(Vec::from_iter((0..KEYS).map(|key| get(&cluster, key))), expected);
     repeat(&cluster, "member remove 2");
     raftctl(&cluster, "health --wait 30s").unwrap();
@@ -144,9 +155,29 @@ fn the_survivors_of_a_group_provide_its_last_state() {
         || raftctl(&cluster, "status").is_ok_and(|it| it.contains("1 of 3 groups has no leader"));
     wait_until(Duration::from_secs(60), "the loss of the quorum", lacks_leader);
     let file = directory.path().join("rest.backup").display().to_string();
-    raftctl(&cluster, &format!("backup save --stale {file}")).unwrap();
+    let saved = raftctl(&cluster, &format!("backup save --stale {file}")).unwrap();
+    assert!(!saved.contains("warning"), "{saved}");
     raftctl(&cluster, &format!("shard recover 2 {file} --yes-i-know-that-writes-may-be-lost")).unwrap();
     (0..KEYS).for_each(|key| assert_eq!(get(&cluster, key), key));
     raftctl(&cluster, "shard drain 3 4").unwrap();
     raftctl(&cluster, "health --wait 30s").unwrap();
+}
+
+#[test]
+fn a_stale_backup_names_the_groups_whose_logs_have_more() {
+    let (mut cluster, directory) = (start(1, 2, 1), tempfile::tempdir().unwrap());
+    for node in 2..=3 {
+        repeat(&cluster, &format!("member add {node} {} --learner --group 0", cluster.address(node)));
+    }
+    repeat(&cluster, "shard join 2 --members 2,3");
+    repeat(&cluster, "snapshot --group 2");
+    (0..KEYS).for_each(|n| put(&cluster, n));
+    [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    // A power failure can lose the record of the last applied entry.
+    fs::remove_file(cluster.data(2).join("group2/raft/APPLIED")).unwrap();
+    cluster.start(2);
+    let survivor = Operator::new([cluster.address(2)], Duration::from_secs(60)).with_group(GroupId(2));
+    wait_until(Duration::from_secs(60), "the start of the group", || survivor.cluster().is_ok());
+    let saved = repeat(&cluster, &format!("backup save --stale {}", directory.path().join("rest").display()));
+    assert!(saved.contains("entries of the log of group 2") && !saved.contains("group 1"), "{saved}");
 }

@@ -1,21 +1,37 @@
 //! The commands `backup save`, `backup verify` and `backup show`.
 
+mod destination;
+mod missing;
+mod part;
+
 use std::{
-    fs::{self, File},
-    io::{self, Read, Write},
+    collections::BTreeMap,
+    fs::File,
+    io::{self, BufReader, IsTerminal, Read, Seek, Write},
+    os::fd::AsFd,
     path::{Path, PathBuf},
 };
 
 use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
-    backup::{BackupReader, Header},
+    backup::{BackupReader, CHUNK_BYTES, Header},
     entry::SnapshotMeta,
-    types::{ClusterId, LogId, NodeId},
+    types::{ClusterId, GroupId, LogId, NodeId},
 };
 use raft_actor_client::{Operator, Reason};
 use serde::Serialize;
 
-use crate::{Failure, flags::switch, meter::Meter, status::print_json};
+use self::{
+    destination::{Destination, folder_of},
+    missing::Logs,
+    part::Part,
+};
+use crate::{
+    Failure, Printable,
+    flags::{group, switch},
+    meter::Meter,
+    status::print_json,
+};
 
 /// How much to write between two flushes. If a node uses the same disk, a large flush would delay its writes.
 const SYNC_BYTES: u64 = 8 << 20;
@@ -31,7 +47,9 @@ pub(crate) fn command() -> Command {
                 .about(
                     "Copy the state of the cluster to a file. The cluster continues to work in the meantime",
                 )
-                .arg(file().help("File to write. It is replaced only when the new backup is complete"))
+                .arg(file().help(
+                    "File or pipe to write, or - for standard output. Only a complete backup replaces a file",
+                ))
                 .arg(switch(
                     "stale",
                     "Save what the node has, even if there is no leader. The latest writes can be missing",
@@ -40,9 +58,13 @@ pub(crate) fn command() -> Command {
         .subcommand(
             Command::new("verify")
                 .about("Check that a backup is complete and not damaged")
-                .arg(file().help("Backup")),
+                .arg(file().help("Backup, or - for standard input")),
         )
-        .subcommand(Command::new("show").about("Show where a backup comes from").arg(file().help("Backup")))
+        .subcommand(
+            Command::new("show")
+                .about("Show where a backup comes from")
+                .arg(file().help("Backup, or - for standard input")),
+        )
 }
 
 pub(crate) fn run(
@@ -53,23 +75,73 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let Some((command, flags)) = flags.subcommand() else { return Ok(()) };
     let file = flags.get_one::<PathBuf>("file").cloned().unwrap_or_default();
-    let saved = match command {
-        "save" => save(&operator()?, flags.get_flag("stale"), &file, json)?,
-        "verify" => verify(&file)?,
-        _ => Saved::of(&open(&file)?),
+    if command == "save" {
+        return run_save(&operator()?, flags, &file, json, out);
+    }
+    let backup = open(&file).and_then(read).map_err(|error| unusable(&file, &error))?;
+    let saved: Saved = match command {
+        "verify" => verify(backup).map_err(|error| unusable(&file, &error))?,
+        _ => Saved::of(&backup),
     };
+    match command {
+        _ if json => print_json(&saved, out),
+        "verify" => Ok(writeln!(out, "{} is complete: {saved}", file.display())?),
+        _ => Ok(writeln!(out, "{saved}")?),
+    }
+}
+
+fn run_save(
+    operator: &Operator,
+    flags: &ArgMatches,
+    file: &Path,
+    json: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let destination: Destination = Destination::open(file).map_err(|error| unwritable(file, &error))?;
+    let mut stderr = Printable::new(io::stderr());
+    let out: &mut dyn Write = if destination.is_stdout() { &mut stderr } else { out };
+    let stale: bool = flags.get_flag("stale");
+    // The backup matters more than the count, so it is saved even if the statuses are unavailable.
+    let logs: Option<Logs> = stale.then(|| Logs::of(operator, group(flags)).ok()).flatten();
+    let mut saved: Saved = save(operator, stale, destination, file, json)?;
+    if let Some(logs) = logs {
+        saved.count_missing(&logs);
+    }
     if json {
         return print_json(&saved, out);
     }
-    match command {
-        "save" => writeln!(out, "saved {}: {saved}", file.display())?,
-        "verify" => writeln!(out, "{} is complete: {saved}", file.display())?,
-        _ => writeln!(out, "{saved}")?,
-    }
+    writeln!(out, "saved {}: {saved}", file.display())?;
     if saved.replaced == Some(true) {
         writeln!(out, "this backup has replaced the earlier file {}", file.display())?;
     }
+    if stale {
+        write_missing(&saved, out)?;
+    }
     Ok(())
+}
+
+fn write_missing(saved: &Saved, out: &mut dyn Write) -> io::Result<()> {
+    let entries = |count: u64| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
+    match saved.missing_entries {
+        Some(0) => return Ok(()),
+        Some(count) if saved.shards.is_none() => {
+            writeln!(out, "warning: the backup lacks the last {} of the node's log", entries(count))?;
+        }
+        Some(_) => saved.missing_by_group.iter().try_for_each(|(group, count)| {
+            writeln!(
+                out,
+                "warning: the backup lacks the last {} of the log of group {group}",
+                entries(*count)
+            )
+        })?,
+        None => {
+            writeln!(out, "warning: without the node's status, the number of missing entries is unknown")?
+        }
+    }
+    writeln!(
+        out,
+        "they can be acknowledged writes; if the majority is gone, `raft-storage recover` keeps them"
+    )
 }
 
 /// What a backup contains.
@@ -88,6 +160,11 @@ struct Saved {
     /// After `save`: whether the file existed before.
     #[serde(skip_serializing_if = "Option::is_none")]
     replaced: Option<bool>,
+    /// After `save --stale`: how many entries of the logs the backup lacks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing_entries: Option<u64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    missing_by_group: BTreeMap<GroupId, u64>,
 }
 
 impl Saved {
@@ -95,7 +172,25 @@ impl Saved {
         let Header { cluster_id, node_id, snapshot: SnapshotMeta { last, membership, .. } } = backup.header();
         let voters = membership.voters().into_iter().collect();
         let (cluster_id, node_id, last, shards) = (*cluster_id, *node_id, *last, backup.shards());
-        Saved { cluster_id, node_id, last, voters, shards, size_bytes: None, replaced: None }
+        Saved {
+            cluster_id,
+            node_id,
+            last,
+            voters,
+            shards,
+            size_bytes: None,
+            replaced: None,
+            missing_entries: None,
+            missing_by_group: BTreeMap::new(),
+        }
+    }
+
+    fn count_missing(&mut self, logs: &Logs) {
+        if self.shards.is_none() {
+            self.missing_entries = logs.after(self.node_id, self.last.index);
+        } else if let Some(groups) = logs.of_shards() {
+            (self.missing_entries, self.missing_by_group) = (Some(groups.values().sum()), groups);
+        }
     }
 }
 
@@ -112,38 +207,44 @@ impl std::fmt::Display for Saved {
     }
 }
 
-/// Writes a backup to a temporary file, checks it, and gives it its name.
-fn save(operator: &Operator, stale: bool, file: &Path, json: bool) -> Result<Saved, Failure> {
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let failed = |error: io::Error| Failure::Refused(format!("cannot write {}: {error}", file.display()));
+/// Receives a backup, and checks it. A regular file gets its name only after that.
+fn save(
+    operator: &Operator,
+    stale: bool,
+    destination: Destination,
+    file: &Path,
+    json: bool,
+) -> Result<Saved, Failure> {
+    let failed = |error: io::Error| unwritable(file, &error);
     let incomplete = |error: io::Error| {
         let is_permanent: bool = Reason::of(&error.to_string()) == Some(Reason::SnapshotFailed);
         let advice: &str = if is_permanent { "fix the application first" } else { "try again" };
         Failure::Refused(format!("the backup is incomplete ({error}), so it was not saved; {advice}"))
     };
-    // Renaming would replace a device such as /dev/null, instead of writing to it.
-    if fs::metadata(file).is_ok_and(|existing| !existing.is_file()) {
-        return Err(failed(io::Error::other("it is not a regular file")));
-    }
-    let backup = operator.backup(stale)?;
-    // tempfile creates the file with mode 0600.
-    let part = tempfile::Builder::new().prefix("raftctl-").suffix(".part").tempfile_in(folder);
-    let (writer, part) = part.map_err(failed)?.into_parts();
-    let mut copy = Tee { source: backup, file: writer, unsynced: 0, write_error: None };
-    let received: io::Result<()> = receive(&mut copy, &mut Meter::new(json));
+    let source = operator.backup(stale)?;
+    let mut copy = Tee { source, destination: &destination, unsynced: 0, write_error: None };
+    let received: io::Result<Saved> = receive(&mut copy, &mut Meter::new(json));
     copy.write_error.map_or(Ok(()), Err).map_err(failed)?;
-    received.map_err(incomplete)?;
-    copy.file.sync_all().map_err(failed)?;
-    let saved: Saved = Saved { replaced: Some(file.symlink_metadata().is_ok()), ..verify(&part)? };
-    part.persist(file).map_err(|error| failed(error.error))?;
+    let saved: Saved = received.map_err(incomplete)?;
+    destination.sync().map_err(failed)?;
+    let (mut part, path): (Part, PathBuf) = match destination {
+        Destination::Named { part, path } => (part, path),
+        Destination::Stream(stream) => {
+            stream.keep();
+            return Ok(Saved { replaced: Some(false), ..saved });
+        }
+    };
+    part.file.rewind().and_then(|()| verify(read(&part.file)?)).map_err(|error| unusable(file, &error))?;
+    let (folder, replaced): (&Path, bool) = (folder_of(&path), path.exists());
+    part.persist(folder, &path).map_err(failed)?;
     File::open(folder)
         .and_then(|folder| folder.sync_all())
         .map_err(|error| failed(error).after("the backup has its name, but a power failure can undo that"))?;
-    Ok(saved)
+    Ok(Saved { replaced: Some(replaced), ..saved })
 }
 
 /// Reads a backup to its end.
-fn receive(source: impl Read, progress: &mut Meter) -> io::Result<()> {
+fn receive(source: impl Read, progress: &mut Meter) -> io::Result<Saved> {
     let mut backup = BackupReader::new(source)?;
     let (shards, mut bytes): (u32, u64) = (backup.shards().unwrap_or(0), 0);
     while let Some(saved) = backup.next_shard()? {
@@ -154,31 +255,31 @@ fn receive(source: impl Read, progress: &mut Meter) -> io::Result<()> {
         bytes += count;
         progress.show(&format!("saved {} MiB", bytes >> 20));
     }
-    Ok(())
+    verify(backup)
 }
 
-/// Writes everything to a file that is read from the source.
-struct Tee<R> {
+/// Writes everything to the destination that is read from the source.
+struct Tee<'a, R> {
     source: R,
-    file: File,
+    destination: &'a Destination,
     unsynced: u64,
-    /// Tells a problem of the file from a problem of the source.
+    /// Tells a problem of the destination from a problem of the source.
     write_error: Option<io::Error>,
 }
 
-impl<R> Tee<R> {
+impl<R> Tee<'_, R> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all(bytes)?;
+        self.destination.file().write_all(bytes)?;
         self.unsynced += bytes.len() as u64;
         if self.unsynced >= SYNC_BYTES {
             self.unsynced = 0;
-            self.file.sync_data()?;
+            self.destination.sync()?;
         }
         Ok(())
     }
 }
 
-impl<R: Read> Read for Tee<R> {
+impl<R: Read> Read for Tee<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count: usize = self.source.read(buffer)?;
         self.write(&buffer[..count]).map_err(|error| self.write_error.insert(error).kind())?;
@@ -186,17 +287,30 @@ impl<R: Read> Read for Tee<R> {
     }
 }
 
-pub(crate) fn open(file: &Path) -> Result<BackupReader<io::BufReader<File>>, Failure> {
-    BackupReader::open(file).map_err(|error| unusable(file, &error))
+/// Opens a file, or standard input for `-`.
+pub(crate) fn open(file: &Path) -> io::Result<File> {
+    if file.as_os_str() != "-" {
+        return File::open(file);
+    }
+    if io::stdin().is_terminal() {
+        return Err(io::Error::other("it is a terminal; redirect the input, or name a file"));
+    }
+    io::stdin().as_fd().try_clone_to_owned().map(File::from)
 }
 
-fn verify(file: &Path) -> Result<Saved, Failure> {
-    let backup = open(file)?;
+pub(crate) fn read<R: Read>(file: R) -> io::Result<BackupReader<BufReader<R>>> {
+    BackupReader::new(BufReader::with_capacity(CHUNK_BYTES, file))
+}
+
+fn verify(backup: BackupReader<impl Read>) -> io::Result<Saved> {
     let saved: Saved = Saved::of(&backup);
-    let bytes = backup.verify().map_err(|error| unusable(file, &error))?;
-    Ok(Saved { size_bytes: Some(bytes), ..saved })
+    Ok(Saved { size_bytes: Some(backup.verify()?), ..saved })
 }
 
 pub(crate) fn unusable(file: &Path, error: &io::Error) -> Failure {
     Failure::Refused(format!("cannot use {}: {error}", file.display()))
+}
+
+fn unwritable(file: &Path, error: &io::Error) -> Failure {
+    Failure::Refused(format!("cannot write {}: {error}", file.display()))
 }

@@ -2,7 +2,8 @@
 
 use std::{
     collections::BTreeMap,
-    io::Write,
+    fs::File,
+    io::{self, BufReader, Seek, Write},
     path::{Path, PathBuf},
     thread,
     time::Instant,
@@ -10,15 +11,16 @@ use std::{
 
 use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
-    ClusterId, GroupId, ShardId,
-    shards::{MAP_GROUP, Placement, ShardMap},
+    GroupId, Membership, ShardId,
+    backup::{BackupReader, Header},
+    shards::{Placement, ShardMap},
 };
 use raft_actor_client::Operator;
 use serde_json::json;
 
 use crate::{
     Failure,
-    backup::{open, unusable},
+    backup::{open, read, unusable},
     flags::{integer, path, switch},
     meter::Meter,
     shards::{CHECK_EVERY, STALLED_AFTER},
@@ -32,11 +34,16 @@ pub(crate) fn command() -> Command {
     Command::new("recover")
         .about("Give up a group that has lost its majority, and restore its shards in the other groups")
         .arg(group.required(true).help("Id of the lost group"))
-        .arg(Arg::new("file").required(true).value_parser(path()).help("Backup of this cluster"))
+        .arg(
+            Arg::new("file")
+                .required(true)
+                .value_parser(path())
+                .help("Backup of this cluster, or - for standard input"),
+        )
         .arg(switch(CONFIRMATION, "Do it. Without this option, the command only checks the backup"))
         .arg(switch(
             "other-cluster",
-            "Accept a backup with another cluster id, such as one from before a restore",
+            "Accept the backup of another cluster, such as one from before a restore",
         ))
 }
 
@@ -53,7 +60,8 @@ pub(crate) fn run(
     if !map.groups.contains_key(&group) && !map.lost_groups.contains(&group) {
         return Err(Failure::Refused(format!("there is no data group {group}; see `raftctl shard list`")));
     }
-    check_backup(operator, &map, &file, flags.get_flag("other-cluster"))?;
+    let source: Source = Source::open(&file).map_err(|error| unusable(&file, &error))?;
+    check_backup(operator, &map, &source, flags.get_flag("other-cluster"))?;
     if !flags.get_flag(CONFIRMATION) {
         let is_lost = |it: &&Placement| it.group == group || it.awaits_backup && it.moving_to.is_none();
         let count: usize = map.shards.iter().filter(is_lost).count();
@@ -66,16 +74,51 @@ pub(crate) fn run(
     }
     with_long_timeout.give_up_group(group)?;
     let unfinished = format!("group {group} was given up; run the command again to restore the rest");
-    let restored: usize = restore(operator, &file, json).map_err(|failure| failure.after(&unfinished))?;
+    let restored: usize = restore(operator, &source, json).map_err(|failure| failure.after(&unfinished))?;
+    if restored == 0 && map.lost_groups.contains(&group) {
+        return Err(Failure::Refused(format!(
+            "nothing was restored from {}: an earlier run has recovered group {group}, and no shard awaits a \
+             backup; to use another backup, restore a new cluster from it",
+            file.display()
+        )));
+    }
     if json {
         return print_json(&json!({ "group": group, "restored_shards": restored }), out);
     }
     Ok(writeln!(out, "group {group} was given up; shards restored in the other groups: {restored}")?)
 }
 
-fn check_backup(operator: &Operator, map: &ShardMap, file: &Path, any_cluster: bool) -> Result<(), Failure> {
+/// A backup that can be read several times.
+struct Source<'a> {
+    name: &'a Path,
+    file: File,
+}
+
+impl Source<'_> {
+    /// Copies a pipe into a temporary file without a name.
+    fn open(name: &Path) -> io::Result<Source<'_>> {
+        let mut file: File = open(name)?;
+        if !file.stream_position().is_ok_and(|position| position == 0) {
+            let copy = tempfile::tempfile().and_then(|mut copy| io::copy(&mut file, &mut copy).map(|_| copy));
+            file = copy.map_err(|error| io::Error::other(format!("cannot copy it to TMPDIR: {error}")))?;
+        }
+        Ok(Source { name, file })
+    }
+
+    fn read(&self) -> Result<BackupReader<BufReader<&File>>, Failure> {
+        (&self.file).rewind().and_then(|()| read(&self.file)).map_err(|error| unusable(self.name, &error))
+    }
+}
+
+fn check_backup(
+    operator: &Operator,
+    map: &ShardMap,
+    source: &Source,
+    any_cluster: bool,
+) -> Result<(), Failure> {
+    let file: &Path = source.name;
     let refuse = |problem: String| Err(Failure::Refused(format!("cannot use {}: {problem}", file.display())));
-    let backup = open(file)?;
+    let backup = source.read()?;
     match backup.shards() {
         Some(shards) if shards == map.shard_count() => {}
         Some(shards) => {
@@ -83,19 +126,44 @@ fn check_backup(operator: &Operator, map: &ShardMap, file: &Path, any_cluster: b
         }
         None => return refuse("it is not the backup of a sharded cluster".to_owned()),
     }
-    let theirs: ClusterId = backup.header().cluster_id;
-    let ours: ClusterId = operator.clone().with_group(MAP_GROUP).cluster()?.cluster_id;
-    if theirs != ours && !any_cluster {
-        return refuse(format!(
-            "it belongs to cluster {theirs}, but this is cluster {ours}; if this cluster was restored from \
-             that one, add --other-cluster"
-        ));
+    if !any_cluster && let Some(problem) = other_cluster(backup.header(), &operator.backup_header()?) {
+        return refuse(problem);
     }
     backup.verify().map(drop).map_err(|error| unusable(file, &error))
 }
 
+/// Returns why a backup seems to belong to another cluster.
+fn other_cluster(saved: &Header, current: &Header) -> Option<String> {
+    let (theirs, ours) = (saved.cluster_id, current.cluster_id);
+    if theirs != ours {
+        return Some(format!(
+            "it belongs to cluster {theirs}, but this is cluster {ours}; if this cluster was restored from \
+             that one, add --other-cluster"
+        ));
+    }
+    (!is_same_group(&saved.snapshot.membership, &current.snapshot.membership)).then(|| {
+        format!(
+            "it belongs to another cluster with the id {ours}, because it shares no data directory of group \
+             0 with this one; if this cluster was restored from it, or all members of group 0 were replaced \
+             since, add --other-cluster"
+        )
+    })
+}
+
+/// Incarnations are random, and survive a recovery of group 0. The genesis is only a fallback, because
+/// clusters with the same initial node ids share it.
+fn is_same_group(saved: &Membership, current: &Membership) -> bool {
+    let has_incarnations = |members: &Membership| members.nodes().any(|node| members.incarnation(node) != 0);
+    if !has_incarnations(saved) || !has_incarnations(current) {
+        return saved.genesis() == current.genesis();
+    }
+    saved
+        .nodes()
+        .any(|node| saved.incarnation(node) != 0 && saved.incarnation(node) == current.incarnation(node))
+}
+
 /// Sends the shards that await a backup, and returns their number.
-fn restore(operator: &Operator, file: &Path, json: bool) -> Result<usize, Failure> {
+fn restore(operator: &Operator, source: &Source, json: bool) -> Result<usize, Failure> {
     let (mut meter, mut restored): (Meter, usize) = (Meter::new(json), 0);
     // A second lost group must not keep the shards of the others waiting.
     let mut failures: BTreeMap<GroupId, Failure> = BTreeMap::new();
@@ -122,8 +190,8 @@ fn restore(operator: &Operator, file: &Path, json: bool) -> Result<usize, Failur
             thread::sleep(CHECK_EVERY);
             continue;
         }
-        let mut backup = open(file)?;
-        while let Some(saved) = backup.next_shard().map_err(|error| unusable(file, &error))? {
+        let mut backup = source.read()?;
+        while let Some(saved) = backup.next_shard().map_err(|error| unusable(source.name, &error))? {
             let Some(placement) = ready.get(&saved.shard).filter(|it| !failures.contains_key(&it.group))
             else {
                 continue;

@@ -2,6 +2,7 @@
 //! processes.
 
 mod backup;
+mod backup_destinations;
 mod clients;
 mod commands;
 mod dev;

@@ -40,6 +40,9 @@ pub(crate) struct Wanted {
     /// Whether the state of this node is good enough, even if no leader can confirm that it is current.
     #[serde(default)]
     stale: bool,
+    /// Whether the backup of a sharded cluster ends after its header, which identifies the cluster.
+    #[serde(default)]
+    header_only: bool,
 }
 
 pub(crate) async fn save(
@@ -48,10 +51,13 @@ pub(crate) async fn save(
     wanted: Result<web::Query<Wanted>, actix_web::Error>,
 ) -> Result<HttpResponse, Failure> {
     let invalid = |error: actix_web::Error| ApiError::new(ErrorKind::Invalid, error.to_string());
-    let stale: bool = wanted.map_err(invalid)?.stale;
+    let Wanted { stale, header_only } = wanted.map_err(invalid)?.into_inner();
     let consistency = if stale { Consistency::Local } else { Consistency::Linearizable };
     let client: Option<String> = request.peer_addr().map(|address| address.ip().to_string());
     if let Some(groups) = target.shared.process.groups().filter(|_| target.shared.process.is_sharded()) {
+        if header_only {
+            return header_of_shards(&target, groups).await;
+        }
         return save_shards(&target, groups, consistency, client).await;
     }
     let (node, shared) = (target.local()?.node, target.shared);
@@ -94,6 +100,12 @@ pub(crate) async fn save(
     let rest = unfold(body, async |mut body| body.recv().await.map(|piece| (piece, body)));
     let body = iter(header.into_iter().chain(first)).chain(rest);
     Ok(HttpResponse::Ok().content_type("application/octet-stream").streaming(body))
+}
+
+async fn header_of_shards(target: &Target, groups: &Groups) -> Result<HttpResponse, Failure> {
+    let backup = groups.backup_shards(target.shared.process.cluster_id, Consistency::Local).await;
+    let header = backup.map_err(ApiError::from)?.next_piece().await.map_err(ApiError::from)?;
+    Ok(HttpResponse::Ok().content_type("application/octet-stream").body(header.unwrap_or_default()))
 }
 
 async fn save_shards(

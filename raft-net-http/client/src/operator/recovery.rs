@@ -1,6 +1,9 @@
 //! Recovers a data group of a sharded cluster from a backup.
 
-use raft_actor::{backup::SavedShard, types::GroupId};
+use raft_actor::{
+    backup::{BackupReader, Header, SavedShard},
+    types::GroupId,
+};
 
 use super::Operator;
 use crate::{
@@ -12,6 +15,24 @@ use crate::{
 const PART_BYTES: usize = 256 << 10;
 
 impl Operator {
+    /// Returns the header that a backup of the sharded cluster would have. Its members show whether a saved
+    /// backup belongs to this cluster.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`] except [`ClientError::Unknown`].
+    pub fn backup_header(&self) -> Result<Header, ClientError> {
+        // Release 0.1.2 ignores `header_only`, and sends shards until the connection closes.
+        let path: &str = "/raft/v1/backup?stale=true&header_only=true";
+        self.repeat(|| {
+            let (node, body) = self.http.open(path, Some("application/octet-stream"), self.timeout)?;
+            BackupReader::new(body).map(|backup| backup.header().clone()).map_err(|error| {
+                let message: String = format!("cannot read the header of a backup: {error}");
+                ClientError::Unavailable { node, message }
+            })
+        })
+    }
+
     /// Calls [`ShardedNode::give_up_group`](raft_actor::ShardedNode::give_up_group), **which loses the writes
     /// of the group since the last backup**. Use a timeout of minutes: the node waits for `request_timeout`
     /// on each survivor of a group without a leader.
