@@ -77,6 +77,14 @@ impl LogStorage for Blocking {
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         block_on(self.0.purge(through))
     }
+
+    async fn record_applied(&mut self, last: LogId) {
+        block_on(self.0.record_applied(last));
+    }
+
+    async fn last_applied(&mut self) -> LogId {
+        block_on(self.0.last_applied())
+    }
 }
 
 /// The disks of a stopped cluster. Node 1 has founded it alone.
