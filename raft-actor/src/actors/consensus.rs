@@ -321,10 +321,7 @@ impl Consensus {
                 self.metering.flushed(sequence, now);
                 self.inputs.push(Input::Flushed { sequence });
             }
-            ToConsensus::Applied { index } => {
-                self.schedule_record(now);
-                self.inputs.push(Input::Applied { index });
-            }
+            ToConsensus::Applied { index } => self.collect_applied(index, now),
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => self.connection_refused(peer, now),
             ToConsensus::PeerConnected { peer, address } => {

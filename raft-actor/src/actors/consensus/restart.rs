@@ -8,7 +8,7 @@ use crate::{
     actors::messages::{Consistency, Read, ToLogStore},
     core::{Contradiction, Input, Obstacle},
     error::ReadError,
-    types::{LogId, Time},
+    types::{LogId, LogIndex, Time},
 };
 
 /// How far the record can lag. It is multiplied by the number of groups, which limits the load on a process.
@@ -100,8 +100,9 @@ impl Consensus {
         }
     }
 
-    /// Called when the state machine has applied entries.
-    pub(super) fn schedule_record(&mut self, now: Time) {
+    /// Informs the core, and schedules the next record.
+    pub(super) fn collect_applied(&mut self, index: LogIndex, now: Time) {
+        self.inputs.push(Input::Applied { index });
         if self.restart.record_at.is_none() {
             let groups: usize = self.restart.count_groups.as_ref().map_or(1, |count| count().max(1));
             self.restart.record_at = Some(now.after(RECORD_DELAY_MAX.min(RECORD_DELAY * groups as u32)));
