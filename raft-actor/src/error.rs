@@ -70,9 +70,10 @@ pub enum WriteError {
     /// What to do: Use another node. See the field `failure` in the node's status for the reason.
     #[error("the node has stopped")]
     Stopped,
-    /// The write was not sent: the client could not connect to a node in another process, or the shard of
-    /// the write is unavailable.
-    /// What to do: Start the node, or correct its address. If a shard is moving, retry after a moment.
+    /// The write was not applied: the client could not connect to a node in another process, the shard of
+    /// the write is unavailable, or the disks are full.
+    /// What to do: Start the node, correct its address, or free disk space. If a shard is moving, retry after
+    /// a moment.
     #[error("{reason}")]
     Unreachable {
         /// The address of the node, and the problem.
@@ -160,6 +161,14 @@ pub enum SnapshotError {
     #[error("the application's snapshot code has failed: {reason}")]
     Failed {
         /// The step that has failed, and the application's error or panic.
+        reason: String,
+    },
+    /// The disk has no space for the snapshot. The node keeps its log, continues to serve clients, and
+    /// retries by itself.
+    /// What to do: Free disk space, or enlarge the volume.
+    #[error("the disk has no space for a snapshot ({reason}); free some space or enlarge the volume")]
+    NoSpace {
+        /// The error of the storage.
         reason: String,
     },
     /// The node can't return to the state that it had before its restart. This happens only for backups.

@@ -196,6 +196,7 @@ impl<S: BatchStateMachine> Node<S> {
     /// * [`WriteError::NotLeader`]: there was no leader within [`Config::request_timeout`], or this node does
     ///   not forward writes ([`Config::forward_writes`]).
     /// * [`WriteError::Overloaded`]: too many writes are in progress.
+    /// * [`WriteError::Unreachable`]: the disk of this node is full, and no other node has taken the write.
     /// * [`WriteError::TooLarge`]: the encoded command exceeds [`Config::command_bytes_max`].
     /// * [`WriteError::Rejected`]: this node is the leader, and can't decode the encoded command.
     /// * [`WriteError::Malformed`]: any other failure to encode or decode the command.
@@ -378,6 +379,7 @@ impl<S: BatchStateMachine> Node<S> {
     /// * [`SnapshotError::Busy`]: no entry has been applied yet, the node is installing a snapshot, or the
     ///   state machine has made no progress for [`Config::request_timeout`].
     /// * [`SnapshotError::Failed`]: the state machine could not take the snapshot, write it, or read it back.
+    /// * [`SnapshotError::NoSpace`]: the snapshot does not fit on the disk.
     /// * [`SnapshotError::Stopped`]: this node has stopped.
     pub async fn snapshot(&self) -> Result<SnapshotMeta, SnapshotError> {
         let (reply, taken) = oneshot::channel();

@@ -230,6 +230,11 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::OtherTransfers { count } => format!("other groups send {count} snapshots"),
         Input::SnapshotDamaged => "the snapshot is damaged".to_owned(),
         Input::LogDamaged { through } => format!("the log is damaged up to {through}"),
+        Input::LogFull { is_full: true } => "the log is full".to_owned(),
+        Input::LogFull { is_full: false } => "the log has space again".to_owned(),
+        Input::FreeSpace { free_bytes, .. } => format!("has {free_bytes} bytes free"),
+        Input::SnapshotLacksSpace => "has no space for a snapshot".to_owned(),
+        Input::SnapshotNotStored { .. } => "has no space for the leader's snapshot".to_owned(),
         Input::FullSnapshotFailed => "cannot write a snapshot for a peer".to_owned(),
         #[allow(unreachable_patterns, reason = "a new input may have no notation yet")]
         other => format!("{other:?}"),

@@ -6,7 +6,7 @@ mod comparison;
 mod evidence;
 mod group_health;
 mod health;
-mod snapshot_alarms;
+mod log_alarms;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -107,6 +107,13 @@ pub struct Status {
     /// the cause, and what to do about it.
     #[serde(default)]
     pub storage_warning: Option<String>,
+    /// Whether the disk has no space for new entries. The node acknowledges none, and continues by itself
+    /// when there is space. `storage_warning` contains the error.
+    #[serde(default)]
+    pub is_log_full: bool,
+    /// Whether the last snapshot did not fit on the disk. The node keeps its log, and retries with backoff.
+    #[serde(default)]
+    pub snapshot_lacks_space: bool,
     /// Set if the state machine could not take, write or read back its last snapshot. Contains the reason.
     /// The node keeps its log, and retries with backoff.
     #[serde(default)]

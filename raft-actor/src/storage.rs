@@ -31,8 +31,11 @@ use crate::{
 /// * `purge` deletes the entries up to and including `through`, immediately or later. From then on, `recover`
 ///   returns `through` as [`LogState::purged`]. `purge` does not change the hard state.
 /// * After an error, the state of the storage is uncertain, so every later call fails too, until the storage
-///   is opened again. Never retry a failed flush. The only exception is [`StorageError::Contract`]. After
-///   this error, the call has changed nothing, and the storage remains usable.
+///   is opened again. Never retry a failed flush. There are two exceptions, after which the storage remains
+///   usable. After [`StorageError::Contract`], the call has changed nothing.
+/// * The other exception is [`StorageError::no_space`] from `write`, `purge` or `exclude_older_releases`. A
+///   `write` has then stored at most its hard state. The node repeats the call until it succeeds, possibly
+///   with further writes. In between, it reads entries, and purges entries before those of the failed write.
 #[async_trait]
 pub trait LogStorage: Send + 'static {
     /// Returns the content of the storage. The node calls this method first.
@@ -116,6 +119,8 @@ pub trait LogStorage: Send + 'static {
 ///   continues and calls `write` again: [`StorageError::Corrupt`] from `read_chunk`, a `write` whose view
 ///   fails because of the application, and a failed `write` of a snapshot that only another node needs, or
 ///   that replaces damaged data. If the view fails, `write` returns an error and stores nothing.
+/// * The node also continues after [`StorageError::no_space`] from `write`, `receive_chunk` or
+///   `finish_receive`, and tries again later. The storage should delete the incomplete snapshot first.
 #[async_trait]
 pub trait SnapshotStorage: Send + Sync + 'static {
     /// Returns the newest complete snapshot. The node calls this method first.
@@ -161,8 +166,9 @@ pub trait SnapshotStorage: Send + Sync + 'static {
 ///
 /// # Contract
 ///
-/// * The node calls `check` about once per second, or less often in a process with more than 100 groups. The
-///   call runs on a worker thread. It may block, but must not make writes wait for the data that it reads.
+/// * The node calls `check` about once per second, less often in a process with more than 100 groups, and more
+///   often while little space is free. The call runs on a worker thread. It may block, but must not make
+///   writes wait for the data that it reads.
 /// * `check` reports a problem in every call, until the problem is gone. Data that the storage has purged or
 ///   replaced in the meantime is not damaged.
 /// * An error stops the node. Return one if new writes would not survive a restart.
@@ -188,6 +194,11 @@ pub struct Findings {
     pub bytes_read: u64,
     /// Whether the call has reached the end of the data. The node pauses before the next pass.
     pub is_pass_complete: bool,
+    /// The free space on the disk, if it is known. With it, the node compacts its log while a snapshot still
+    /// fits, and warns if the next one may not.
+    pub free_bytes: Option<u64>,
+    /// For a log that reports `free_bytes`: the space that a purge of all entries would free.
+    pub log_bytes: u64,
 }
 
 /// Provides the storages of groups that start and stop while the process runs, such as the groups of a
@@ -215,7 +226,8 @@ pub struct Storages {
     pub snapshots: Box<dyn SnapshotStorage>,
 }
 
-/// Why a storage failed. The node stops after such an error and acknowledges nothing more.
+/// Why a storage failed. The node stops after such an error and acknowledges nothing more, unless it comes
+/// from [`StorageError::no_space`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
@@ -260,3 +272,23 @@ pub enum StorageError {
         first: String,
     },
 }
+
+impl StorageError {
+    /// Returns a [`StorageError::Io`] that says: the disk is full, and the call can be repeated when there is
+    /// space. The node then waits instead of stopping. Never use this for a failed flush, because the system
+    /// may have dropped the data.
+    pub fn no_space(operation: &'static str, path: impl Into<PathBuf>, source: io::Error) -> StorageError {
+        let source = io::Error::new(source.kind(), NoSpace(source));
+        StorageError::Io { operation, path: path.into(), source }
+    }
+
+    /// Returns whether this error comes from [`StorageError::no_space`].
+    pub fn is_no_space(&self) -> bool {
+        matches!(self, StorageError::Io { source, .. } if source.get_ref().is_some_and(|it| it.is::<NoSpace>()))
+    }
+}
+
+/// The kind of the error is not enough: a flush can fail with it, and so can a storage that is then unusable.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct NoSpace(io::Error);

@@ -7,7 +7,7 @@ use std::{
     any::Any,
     fmt,
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
-    io::{self, Read, Seek, Write},
+    io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::Path,
     sync::Arc,
@@ -96,6 +96,10 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     fn sync_data(&self) -> io::Result<()>;
     /// Sets the size of the file. Added bytes read as zeros, but the disk need not reserve space for them.
     fn set_size(&self, bytes: u64) -> io::Result<()>;
+    /// Extends the file to this size, and reserves the space if the disk can. Default: calls `set_size`.
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        self.set_size(bytes)
+    }
 }
 
 /// The result of locking a file.
@@ -127,7 +131,8 @@ impl Disk for RealDisk {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        self.sync_folder(parent.unwrap_or(Path::new(".")))
+        // A failed flush must not pass for a full disk.
+        self.sync_folder(parent.unwrap_or(Path::new("."))).map_err(io::Error::other)
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
@@ -194,9 +199,8 @@ impl Disk for RealDisk {
         match file.try_lock() {
             Ok(()) => {
                 // Only the holder writes to the file, so this is always the process id of the holder.
-                file.set_len(0)?;
-                file.rewind()?;
-                writeln!(file, "{}", std::process::id())?;
+                // It only serves error messages, and a node must be able to start on a full disk.
+                let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
                 Ok(Lock::Held(Box::new(Held(file))))
             }
             // Readers leave the process id of an earlier holder in the file.
@@ -265,5 +269,15 @@ impl DiskFile for RealFile {
 
     fn set_size(&self, bytes: u64) -> io::Result<()> {
         self.0.set_len(bytes)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        use rustix::{fs::FallocateFlags, io::Errno};
+        match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
+            // tmpfs undoes an interrupted call, so a retry might never end.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => self.set_size(bytes),
+            allocated => Ok(allocated?),
+        }
     }
 }

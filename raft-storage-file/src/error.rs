@@ -4,12 +4,28 @@ use std::{io, path::Path};
 
 use raft_actor::storage::StorageError;
 
-use crate::disk::Disk;
-
 /// Converts an error of the operating system. Adds the operation and the file.
 pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
     let path = path.to_owned();
     move |source| StorageError::Io { operation, path, source }
+}
+
+/// Like [`io_error`], for a call that can be repeated if the disk was full. A flush never can.
+pub(crate) fn space_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
+    move |source| match source.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            StorageError::no_space(operation, path, source)
+        }
+        _ => io_error(operation, path)(source),
+    }
+}
+
+/// Returns `None` if the disk is full. This is for work that can wait until there is space.
+pub(crate) fn if_space<T>(result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
+    match result {
+        Err(error) if error.is_no_space() => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Reports a damaged file.
@@ -43,15 +59,4 @@ pub(crate) const SCRUB_ADVICE: &str = "the node tries to replace the file by tak
 pub(crate) fn scrub_warning(error: &StorageError) -> String {
     let text = error.to_string();
     format!("{}; {SCRUB_ADVICE}", text.trim_end_matches(ADVICE).trim_end_matches("; "))
-}
-
-/// Returns a warning if the disk has no room for the next file.
-pub(crate) fn space_warning(disk: &dyn Disk, folder: &Path, file: &str, bytes: u64) -> Option<String> {
-    (disk.free_bytes(folder)? < bytes).then(|| {
-        let folder = folder.display();
-        format!(
-            "the disk is full: {folder} has no space left for the next {file} of {bytes} bytes, and the node \
-             stops when a write fails; check `df -h`, and free some space or enlarge the volume"
-        )
-    })
 }

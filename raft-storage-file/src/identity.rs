@@ -14,7 +14,7 @@ use raft_actor::{
 use crate::{
     disk::{Disk, DiskFile, RealDisk},
     encoding::{crc32c, is_zero, u32_at, u64_at, u128_at},
-    error::{ADVICE, corrupt, io_error, unknown_format},
+    error::{ADVICE, corrupt, io_error, space_error, unknown_format},
     layout::{FORMAT_MAJOR, FORMAT_MINOR, GroupLayout, Layout, SHARED_FOLDER, is_foreign},
 };
 
@@ -238,14 +238,14 @@ impl Meta {
     pub(crate) fn write(&self, disk: &dyn Disk, layout: &Layout) -> Result<(), StorageError> {
         let temporary = layout.meta_temporary();
         self.write_to(disk, &temporary)?;
-        disk.rename(&temporary, &layout.meta()).map_err(io_error("rename", &temporary))?;
+        disk.rename(&temporary, &layout.meta()).map_err(space_error("rename", &temporary))?;
         disk.sync_folder(layout.folder()).map_err(io_error("flush directory", layout.folder()))
     }
 
     /// Writes both copies to a new file, and flushes it.
     pub(crate) fn write_to(&self, disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
-        let file = disk.create(path).map_err(io_error("create", path))?;
-        file.write_at(0, &self.encode().repeat(2)).map_err(io_error("write", path))?;
+        let file = disk.create(path).map_err(space_error("create", path))?;
+        file.write_at(0, &self.encode().repeat(2)).map_err(space_error("write", path))?;
         file.sync_data().map_err(io_error("flush", path))
     }
 

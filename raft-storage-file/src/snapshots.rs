@@ -32,7 +32,7 @@ use self::{
 };
 use crate::{
     disk::{Disk, RealDisk},
-    error::io_error,
+    error::{io_error, space_error},
     identity::Identity,
 };
 
@@ -92,7 +92,7 @@ impl FileSnapshots {
         on_threads: bool,
     ) -> Result<FileSnapshots, StorageError> {
         let path = folder.to_owned();
-        disk.create_folder(&path).map_err(io_error("create directory", &path))?;
+        disk.create_folder(&path).map_err(space_error("create directory", &path))?;
         let (receiving, condition) = (Mutex::new(None), Mutex::default());
         Ok(FileSnapshots(Arc::new(Folder { disk, path, identity, on_threads, receiving, condition })))
     }
@@ -156,12 +156,13 @@ impl SnapshotStorage for FileSnapshots {
         data: Bytes,
     ) -> Result<u64, StorageError> {
         let snapshot = snapshot.clone();
-        self.work(move |folder| folder.receive(&snapshot, offset, &data)).await
+        self.work(move |folder| folder.drop_part_if_full(&snapshot, folder.receive(&snapshot, offset, &data)))
+            .await
     }
 
     async fn finish_receive(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
         let snapshot = snapshot.clone();
-        self.work(move |folder| folder.finish(&snapshot)).await
+        self.work(move |folder| folder.drop_part_if_full(&snapshot, folder.finish(&snapshot))).await
     }
 
     async fn adopt_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
@@ -268,7 +269,7 @@ impl Folder {
         let path = self.path.join(format!("write-{:016x}.part", snapshot.id));
         let written = (|| {
             let mut part = UnfinishedSnapshot::create(&*self.disk, &path, self.identity, snapshot)?;
-            view(&mut part).map_err(io_error("write a snapshot to", &path))?;
+            view(&mut part).map_err(space_error("write a snapshot to", &path))?;
             let snapshot = part.complete()?;
             self.keep(&path, &name_of(&snapshot)).map(|()| snapshot)
         })();
@@ -289,7 +290,7 @@ impl Folder {
     }
 
     fn rename(&self, path: &Path, name: &str) -> Result<(), StorageError> {
-        self.disk.rename(path, &self.path.join(name)).map_err(io_error("rename", path))?;
+        self.disk.rename(path, &self.path.join(name)).map_err(space_error("rename", path))?;
         self.disk.sync_folder(&self.path).map_err(io_error("flush directory", &self.path))
     }
 
@@ -306,6 +307,19 @@ impl Folder {
         self.path.join(format!("receive-{id:016x}.part"))
     }
 
+    /// Deletes the received part of a snapshot that does not fit. The log or another group needs the space.
+    fn drop_part_if_full<T>(
+        &self,
+        snapshot: &SnapshotMeta,
+        result: Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        if result.as_ref().is_err_and(StorageError::is_no_space) {
+            *self.receiving.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            self.remove(&self.part_path(snapshot.id))?;
+        }
+        result
+    }
+
     fn receive(&self, snapshot: &SnapshotMeta, offset: u64, data: &[u8]) -> Result<u64, StorageError> {
         if self.find_any(snapshot.id)?.is_some() {
             return Ok(snapshot.size_bytes);
@@ -320,7 +334,7 @@ impl Folder {
         let have = part.bytes();
         let end = offset.saturating_add(data.len() as u64);
         if offset <= have && end > have && end <= snapshot.size_bytes {
-            part.append(&data[(have - offset) as usize..]).map_err(io_error("write", &part.path))?;
+            part.append(&data[(have - offset) as usize..]).map_err(space_error("write", &part.path))?;
         }
         Ok(part.bytes())
     }

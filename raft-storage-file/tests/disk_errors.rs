@@ -137,6 +137,58 @@ fn a_log_on_a_full_disk_continues_when_there_is_space_again() {
     block_on(log.write(&[append(vec![command(acknowledged + 1, 3, 3000)])])).unwrap();
 }
 
+/// A file system that copies on write can be full at any call, even if the file has its size already.
+#[test]
+fn any_call_but_a_flush_can_be_repeated_after_it_found_no_space() {
+    let steps: Vec<Step> = workload().into_iter().filter(|step| !matches!(step, Step::Reopen)).collect();
+    let mut repeated = 0;
+    'calls: for failing in 0..120 {
+        let disk = SimulatedDisk::new();
+        let (mut log, _) = open(&disk).unwrap();
+        disk.fail_once(failing, ErrorKind::StorageFull);
+        let mut model = Model::default();
+        for step in &steps {
+            if let Err(error) = run(&mut log, step) {
+                if !error.is_no_space() {
+                    let is_final = ["flush", "remove"].iter().any(|call| error.to_string().contains(call));
+                    assert!(is_final && run(&mut log, step).is_err(), "call {failing}: {error}");
+                    continue 'calls;
+                }
+                Model::open(&disk.crash(Unflushed::Torn(failing))).unwrap();
+                run(&mut log, step).unwrap();
+                repeated += 1;
+            }
+            model.apply(step);
+        }
+        assert_eq!(Model::open(&disk.crash(Unflushed::Dropped)).unwrap(), model, "call {failing}");
+    }
+    assert!(repeated > 40, "only {repeated} calls were repeated");
+}
+
+#[test]
+fn a_flush_that_finds_no_space_is_final() {
+    let (disk, mut log) = log_with_one_entry();
+    disk.fail_after(1, ErrorKind::StorageFull);
+    let write = [append(vec![command(2, 1, 50)])];
+    assert!(!block_on(log.write(&write)).unwrap_err().is_no_space());
+    assert!(matches!(block_on(log.write(&write)), Err(StorageError::Poisoned { .. })));
+}
+
+#[test]
+fn a_log_with_a_torn_write_opens_on_a_full_disk() {
+    let (disk, log) = log_with_one_entry();
+    let torn = disk.crash(Unflushed::Dropped);
+    drop(log);
+    torn.damage(&segments(&torn)[0], |bytes| bytes[3 * BLOCK + 600] = 1);
+    torn.set_bytes_max(Some(0));
+    let (mut log, _) = open(&torn).unwrap();
+    let write = [append(vec![command(2, 1, 50)])];
+    assert!(block_on(log.write(&write)).unwrap_err().is_no_space());
+    torn.set_bytes_max(None);
+    block_on(log.write(&write)).unwrap();
+    assert_eq!(Model::open(&torn.crash(Unflushed::Dropped)).unwrap().entries.len(), 2);
+}
+
 #[test]
 fn an_unreadable_sector_of_a_segment_is_reported_as_damage() {
     let (disk, log) = log_with_one_entry();

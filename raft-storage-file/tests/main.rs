@@ -8,6 +8,7 @@ mod disk_errors;
 mod every_region;
 mod foreign_files;
 mod format;
+mod full_disks;
 mod fuzz;
 mod identity;
 mod interface;

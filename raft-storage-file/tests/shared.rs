@@ -3,6 +3,7 @@
 mod batches;
 mod crash;
 mod damage;
+mod full_disk;
 mod layouts;
 mod space;
 mod tools;

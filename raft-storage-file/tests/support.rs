@@ -49,6 +49,10 @@ pub(crate) fn open_with(disk: &SimulatedDisk, options: Options) -> Result<(FileL
     Ok((log, state))
 }
 
+pub(crate) fn used_bytes(disk: &SimulatedDisk) -> u64 {
+    disk.paths().iter().filter_map(|path| disk.bytes(path)).map(|bytes| bytes.len() as u64).sum()
+}
+
 /// Lists the segments of the log, from the oldest to the newest.
 pub(crate) fn segments(disk: &SimulatedDisk) -> Vec<PathBuf> {
     let mut segments = disk.paths();

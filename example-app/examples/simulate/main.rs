@@ -77,7 +77,7 @@ impl Settings {
         Simulation::new(Shop { no_unknown: self.no_unknown })
             .disks(|seed| Arc::new(SimulatedStorage::new(seed)))
             .duration(Duration::from_secs(60 * self.minutes))
-            .faults(Faults::default().every(Duration::from_millis(self.fault_every)))
+            .faults(Faults::default().with_full_disks(2).every(Duration::from_millis(self.fault_every)))
             .pause(Duration::from_millis(self.pause))
     }
 

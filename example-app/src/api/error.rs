@@ -132,6 +132,7 @@ impl From<WriteError> for ApiError {
             WriteError::Overloaded => ApiError::overloaded(),
             WriteError::TooLarge { .. } => ApiError::invalid("etcdserver: request is too large"),
             WriteError::Stopped => ApiError::stopped(),
+            WriteError::Unreachable { reason } => ApiError::unavailable(reason),
             WriteError::NotYet { .. } | WriteError::Malformed | WriteError::Rejected { .. } => {
                 ApiError::invalid(error.to_string())
             }

@@ -2,6 +2,7 @@
 
 mod clients;
 mod connections;
+mod full_disks;
 mod growth;
 mod hanging;
 mod killed_leaders;

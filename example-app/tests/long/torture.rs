@@ -52,7 +52,7 @@ fn a_node_stops_with_an_error_if_a_flush_fails() {
 
 #[test]
 #[ignore = "needs strace"]
-fn a_node_stops_with_an_error_if_it_cannot_allocate_space() {
+fn no_write_is_lost_if_a_node_cannot_allocate_space() {
     check(Kind::NoSpace, 1);
 }
 
@@ -66,7 +66,7 @@ mod as_root {
 
     #[test]
     #[ignore = "needs root, to mount a tmpfs"]
-    fn a_node_stops_with_an_error_if_its_disk_is_full() {
+    fn a_node_with_a_full_disk_continues_when_there_is_space() {
         check(Kind::DiskFull, 1);
     }
 

@@ -335,6 +335,11 @@ impl Consensus {
                 self.unusable.snapshot_rejected(&snapshot, &reason, &self.raft);
                 self.inputs.push(Input::SnapshotRejected { id: snapshot.id });
             }
+            ToConsensus::LogFull(error) => {
+                self.inputs.push(Input::LogFull { is_full: error.is_some() });
+                self.storage_warnings.set_log_full(self.raft.id(), error);
+            }
+            ToConsensus::NoSpaceForSnapshot { received, reason } => self.no_space_for(received, reason, now),
             ToConsensus::SnapshotSlot(slot) => self.begin_waiting_snapshot(Some(slot), now),
             ToConsensus::Digested(result) => self.digests.ended(result, self.raft.id()),
             ToConsensus::Scrubbed(storage, findings) => self.scrubbed(storage, *findings),
@@ -462,7 +467,18 @@ impl Consensus {
     }
 
     fn scrubbed(&mut self, storage: Scrubbed, findings: Findings) {
-        self.inputs.extend(self.storage_warnings.update(self.raft.id(), storage, findings));
+        self.inputs.extend(self.storage_warnings.update(&self.raft, storage, findings));
+    }
+
+    fn no_space_for(&mut self, received: Option<Box<SnapshotMeta>>, reason: String, now: Time) {
+        if let Some(snapshot) = received {
+            self.unusable.snapshot_lacks_space(&snapshot, &reason, &self.raft);
+            return self.inputs.push(Input::SnapshotNotStored { id: snapshot.id });
+        }
+        let error = SnapshotError::NoSpace { reason };
+        tracing::error!(node = %self.raft.id(), "{error}; the node keeps its log, and retries later");
+        self.snapshot_ended(&Err(error), now);
+        self.inputs.push(Input::SnapshotLacksSpace);
     }
 
     fn begin_shutdown(&mut self, now: Time) {
@@ -521,6 +537,7 @@ impl Consensus {
         if !self.new_writes.is_empty() {
             self.reject_newer_commands();
             self.unusable.reject_affected(&mut self.new_writes);
+            self.reject_without_space();
         }
         match (self.machine_type.encoding, accepts_writes) {
             (Encoding::Postcard, _) => {}
@@ -553,6 +570,19 @@ impl Consensus {
         }
     }
 
+    /// A write from another node goes back to that node, which knows whether its own disk is full.
+    fn reject_without_space(&mut self) {
+        let Some(reason) = self.stalled_peers.lack_of_space(&self.raft) else { return };
+        let reason: &String = self.storage_warnings.log_full().unwrap_or(&reason);
+        for write in self.new_writes.drain(..) {
+            let error: WriteError = match write.waiter.is_local() {
+                true => WriteError::Unreachable { reason: reason.clone() },
+                false => WriteError::NotLeader { leader: None },
+            };
+            write.waiter.answer(Err(error));
+        }
+    }
+
     /// Rejects commands that some members cannot apply yet. A follower does this too, because a leader with
     /// an older build cannot decode them.
     fn reject_newer_commands(&mut self) {
@@ -582,6 +612,12 @@ impl Consensus {
         let leader = self.raft.leader();
         self.writes.expire(now);
         self.forwarding.expire(now, leader);
+        if let Some(reason) = self.storage_warnings.log_full().filter(|_| self.raft.stays_full(now)) {
+            // These writes have found no leader with space, and would otherwise time out without a reason.
+            for write in self.forwarding.take_waiting() {
+                write.waiter.answer(Err(WriteError::Unreachable { reason: reason.clone() }));
+            }
+        }
         self.reads.expire(now, leader);
         self.check_state_machine(now);
         self.check_log_growth();

@@ -1,5 +1,10 @@
 //! The log store. Only this actor writes the log. While it flushes one group of writes, the next group
 //! collects in its mailbox. This is how group commit works here.
+//!
+//! If the disk is full, the log store holds the writes, and repeats them until there is space. Reads and
+//! most purges do not wait for them, because a purge may be what frees the space.
+
+use std::{collections::VecDeque, time::Duration};
 
 use super::messages::{ToConsensus, ToLogStore};
 use crate::{
@@ -10,22 +15,29 @@ use crate::{
         mailbox::Addr,
     },
     storage::{LogStorage, StorageError},
-    types::HardState,
+    types::{HardState, LogId},
 };
+
+/// The longest time between two attempts while the disk is full.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 pub(crate) struct LogStore {
     storage: Box<dyn LogStorage>,
     consensus: Addr<ToConsensus>,
+    /// The next writes.
     group: Vec<LogWrite>,
+    /// The purges that follow `group`, each with the writes that follow it.
+    purges: VecDeque<(LogId, Vec<LogWrite>)>,
+    is_full: bool,
 }
 
 impl LogStore {
     pub(crate) fn new(storage: Box<dyn LogStorage>, consensus: Addr<ToConsensus>) -> LogStore {
-        LogStore { storage, consensus, group: Vec::new() }
+        LogStore { storage, consensus, group: Vec::new(), purges: VecDeque::new(), is_full: false }
     }
 
-    /// Processes a batch of messages. A read runs after all writes that were requested before it, and before
-    /// all later ones. So the requested entries exist at that time, even if a later write truncates them.
+    /// Processes a batch of messages. The core reads only flushed entries, and a read runs before all later
+    /// writes. So the requested entries exist at that time, even if a later write truncates them.
     async fn process(
         &mut self,
         batch: &mut Vec<ToLogStore>,
@@ -33,20 +45,51 @@ impl LogStore {
     ) -> Result<(), StorageError> {
         for message in batch.drain(..) {
             match message {
-                ToLogStore::Write(write) => self.group.push(write),
+                ToLogStore::Write(write) => {
+                    self.purges.back_mut().map_or(&mut self.group, |(_, writes)| writes).push(write);
+                }
                 ToLogStore::Read { reader, first, last, bytes_max } => {
-                    self.flush().await?;
+                    if !self.is_full {
+                        self.store().await?;
+                    }
                     let entries = self.storage.read(first, last, bytes_max).await?;
                     self.consensus.send(Input::LogRead { reader, entries }.into());
                 }
-                ToLogStore::Purge(through) => {
-                    self.flush().await?;
-                    self.storage.purge(through).await?;
-                    self.consensus.send(Input::Purged { through }.into());
-                }
+                ToLogStore::Purge(through) => self.purges.push_back((through, Vec::new())),
                 ToLogStore::RecordApplied(last) => self.storage.record_applied(last).await,
                 ToLogStore::Stop => context.stop(),
             }
+        }
+        self.store().await?;
+        if self.is_full {
+            context.set_deadline(context.now().after(RETRY_AFTER));
+        }
+        Ok(())
+    }
+
+    /// Carries out the writes and purges for which there is space. Reports when the disk has become full, and
+    /// when it has space again.
+    async fn store(&mut self) -> Result<(), StorageError> {
+        let full: Option<StorageError> = match self.store_all().await {
+            Err(error) if !error.is_no_space() => return Err(error),
+            result => result.err(),
+        };
+        if std::mem::replace(&mut self.is_full, full.is_some()) != self.is_full {
+            self.consensus.send(ToConsensus::LogFull(full.map(|error| error.to_string())));
+        }
+        Ok(())
+    }
+
+    async fn store_all(&mut self) -> Result<(), StorageError> {
+        while let Some(&(through, _)) = self.purges.front() {
+            match self.flush().await {
+                Err(error)
+                    if error.is_no_space() && self.group.iter().all(|it| begins_after(it, through)) => {}
+                result => result?,
+            }
+            self.storage.purge(through).await?;
+            self.consensus.send(Input::Purged { through }.into());
+            self.group.extend(self.purges.pop_front().into_iter().flat_map(|(_, writes)| writes));
         }
         self.flush().await
     }
@@ -64,6 +107,13 @@ impl LogStore {
         self.consensus.send(ToConsensus::Flushed { sequence });
         Ok(())
     }
+}
+
+/// Returns whether a write changes only entries after `through`, so that the purge can come first. This is
+/// false for the truncation with which a snapshot from the leader replaces the log.
+fn begins_after(write: &LogWrite, through: LogId) -> bool {
+    let first = write.truncate_from.or(write.entries.first().map(|entry| entry.id.index));
+    first.is_none_or(|first| first > through.index)
 }
 
 impl Actor for LogStore {

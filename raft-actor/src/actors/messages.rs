@@ -113,11 +113,19 @@ pub(crate) enum ToConsensus {
         snapshot: Box<SnapshotMeta>,
         reason: String,
     },
+    /// The log has no space because of this error, or has space again.
+    LogFull(Option<String>),
+    /// A snapshot does not fit on the disk.
+    NoSpaceForSnapshot {
+        /// Set if the snapshot is the leader's.
+        received: Option<Box<SnapshotMeta>>,
+        reason: String,
+    },
     /// The other groups of the process leave room for the snapshot that waits.
     SnapshotSlot(Slot),
     /// The result of a `ToApplier::Digest`.
     Digested(Result<StateDigest, DigestError>),
-    /// A storage has a problem, or no longer has one.
+    /// A storage has a problem, no longer has one, or reports its free space.
     Scrubbed(Scrubbed, Box<Findings>),
     /// An actor has failed, so the node must stop at once.
     Failed {
@@ -140,7 +148,8 @@ pub(crate) enum ToElectionTimer {
     Stop,
 }
 
-/// The log store writes and reads the log. It reports `Flushed`, `Input::LogRead` and `Input::Purged`.
+/// The log store writes and reads the log. It reports `Flushed`, `LogFull`, `Input::LogRead` and
+/// `Input::Purged`.
 pub(crate) enum ToLogStore {
     Write(LogWrite),
     Read {

@@ -63,17 +63,32 @@ impl Snapshotter {
                 ));
             }
             ToSnapshotter::Store { snapshot, offset, data } => {
-                let next_offset = self.storage.receive_chunk(&snapshot, offset, data).await?;
+                let next_offset = match self.storage.receive_chunk(&snapshot, offset, data).await {
+                    Ok(next_offset) => next_offset,
+                    Err(error) => return self.give_up(snapshot, error),
+                };
                 self.consensus.send(Input::SnapshotChunkStored { id: snapshot.id, next_offset }.into());
             }
             ToSnapshotter::Finish(snapshot) => {
-                self.storage.finish_receive(&snapshot).await?;
+                if let Err(error) = self.storage.finish_receive(&snapshot).await {
+                    return self.give_up(snapshot, error);
+                }
                 tracing::info!(last = %snapshot.last, bytes = snapshot.size_bytes, "snapshot received");
                 self.consensus.send(Input::SnapshotReceived { id: snapshot.id }.into());
             }
             ToSnapshotter::Retain(ids) => self.storage.retain(&ids).await?,
             ToSnapshotter::Stop => context.stop(),
         }
+        Ok(())
+    }
+
+    /// Gives up a snapshot from the leader if it does not fit. Any other error stops the node.
+    fn give_up(&self, snapshot: SnapshotMeta, error: StorageError) -> Result<(), StorageError> {
+        if !error.is_no_space() {
+            return Err(error);
+        }
+        let (received, reason) = (Some(Box::new(snapshot)), error.to_string());
+        self.consensus.send(ToConsensus::NoSpaceForSnapshot { received, reason });
         Ok(())
     }
 
@@ -113,6 +128,10 @@ impl Snapshotter {
                          some space"
                     );
                     consensus.send(Input::FullSnapshotFailed.into());
+                }
+                Err(error) if error.is_no_space() => {
+                    consensus
+                        .send(ToConsensus::NoSpaceForSnapshot { received: None, reason: error.to_string() });
                 }
                 Err(error) => report_failure(&consensus, &error),
             }

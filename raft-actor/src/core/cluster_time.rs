@@ -65,7 +65,8 @@ impl Raft {
         let deadline = self.applying.deadline?;
         let last = self.log.last_time();
         let awaited = Some(deadline).filter(|deadline| *deadline > last)?;
-        self.accepts_proposals().is_ok().then(|| awaited.min(last.after(TIME_LOST_MAX)))
+        (self.accepts_proposals().is_ok() && !self.is_log_full())
+            .then(|| awaited.min(last.after(TIME_LOST_MAX)))
     }
 
     /// Appends an entry without a command if the state machine waits for the current time.

@@ -71,6 +71,7 @@ impl Raft {
             let (first, bytes_max) = (self.dispatched_index.next(), self.config.append_bytes_max);
             let Some(entries) = self.read_log(LogReader::Applier, first, last, bytes_max) else { return };
             let bytes = entries.size_bytes();
+            self.mark_log_size();
             self.dispatched_index = LogIndex(self.dispatched_index.0 + entries.len() as u64);
             self.applying.batches.push_back((self.dispatched_index, bytes));
             self.applying.bytes += bytes;

@@ -65,8 +65,9 @@ impl Raft {
         let voters = membership.all_voters();
         let others = voters.filter(|node| membership.priority(*node) > 0 && Some(*node) != self.leader);
         let higher = others.map(rank).filter(|other| *other > rank(self.id)).collect::<BTreeSet<_>>().len();
-        // The others don't know that this state machine hangs, so they may skip a timeout for this node.
-        if self.apply_stalled_for(self.now).is_some() { higher + 2 } else { higher }
+        // The others don't know that this state machine hangs or this log is full, so they may skip a timeout
+        // for this node.
+        if self.apply_stalled_for(self.now).is_some() || self.is_log_full() { higher + 2 } else { higher }
     }
 }
 

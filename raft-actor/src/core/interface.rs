@@ -159,6 +159,23 @@ pub enum Input {
     /// The other groups of this process are sending `count` snapshots. All transfers share
     /// `snapshot_bytes_per_second`.
     OtherTransfers { count: u64 },
+    /// The disk has no space for the pending writes, or has space again. Keep repeating the writes in the
+    /// meantime.
+    LogFull { is_full: bool },
+    /// The current space on the disk of the log. The core uses it to compact the log in time.
+    FreeSpace {
+        free_bytes: u64,
+        /// The space that a purge of all entries would free.
+        log_bytes: u64,
+    },
+    /// The disk has no space for the snapshot of an [`Effect::TakeSnapshot`]. The core retries with backoff.
+    SnapshotLacksSpace,
+    /// The disk has no space for the snapshot of an [`Effect::StoreSnapshotChunk`] or an
+    /// [`Effect::FinishSnapshot`]. The core refuses snapshots for a while.
+    SnapshotNotStored {
+        /// The [`SnapshotMeta::id`] of the snapshot.
+        id: u64,
+    },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

@@ -83,7 +83,9 @@ mod restart;
 mod retention;
 mod skip;
 mod snapshots;
+mod space;
 mod stalls;
+mod trailing;
 mod transfer;
 
 // Data structures.

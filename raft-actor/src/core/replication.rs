@@ -19,7 +19,8 @@ use crate::{
 impl Raft {
     /// Appends commands of clients to the log.
     pub(super) fn propose(&mut self, commands: Vec<Bytes>) {
-        if let Err(leader) = self.accepts_proposals() {
+        let has_space = if self.is_log_full() { Err(None) } else { Ok(()) };
+        if let Err(leader) = self.accepts_proposals().and(has_space) {
             self.effects.push(Effect::ProposalRefused { leader, commands });
             return;
         }

@@ -18,7 +18,8 @@ use crate::{
 /// Snapshots up to this size cost so little that the log need not grow by their size before the next one.
 const SMALL_BYTES: u64 = 1 << 20;
 
-/// How long a node refuses snapshots after it failed to restore one. Doubles with each consecutive failure.
+/// How long a node refuses snapshots after it failed to store or restore one. Doubles with each consecutive
+/// failure.
 const REFUSE_MIN: Duration = Duration::from_secs(10);
 const REFUSE_MAX: Duration = Duration::from_secs(640);
 
@@ -26,8 +27,8 @@ const REFUSE_MAX: Duration = Duration::from_secs(640);
 /// the disk, so the leader must not repeat it often.
 const FULL_SNAPSHOT_PAUSE: Duration = Duration::from_secs(300);
 
-/// How long a node waits after its state machine has failed to make a snapshot. Doubles with each consecutive
-/// failure, up to [`FULL_SNAPSHOT_PAUSE`].
+/// How long a node waits after a snapshot has failed. Doubles with each consecutive failure, up to
+/// [`FULL_SNAPSHOT_PAUSE`].
 const RETRY_MIN: Duration = Duration::from_secs(1);
 
 // Taking snapshots, and purging the log.
@@ -71,8 +72,12 @@ impl Raft {
         }
     }
 
-    /// Ends an attempt that has failed because of the state machine. The log stays as it is.
-    pub(super) fn snapshot_failed(&mut self, reason: String) {
+    /// Ends an attempt that has failed because of the state machine, or else for lack of space. The log stays
+    /// as it is.
+    pub(super) fn snapshot_failed(&mut self, reason: Option<String>) {
+        if reason.is_none() {
+            self.snapshot_did_not_fit();
+        }
         let count: u32 = self.snapshots.failure.as_ref().map_or(0, |failure| failure.count);
         self.full_snapshot_failed();
         let pause: Duration = RETRY_MIN * 2_u32.pow(count.min(10));
@@ -170,6 +175,7 @@ impl Raft {
         self.snapshots.is_unsupported = false;
         self.snapshots.failure.take_if(|failure| !(failure.is_full && snapshot.without_state));
         self.keep_latest(snapshot);
+        self.limit_trailing_bytes();
     }
 
     /// Remembers the snapshot if it is newer than the latest one, or if only this one has an intact state.
@@ -190,7 +196,7 @@ impl Raft {
     pub(super) fn purge_log(&mut self) {
         let Some(latest) = &self.snapshots.latest else { return };
         let latest_id = latest.id;
-        let mut covered = LogIndex(latest.last.index.0.saturating_sub(self.config.trailing_entries));
+        let mut covered = self.before_trailing(latest.last.index);
         if covered > self.log.purged().index {
             covered = covered.min(self.retention_limit());
         }
@@ -420,10 +426,14 @@ impl Raft {
     /// state.
     pub(super) fn snapshot_rejected(&mut self, id: u64) {
         if self.snapshots.restoring.take_if(|snapshot| snapshot.id == id).is_some() {
-            let pause = REFUSE_MIN * 2_u32.saturating_pow(self.snapshots.failures.min(10));
-            self.snapshots.failures += 1;
-            self.snapshots.refused_until = self.now.after(pause.min(REFUSE_MAX));
+            self.refuse_snapshots();
         }
+    }
+
+    pub(super) fn refuse_snapshots(&mut self) {
+        let pause = REFUSE_MIN * 2_u32.saturating_pow(self.snapshots.failures.min(10));
+        self.snapshots.failures += 1;
+        self.snapshots.refused_until = self.now.after(pause.min(REFUSE_MAX));
     }
 
     pub(super) fn log_purged(&mut self, through: LogId) {

@@ -11,6 +11,8 @@ use super::{
     interface::{Effects, LogReader},
     log::Log,
     progress::Progress,
+    space::Space,
+    trailing::Trailing,
 };
 use crate::{
     config::Config,
@@ -42,6 +44,8 @@ pub struct Raft {
     /// them.
     pub(super) log_reads: BTreeMap<LogReader, Option<Entries>>,
     pub(super) disk: Disk,
+    pub(super) space: Space,
+    pub(super) trailing: Trailing,
 
     pub(super) role: RoleState,
     pub(super) leader: Option<NodeId>,
@@ -279,12 +283,13 @@ pub(super) struct Snapshots {
     pub(super) other_transfers: u64,
 }
 
-/// Consecutive snapshots that have failed because of the state machine.
+/// Consecutive snapshots that have failed because of the state machine, or for lack of space.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotFailure {
     pub(super) count: u32,
-    /// The reason of the last one, and whether it was for a peer.
-    pub(super) reason: String,
+    /// The state machine's reason for the last one, or `None` if it did not fit.
+    pub(super) reason: Option<String>,
+    /// Whether the last one was for a peer.
     pub(super) is_full: bool,
 }
 
@@ -357,6 +362,8 @@ impl Raft {
             log: Log::new(state, base),
             log_reads: BTreeMap::new(),
             disk: Disk::default(),
+            space: Space::default(),
+            trailing: Trailing::default(),
             role: RoleState::Follower,
             leader: None,
             leader_contact: may_have_promised.then_some(now),
@@ -559,7 +566,9 @@ impl Raft {
             replication_error: None,
             apply_stalled_for: self.apply_stalled_for(now),
             storage_warning: None,
-            snapshot_error: self.snapshots.failure.as_ref().map(|failure| failure.reason.clone()),
+            snapshot_error: self.snapshots.failure.as_ref().and_then(|failure| failure.reason.clone()),
+            is_log_full: self.is_log_full(),
+            snapshot_lacks_space: self.snapshot_lacks_space(),
             needs_snapshots: self.needs_snapshots(),
             digests: Vec::new(),
             addresses: BTreeMap::new(),

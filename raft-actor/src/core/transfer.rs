@@ -137,10 +137,10 @@ impl Raft {
 impl Raft {
     /// Returns how long the disk has been hanging, or `None` if it works. A disk hangs if writes are pending
     /// and it has completed none of them for the longest election timeout. While its disk hangs, a node does
-    /// not start elections.
+    /// not start elections. A full disk does not hang.
     pub fn disk_stalled_for(&self, now: Time) -> Option<Duration> {
         let silence = self.disk.busy_since.map(|since| now.since(since));
-        silence.filter(|silence| *silence >= self.config.election_timeout_max)
+        silence.filter(|silence| *silence >= self.config.election_timeout_max && !self.is_log_full())
     }
 
     /// Compares the progress of this node's disk with that of a quorum.
@@ -161,7 +161,9 @@ impl Raft {
     /// Transfers leadership if a quorum has been ahead of the leader's disk for too long. The transfer needs
     /// no write on that disk. If no other node can lead, the leader stays.
     pub(super) fn replace_slow_leader(&mut self) {
-        if self.disk_is_behind_quorum() && self.best_successor().is_some() {
+        // If only a purge has found no space, no quorum ever gets ahead, because the leader accepts nothing.
+        let is_stuck = self.log.is_idle() && self.stays_full(self.now);
+        if (self.disk_is_behind_quorum() || is_stuck) && self.best_successor().is_some() {
             self.start_transfer(None);
         }
     }

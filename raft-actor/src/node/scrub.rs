@@ -7,6 +7,7 @@ use crate::{
     actors::messages::{Scrubbed, ToConsensus},
     runtime::{SharedRuntime, Slot, mailbox::Addr, on_worker, sleep},
     storage::Scrubber,
+    types::Time,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -16,6 +17,11 @@ const GROUPS_PER_INTERVAL: u64 = 100;
 
 /// The number of checks between two passes. Without a pause, a small storage would be read every second.
 const PAUSE_CHECKS: u64 = 10;
+
+/// A log can grow by this much in an interval. With less free space, further checks only measure the space,
+/// so that the node compacts its log in time.
+const GROWTH_BYTES_MAX: u64 = 1 << 30;
+const CHECKS_PER_INTERVAL_MAX: u64 = 20;
 
 /// Checks a storage until the consensus actor has stopped. All storages of the process share the rate.
 pub(crate) async fn scrub(
@@ -28,11 +34,13 @@ pub(crate) async fn scrub(
     // Groups start together. This spreads their checks over the interval.
     sleep(&runtime, Duration::from_nanos(runtime.random() % INTERVAL.as_nanos() as u64)).await;
     // A scrubber reads whole records, so it can exceed its limit. Later calls then read less.
-    let (mut excess, mut pause, mut had_problem) = (0_u64, 0_u64, false);
+    let (mut excess, mut pause, mut had_news) = (0_u64, 0_u64, false);
+    let mut next_read: Time = runtime.now();
     while !consensus.is_closed() {
         let count: u64 = groups.as_ref().map_or(1, |groups| groups.count().max(1)) as u64;
         let intervals: u64 = count.div_ceil(GROUPS_PER_INTERVAL);
-        let allowed: u64 = bytes_per_second.div_ceil(2 * count).saturating_mul(intervals);
+        let (interval, reads): (Duration, bool) = (INTERVAL * intervals as u32, runtime.now() >= next_read);
+        let allowed: u64 = bytes_per_second.div_ceil(2 * count).saturating_mul(intervals * u64::from(reads));
         let slot: Option<Slot> = match &groups {
             Some(groups) => Some(groups.scrub_slots.acquire(&*runtime).await),
             None => None,
@@ -47,11 +55,17 @@ pub(crate) async fn scrub(
             Err(error) => return consensus.send(ToConsensus::Failed { reason: format!("storage: {error}") }),
         };
         excess = excess.saturating_add(findings.bytes_read).saturating_sub(allowed);
-        pause = if findings.is_pass_complete { PAUSE_CHECKS } else { pause.saturating_sub(1) };
-        let has_problem = findings.damage.is_some() || findings.warning.is_some();
-        if std::mem::replace(&mut had_problem, has_problem) || has_problem {
+        if reads {
+            pause = if findings.is_pass_complete { PAUSE_CHECKS } else { pause.saturating_sub(1) };
+            next_read = runtime.now().after(interval);
+        }
+        let free_bytes: u64 = findings.free_bytes.filter(|_| storage == Scrubbed::Log).unwrap_or(u64::MAX);
+        let checks: u64 = (GROWTH_BYTES_MAX / free_bytes.max(1)).min(GROUPS_PER_INTERVAL / count);
+        let has_news =
+            findings.damage.is_some() || findings.warning.is_some() || findings.free_bytes.is_some();
+        if std::mem::replace(&mut had_news, has_news) || has_news {
             consensus.send(ToConsensus::Scrubbed(storage, Box::new(findings)));
         }
-        sleep(&runtime, INTERVAL * intervals as u32).await;
+        sleep(&runtime, interval / checks.clamp(1, CHECKS_PER_INTERVAL_MAX) as u32).await;
     }
 }

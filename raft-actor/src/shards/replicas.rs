@@ -3,7 +3,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -20,7 +23,7 @@ use crate::{
     error::{StartError, WriteError},
     groups::Groups,
     node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped},
-    runtime::{Affinity, on_worker, sleep, until},
+    runtime::{Affinity, on_worker, sleep, timeout, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
     types::{GroupId, HardState, LogIndex, NodeId},
@@ -34,6 +37,9 @@ const CHECKED_MAX: usize = 128;
 
 /// How many replicas start at a time. Each needs a worker thread.
 const STARTING_MAX: usize = 4;
+
+/// How long a replica that had no space waits before its next start.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Updates the router's copy of the map.
 pub(super) async fn follow_map(router: Arc<Router>, extension: Arc<ShardExtension>) {
@@ -94,13 +100,20 @@ pub(super) async fn report_members(router: Arc<Router>) {
 
 /// Runs the groups that the map assigns to this node. Stops them when the group of the map stops.
 pub(super) async fn run_replicas(router: Arc<Router>, storage: Arc<dyn GroupStorage>) {
-    let mut replicas = Replicas { router: router.clone(), storage, deleted: BTreeSet::new() };
+    let mut replicas =
+        Replicas { router: router.clone(), storage, deleted: BTreeSet::new(), lacks_space: false.into() };
     loop {
         let map = router.map.get();
         if let Err(reason) = replicas.follow(&map).await {
             router.map_node.fail(reason);
         }
-        if until(router.map_node.stopped(), router.map_changed(&map)).await.is_none() {
+        let changed = async {
+            match replicas.lacks_space.swap(false, Ordering::Relaxed) {
+                true => timeout(router.runtime(), RETRY_AFTER, router.map_changed(&map)).await.unwrap_or(()),
+                false => router.map_changed(&map).await,
+            }
+        };
+        if until(router.map_node.stopped(), changed).await.is_none() {
             break;
         }
     }
@@ -115,6 +128,8 @@ struct Replicas {
     storage: Arc<dyn GroupStorage>,
     /// The former groups whose files this process has already deleted.
     deleted: BTreeSet<GroupId>,
+    /// Whether a replica has not started, because the disk is full.
+    lacks_space: AtomicBool,
 }
 
 impl Replicas {
@@ -155,8 +170,15 @@ impl Replicas {
             if self.router.map_node.has_stopped() {
                 return Ok(());
             }
-            let started: Result<(), StartError> = self.start(id, &map.groups[&id], addresses).await;
-            started.map_err(|error| format!("cannot start group {id}: {error}"))
+            match self.start(id, &map.groups[&id], addresses).await {
+                // A new group needs space on all its members at once, so this must not stop them.
+                Err(StartError::Storage(error)) if error.is_no_space() => {
+                    tracing::error!(group = %id, "cannot start the group until there is space: {error}");
+                    self.lacks_space.store(true, Ordering::Relaxed);
+                    Ok(())
+                }
+                started => started.map_err(|error| format!("cannot start group {id}: {error}")),
+            }
         };
         try_for_each(ids, STARTING_MAX, start).await
     }

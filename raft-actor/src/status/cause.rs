@@ -46,7 +46,7 @@ pub enum Cause {
     ReplicationStalled,
     /// The node is far behind, receives a snapshot, or lacks the current member list.
     CatchingUp,
-    /// A file is damaged, or the disk is full. The node may stop when it needs the file or the space.
+    /// A file is damaged, or the disk is full. The node may stop when it needs the file.
     Storage,
     /// The node can't connect to another working voter, so they could not elect a leader together.
     Partitioned,

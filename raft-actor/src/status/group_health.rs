@@ -59,7 +59,8 @@ impl GroupHealth {
             None => Some(Cause::Silent),
             Some(None) => Some(Cause::NotStarted),
             Some(Some(status)) => {
-                let followed = leader.filter(|leader| leader.id != node);
+                // A full disk also explains why a node lags, or does not respond in a new term.
+                let followed = leader.filter(|leader| leader.id != node && !status.is_log_full);
                 let replication = followed.and_then(|leader| cause::replication(status, leader));
                 Cause::seen_by(status).chain(cause::identity(status, newest)).chain(replication).min()
             }
@@ -77,17 +78,20 @@ impl GroupHealth {
         for node in group.comparison.divergence.iter().flat_map(|it| &it.odd) {
             group.problems.entry(*node).or_insert(Cause::Diverged);
         }
-        group.is_writable = leader.is_some_and(|leader| group.can_commit(leader));
+        let full: BTreeSet<NodeId> = all().filter(|it| it.is_log_full).map(|it| it.id).collect();
+        group.is_writable = leader.is_some_and(|leader| group.can_commit(leader, &full));
         group
     }
 
-    fn can_commit(&self, leader: &Status) -> bool {
+    fn can_commit(&self, leader: &Status, full: &BTreeSet<NodeId>) -> bool {
         let acknowledges = |node: NodeId| {
             self.problems.get(&node).is_none_or(|cause| *cause > Cause::NoContact)
+                && !full.contains(&node)
                 && !leader.stalled_peers.contains(&node)
                 && leader.peers.get(&node).is_none_or(|peer| cause::keeps_up(peer, leader))
         };
         self.problems.get(&leader.id).is_none_or(|cause| cause.can_serve())
+            && !full.contains(&leader.id)
             && !self.members.is_witness(leader.id)
             && self.members.has_quorum(acknowledges)
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Alarm, Cause, Evidence, GroupHealth, Impact, snapshot_alarms};
+use super::{Alarm, Cause, Evidence, GroupHealth, Impact, log_alarms};
 use crate::types::{GroupId, NodeId, ShardId};
 
 /// The health of a cluster. Tools, probes and metrics all derive from it.
@@ -44,11 +44,11 @@ impl Health {
         // A node that was removed keeps its last state, and with it the alarms of that time.
         let is_member = |node: NodeId| health.groups.values().any(|group| group.members.contains(node));
         for (node, evidence) in nodes.iter().filter(|(node, _)| is_member(**node)) {
-            let of_snapshots = evidence.groups.iter().filter_map(|(id, status)| {
+            let of_logs = evidence.groups.iter().filter_map(|(id, status)| {
                 health.groups.get(id).filter(|group| group.members.contains(*node))?;
-                snapshot_alarms::of(status, (health.groups.len() > 1 || id.0 > 0).then_some(*id))
+                log_alarms::of(status, (health.groups.len() > 1 || id.0 > 0).then_some(*id))
             });
-            for alarm in evidence.alarms.iter().cloned().chain(of_snapshots) {
+            for alarm in evidence.alarms.iter().cloned().chain(of_logs) {
                 health.alarms.entry(alarm).or_default().insert(*node);
             }
         }

@@ -42,3 +42,11 @@ fn the_same_seed_gives_the_same_run_in_another_process() {
     let simulation = simulation().sizes([5]).duration(Duration::from_secs(10)).sharded();
     assert_replays(|seed| simulation.run(seed).unwrap_or_else(|failure| panic!("{failure}")).hash);
 }
+
+#[test]
+fn no_group_stops_if_all_disks_are_full() {
+    let faults = Faults::default().with_full_disks(20).every(Duration::from_secs(1));
+    let simulation = simulation().faults(faults).duration(Duration::from_secs(10));
+    let total = simulation.sharded().check(0..seeds(1));
+    assert_eq!(total.below(&[(coverage::ALL_DISKS_FULL, seeds(1)), (coverage::MOVES, seeds(1))]), [""; 0]);
+}

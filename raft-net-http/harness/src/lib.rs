@@ -21,6 +21,7 @@ pub mod process;
 mod processes;
 #[cfg(feature = "shapes")]
 pub mod shapes;
+pub mod small_disk;
 mod wait;
 
 pub use processes::Processes;

@@ -59,8 +59,8 @@ impl Resources {
 fn disk_alarm((free, size): (u64, u64)) -> Option<Alarm> {
     (free < FREE_BYTES_MIN.min(size / 10)).then(|| {
         let message = format!(
-            "The disk has only {} MiB free, and the node stops when it is full. Free space or enlarge the \
-             volume. Then run `raftctl snapshot` to compact the log.",
+            "The disk has only {} MiB free, and the node stores no writes when it is full. Free space or \
+             enlarge the volume.",
             free >> 20
         );
         Alarm::new(Impact::Warning, "disk_almost_full", message)

@@ -270,7 +270,8 @@ pub const DEFINITIONS: &[Definition] = &[
     Definition::new(
         "trailing_entries",
         "10000",
-        "Number of entries to keep in the log after a snapshot, for followers that are slightly behind.",
+        "Number of entries to keep in the log after a snapshot, for followers that are slightly behind. \
+         `snapshot_bytes` also limits their size.",
     ),
     Definition::new(
         "snapshot_chunk_bytes",

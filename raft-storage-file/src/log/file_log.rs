@@ -52,7 +52,8 @@ use crate::{
 /// * The term of an entry must not be lower than the term of the previous entry.
 ///
 /// If a crash interrupts a `write`, the new hard state may survive without the entries, but never the entries
-/// without the hard state.
+/// without the hard state. The same holds if the disk is full. The call then fails with
+/// [`StorageError::no_space`], and the log remains usable.
 #[derive(Debug)]
 pub struct FileLog {
     mode: Mode,
@@ -314,6 +315,7 @@ impl OpenLog {
         match &result {
             // The call broke a rule. This was detected before anything was changed.
             Ok(_) | Err(StorageError::Contract(_)) => {}
+            Err(error) if error.is_no_space() => {}
             // Never retry. After a failed flush, the system may treat pages as clean although they never
             // reached the disk.
             Err(error) => {

@@ -21,7 +21,7 @@ use raft_actor::{
 use crate::{
     disk::{Disk, DiskFile},
     encoding::{crc32c_of, is_zero, u32_at, u64_at},
-    error::{ADVICE, corrupt, io_error, unknown_format},
+    error::{ADVICE, corrupt, io_error, space_error, unknown_format},
 };
 
 const MAGIC: u32 = 0x5448_5246;
@@ -56,12 +56,12 @@ pub(crate) struct HardStateFile {
 impl HardStateFile {
     /// Creates the file with term 0 and no vote. The caller must flush the directory.
     pub(crate) fn create(disk: &dyn Disk, path: PathBuf, incarnation: u128) -> Result<(), StorageError> {
-        let file = disk.create(&path).map_err(io_error("create", &path))?;
-        file.write_at(0, &vec![0; FILE_BYTES as usize]).map_err(io_error("write", &path))?;
+        let file = disk.create(&path).map_err(space_error("create", &path))?;
+        file.write_at(0, &vec![0; FILE_BYTES as usize]).map_err(space_error("write", &path))?;
         for (slot, offset) in SLOT_OFFSETS.iter().enumerate() {
             let record = Record { seq: slot as u64 / 2, ..Record::default() };
             let bytes = encode(&record, incarnation, slot);
-            file.write_at(*offset, &bytes).map_err(io_error("write", &path))?;
+            file.write_at(*offset, &bytes).map_err(space_error("write", &path))?;
         }
         file.sync_data().map_err(io_error("flush", &path))
     }
@@ -137,7 +137,7 @@ impl HardStateFile {
         let pair = (record.seq % 2) as usize * 2;
         for slot in [pair, pair + 1] {
             let bytes = encode(&record, self.incarnation, slot);
-            self.file.write_at(SLOT_OFFSETS[slot], &bytes).map_err(io_error("write", &self.path))?;
+            self.file.write_at(SLOT_OFFSETS[slot], &bytes).map_err(space_error("write", &self.path))?;
         }
         self.file.sync_data().map_err(io_error("flush", &self.path))
     }

@@ -2,9 +2,13 @@
 //!
 //! The file is filled with zeros, so that its blocks are allocated on the disk. Flushes are then faster. If
 //! possible, this reuses the file of a purged segment, so a log that is purged regularly needs no new space.
+//!
+//! If little space is free, no file is prepared or kept, and new segments are smaller. A snapshot may need
+//! the space.
 
 use std::{
     io,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -17,7 +21,7 @@ use raft_actor::storage::StorageError;
 
 use crate::{
     disk::{Disk, DiskFile},
-    error::io_error,
+    error::{if_space, io_error, space_error},
     layout::{BLOCK_BYTES, Layout},
 };
 
@@ -37,7 +41,7 @@ pub(crate) struct PreparedSegment {
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) capacity: u64,
-    /// Whether the file was filled with zeros. If not, it only has the right size.
+    /// Whether the file was filled with zeros. If not, it only has its size and its space.
     pub(crate) is_zeroed: bool,
 }
 
@@ -56,7 +60,7 @@ impl PreparedSegment {
         is_cancelled: &AtomicBool,
     ) -> Result<Self, StorageError> {
         let file = match is_new {
-            true => disk.create(path).map_err(io_error("create", path))?,
+            true => disk.create(path).map_err(space_error("create", path))?,
             false => disk.open(path).map_err(io_error("open", path))?,
         };
         let prepared = PreparedSegment { path: path.to_owned(), file, capacity, is_zeroed: true };
@@ -65,16 +69,16 @@ impl PreparedSegment {
     }
 
     /// Creates a file without writing to it. This is fast, but writes to the file are slower.
-    fn create_sparse(disk: &dyn Disk, path: &Path, capacity: u64) -> Result<Self, StorageError> {
-        let file = disk.create(path).map_err(io_error("create", path))?;
-        file.set_size(capacity).map_err(io_error("extend", path))?;
+    fn allocate(disk: &dyn Disk, path: &Path, capacity: u64) -> Result<Self, StorageError> {
+        let file = disk.create(path).map_err(space_error("create", path))?;
+        file.allocate(capacity).map_err(space_error("extend", path))?;
         Ok(PreparedSegment { path: path.to_owned(), file, capacity, is_zeroed: false })
     }
 
     /// Fills the file with zeros and flushes it. Uses direct I/O if possible, because a flush of the log then
     /// never has to wait for cached zeros.
     fn write_zeros(&self, disk: &dyn Disk, is_cancelled: &AtomicBool) -> Result<(), StorageError> {
-        let error = |source| io_error("write zeros to", &self.path)(source);
+        let error = |source| space_error("write zeros to", &self.path)(source);
         if let Some(direct) = disk.open_direct(&self.path).map_err(io_error("open", &self.path))? {
             match write_zeros(&*direct, self.capacity, DIRECT_BYTES, self.capacity, is_cancelled) {
                 // The blocks of the disk are larger than ours.
@@ -106,10 +110,24 @@ fn write_zeros(
         file.write_at(offset, &zeros[..length as usize])?;
         offset += length;
         if offset.is_multiple_of(flushed_bytes) || offset == bytes {
-            file.sync_data()?;
+            // A failed flush must not pass for a full disk.
+            file.sync_data().map_err(io::Error::other)?;
         }
     }
     Ok(())
+}
+
+/// Deletes a file for a future segment if it did not fit, because the next attempt creates another one.
+pub(crate) fn discard_if_full<T>(
+    disk: &dyn Disk,
+    path: &Path,
+    result: Result<T, StorageError>,
+) -> Result<T, StorageError> {
+    if result.as_ref().is_err_and(StorageError::is_no_space) {
+        // If this fails, the next start deletes the file.
+        let _ = disk.remove(path);
+    }
+    result
 }
 
 /// Prepares one file at a time.
@@ -159,14 +177,25 @@ impl Preallocator {
         self.layout.spare(self.number)
     }
 
-    /// Keeps the file of a purged segment for reuse. Deletes it if its size is not `wanted`, or if another
-    /// file is already waiting. The caller must flush the directory.
+    fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes(&self.layout.log()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns whether the disk can spare a file of this size before it is needed.
+    fn can_spare(&self, bytes: u64) -> bool {
+        self.free_bytes() / 4 >= bytes
+    }
+
+    /// Keeps the file of a purged segment for reuse. Deletes it if its size is not `wanted`, if another file
+    /// is already waiting, or if little space is free. The caller must flush the directory.
     pub(crate) fn recycle(&mut self, path: &Path, bytes: u64, wanted: u64) -> Result<(), StorageError> {
-        if self.purged.is_some() || bytes != wanted {
+        if self.purged.is_some() || bytes != wanted || !self.can_spare(bytes) {
             return self.disk.remove(path).map_err(io_error("remove", path));
         }
         let spare = self.new_path();
-        self.disk.rename(path, &spare).map_err(io_error("rename", path))?;
+        if if_space(self.disk.rename(path, &spare).map_err(space_error("rename", path)))?.is_none() {
+            return self.disk.remove(path).map_err(io_error("remove", path));
+        }
         self.purged = Some((spare, bytes));
         Ok(())
     }
@@ -174,6 +203,10 @@ impl Preallocator {
     /// Starts to prepare a file in the background, unless this has already happened.
     pub(crate) fn start(&mut self, capacity: u64) {
         if !self.is_in_background || !matches!(self.next, Next::NotStarted) {
+            return;
+        }
+        if self.purged.is_none() && !self.can_spare(capacity) {
+            (self.next, self.failure) = (Next::Failed, None);
             return;
         }
         let (path, is_new) = self.next_file(capacity);
@@ -231,10 +264,14 @@ impl Preallocator {
         matches!(self.next, Next::Ready(_))
     }
 
-    /// Returns the prepared file if it has at least `needed` bytes. Otherwise, creates one with `capacity`
-    /// bytes. If files are prepared in the background, the new file has no zeros, so that no write has to
-    /// wait for them.
-    pub(crate) fn take(&mut self, needed: u64, capacity: u64) -> Result<PreparedSegment, StorageError> {
+    /// Returns the prepared file if it has at least `needed` bytes. Otherwise, creates the largest of `sizes`
+    /// that the disk can afford, and leaves `kept` bytes free.
+    pub(crate) fn take(
+        &mut self,
+        needed: u64,
+        sizes: RangeInclusive<u64>,
+        kept: u64,
+    ) -> Result<PreparedSegment, StorageError> {
         self.is_ready();
         match std::mem::take(&mut self.next) {
             Next::Ready(prepared) if prepared.capacity >= needed => return Ok(prepared),
@@ -245,12 +282,35 @@ impl Preallocator {
             in_progress @ Next::InProgress(_) => self.next = in_progress,
             Next::NotStarted | Next::Failed => {}
         }
-        if self.is_in_background {
-            let path = self.new_path();
-            return PreparedSegment::create_sparse(&*self.disk, &path, capacity);
+        let (smallest, capacity) = sizes.into_inner();
+        let affordable = capacity.min(self.free_bytes().saturating_sub(kept) / 2 / BLOCK_BYTES * BLOCK_BYTES);
+        // The free space does not show a quota, for example.
+        if affordable >= smallest
+            && let Some(prepared) = if_space(self.create(affordable))?
+        {
+            return Ok(prepared);
         }
-        let (path, is_new) = self.next_file(capacity);
-        PreparedSegment::prepare(&*self.disk, &path, capacity, is_new, &self.is_cancelled)
+        if let Some((path, _)) = self.purged.take() {
+            self.disk.remove(&path).map_err(io_error("remove", &path))?;
+        }
+        if (smallest..smallest + kept).contains(&self.free_bytes()) {
+            let cause = "No space left on device, except for what a snapshot may need";
+            let source = io::Error::new(io::ErrorKind::StorageFull, cause);
+            return Err(StorageError::no_space("extend", self.layout.log(), source));
+        }
+        self.create(smallest)
+    }
+
+    /// If files are prepared in the background, the new file has no zeros, so that no write has to wait for
+    /// them.
+    fn create(&mut self, capacity: u64) -> Result<PreparedSegment, StorageError> {
+        let (path, is_new) =
+            if self.is_in_background { (self.new_path(), true) } else { self.next_file(capacity) };
+        let created = match self.is_in_background {
+            true => PreparedSegment::allocate(&*self.disk, &path, capacity),
+            false => PreparedSegment::prepare(&*self.disk, &path, capacity, is_new, &self.is_cancelled),
+        };
+        discard_if_full(&*self.disk, &path, created)
     }
 
     /// Returns the path of the next file to fill with zeros, and whether it must be created first.

@@ -38,7 +38,7 @@ use crate::{
     Options,
     disk::{Disk, Lock},
     encoding::is_zero,
-    error::{ADVICE, corrupt, io_error, unreadable},
+    error::{ADVICE, corrupt, io_error, space_error, unreadable},
     identity::{Contents, Identity, Meta, check_set_aside, shorten},
     layout::{BLOCK_BYTES, Layout, LogName, SECTOR_BYTES, is_foreign},
 };
@@ -63,7 +63,7 @@ impl LockedLog {
         contents: Contents,
     ) -> Result<LockedLog, StorageError> {
         let layout = Layout::of(folder);
-        disk.create_folder(folder).map_err(io_error("create directory", folder))?;
+        disk.create_folder(folder).map_err(space_error("create directory", folder))?;
         let lock = lock(&*disk, &layout)?;
         let meta = Meta::read(&*disk, &layout)?;
         match &meta {
@@ -120,7 +120,7 @@ impl LockedLog {
 }
 
 pub(crate) fn lock(disk: &dyn Disk, layout: &Layout) -> Result<Lock, StorageError> {
-    let lock = disk.lock(&layout.lock()).map_err(io_error("lock", &layout.lock()))?;
+    let lock = disk.lock(&layout.lock()).map_err(space_error("lock", &layout.lock()))?;
     if let Lock::InUse { by } = &lock {
         return Err(StorageError::Refused(format!(
             "the directory {} is in use by process {by}; stop that process first, or use another directory",
@@ -135,7 +135,7 @@ pub(crate) fn lock(disk: &dyn Disk, layout: &Layout) -> Result<Lock, StorageErro
 pub(crate) fn create(folder: &LogFolder, mut meta: Meta) -> Result<(), StorageError> {
     let (disk, layout) = (&*folder.disk, &folder.layout);
     meta.write(disk, layout)?;
-    disk.create_folder(&layout.log()).map_err(io_error("create directory", &layout.log()))?;
+    disk.create_folder(&layout.log()).map_err(space_error("create directory", &layout.log()))?;
     let names: Vec<String> = disk.list(&layout.log()).map_err(io_error("list", &layout.log()))?;
     for name in names.iter().filter(|name| !is_foreign(name)) {
         let path = layout.log().join(name);
@@ -400,7 +400,7 @@ impl CheckedLog {
             );
             // The incomplete frame stays in the file. The next segment's header says where the valid frames
             // end.
-            store.start_segment(0)?;
+            store.leave_segment()?;
         }
         Ok((store, state))
     }
@@ -414,7 +414,7 @@ impl CheckedLog {
         let last = &self.segments[self.segments.len() - 1];
         if last.header.id == segment_id {
             let frame = last.read(offset, bytes).map_err(last.unreadable(offset))?;
-            last.file.write_at(offset, &frame).map_err(io_error("write", &last.path))?;
+            last.file.write_at(offset, &frame).map_err(space_error("write", &last.path))?;
             return last.file.sync_data().map_err(io_error("flush", &last.path));
         }
         match self.segments.iter().rev().nth(1) {

@@ -16,12 +16,12 @@ use raft_actor::{
 
 use super::{
     frame::{FrameHeader, FramePosition, HEADER_BYTES, Kind, encode_frame},
-    preallocation::PreparedSegment,
+    preallocation::{PreparedSegment, discard_if_full},
 };
 use crate::{
     disk::{Disk, DiskFile},
     encoding::{crc32c, u32_at, u64_at, u128_at},
-    error::{ADVICE, corrupt, io_error, unknown_format, unreadable},
+    error::{ADVICE, corrupt, io_error, space_error, unknown_format, unreadable},
     layout::{BLOCK_BYTES, FORMAT_MAJOR, FORMAT_MINOR, Layout},
 };
 
@@ -213,10 +213,13 @@ impl Segment {
         mut header: SegmentHeader,
     ) -> Result<Segment, StorageError> {
         header.capacity = prepared.capacity;
-        prepared.file.write_at(0, &header.encode()).map_err(io_error("write", &prepared.path))?;
-        prepared.file.sync_data().map_err(io_error("flush", &prepared.path))?;
         let path = layout.segment(header.first_index, header.id);
-        disk.rename(&prepared.path, &path).map_err(io_error("rename", &prepared.path))?;
+        let named = (|| {
+            prepared.file.write_at(0, &header.encode()).map_err(space_error("write", &prepared.path))?;
+            prepared.file.sync_data().map_err(io_error("flush", &prepared.path))?;
+            disk.rename(&prepared.path, &path).map_err(space_error("rename", &prepared.path))
+        })();
+        discard_if_full(disk, &prepared.path, named)?;
         disk.sync_folder(&layout.log()).map_err(io_error("flush directory", &layout.log()))?;
         Ok(Segment { path, file: prepared.file, header, length: BLOCK_BYTES, is_zeroed: prepared.is_zeroed })
     }
@@ -237,7 +240,7 @@ impl Segment {
         };
         let mut frame = vec![0; BLOCK_BYTES as usize];
         encode_frame(&mut frame, self.position(self.seal_offset()), header, &[]);
-        self.file.write_at(self.seal_offset(), &frame).map_err(io_error("write", &self.path))?;
+        self.file.write_at(self.seal_offset(), &frame).map_err(space_error("write", &self.path))?;
         self.file.sync_data().map_err(io_error("flush", &self.path))
     }
 

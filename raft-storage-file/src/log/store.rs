@@ -3,6 +3,10 @@
 //! Each call to `write` becomes one frame in the newest segment. It is flushed before the next frame is
 //! written. So a crash can interrupt at most one frame, and a later frame proves that all earlier ones were
 //! flushed.
+//!
+//! A segment gets its space when it is created, so a full disk normally shows before a frame is written. The
+//! end of each segment is a reserve for urgent frames: those that elect a leader, change the members, or
+//! purge the log. So a cluster with full disks still has a leader, serves reads, and can free space.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -23,13 +27,22 @@ use super::{
 use crate::{
     Options,
     disk::{Disk, Lock},
-    error::io_error,
+    error::{if_space, io_error, space_error},
     identity::Meta,
     layout::{BLOCK_BYTES, Layout, whole_blocks},
 };
 
 const SEGMENT_BYTES_MIN: u64 = 16 << 10;
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
+
+/// The reserve is this part of the normal size of a segment, up to the maximum.
+const RESERVE_SHARE: u64 = 16;
+const RESERVE_BYTES_MAX: u64 = 1 << 20;
+
+/// The log leaves this part of its purgeable size free, up to the maximum. So a small state still has space for the
+/// snapshot that compacts the log, even if the node notices the shortage late.
+const KEPT_SHARE: u64 = 8;
+const KEPT_BYTES_MAX: u64 = 64 << 20;
 
 /// If the average frame is at least this large, the next segment is not filled with zeros in advance. For
 /// large frames, the zeros save little time, but they double the amount of written data.
@@ -64,6 +77,22 @@ impl LogFolder {
         let growing = FIRST_SEGMENT_BYTES << (2 * segment_id.saturating_sub(1)).min(20);
         whole_blocks(self.options.segment_bytes.max(SEGMENT_BYTES_MIN).min(growing))
     }
+
+    /// Returns how much of a segment only urgent frames may use.
+    fn reserve(&self, segment_id: u64) -> u64 {
+        (self.capacity(segment_id) / RESERVE_SHARE).min(RESERVE_BYTES_MAX) / BLOCK_BYTES * BLOCK_BYTES
+    }
+}
+
+/// The segment after the newest one.
+#[derive(Debug)]
+enum Successor {
+    /// The newest segment takes further frames.
+    NotNeeded,
+    /// The newest segment ends with an incomplete frame.
+    Needed,
+    /// The file exists, but the disk had no space for the seal that names it.
+    Unsealed(Segment),
 }
 
 /// A recovered log.
@@ -73,6 +102,9 @@ pub(crate) struct Store {
     pub(crate) hard_state: HardStateFile,
     pub(crate) index: FrameIndex,
     pub(crate) segments: VecDeque<Segment>,
+    successor: Successor,
+    /// Whether the index has a purge that no frame records yet, because the disk was full.
+    is_purge_pending: bool,
     /// The number of the last frame. It was flushed.
     last_seq: u64,
     /// Whether something was written since the last mark.
@@ -105,6 +137,8 @@ impl Store {
             hard_state,
             index,
             segments,
+            successor: Successor::NotNeeded,
+            is_purge_pending: false,
             last_seq,
             needs_mark: false,
             buffer: Vec::new(),
@@ -118,6 +152,10 @@ impl Store {
     /// are flushed.
     pub(crate) fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
         let group = WriteGroup::new(&self.index, self.hard_state.newest.hard_state, writes)?;
+        self.write_group(group)
+    }
+
+    pub(crate) fn write_group(&mut self, group: WriteGroup) -> Result<(), StorageError> {
         if let Some(hard_state) = group.hard_state {
             // A wrapper around this log may not have forwarded the node's own call.
             if hard_state.is_retired() {
@@ -136,7 +174,7 @@ impl Store {
         }
         let first = group.truncate_from.unwrap_or(self.index.last().index.next());
         let kind = if group.truncate_from.is_some() { Kind::TruncateAppend } else { Kind::Append };
-        let (segment_id, offset) = self.append_frame(kind, first, &group.entries)?;
+        let (segment_id, offset) = self.append_frame(kind, first, &group.entries, group.is_urgent)?;
         self.index.truncate(first);
         let mut count = 0;
         for entry in group.entries.iter().flat_map(|entries| entries.iter()) {
@@ -174,6 +212,7 @@ impl Store {
         kind: Kind,
         first_index: LogIndex,
         entries: &[Entries],
+        is_urgent: bool,
     ) -> Result<(u64, u64), StorageError> {
         let header = FrameHeader {
             kind,
@@ -190,8 +229,11 @@ impl Store {
         // If the current file was not filled with zeros in advance, switch to one that was as soon as it is
         // ready.
         let is_better_ready = !self.newest_segment().is_zeroed && self.preallocator.is_ready();
-        if is_better_ready || !self.newest_segment().has_room_for(bytes) {
-            self.start_segment(bytes)?;
+        if is_better_ready {
+            self.start_segment(bytes, is_urgent)?;
+        }
+        while !self.has_room_for(bytes, is_urgent) {
+            self.start_segment(bytes, is_urgent)?;
         }
         if self.buffer.len() < bytes as usize {
             self.buffer = vec![0; bytes as usize];
@@ -200,17 +242,35 @@ impl Store {
         let segment = self.segments.back_mut().expect(ONE_SEGMENT);
         let offset = segment.length;
         encode_frame(frame, segment.position(offset), header, entries);
-        segment.file.write_at(offset, frame).map_err(io_error("write", &segment.path))?;
+        if let Err(source) = segment.file.write_at(offset, frame) {
+            // A file system that copies on write can be full at any time, and may keep a part of the frame.
+            self.successor = Successor::Needed;
+            return Err(space_error("write", &segment.path)(source));
+        }
         segment.file.sync_data().map_err(io_error("flush", &segment.path))?;
         segment.length += bytes;
         let segment_id = segment.header.id;
         self.last_seq += 1;
+        self.is_purge_pending = false;
         if self.buffer.len() > BUFFER_BYTES_KEPT {
             self.buffer = Vec::new();
         }
         self.average_frame_bytes = (self.average_frame_bytes * 7 + bytes) / 8;
         self.prepare_next_segment();
         Ok((segment_id, offset))
+    }
+
+    fn has_room_for(&self, frame_bytes: u64, is_urgent: bool) -> bool {
+        let segment = self.newest_segment();
+        let reserve = if is_urgent { 0 } else { self.folder.reserve(segment.header.id) };
+        matches!(self.successor, Successor::NotNeeded) && segment.has_room_for(frame_bytes + reserve)
+    }
+
+    /// Continues in a new segment, because the newest one ends with an incomplete frame. If the disk is full,
+    /// the next write does this.
+    pub(crate) fn leave_segment(&mut self) -> Result<(), StorageError> {
+        self.successor = Successor::Needed;
+        if_space(self.start_segment(0, false)).map(drop)
     }
 
     /// Starts to prepare the next file if the current one is a quarter full, or was created without zeros. A
@@ -226,7 +286,20 @@ impl Store {
 
     /// Creates the next segment, with room for a frame of this size. Then seals the current one. The seal
     /// names the new segment.
-    pub(crate) fn start_segment(&mut self, frame_bytes: u64) -> Result<(), StorageError> {
+    pub(crate) fn start_segment(&mut self, frame_bytes: u64, is_urgent: bool) -> Result<(), StorageError> {
+        let next = match &self.successor {
+            Successor::Unsealed(next) => next.clone(),
+            Successor::NotNeeded | Successor::Needed => self.create_segment(frame_bytes, is_urgent)?,
+        };
+        self.successor = Successor::Unsealed(next.clone());
+        self.newest_segment().seal(&next.header)?;
+        self.successor = Successor::NotNeeded;
+        self.live_files.add(&next.path);
+        self.segments.push_back(next);
+        Ok(())
+    }
+
+    fn create_segment(&mut self, frame_bytes: u64, is_urgent: bool) -> Result<Segment, StorageError> {
         let current = self.newest_segment();
         let id = current.header.id + 1;
         let header = SegmentHeader {
@@ -242,13 +315,19 @@ impl Store {
             hard_state_seq: self.hard_state.newest.seq,
             ..SegmentHeader::default()
         };
-        let needed = whole_blocks(frame_bytes) + 2 * BLOCK_BYTES;
-        let prepared = self.preallocator.take(needed, self.folder.capacity(id).max(needed))?;
-        let next = Segment::create(&*self.folder.disk, &self.folder.layout, prepared, header)?;
-        self.newest_segment().seal(&next.header)?;
-        self.live_files.add(&next.path);
-        self.segments.push_back(next);
-        Ok(())
+        let reserve = self.folder.reserve(id);
+        let needed = whole_blocks(frame_bytes) + reserve + 2 * BLOCK_BYTES;
+        // Otherwise, each small frame could need another segment, with another reserve.
+        let smallest = needed.max(2 * reserve).max(SEGMENT_BYTES_MIN);
+        let kept = if is_urgent { 0 } else { (self.purgeable_bytes() / KEPT_SHARE).min(KEPT_BYTES_MAX) };
+        let prepared =
+            self.preallocator.take(needed, smallest..=self.folder.capacity(id).max(needed), kept)?;
+        Segment::create(&*self.folder.disk, &self.folder.layout, prepared, header)
+    }
+
+    /// Returns the size of the segments that a purge can delete, which are all but the newest.
+    pub(crate) fn purgeable_bytes(&self) -> u64 {
+        self.segments.iter().rev().skip(1).map(|segment| segment.header.capacity).sum()
     }
 
     pub(crate) fn newest_segment(&self) -> &Segment {
@@ -258,17 +337,19 @@ impl Store {
     /// Deletes the entries up to `through`. First makes the new start of the log durable, then deletes
     /// segments without entries.
     pub(crate) fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
-        if through.index <= self.index.purged.index {
-            return Ok(());
+        if through.index > self.index.purged.index {
+            self.index.check_purge(through)?;
+            self.index.purge(through);
+            self.is_purge_pending = true;
         }
-        self.index.check_purge(through)?;
-        self.index.purge(through);
-        self.mark()?;
+        if self.is_purge_pending {
+            self.append_mark(true)?;
+        }
         self.remove_segments()
     }
 
     pub(crate) fn remove_segments(&mut self) -> Result<(), StorageError> {
-        while self.segments.len() > 1 {
+        while self.segments.len() > 1 && !self.is_purge_pending {
             let Segment { path, header, .. } = &self.segments[0];
             if self.index.frames.front().is_some_and(|frame| frame.segment_id <= header.id) {
                 break;
@@ -292,8 +373,24 @@ impl Store {
     /// Writes a mark: a frame without entries. It proves that all earlier frames were flushed, so damage in
     /// them is not mistaken for an incomplete write.
     pub(crate) fn mark(&mut self) -> Result<(), StorageError> {
-        self.append_frame(Kind::Mark, self.index.last().index.next(), &[])?;
+        if if_space(self.append_mark(false))?.is_none() {
+            self.needs_mark = false;
+            // This proof needs no new space.
+            if_space(self.note_last_frame())?;
+        }
+        Ok(())
+    }
+
+    fn append_mark(&mut self, is_urgent: bool) -> Result<(), StorageError> {
+        self.append_frame(Kind::Mark, self.index.last().index.next(), &[], is_urgent)?;
         self.needs_mark = false;
+        Ok(())
+    }
+
+    fn note_last_frame(&mut self) -> Result<(), StorageError> {
+        if self.hard_state.newest.log_seq < self.last_seq {
+            self.hard_state.write(self.hard_state.newest.hard_state, self.last_seq)?;
+        }
         Ok(())
     }
 
@@ -303,10 +400,7 @@ impl Store {
         if self.needs_mark {
             self.mark()?;
         }
-        if self.hard_state.newest.log_seq < self.last_seq {
-            self.hard_state.write(self.hard_state.newest.hard_state, self.last_seq)?;
-        }
-        Ok(())
+        self.note_last_frame()
     }
 }
 
@@ -316,6 +410,8 @@ pub(crate) struct WriteGroup {
     pub(crate) hard_state: Option<HardState>,
     pub(crate) truncate_from: Option<LogIndex>,
     pub(crate) entries: Vec<Entries>,
+    /// Whether the writes may use the reserve: they vote, truncate, begin a term, or change the members.
+    pub(crate) is_urgent: bool,
     /// Whether a membership among the entries announces commands in the first layout.
     has_first_layout: bool,
     has_promotions: bool,
@@ -354,6 +450,7 @@ impl WriteGroup {
                 last = check_entries(last, term, &write.entries)?;
                 for entry in write.entries.iter() {
                     if let Payload::Membership(membership) = &entry.payload {
+                        group.is_urgent = true;
                         group.has_first_layout |= membership.is_first_layout();
                         group.has_promotions |= !membership.pending_promotions().is_empty();
                     }
@@ -361,6 +458,8 @@ impl WriteGroup {
                 group.entries.push(write.entries.clone());
             }
         }
+        group.is_urgent |=
+            group.hard_state.is_some() || group.truncate_from.is_some() || last.term > index.last().term;
         let size = |entries: &Entries| entries.size_bytes() + (entries.len() * (DESCRIPTOR_BYTES + 8)) as u64;
         let bytes: u64 = group.entries.iter().map(size).sum();
         if bytes > BODY_BYTES_MAX {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use raft_actor::{
-    entry::{Entries, LogState, LogWrite},
+    entry::{Entries, LogState, LogWrite, TermMap},
     storage::{LogStorage, Scrubber, StorageError},
     types::{HardState, LogId, LogIndex},
 };
@@ -26,6 +26,9 @@ use crate::{
 
 /// The maximum size of one write. The rest of a frame is for other groups, and for copies.
 const WRITE_BYTES_MAX: u64 = BODY_BYTES_MAX / 4 * 3;
+
+/// The hard state, the last purged entry, and the terms.
+type Saved = (HardState, LogId, TermMap);
 
 pub(super) struct GroupLog {
     log: Arc<SharedLog>,
@@ -73,7 +76,7 @@ impl GroupLog {
     }
 
     fn keep_failure<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
-        result.inspect_err(|error| self.failure = Some(error.to_string()))
+        result.inspect_err(|error| self.failure = (!error.is_no_space()).then(|| error.to_string()))
     }
 
     async fn read_range(
@@ -90,8 +93,12 @@ impl GroupLog {
         Ok(read.entries.into())
     }
 
-    /// Writes the current state, with these entries.
-    async fn store(&mut self, runs: &[Entries]) -> Result<(), StorageError> {
+    fn save(&self) -> Saved {
+        (self.hard_state, self.index.purged, self.index.terms.clone())
+    }
+
+    /// Writes the current state, with these entries. Returns to the state `before` if the disk is full.
+    async fn store(&mut self, runs: &[Entries], is_urgent: bool, before: Saved) -> Result<(), StorageError> {
         let (key, last): (Key, LogIndex) = (self.member.key, self.index.last().index);
         let state: State = State { hard_state: self.hard_state, purged: self.index.purged, last };
         let records: Vec<Record> = match runs {
@@ -102,7 +109,10 @@ impl GroupLog {
                 &runs.iter().flat_map(|run| run.iter().cloned()).collect::<Vec<_>>().into(),
             ),
         };
-        let written: Result<(), StorageError> = self.log.write(records).await;
+        let written: Result<(), StorageError> = self.log.write(records, is_urgent).await;
+        if written.as_ref().is_err_and(StorageError::is_no_space) {
+            (self.hard_state, self.index.purged, self.index.terms) = before;
+        }
         self.keep_failure(written)
     }
 }
@@ -137,10 +147,11 @@ impl LogStorage for GroupLog {
             let noted = self.log.read(move || member.note_retirement(&*disk)).await;
             self.keep_failure(noted)?;
         }
+        let before: Saved = self.save();
         self.hard_state = group.hard_state.unwrap_or(self.hard_state);
         group.truncate_from.into_iter().for_each(|from| self.index.truncate(from));
         group.entries.iter().flat_map(|run| run.iter()).for_each(|entry| self.index.terms.push(entry.id));
-        self.store(&group.entries).await
+        self.store(&group.entries, group.is_urgent, before).await
     }
 
     async fn read(
@@ -161,8 +172,9 @@ impl LogStorage for GroupLog {
             return Ok(());
         }
         self.index.check_purge(through)?;
+        let before: Saved = self.save();
         self.index.purge(through);
-        self.store(&[]).await
+        self.store(&[], true, before).await
     }
 
     async fn record_applied(&mut self, last: LogId) {

@@ -7,7 +7,7 @@ use raft_actor::{storage::StorageError, types::GroupId};
 use super::record::Key;
 use crate::{
     disk::Disk,
-    error::io_error,
+    error::{io_error, space_error},
     identity::{Contents, Meta},
     layout::{GroupLayout, Layout},
 };
@@ -71,7 +71,7 @@ impl Member {
     pub(crate) fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
         self.meta.write(disk, &self.layout)?;
         let (path, folder) = (self.layout.shared(), self.layout.folder());
-        disk.create(&path).map_err(io_error("create", &path))?;
+        disk.create(&path).map_err(space_error("create", &path))?;
         disk.sync_folder(folder).map_err(io_error("flush directory", folder))
     }
 }

@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{error::scrub_warning, log::frame_index::IndexedFrame};
 
-/// The log may have this many segments, in addition to twice the needed data.
+/// The log may have this many segments, in addition to twice the needed data. It has fewer if the
+/// disk is short of space.
 const SPARE_SEGMENTS: u64 = 4;
 
 /// The size of segments while little data is needed, unless the configured size is smaller.
@@ -34,6 +35,9 @@ const SPEED: u64 = 4;
 /// Limits the copies in one frame, which all groups have to wait for.
 const STEP_BYTES_MAX: u64 = 32 << 20;
 
+/// Copies up to this size may use the reserve of the segment.
+const URGENT_BYTES_MAX: u64 = 128 << 10;
+
 impl SharedStore {
     /// Appends `new` in one frame, together with a step of copies if they are due. Returns whether they were.
     pub(crate) fn append_and_copy(&mut self, mut new: Vec<Record>) -> Result<bool, StorageError> {
@@ -43,9 +47,12 @@ impl SharedStore {
         if let Some((first, last)) = range {
             // The copies have the old states, so they must come first.
             new.splice(..0, self.copies(first, last));
-            self.cursor = last.next();
         }
-        self.append(&new)?;
+        // After its groups have purged their entries, a full log can still hang on the states of idle ones.
+        let is_urgent: bool =
+            bytes == 0 && new.iter().map(|record| record.bytes.len() as u64).sum::<u64>() <= URGENT_BYTES_MAX;
+        self.append_as(&new, is_urgent)?;
+        self.cursor = range.map_or(self.cursor, |(_, last)| last.next());
         Ok(range.is_some())
     }
 
@@ -70,7 +77,8 @@ impl SharedStore {
     pub(super) fn exceeds_limit(&self, needed: u64) -> bool {
         let size: u64 = self.store.segments.iter().map(|segment| segment.length).sum();
         let capacity: u64 = self.store.folder.capacity(self.store.newest_segment().header.id + 1);
-        size > 2 * needed + SPARE_SEGMENTS * capacity
+        size > 2 * needed
+            + (SPARE_SEGMENTS * capacity).min(self.free_bytes.max(self.store.newest_segment().length))
     }
 
     /// Returns the records that the next step must copy, within about `bytes` of frames.

@@ -17,6 +17,7 @@ use raft_actor::{
 use super::{record::Key, store::SharedStore, threads::Link};
 use crate::{
     disk::Disk,
+    error::if_space,
     log::{file_log::log_scrub::LogScrubber, live_files::check_in_place},
 };
 
@@ -80,15 +81,16 @@ impl Checker {
         was_lost: BTreeMap<Key, LogIndex>,
     ) -> Result<(Findings, BTreeMap<Key, LogIndex>), StorageError> {
         let mut findings: Findings = self.scrubber.check(bytes_max)?;
-        let (through, has_space): (LogIndex, bool) = (findings.purge_through, findings.warning.is_none());
+        let (through, free_bytes): (LogIndex, Option<u64>) = (findings.purge_through, findings.free_bytes);
         self.link.try_with(move |shared| {
+            shared.free_bytes = free_bytes.unwrap_or(u64::MAX);
             shared.try_unreadable_again(through);
             shared.forget_deleted()
         })?;
         for _ in 0..STEPS_MAX {
             let step = move |shared: &mut SharedStore| {
-                let was_due: bool = has_space && shared.append_and_copy(Vec::new())?;
-                shared.delete_segments().map(|()| was_due)
+                let was_due: bool = if_space(shared.append_and_copy(Vec::new()))? == Some(true);
+                if_space(shared.delete_segments()).map(|_| was_due)
             };
             if self.link.try_with(step)? != Some(true) {
                 break;
@@ -96,7 +98,7 @@ impl Checker {
         }
         let unreadable = move |shared: &mut SharedStore| {
             // Give the disk the time between two checks to recover.
-            was_lost.into_keys().try_for_each(|key| shared.drop_lost_entries(key))?;
+            if_space(was_lost.into_keys().try_for_each(|key| shared.drop_lost_entries(key)))?;
             Ok((shared.lost_entries(), shared.unreadable.values().next().cloned()))
         };
         let (lost, reason) = self.link.try_with(unreadable)?.unwrap_or_default();

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     FileLog, FileSnapshots, Identity, Options,
     disk::{Disk, RealDisk},
-    error::io_error,
+    error::{io_error, space_error},
     groups::remove_folder,
     identity::{Contents, Meta, check_set_aside},
     layout::{GroupLayout, Layout, is_foreign},
@@ -172,7 +172,7 @@ impl SharedGroupStorage {
         }
         // Both directories appear at once, so that a crash does not lead to the error above.
         let new: PathBuf = folder.with_extension("new");
-        disk.create_folder(&new.join("raft")).map_err(io_error("create directory", &new))?;
+        disk.create_folder(&new.join("raft")).map_err(space_error("create directory", &new))?;
         disk.rename(&new, &folder).map_err(io_error("rename", &new))?;
         disk.sync_folder(self.layout.folder()).map_err(io_error("flush directory", self.layout.folder()))
     }
@@ -184,7 +184,7 @@ impl SharedGroupStorage {
         if Meta::peek(&*disk, &layout).is_none() {
             self.check_mounted(&log, group)?;
         }
-        disk.create_folder(layout.folder()).map_err(io_error("create directory", layout.folder()))?;
+        disk.create_folder(layout.folder()).map_err(space_error("create directory", layout.folder()))?;
         let (member, is_new): (Member, bool) = match Meta::read(&*disk, &layout)? {
             Some(meta) => (self.check(meta, group)?, false),
             None => {
@@ -228,7 +228,7 @@ impl SharedStore {
             ))));
         }
         if is_new {
-            self.append(&[Record::without_entries(member.key, State::default())])?;
+            self.append_as(&[Record::without_entries(member.key, State::default())], false)?;
         }
         Ok(self.log_state(member).inspect(|_| {
             self.open.insert(member.key);

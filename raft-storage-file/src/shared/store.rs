@@ -25,7 +25,10 @@ use crate::{
     error::{ADVICE, corrupt, unknown_format},
     identity::Contents,
     layout::GroupLayout,
-    log::{recovery::LockedLog, store::Store},
+    log::{
+        recovery::LockedLog,
+        store::{Store, WriteGroup},
+    },
 };
 
 /// How much to read at once when the log is opened.
@@ -51,6 +54,8 @@ pub(crate) struct SharedStore {
     pub(super) unreadable: BTreeMap<LogIndex, String>,
     /// The next record to copy.
     pub(super) cursor: LogIndex,
+    /// The free space at the last check.
+    pub(super) free_bytes: u64,
 }
 
 impl SharedStore {
@@ -75,6 +80,7 @@ impl SharedStore {
             damaged_through: LogIndex(0),
             unreadable: BTreeMap::new(),
             cursor: LogIndex(0),
+            free_bytes: u64::MAX,
         };
         shared.fit_segment_size();
         shared.pass_fence_to_groups()?;
@@ -87,6 +93,11 @@ impl SharedStore {
 
     /// Writes the records in one frame, and flushes it.
     pub(crate) fn append(&mut self, records: &[Record]) -> Result<(), StorageError> {
+        self.append_as(records, true)
+    }
+
+    /// `is_urgent` says whether the frame may use the reserve of the segment.
+    pub(super) fn append_as(&mut self, records: &[Record], is_urgent: bool) -> Result<(), StorageError> {
         let known: HardState = self.store.hard_state.newest.hard_state;
         let term: Term = records.iter().map(|it| it.state.hard_state.term).max().unwrap_or_default();
         let entry = |(record, number): (&Record, u64)| {
@@ -95,7 +106,10 @@ impl SharedStore {
         let entries: Vec<Entry> =
             records.iter().zip(self.store.index.last().index.0 + 1..).map(entry).collect();
         let hard_state: Option<HardState> = (term > known.term).then_some(HardState { term, ..known });
-        self.store.write(&[LogWrite { hard_state, entries: entries.into(), ..LogWrite::default() }])?;
+        let write: LogWrite = LogWrite { hard_state, entries: entries.into(), ..LogWrite::default() };
+        let mut group: WriteGroup = WriteGroup::new(&self.store.index, known, &[write])?;
+        group.is_urgent = is_urgent;
+        self.store.write_group(group)?;
         records.iter().for_each(|record| self.index.push(record));
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! Records that arrive during a flush go into the next frame.
 
 use std::{
+    io,
     path::Path,
     sync::{
         Arc, Weak,
@@ -29,8 +30,16 @@ type Reply = oneshot::Sender<Result<(), StorageError>>;
 
 type Work = Box<dyn FnOnce(&mut Writer) + Send>;
 
+/// The records of one group.
+struct Write {
+    records: Vec<Record>,
+    /// Whether they may use the reserve of the segment.
+    is_urgent: bool,
+    reply: Reply,
+}
+
 enum Message {
-    Write(Vec<Record>, Reply),
+    Write(Write),
     Work(Work),
 }
 
@@ -63,8 +72,9 @@ impl SharedLog {
         let messages: Arc<Sender<Message>> = Arc::new(messages);
         let reader: JoinHandle<()> =
             spawn("raft-log-read", &folder, move || readings.iter().for_each(|read| read()))?;
-        let writer: JoinHandle<()> =
-            spawn("raft-log-shared", &folder, move || Writer { store, failure: None }.run(&received))?;
+        let writer: JoinHandle<()> = spawn("raft-log-shared", &folder, move || {
+            Writer { store, failure: None, is_full: false }.run(&received)
+        })?;
         let (_reader, _writer): (Joined, Joined) = (Joined(Some(reader)), Joined(Some(writer)));
         Ok(SharedLog { reads, _reader, messages, _writer, _closed: closed })
     }
@@ -73,10 +83,11 @@ impl SharedLog {
     pub(super) fn write(
         &self,
         records: Vec<Record>,
+        is_urgent: bool,
     ) -> impl Future<Output = Result<(), StorageError>> + use<> {
         let (reply, result) = oneshot::channel();
         // If the thread has ended, this drops `reply`.
-        let _ = self.messages.send(Message::Write(records, reply));
+        let _ = self.messages.send(Message::Write(Write { records, is_urgent, reply }));
         async { result.await.map_err(|_| ended())? }
     }
 
@@ -164,6 +175,8 @@ struct Writer {
     store: SharedStore,
     /// The first error. It is never retried, as in a log of one group.
     failure: Option<String>,
+    /// Whether the last frame found no space. Copies would make the next one larger, and its retries slow.
+    is_full: bool,
 }
 
 impl Writer {
@@ -186,34 +199,62 @@ impl Writer {
 
     /// Writes one frame with the waiting records, and then does the other work.
     fn handle(&mut self, messages: impl Iterator<Item = Message>) {
-        let (mut records, mut replies, mut bytes): (Vec<Record>, Vec<Reply>, u64) = Default::default();
+        let (mut writes, mut bytes): (Vec<Write>, u64) = Default::default();
         let mut works: Vec<Work> = Vec::new();
         for message in messages {
             match message {
                 Message::Work(work) => works.push(work),
-                Message::Write(more, reply) => {
-                    bytes += more.iter().map(|record| record.bytes.len() as u64).sum::<u64>();
-                    records.extend(more);
-                    replies.push(reply);
+                Message::Write(write) => {
+                    bytes += write.records.iter().map(|record| record.bytes.len() as u64).sum::<u64>();
+                    writes.push(write);
                 }
             }
             if bytes >= FRAME_BYTES {
                 break;
             }
         }
-        if !replies.is_empty() {
-            let written: Result<(), StorageError> = self.with(|shared| {
-                shared.append_and_copy(records)?;
-                shared.store.live_files.check_if_due()
-            });
-            // The first group gets the error itself. A caller may have stopped waiting.
-            let mut error: Option<StorageError> = written.err();
-            for reply in replies {
-                let _ = reply.send(error.take().map_or_else(|| self.with(|_| Ok(())), Err));
-            }
+        if !writes.is_empty() {
+            self.write(writes);
             let _ = self.with(SharedStore::delete_segments);
         }
         works.into_iter().for_each(|work| work(self));
+    }
+
+    /// Writes one frame, and answers the groups. If the disk is full, the frame has only the urgent records.
+    fn write(&mut self, mut writes: Vec<Write>) {
+        let urgent: Vec<Record> =
+            writes.iter().filter(|it| it.is_urgent).flat_map(|it| it.records.iter().cloned()).collect();
+        let all: Vec<Record> = writes.iter_mut().flat_map(|it| std::mem::take(&mut it.records)).collect();
+        let mut written: Result<(), StorageError> = match self.is_full {
+            true => self.with(|shared| shared.append_as(&all, false)),
+            false => self.with(|shared| shared.append_and_copy(all).map(drop)),
+        };
+        self.is_full = written.as_ref().is_err_and(StorageError::is_no_space);
+        if self.is_full && !urgent.is_empty() {
+            self.answer(writes.extract_if(.., |it| !it.is_urgent), written);
+            written = self.with(|shared| shared.append(&urgent));
+        }
+        let written = written.and_then(|()| self.with(|shared| shared.store.live_files.check_if_due()));
+        self.answer(writes.into_iter(), written);
+    }
+
+    fn answer(&mut self, writes: impl Iterator<Item = Write>, written: Result<(), StorageError>) {
+        let mut error: Option<StorageError> = written.err();
+        for write in writes {
+            let result: Result<(), StorageError> = match &error {
+                Some(full @ StorageError::Io { operation, path, source }) if full.is_no_space() => {
+                    Err(StorageError::no_space(
+                        operation,
+                        path,
+                        io::Error::new(source.kind(), source.to_string()),
+                    ))
+                }
+                // The first group gets the error itself.
+                _ => error.take().map_or_else(|| self.with(|_| Ok(())), Err),
+            };
+            // A caller may have stopped waiting.
+            let _ = write.reply.send(result);
+        }
     }
 
     fn with<T>(
@@ -224,8 +265,10 @@ impl Writer {
             return Err(StorageError::Poisoned { first: first.clone() });
         }
         work(&mut self.store).inspect_err(|error| {
-            tracing::error!(%error, "the shared log has failed; it rejects the requests of all groups");
-            self.failure = Some(error.to_string());
+            if !error.is_no_space() {
+                tracing::error!(%error, "the shared log has failed; it rejects the requests of all groups");
+                self.failure = Some(error.to_string());
+            }
         })
     }
 }

@@ -16,7 +16,7 @@ use raft_actor::{
 
 use super::{Folder, name_of};
 use crate::{
-    error::{SCRUB_ADVICE, io_error, scrub_warning, space_warning},
+    error::{SCRUB_ADVICE, io_error, scrub_warning},
     log::live_files::check_in_place,
 };
 
@@ -83,9 +83,9 @@ impl Scrubber for SnapshotScrubber {
         let newest = self.folder.condition().newest.clone();
         // An error such as "too many open files" says nothing about the data, and must not stop the node.
         let failure = newest.as_ref().and_then(|newest| self.verify(newest, bytes_max, &mut findings).err());
-        let bytes = newest.map_or(0, |newest| newest.size_bytes).max(CHUNK_BYTES as u64);
-        findings.warning = space_warning(&**disk, path, "snapshot", bytes)
-            .or_else(|| Some(format!("cannot verify the snapshot ({}); fix the cause", failure?)))
+        findings.free_bytes = disk.free_bytes(path);
+        findings.warning = failure
+            .map(|failure| format!("cannot verify the snapshot ({failure}); fix the cause"))
             .or_else(|| {
                 let error = self.folder.condition().write_failure.clone()?;
                 Some(format!("the last snapshot failed ({error}); fix the cause, and run `raftctl snapshot`"))

@@ -21,7 +21,7 @@ use raft_actor::{
 use crate::{
     disk::{Disk, DiskFile},
     encoding::{u32_at, u64_at},
-    error::{ADVICE, corrupt, io_error, unreadable},
+    error::{ADVICE, corrupt, io_error, space_error, unreadable},
     identity::Identity,
 };
 
@@ -244,13 +244,13 @@ impl UnfinishedSnapshot {
         identity: Identity,
         snapshot: SnapshotMeta,
     ) -> Result<UnfinishedSnapshot, StorageError> {
-        let file = disk.create(path).map_err(io_error("create", path))?;
+        let file = disk.create(path).map_err(space_error("create", path))?;
         let Identity { cluster_id, node_id } = identity;
         let header = Header { cluster_id, node_id, snapshot };
         let bytes = header.encode().map_err(|error| {
             StorageError::Contract(format!("cannot encode the membership of the snapshot: {error}"))
         })?;
-        file.write_at(0, &bytes).map_err(io_error("write", path))?;
+        file.write_at(0, &bytes).map_err(space_error("write", path))?;
         Ok(UnfinishedSnapshot::new(path, header.snapshot, file, bytes.len() as u64))
     }
 
@@ -332,7 +332,8 @@ impl UnfinishedSnapshot {
         self.unflushed += frame.len() as u64;
         if self.unflushed >= SYNC_BYTES {
             self.unflushed = 0;
-            self.file.sync_data()?;
+            // Whatever the kind of the error, a failed flush must not pass for a full disk.
+            self.file.sync_data().map_err(io::Error::other)?;
         }
         Ok(())
     }
@@ -341,10 +342,10 @@ impl UnfinishedSnapshot {
     pub(crate) fn complete(mut self) -> Result<SnapshotMeta, StorageError> {
         let path = self.path.clone();
         if !self.buffer.is_empty() {
-            self.write_chunk().map_err(io_error("write", &path))?;
+            self.write_chunk().map_err(space_error("write", &path))?;
         }
         let bytes = self.totals.footer().encode(self.snapshot.id);
-        self.file.write_at(self.position, &bytes).map_err(io_error("write", &path))?;
+        self.file.write_at(self.position, &bytes).map_err(space_error("write", &path))?;
         let size = self.position + bytes.len() as u64;
         // The file can be longer if an interrupted transfer has written more.
         self.file.set_size(size).map_err(io_error("truncate", &path))?;

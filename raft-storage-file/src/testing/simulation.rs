@@ -86,6 +86,10 @@ impl Disk for SimulatedStorage {
             DiskFault::Failing => disk.fail_after(chance % 7, io::ErrorKind::Other),
             DiskFault::Full if chance.is_multiple_of(2) => disk.set_bytes_max(Some(0)),
             DiskFault::Full => disk.fail_after(chance % 7, io::ErrorKind::StorageFull),
+            DiskFault::NoSpace => {
+                let sizes = disk.paths().into_iter().filter_map(|path| Some(disk.bytes(&path)?.len() as u64));
+                disk.set_bytes_max(Some(sizes.sum::<u64>() + chance % 4 * (chance % SEGMENT_BYTES)));
+            }
             DiskFault::FlushFailsOnce => disk.fail_next_sync(),
             DiskFault::BitFlips => flip_bits(&disk, chance),
             _ => return false,

@@ -40,6 +40,21 @@ impl StalledPeers {
         }
     }
 
+    /// Returns an error for new writes if no quorum can store them. A follower can't tell the leader that its
+    /// log is full, but it then stalls and declines leadership at the same time.
+    pub(crate) fn lack_of_space(&self, raft: &Raft) -> Option<String> {
+        let stalled = self.waiting.iter().filter(|(_, (_, samples))| *samples >= TIMEOUTS_MAX - 1);
+        let full: Vec<NodeId> =
+            stalled.map(|(node, _)| *node).filter(|node| raft.is_blocked(*node)).collect();
+        let node: &NodeId = full.first()?;
+        raft.membership().is_quorum_impossible(|node| full.contains(&node)).then(|| {
+            format!(
+                "no quorum stores new writes; check whether the disk of node {node} is full, and run `raftctl \
+                 health`"
+            )
+        })
+    }
+
     /// Returns the stalled peers, except those that have made progress since the last sample.
     pub(crate) fn among(&self, status: &Status) -> BTreeSet<NodeId> {
         let stalled = self.waiting.iter().filter(|(node, (index, samples))| {

@@ -1,32 +1,76 @@
-//! The warnings that follow from the findings of the scrub.
+//! The warnings that follow from the findings of the scrub, and from a full disk.
 
 use std::collections::BTreeMap;
 
-use crate::{actors::messages::Scrubbed, core::Input, storage::Findings, types::NodeId};
+use crate::{
+    actors::messages::Scrubbed,
+    core::{Input, Raft},
+    storage::Findings,
+    types::NodeId,
+};
 
-/// The current problems of each storage.
+const NEXT_SNAPSHOT: &str = "the disk is almost full: the next snapshot may not fit, and without it the log \
+    keeps growing; check `df -h`, and free some space or enlarge the volume";
+
+/// The current problems of the storage.
 #[derive(Default)]
-pub(super) struct StorageWarnings(BTreeMap<Scrubbed, String>);
+pub(super) struct StorageWarnings(BTreeMap<Topic, String>);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    LogFull,
+    Scrub(Scrubbed),
+    NextSnapshot,
+}
 
 impl StorageWarnings {
-    /// Records and logs the findings. Returns the input that lets the core replace damaged data.
-    pub(super) fn update(&mut self, node: NodeId, storage: Scrubbed, findings: Findings) -> Option<Input> {
-        let input = findings.damage.as_ref().map(|_| match storage {
+    /// Records and logs the findings. Returns the inputs that let the core replace damaged data, and compact
+    /// the log in time.
+    pub(super) fn update(
+        &mut self,
+        raft: &Raft,
+        storage: Scrubbed,
+        findings: Findings,
+    ) -> impl Iterator<Item = Input> + use<> {
+        let damage = findings.damage.as_ref().map(|_| match storage {
             Scrubbed::Log => Input::LogDamaged { through: findings.purge_through },
             Scrubbed::Snapshots => Input::SnapshotDamaged,
         });
-        let warning = join(findings.damage.iter().chain(&findings.warning));
+        self.set(raft.id(), Topic::Scrub(storage), join(findings.damage.iter().chain(&findings.warning)));
+        let (free_bytes, log_bytes) = (findings.free_bytes.unwrap_or(u64::MAX), findings.log_bytes);
+        if let (Scrubbed::Snapshots, Some(needed)) = (storage, raft.next_snapshot_bytes()) {
+            self.set(raft.id(), Topic::NextSnapshot, (free_bytes < needed).then(|| NEXT_SNAPSHOT.to_owned()));
+        }
+        let is_needed = storage == Scrubbed::Log && raft.needs_space_report(free_bytes, log_bytes);
+        damage.into_iter().chain(is_needed.then_some(Input::FreeSpace { free_bytes, log_bytes }))
+    }
+
+    /// Records the error of a log that has no space, or its end.
+    pub(super) fn set_log_full(&mut self, node: NodeId, error: Option<String>) {
+        let describe = |error: String| {
+            format!(
+                "the disk of node {node} is full, so it stores no new writes ({error}); free some space or \
+                 enlarge the volume, and the node continues by itself"
+            )
+        };
+        self.set(node, Topic::LogFull, error.map(describe));
+    }
+
+    pub(super) fn log_full(&self) -> Option<&String> {
+        self.0.get(&Topic::LogFull)
+    }
+
+    fn set(&mut self, node: NodeId, topic: Topic, warning: Option<String>) {
         match warning {
-            Some(warning) if self.0.get(&storage) != Some(&warning) => {
+            Some(warning) if self.0.get(&topic) != Some(&warning) => {
                 tracing::warn!(%node, "{warning}");
-                self.0.insert(storage, warning);
+                self.0.insert(topic, warning);
             }
-            None if self.0.remove(&storage).is_some() && self.0.is_empty() => {
+            None if self.0.remove(&topic).is_some() && self.0.is_empty() => {
                 tracing::warn!(%node, "the problem with the storage is resolved");
             }
             _ => {}
         }
-        input
     }
 
     pub(super) fn text(&self) -> Option<String> {

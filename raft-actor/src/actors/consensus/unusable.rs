@@ -1,6 +1,6 @@
 //! Data from the leader that this node cannot use: commands that its version cannot decode, and snapshots
-//! that it cannot restore. Neither gets into the log or the state, so the node keeps running. Its status
-//! reports the problem.
+//! that it cannot store or restore. Neither gets into the log or the state, so the node keeps running.
+//! Its status reports the problem.
 
 use std::sync::Arc;
 
@@ -143,6 +143,16 @@ impl UnusableData {
             "node {node} cannot restore the leader's snapshot up to {last} ({reason}), and keeps its own \
              data; if the leader runs a newer version, upgrade node {node}; until then, it tries again from \
              time to time"
+        );
+        tracing::error!(target: "raft_actor::actors::unusable", "{error}");
+        self.error = Some((raft.commit_index().next(), error));
+    }
+
+    pub(crate) fn snapshot_lacks_space(&mut self, snapshot: &SnapshotMeta, reason: &str, raft: &Raft) {
+        let (node, bytes) = (raft.id(), snapshot.size_bytes);
+        let error = format!(
+            "the disk of node {node} has no space for the leader's snapshot of {bytes} bytes ({reason}); free \
+             some space or enlarge the volume, and the node catches up by itself"
         );
         tracing::error!(target: "raft_actor::actors::unusable", "{error}");
         self.error = Some((raft.commit_index().next(), error));

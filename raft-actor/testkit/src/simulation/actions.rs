@@ -10,7 +10,7 @@ use super::{
     coverage,
     faults::{Fault, PlannedFault, Target, crashed_together},
     run::{ANSWER_TIMEOUT, Run, SimulatedNode},
-    storage::DiskFault,
+    storage::{DiskFault, fill},
     workload::Workload,
 };
 use crate::{database::MemoryDatabase, network::Network, simulator::WORK_TIME};
@@ -99,6 +99,11 @@ impl<W: Workload> Run<W> {
             | Fault::StalledDisk { .. }
             | Fault::SlowMachine { .. }
             | Fault::BrokenDisk { .. } => self.inject_disk_fault(fault).await,
+            Fault::FullDisks { chance, lasts } => {
+                let disks =
+                    self.machines().iter().filter(|it| it.id.is_some()).map(|it| it.disk.clone()).collect();
+                fill(disks, chance, lasts, &self.runtime, &self.monitor).await
+            }
             Fault::BitFlip { target, chance } => self.flip_bits(target, chance).await,
             Fault::LostDatabase { target, age, down } => self.lose_database(target, age, down).await,
             Fault::Upgrade { target, down, back_for } => self.change_release(target, down, back_for).await,

@@ -45,6 +45,10 @@ pub const STARTS: &str = "starts of nodes";
 pub const DISK_FAILURES: &str = "nodes stopped by their disk";
 /// Nodes that stopped because their disk was full. [`DISK_FAILURES`] includes them.
 pub const FULL_DISKS: &str = "of them by a full disk";
+/// Times that the disks of all nodes were full at once.
+pub const ALL_DISKS_FULL: &str = "times that all disks were full";
+/// Attempts to write entries or a snapshot that found no space, without shards.
+pub const NO_SPACE: &str = "writes that found no space";
 /// Nodes that stopped because of messages from a misbehaving member, and were restarted.
 pub const MISLED: &str = "nodes stopped by bad messages";
 /// Nodes that have lost their state, and have received it from the leader.

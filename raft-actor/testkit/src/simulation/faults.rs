@@ -59,8 +59,8 @@ fault_kinds! {
     StalledDisk => "fault: stalled disk",
     /// A state machine is slow, or hangs for up to eight seconds, in commands, reads, snapshots and restores.
     SlowMachine => "fault: slow state machine",
-    /// A disk fails to write or flush (EIO), once or permanently, or it is full (ENOSPC). The node stops. It
-    /// is restarted when the disk works again.
+    /// A disk fails to write or flush (EIO), once or permanently, or it is full (ENOSPC). The node may stop.
+    /// It is restarted when the disk works again. See also [`Faults::with_full_disks`].
     BrokenDisk => "fault: broken or full disk",
     /// Bits on a disk flip while its node is down. If the node then refuses to start, it is repaired from its
     /// peers, or replaced.
@@ -94,6 +94,7 @@ fault_kinds! {
 pub struct Faults {
     every: Duration,
     weights: BTreeMap<FaultKind, u64>,
+    full_disks: u64,
 }
 
 impl Default for Faults {
@@ -105,14 +106,14 @@ impl Default for Faults {
             _ => 2,
         };
         let weights = FaultKind::ALL.into_iter().map(|kind| (kind, weight(kind))).collect();
-        Faults { every: Duration::from_secs(2), weights }
+        Faults { every: Duration::from_secs(2), weights, full_disks: 0 }
     }
 }
 
 impl Faults {
     /// No faults.
     pub fn none() -> Faults {
-        Faults { every: Duration::from_secs(2), weights: BTreeMap::new() }
+        Faults { every: Duration::from_secs(2), weights: BTreeMap::new(), full_disks: 0 }
     }
 
     /// Sets the approximate average time between two faults. The minimum is one millisecond.
@@ -128,6 +129,14 @@ impl Faults {
         self
     }
 
+    /// Sets how often the disks of all nodes are full at once, as [`Faults::with`] does for a kind. No node
+    /// may stop, and the cluster must continue by itself. Other faults go on in the meantime. These faults
+    /// have the kind [`FaultKind::BrokenDisk`]. Default: 0.
+    pub fn with_full_disks(mut self, weight: u64) -> Faults {
+        self.full_disks = weight;
+        self
+    }
+
     /// Draws the plan for a run of this duration. `is_possible` says which kinds can occur in this run.
     pub(super) fn plan(
         &self,
@@ -135,11 +144,13 @@ impl Faults {
         duration: Duration,
         is_possible: impl Fn(FaultKind) -> bool,
     ) -> Vec<PlannedFault> {
-        let bag: Vec<FaultKind> = self
+        // `None` stands for full disks, because a new kind would break exhaustive matches.
+        let bag: Vec<Option<FaultKind>> = self
             .weights
             .iter()
             .filter(|(kind, _)| is_possible(**kind))
-            .flat_map(|(kind, weight)| std::iter::repeat_n(*kind, *weight as usize))
+            .flat_map(|(kind, weight)| std::iter::repeat_n(Some(*kind), *weight as usize))
+            .chain(std::iter::repeat_n(None, self.full_disks as usize))
             .collect();
         let mut plan = Vec::new();
         if bag.is_empty() {
@@ -147,9 +158,14 @@ impl Faults {
         }
         let mut at = chance.between(Duration::ZERO, self.every);
         while at < duration {
-            let kind = *chance.pick(&bag);
-            let (number, fault) = (plan.len(), Fault::draw(kind, chance));
-            let description = describe(&fault, &Selections::new());
+            let (kind, fault) = match *chance.pick(&bag) {
+                Some(kind) => (kind, Fault::draw(kind, chance)),
+                None => (
+                    FaultKind::BrokenDisk,
+                    Fault::FullDisks { chance: chance.number(), lasts: chance.millis(100, 10_000) },
+                ),
+            };
+            let (number, description) = (plan.len(), describe(&fault, &Selections::new()));
             plan.push(PlannedFault { number, at, kind, fault, description });
             // Most faults come alone, but sometimes several come at almost the same time.
             let gap = if chance.once_in(5) { self.every / 20 } else { self.every * 2 };
@@ -253,6 +269,10 @@ pub(super) enum Fault {
     BrokenDisk {
         target: Target,
         kind: DiskFault,
+        chance: u64,
+        lasts: Duration,
+    },
+    FullDisks {
         chance: u64,
         lasts: Duration,
     },
@@ -489,6 +509,7 @@ pub(super) fn describe(fault: &Fault, selections: &Selections) -> String {
         }
         Fault::StartElection { target } => node(target, "starts an election"),
         Fault::Snapshot { target } => node(target, "takes a snapshot"),
+        Fault::FullDisks { lasts, .. } => format!("all disks are full for {}", time(*lasts)),
         Fault::Join => "a node joins".to_owned(),
         Fault::Leave { target } => node(target, "leaves"),
         Fault::Exchange { target } => node(target, "is replaced by a new node in one change"),

@@ -438,13 +438,17 @@ impl<W: Workload> Run<W> {
             .await
     }
 
-    /// Starts a node, and tries again if its machine crashes during the start. Returns false if the node
-    /// refuses to start or takes too long.
+    /// Starts a node, and tries again if its machine crashes during the start or its disk is full. Returns
+    /// false if the node refuses to start or takes too long.
     pub(super) async fn boot_until_up(self: &Arc<Self>, index: usize) -> bool {
         for _ in 0..100 {
             match timeout(&*self.runtime, ANSWER_TIMEOUT, self.boot(index)).await {
                 Some(Ok(())) => return true,
                 Some(Err(BootError::Crashed)) => {}
+                // A service manager starts the process again.
+                Some(Err(BootError::Refused(StartError::Storage(error)))) if error.is_no_space() => {
+                    self.sleep(Duration::from_secs(1)).await;
+                }
                 Some(Err(BootError::Refused(error))) => {
                     let (id, may_fail) = self.on_machine(index, |machine| (machine.id, machine.may_fail));
                     self.monitor.note(coverage::DISK_FAILURES);

@@ -11,7 +11,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::monitor::Monitor;
+use super::{coverage, monitor::Monitor};
 use crate::memory::{MemoryLog, MemorySnapshots};
 pub use raft_actor::storage::Storages;
 use raft_actor::{
@@ -63,12 +63,14 @@ pub trait Disk: Send + Sync + 'static {
 pub enum DiskFault {
     /// Every write and flush fails.
     Failing,
-    /// The disk is full.
+    /// The disk is full. Even a flush may fail.
     Full,
     /// The next flush fails, and those after it seem to succeed.
     FlushFailsOnce,
     /// Some of the stored bits flip. No storage is open at that time.
     BitFlips,
+    /// Little or no space is left. Flushes work, and the storage fails only with [`StorageError::no_space`].
+    NoSpace,
 }
 
 /// A disk in memory, with a [`MemoryLog`] and [`MemorySnapshots`].
@@ -83,6 +85,7 @@ struct Content {
     nodes: BTreeMap<NodeId, (MemoryLog, MemorySnapshots)>,
     failing: Option<io::ErrorKind>,
     fails_once: bool,
+    is_full: bool,
     incarnation: u64,
 }
 
@@ -142,6 +145,7 @@ impl Disk for MemoryDisk {
             DiskFault::Failing => content.failing = Some(io::ErrorKind::Other),
             DiskFault::Full => content.failing = Some(io::ErrorKind::StorageFull),
             DiskFault::FlushFailsOnce => content.fails_once = true,
+            DiskFault::NoSpace => content.is_full = true,
             DiskFault::BitFlips => return false,
         }
         true
@@ -149,7 +153,7 @@ impl Disk for MemoryDisk {
 
     fn end_faults(&self) {
         let mut content = self.content();
-        (content.failing, content.fails_once) = (None, false);
+        (content.failing, content.fails_once, content.is_full) = (None, false, false);
     }
 }
 
@@ -187,6 +191,9 @@ impl LogStorage for GradualLog {
             writes.iter().filter(|write| !write.entries.is_empty() || write.truncate_from.is_some());
         let entries = entries.map(|write| LogWrite { hard_state: None, ..write.clone() });
         let parts: Vec<LogWrite> = hard_state.into_iter().chain(entries).collect();
+        if self.disk.content().is_full && writes.iter().any(|write| !write.entries.is_empty()) {
+            return Err(StorageError::no_space("write", "memory", io::ErrorKind::StorageFull.into()));
+        }
         for (number, part) in parts.iter().enumerate() {
             if number > 0 {
                 sleep(&*self.runtime, Duration::from_micros(self.runtime.random() % 2000)).await;
@@ -218,6 +225,24 @@ impl LogStorage for GradualLog {
         self.check_disk()?;
         self.log.purge(through).await
     }
+}
+
+/// Fills these disks for a while. Returns `None` if none of them supports this.
+pub(super) async fn fill(
+    disks: Vec<Arc<dyn Disk>>,
+    chance: u64,
+    lasts: Duration,
+    runtime: &SharedRuntime,
+    monitor: &Monitor,
+) -> Option<()> {
+    let fill =
+        |(number, disk): &(u32, &Arc<dyn Disk>)| disk.inject(DiskFault::NoSpace, chance.rotate_left(*number));
+    let full: Vec<(u32, &Arc<dyn Disk>)> = (0..).step_by(7).zip(&disks).filter(fill).collect();
+    full.first()?;
+    monitor.note(coverage::ALL_DISKS_FULL);
+    sleep(&**runtime, lasts).await;
+    full.iter().for_each(|(_, disk)| disk.end_faults());
+    Some(())
 }
 
 /// The speed of a machine's disk.
@@ -277,6 +302,12 @@ impl NodeContext {
     async fn delay(&self) {
         self.speed.delay(&self.runtime).await;
     }
+
+    fn note_space(&self, error: &StorageError) {
+        if error.is_no_space() {
+            self.monitor.note(coverage::NO_SPACE);
+        }
+    }
 }
 
 pub(super) struct MonitoredLog {
@@ -300,7 +331,7 @@ impl LogStorage for MonitoredLog {
     async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
         self.context.delay().await;
         self.context.monitor.write_began(self.context.node, writes);
-        self.log.write(writes).await?;
+        self.log.write(writes).await.inspect_err(|error| self.context.note_space(error))?;
         self.context.monitor.write_acknowledged(self.context.node, writes);
         self.context.delay().await;
         Ok(())
@@ -354,7 +385,8 @@ impl SnapshotStorage for MonitoredSnapshots {
 
     async fn write(&self, snapshot: SnapshotMeta, view: SnapshotView) -> Result<SnapshotMeta, StorageError> {
         self.context.delay().await;
-        let snapshot = self.snapshots.write(snapshot, view).await?;
+        let snapshot =
+            self.snapshots.write(snapshot, view).await.inspect_err(|error| self.context.note_space(error))?;
         self.context.monitor.snapshot_stored(self.context.node, snapshot.last);
         self.context.delay().await;
         Ok(snapshot)

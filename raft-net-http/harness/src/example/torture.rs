@@ -5,8 +5,6 @@
 
 use std::{
     fmt,
-    fs::{self, File},
-    io::Write,
     path::PathBuf,
     process::{Command, Stdio},
     thread,
@@ -14,6 +12,7 @@ use std::{
 };
 
 use super::{Cluster, load::Load, network::Network};
+use crate::{small_disk::SmallDisk, wait_until};
 
 /// The timeout for everything that nodes do. It is long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -139,7 +138,7 @@ pub fn run(program: PathBuf, kind: Kind, times: u64, seed: u64) -> Result<Row, S
     }
     // This is declared after the cluster. It is therefore dropped first, which unmounts it before its
     // directory is removed.
-    let small = (kind == Kind::DiskFull).then(|| SmallDisk::new(cluster.data(2))).transpose()?;
+    let small = (kind == Kind::DiskFull).then(|| SmallDisk::new(cluster.data(2), 96)).transpose()?;
     for node in cluster.nodes() {
         cluster.start(node);
     }
@@ -215,13 +214,14 @@ impl Torture {
                     assert_eq!(code, None, "a killed node has no exit code");
                 }
             }
-            Kind::FlushFails | Kind::NoSpace => {
+            Kind::NoSpace => self.fail_all_writes(),
+            Kind::FlushFails => {
                 let nth = self.random.u64(1..40);
                 let logged =
                     self.cluster.nodes().map(|node| self.cluster.log(node).len()).collect::<Vec<_>>();
                 if let Some(code) = self.end_under_strace(kind, nth) {
                     assert_eq!(code, Some(70), "the exit code shows that the disk has failed");
-                    let words = if kind == Kind::NoSpace { "No space left" } else { "Input/output error" };
+                    let words = "Input/output error";
                     let new = |node: usize| self.cluster.log(node).split_off(logged[node - 1]);
                     assert!(
                         self.cluster.nodes().any(|node| new(node).contains(words)),
@@ -236,12 +236,7 @@ impl Torture {
     /// strace. Returns the exit code, which is missing if a signal killed the node. Returns `None` if the
     /// node did not stop in time.
     fn end_under_strace(&mut self, kind: Kind, nth: u64) -> Option<Option<i32>> {
-        let node = self.random_node();
-        self.cluster.kill(node);
-        let words = strace_call(kind).map(|call| strace(&format!("{call}:when={nth}{}", call_suffix(kind))));
-        self.cluster.under.insert(node, words.unwrap_or_default());
-        self.cluster.start(node);
-        self.cluster.under.remove(&node);
+        let node = self.start_under_strace(kind, nth);
         let ended = self.cluster.wait_for_end(node, PATIENCE / 4);
         self.wait_for_write();
         if ended.is_err() {
@@ -250,6 +245,36 @@ impl Torture {
         }
         self.restart(node);
         ended.ok()
+    }
+
+    fn start_under_strace(&mut self, kind: Kind, nth: u64) -> usize {
+        let node = self.random_node();
+        self.cluster.kill(node);
+        let words = strace_call(kind).map(|call| strace(&format!("{call}:when={nth}{}", call_suffix(kind))));
+        self.cluster.under.insert(node, words.unwrap_or_default());
+        self.cluster.start(node);
+        self.cluster.under.remove(&node);
+        node
+    }
+
+    /// Even writes to existing blocks fail, as on a full file system that copies on write.
+    fn fail_all_writes(&mut self) {
+        let logged = self.cluster.nodes().map(|node| self.cluster.log(node).len()).collect::<Vec<_>>();
+        let nth = self.random.u64(1..40);
+        let node = self.start_under_strace(Kind::NoSpace, nth);
+        self.wait_for_full_disk(node, logged[node - 1]);
+        match self.cluster.wait_for_end(node, Duration::from_secs(1)) {
+            Ok(code) => assert_eq!(code, Some(75), "only a start fails, and its exit code asks for another"),
+            Err(_) => self.cluster.kill(node),
+        }
+        self.restart(node);
+    }
+
+    /// Waits until the node has logged its full disk after the first `logged` bytes, and the others go on.
+    fn wait_for_full_disk(&mut self, node: usize, logged: usize) {
+        let is_logged = || self.cluster.log(node)[logged..].contains("No space left");
+        wait_until(PATIENCE, "a log shows that the disk is full", is_logged);
+        self.wait_for_write();
     }
 
     fn freeze(&mut self, round: u64) {
@@ -293,13 +318,9 @@ impl Torture {
         let logged = self.cluster.log(2).len();
         let small = self.small.as_ref().expect("there is a small disk for this fault");
         small.fill();
-        let code = self.cluster.wait_for_end(2, PATIENCE).expect("a node with a full disk stops");
-        assert_eq!(code, Some(70), "the exit code shows that the disk is full");
-        let log = self.cluster.log(2).split_off(logged);
-        assert!(log.contains("No space left"), "the log shows that the disk is full: {log}");
-        self.wait_for_write();
+        self.wait_for_full_disk(2, logged);
         self.small.as_ref().expect("there is a small disk for this fault").clear();
-        self.restart(2);
+        self.cluster.wait_until_caught_up(2, PATIENCE);
     }
 
     fn random_node(&mut self) -> usize {
@@ -355,7 +376,7 @@ fn strace_call(kind: Kind) -> Option<&'static str> {
         Kind::KillAtFlush => Some("fdatasync,fsync:signal=KILL"),
         Kind::KillAtRename => Some("/^rename:signal=KILL"),
         Kind::FlushFails => Some("fdatasync,fsync:error=EIO"),
-        Kind::NoSpace => Some("pwrite64,ftruncate:error=ENOSPC"),
+        Kind::NoSpace => Some("pwrite64,ftruncate,fallocate:error=ENOSPC"),
         _ => None,
     }
 }
@@ -382,42 +403,4 @@ pub fn can_trace() -> Result<(), String> {
         return Ok(());
     }
     Err(format!("`strace` has failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
-}
-
-/// A small file system in memory. Dropping this unmounts it.
-struct SmallDisk {
-    directory: PathBuf,
-}
-
-impl SmallDisk {
-    fn new(directory: PathBuf) -> Result<SmallDisk, String> {
-        fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=96m", "tmpfs"]).arg(&directory).stdin(Stdio::null());
-        let output = mount.output().map_err(|error| format!("`mount` cannot be run ({error})"))?;
-        if output.status.success() {
-            return Ok(SmallDisk { directory });
-        }
-        Err(format!("`mount -t tmpfs` has failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
-    }
-
-    /// Uses up all free space.
-    fn fill(&self) {
-        let mut ballast = File::create(self.directory.join("ballast")).expect("the file can be created");
-        while ballast.write_all(&[7; 4096]).is_ok() {}
-    }
-
-    fn clear(&self) {
-        fs::remove_file(self.directory.join("ballast")).expect("the file exists");
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // Unmount lazily, because a process that was just killed may still be using the files.
-        let unmounted = Command::new("umount").arg("-l").arg(&self.directory).status();
-        if !unmounted.is_ok_and(|status| status.success()) {
-            eprintln!("{} is still mounted", self.directory.display());
-        }
-    }
 }

@@ -11,7 +11,7 @@ use raft_actor::{
 
 use super::StoreAccess;
 use crate::{
-    error::{scrub_warning, space_warning},
+    error::{if_space, scrub_warning},
     layout::BLOCK_BYTES,
     log::{read::ReadBuffer, recovery::verify_frame, segment::Segment, store::Store},
 };
@@ -49,8 +49,7 @@ impl<L: StoreAccess> Scrubber for LogScrubber<L> {
         let retries = self.checks.is_multiple_of(RETRY_EVERY);
         let check =
             move |store: &mut Store| store.live_files.check_all().map(|()| store.check_space(retries));
-        let mut findings = Findings::default();
-        findings.warning = self.log.with_store(check)?.flatten();
+        let mut findings = self.log.with_store(check)?.unwrap_or_default();
         let bytes_max = bytes_max.max(std::mem::take(&mut self.is_damaged).into());
         while findings.bytes_read < bytes_max && !findings.is_pass_complete && !self.is_damaged {
             self.continue_pass(bytes_max, &mut findings)?;
@@ -84,8 +83,7 @@ impl<L: StoreAccess> LogScrubber<L> {
         let Err(error) = verified.and_then(|()| self.verify_frames(&segment, bytes_max, findings)) else {
             return Ok(());
         };
-        let has_space = findings.warning.is_none();
-        if let Some(through) = self.log.with_store(move |store| store.retire(id, has_space))?.flatten() {
+        if let Some(through) = self.log.with_store(move |store| store.retire(id))?.flatten() {
             (findings.damage, findings.purge_through) = (Some(scrub_warning(&error)), through);
             self.is_damaged = true;
         }
@@ -114,30 +112,44 @@ impl<L: StoreAccess> LogScrubber<L> {
 }
 
 impl Store {
-    /// Returns a warning if the log cannot get its next segment.
-    fn check_space(&mut self, retries: bool) -> Option<String> {
-        let capacity = self.folder.capacity(self.newest_segment().header.id + 1);
-        space_warning(&*self.folder.disk, &self.folder.layout.log(), "segment", capacity).or_else(|| {
-            // The free space does not show a quota, for example.
-            if retries {
-                self.preallocator.retry(capacity);
-            }
-            let error = self.preallocator.failure()?;
-            Some(format!(
-                "cannot prepare the next segment ({error}), and the node stops when a write fails; check \
-                 `df -h`, `df -i` and the quota, and free some space"
-            ))
-        })
+    /// Measures the space, and warns if the log cannot get its next segment.
+    fn check_space(&mut self, retries: bool) -> Findings {
+        let (folder, newest) = (self.folder.layout.log(), &self.newest_segment().header);
+        let capacity = self.folder.capacity(newest.id + 1);
+        let mut findings = Findings::default();
+        findings.free_bytes = self.folder.disk.free_bytes(&folder);
+        if findings.free_bytes.is_some() {
+            findings.log_bytes = self.purgeable_bytes();
+        }
+        if findings.free_bytes.is_some_and(|free| free < capacity) {
+            findings.warning = Some(format!(
+                "the disk is full: {} has no space left for the next segment of {capacity} bytes, so the node \
+                 may soon reject writes; check `df -h`, and free some space or enlarge the volume",
+                folder.display()
+            ));
+            return findings;
+        }
+        // The free space does not show a quota, for example.
+        if retries {
+            self.preallocator.retry(capacity);
+        }
+        findings.warning = self.preallocator.failure().map(|error| {
+            format!(
+                "cannot prepare the next segment ({error}), so writes may soon fail; check `df -h`, `df -i` \
+                 and the quota, and free some space"
+            )
+        });
+        findings
     }
 
     /// Stops writing to a damaged segment. Returns the entry through which a purge deletes the segment, or
     /// `None` if the log no longer has it.
-    fn retire(&mut self, id: u64, has_space: bool) -> Result<Option<LogIndex>, StorageError> {
+    fn retire(&mut self, id: u64) -> Result<Option<LogIndex>, StorageError> {
         if self.segments.iter().all(|segment| segment.header.id != id) {
             return Ok(None);
         }
-        if self.newest_segment().header.id == id && has_space {
-            self.start_segment(0)?;
+        if self.newest_segment().header.id == id {
+            if_space(self.start_segment(0, false))?;
         }
         // If all its entries are already purged, no later purge may come.
         self.remove_segments()?;

@@ -13,6 +13,7 @@ use crate::{
     simulation::{
         Disk, DiskFault, PlannedFault, coverage,
         faults::{Fault, Target, crashed_together},
+        storage::fill,
     },
     simulator::WORK_TIME,
 };
@@ -47,6 +48,11 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
             | Fault::SlowMachine { .. } => self.slow_down(fault).await,
             Fault::BrokenDisk { target, kind, chance, lasts } => {
                 self.break_disk(target, kind, chance, lasts).await
+            }
+            Fault::FullDisks { chance, lasts } => {
+                let disks: Vec<Arc<dyn Disk>> =
+                    self.machines.all().iter().flat_map(|it| it.disks.all()).collect();
+                fill(disks, chance, lasts, &self.runtime, self.world.monitor).await
             }
             Fault::Partition { .. }
             | Fault::Cut { .. }

@@ -207,6 +207,12 @@ impl<'a, W: ShardedWorkload> Cluster<'a, W> {
         };
         let server: Arc<dyn Server<W>> = match self.answered("a start", machine.spawn(start)).await {
             Some(Ok(server)) => server,
+            // A service manager starts the process again.
+            Some(Err(StartError::Storage(error))) if error.is_no_space() => {
+                self.crash(machine, 0);
+                self.sleep(Duration::from_secs(1)).await;
+                return Box::pin(self.boot(machine)).await;
+            }
             Some(Err(error)) => self.fail(STAYS_UP, format!("node {id} does not start: {error}")).await,
             None => self.fail(STAYS_UP, format!("node {id} panics during its start")).await,
         };

@@ -1,10 +1,21 @@
-//! The alarms for a log that no snapshot compacts.
+//! The alarms for a log that is full, or that no snapshot compacts.
 
 use super::{Alarm, Impact, Status};
 use crate::types::GroupId;
 
 /// Returns the alarm that follows from a status. `group` is `None` if the cluster has only one.
 pub(super) fn of(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
+    // The groups of a node share its disk, so these two alarms name none.
+    if status.is_log_full {
+        let message = "The disk is full, so the node stores no new writes. No data is lost. Free space or \
+                       enlarge the volume, and the node continues by itself.";
+        return Some(Alarm::new(Impact::Warning, "disk_full", message));
+    }
+    if status.snapshot_lacks_space {
+        let message = "A snapshot does not fit on the disk, so the log grows. No data is lost. Free space or \
+                       enlarge the volume, and the node takes the snapshot by itself.";
+        return Some(Alarm::new(Impact::Warning, "no_space_for_snapshot", message));
+    }
     let place: String = group.map(|group| format!(" of group {group}")).unwrap_or_default();
     let option: String = group.map(|group| format!(" --group {group}")).unwrap_or_default();
     if let Some(reason) = &status.snapshot_error {
