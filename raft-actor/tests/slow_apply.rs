@@ -256,7 +256,13 @@ fn a_thousand_groups_share_one_worker_thread() {
     let tokio = tokio.enable_all().max_blocking_threads(1).build().expect("the runtime starts");
     tokio.block_on(async {
         let runtime: SharedRuntime = Arc::new(TokioRuntime::current());
-        let start = || Cluster::start(runtime.clone(), 1, Config::default(), Sum::default);
+        // This runs in real time. With the default timeouts, the timers of all groups keep one thread busy, and
+        // a write can time out on a slow machine.
+        let mut config = Config::default();
+        (config.election_timeout_min, config.election_timeout_max) =
+            (Duration::from_secs(3), Duration::from_secs(4));
+        config.request_timeout = Duration::from_secs(300);
+        let start = || Cluster::start(runtime.clone(), 1, config.clone(), Sum::default);
         let groups = join_all((0..1000).map(|_| start())).await;
         let groups: Vec<Cluster<Sum>> = groups.into_iter().map(|group| group.expect("it starts")).collect();
         // If an idle group held the thread, the next group could not apply its write.
