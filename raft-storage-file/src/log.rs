@@ -1,6 +1,7 @@
 //! The log of a node, and its term and vote. Begin with `file_log`.
 
 pub(crate) mod applied;
+pub(crate) mod aside;
 pub(crate) mod file_log;
 pub(crate) mod frame;
 pub(crate) mod frame_index;

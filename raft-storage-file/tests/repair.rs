@@ -422,3 +422,18 @@ fn a_fence_stays_until_a_write_removes_it() {
     block_on(log.write(&[vote(6, 2)])).unwrap();
     assert_eq!(open(&disk.crash(Unflushed::Dropped)).unwrap().1.hard_state, vote(6, 2).hard_state.unwrap());
 }
+
+#[test]
+fn a_start_keeps_the_segments_that_an_interrupted_repair_has_not_renamed() {
+    let disk = node(false);
+    flip(&disk, &segments(&disk)[1], 4096 + 40);
+    let done = repair_node(&disk, true).unwrap();
+    let paths = disk.paths();
+    for aside in &done.put_aside {
+        disk.rename(aside, &aside.with_extension("")).unwrap();
+    }
+    let reason = reason_not_to_repair(&disk);
+    assert!(reason.contains("/node/raft is fenced") && reason.contains("start the node"), "{reason}");
+    assert_eq!(open(&disk).unwrap().1.last(), done.kept.1);
+    assert!(paths.iter().all(|path| disk.bytes(path).is_some()), "{:?}", disk.paths());
+}

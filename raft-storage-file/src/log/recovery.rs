@@ -26,6 +26,7 @@ use raft_actor::{
 };
 
 use super::{
+    aside::put_aside,
     frame::{EntryError, FrameHeader, FrameSummary, HEADER_BYTES, Kind, check_frame},
     frame_index::{FrameIndex, IndexedFrame},
     hard_state::HardStateFile,
@@ -107,7 +108,20 @@ impl LockedLog {
         let log = CheckedLog { folder, lock, hard_state, segments, scan, end };
         log.check_hard_state()?;
         remove_spares(&log.folder)?;
+        // Only a repair writes a later segment that has no predecessor. If it was interrupted, the old
+        // segments hold the only copy of the entries that it has dropped.
+        let first = &log.segments[0].header;
+        let is_from_repair = first.prev_length == 0 && first.id > 1;
         for (_, _, path) in leftovers {
+            if is_from_repair {
+                let aside = put_aside(&*log.folder.disk, &path)?;
+                tracing::warn!(
+                    target: "raft_storage_file::recovery",
+                    path = %aside.display(),
+                    "renamed an old segment that a repair has replaced"
+                );
+                continue;
+            }
             tracing::warn!(
                 target: "raft_storage_file::recovery",
                 path = %path.display(),

@@ -29,7 +29,7 @@ use raft_actor::{
 use self::{rewrite::DamagedLog, snapshots::Snapshots};
 use super::{
     data_folder::DataFolder,
-    inspect::{Verdict, inspect},
+    inspect::{LogReport, Report, Verdict, inspect},
     read_only_disk::{ReadOnlyDisk, disk_for},
     shared_log,
 };
@@ -40,6 +40,7 @@ use crate::{
     identity::{Contents, Meta},
     layout::{BLOCK_BYTES, Layout},
     log::{
+        aside::put_aside,
         frame::{self, FrameHeader, HEADER_BYTES},
         preallocation::PreparedSegment,
         recovery::{LockedLog, lock},
@@ -108,7 +109,8 @@ pub struct Loss {
 /// of the node is lost. In the last case, use [`set_aside`] instead. Also the errors of [`inspect`].
 pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repaired, StorageError> {
     let disk = &disk_for(disk, really);
-    let why = inspect(disk, folder)?.verdict();
+    let report = inspect(disk, folder)?;
+    let why = report.verdict();
     let found = DataFolder::find(&**disk, folder)?;
     let refused = |reason: &str| refuse(format!("cannot repair {}: {reason}", folder.display()));
     let is_shared: bool = found.logs.iter().any(|log| shared_log::is_part(disk, log));
@@ -124,8 +126,27 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
         }
         (Verdict::Damaged { .. }, _) => refused("name the data directory of a single node, or of one group"),
         (Verdict::Unknown { detail }, _) => refused(detail),
-        _ => refused(NOTHING_DAMAGED),
+        _ => refused(&nothing_to_repair(&report)),
     }
+}
+
+/// Names a fence, because an interrupted repair has set it without telling the operator.
+fn nothing_to_repair(report: &Report) -> String {
+    let is_behind = |log: &&LogReport| log.content.is_some_and(|it| is_fenced(it.hard_state));
+    match report.logs.iter().find(is_behind) {
+        Some(log) => format!(
+            "nothing is damaged, but {} is fenced, so it may have lost a vote or entries; start the node as \
+             usual; if the other voters are no quorum, run `raft-storage recover` on the node with the \
+             longest log",
+            log.folder.display()
+        ),
+        None => NOTHING_DAMAGED.to_owned(),
+    }
+}
+
+/// Returns whether a log has to catch up before it votes. The fence of a retired log stands for no loss.
+fn is_fenced(hard_state: HardState) -> bool {
+    hard_state.fence.is_some() && !hard_state.is_retired()
 }
 
 /// Locks the directory of a log, and reads its owner.
@@ -166,30 +187,6 @@ fn changed(log: &DamagedLog) -> StorageError {
 fn fenced(hard_state: HardState) -> Result<HardState, StorageError> {
     let highest = || refuse("the node is in the highest possible term, so it cannot be fenced".to_owned());
     hard_state.fenced().map_or_else(highest, Ok)
-}
-
-/// Renames a damaged file, and returns its new name.
-fn put_aside(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StorageError> {
-    let aside: PathBuf = unused_name(disk, path)?;
-    rename(disk, path, &aside).map(|()| aside)
-}
-
-/// Finds an unused name for a damaged file. Nodes ignore files with such names.
-fn unused_name(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StorageError> {
-    let (folder, name) = (parent_of(path), path.file_name().unwrap_or_default().to_string_lossy());
-    let taken = disk.list(folder).map_err(io_error("list", folder))?;
-    let mut names = (1_u64..).map(|number| format!("{name}.damaged-{number}"));
-    let unused = names.find(|name| !taken.contains(name)).unwrap_or_default();
-    Ok(folder.join(unused))
-}
-
-fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
-    disk.rename(from, to).map_err(io_error("rename", from))?;
-    disk.sync_folder(parent_of(to)).map_err(io_error("flush directory", parent_of(to)))
-}
-
-fn parent_of(path: &Path) -> &Path {
-    path.parent().unwrap_or(path)
 }
 
 /// Copies the first `bytes` of a segment to another file.

@@ -1,7 +1,7 @@
 //! Replaces all segments of a log with a single new one.
 //!
 //! The new segment contains the whole log, and its id leaves a gap. So one rename completes the change: from
-//! then on, a node treats the old segments as leftovers.
+//! then on, a node ignores the old segments, and renames those that the repair has not renamed yet.
 
 use std::path::PathBuf;
 
