@@ -437,3 +437,14 @@ fn a_start_keeps_the_segments_that_an_interrupted_repair_has_not_renamed() {
     assert_eq!(open(&disk).unwrap().1.last(), done.kept.1);
     assert!(paths.iter().all(|path| disk.bytes(path).is_some()), "{:?}", disk.paths());
 }
+
+#[test]
+fn a_second_run_reports_the_fence_of_an_interrupted_repair() {
+    let disk = node_with(5, 4, false);
+    let snapshot = disk.paths().pop().unwrap();
+    flip(&disk, &snapshot, 5000);
+    let aside = repair_node(&disk, true).unwrap().put_aside.pop().unwrap();
+    disk.rename(&aside, &snapshot).unwrap();
+    let done = repair_node(&disk, true).unwrap();
+    assert_eq!((done.hard_state, done.losses.len()), (FENCED, 1));
+}

@@ -69,7 +69,7 @@ pub struct Repaired {
     /// Whether a shared log was damaged. Then `kept` refers to its records, and `hard_state` is that of a
     /// fenced group, if there is one.
     pub is_shared_log: bool,
-    /// The logs that the repair has fenced, one for each group. If there are none, nothing is lost.
+    /// The logs that are fenced after the repair, one for each group. If there are none, nothing is lost.
     pub losses: Vec<Loss>,
 }
 

@@ -199,3 +199,18 @@ fn convert_says_what_it_does() {
         assert_eq!((tool(data.path(), "verify .").0, &open(data.path()).models), (0, &models));
     }
 }
+
+#[test]
+fn a_repair_of_the_shared_log_puts_the_damaged_snapshots_of_all_groups_aside() {
+    let (data, _) = written();
+    let snapshot = fs::read_dir(data.path().join("group1/snapshots")).unwrap().next().unwrap().unwrap();
+    fs::write(snapshot.path(), [7; 2000]).unwrap();
+    let files = fs::read_dir(data.path().join("wal/log")).unwrap().map(|it| it.unwrap().path());
+    let segment = files.filter(|path| path.extension().is_some_and(|it| it == "seg")).max().unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[20] ^= 1;
+    fs::write(&segment, bytes).unwrap();
+    let (code, text) = tool(data.path(), "repair wal --yes");
+    assert!(code == 0 && !snapshot.path().exists(), "{text}");
+    assert_eq!(tool(data.path(), "verify .").0, 0);
+}

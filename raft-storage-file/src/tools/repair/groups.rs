@@ -12,7 +12,7 @@ use raft_actor::{
 };
 
 use super::{
-    Repaired, Skipped, cannot_repair, check_skippable, lock_log, no_entry, own_log, put_aside, refuse,
+    Loss, Repaired, Skipped, cannot_repair, check_skippable, lock_log, no_entry, own_log, put_aside, refuse,
     shared, snapshots::Snapshots,
 };
 use crate::{
@@ -40,17 +40,23 @@ pub(super) fn repair(
 ) -> Result<Repaired, StorageError> {
     let (members, logs): (Vec<Member>, Vec<PathBuf>) = shared_log::split(disk, found.logs);
     let mut results: Vec<Repaired> = Vec::new();
+    // The fences of the logs that need no change.
+    let mut earlier: Vec<Loss> = Vec::new();
     for log in &logs {
-        let is_damaged: bool = matches!(inspect_log(disk, log).verdict, Verdict::Damaged { .. });
+        let report = inspect_log(disk, log);
+        let is_damaged: bool = matches!(report.verdict, Verdict::Damaged { .. });
         match Meta::read_from(&**disk, &Layout::of(log).meta()) {
             Ok(Some(meta)) if meta.contents == Contents::Records => {
-                results.extend(repair_shared(disk, &meta.data_around(log), &members, is_damaged, why)?);
+                let data: GroupLayout = meta.data_around(log);
+                results.extend(repair_shared(disk, &data, &members, is_damaged, why, &mut earlier)?);
             }
             _ => {
                 let snapshots: Snapshots = Snapshots::next_to(&**disk, log)?;
+                let group: &Path = log.parent().unwrap_or(log);
                 if is_damaged || !snapshots.damaged.is_empty() {
-                    let group: &Path = log.parent().unwrap_or(log);
                     results.push(own_log::repair(disk, (group, log), &snapshots, why)?);
+                } else if let Some(content) = report.content {
+                    earlier.extend(snapshots.earlier_loss(group, content.hard_state, content.last));
                 }
             }
         }
@@ -61,7 +67,10 @@ pub(super) fn repair(
         first
     };
     match (results.into_iter().reduce(all), why) {
-        (Some(done), _) => Ok(done),
+        (Some(mut done), _) => {
+            done.losses.extend(earlier);
+            Ok(done)
+        }
         (None, Verdict::Damaged { detail, .. }) => {
             refuse(format!("this cannot be repaired, only set aside: {detail}"))
         }
@@ -70,14 +79,16 @@ pub(super) fn repair(
 }
 
 /// Puts the damaged snapshots of `members` aside. First rewrites the shared log, if it is damaged or a group
-/// depends on such a snapshot.
+/// depends on such a snapshot. Otherwise, adds the groups that have a fence already to `earlier`.
 fn repair_shared(
     disk: &Arc<dyn Disk>,
     data: &GroupLayout,
     members: &[Member],
     is_damaged: bool,
     why: &Verdict,
+    earlier: &mut Vec<Loss>,
 ) -> Result<Option<Repaired>, StorageError> {
+    let mut losses: Vec<Loss> = Vec::new();
     let (mut damaged, mut needs_rewrite, mut done): (Vec<PathBuf>, bool, Option<Repaired>) =
         Default::default();
     let intact = members.first().filter(|_| !is_damaged).map(|it| shared_log::open_around(disk, it, false));
@@ -87,6 +98,8 @@ fn repair_shared(
         if let Some(shared) = &intact {
             let state = shared.log_state(member).map_err(cannot_repair)?;
             needs_rewrite |= snapshots.lack(state.purged());
+            let group: PathBuf = data.group(member.key.group);
+            losses.extend(snapshots.earlier_loss(&group, state.hard_state, state.last()));
             if !snapshots.damaged.is_empty() {
                 done = Some(Repaired::new(why, (state.purged(), state.last()), state.hard_state));
             }
@@ -95,8 +108,9 @@ fn repair_shared(
     }
     drop(intact);
     if is_damaged || needs_rewrite {
-        done = Some(shared::rewrite(disk, data, is_damaged, why)?);
+        return shared::rewrite(disk, data, is_damaged, why).map(Some);
     }
+    earlier.extend(losses);
     if let Some(done) = &mut done {
         let _locked = lock_log(disk, &data.shared())?;
         for path in &damaged {

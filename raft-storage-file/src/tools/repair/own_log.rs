@@ -12,7 +12,7 @@ use raft_actor::{
 };
 
 use super::{
-    Repaired, fenced, lock_log, put_aside,
+    Repaired, fenced, is_fenced, lock_log, put_aside,
     rewrite::DamagedLog,
     salvage::Salvage,
     snapshots::{Kept, Snapshots},
@@ -39,7 +39,10 @@ pub(super) fn repair(
     why: &Verdict,
 ) -> Result<Repaired, StorageError> {
     let mut done = match inspect_log(disk, log).content.filter(|content| !snapshots.lack(content.purged)) {
-        Some(LogContent { hard_state, purged, last }) => Repaired::new(why, (purged, last), hard_state),
+        Some(LogContent { hard_state, purged, last }) => {
+            let losses = Vec::from_iter(snapshots.earlier_loss(named, hard_state, last));
+            Repaired { losses, ..Repaired::new(why, (purged, last), hard_state) }
+        }
         None => rewrite(disk, (named, log), snapshots, why)?,
     };
     let _locked = lock_log(disk, log)?;
@@ -92,7 +95,8 @@ fn rewrite(
         // The copies have the second layout, which older releases would misread.
         Meta { is_mixed: true, ..meta }.write(&**disk, &log.folder.layout)?;
     }
-    let losses = Vec::from_iter((!is_complete).then(|| snapshots.loss(named, kept, last)));
+    let has_loss = !is_complete || is_fenced(hard_state);
+    let losses = Vec::from_iter(has_loss.then(|| snapshots.loss(named, kept, last)));
     let put_aside = log.replace(new, hard_state)?;
     Ok(Repaired { put_aside, losses, ..Repaired::new(why, (kept.purged, kept.last), hard_state) })
 }

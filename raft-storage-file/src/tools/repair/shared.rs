@@ -1,16 +1,16 @@
 //! Repairs a shared log. Every record contains the whole state of its group, so a group needs a fence only if
 //! it has lost entries, or has written nothing after the damage.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use raft_actor::{
     entry::{Entry, Payload},
     storage::StorageError,
-    types::{HardState, LogId, LogIndex, Term},
+    types::{GroupId, HardState, LogId, LogIndex, Term},
 };
 
 use super::{
-    Loss, Repaired, changed, fenced, lock_log,
+    Loss, Repaired, changed, fenced, is_fenced, lock_log, put_aside,
     replica::Remains,
     rewrite::{DamagedLog, NewSegment},
     snapshots::{Kept, Snapshots},
@@ -18,8 +18,8 @@ use super::{
 use crate::{
     disk::Disk,
     error::unknown_format,
-    identity::Contents,
-    layout::GroupLayout,
+    identity::{Contents, Meta},
+    layout::{GroupLayout, Layout},
     shared::{
         index::{Index, Run},
         member::{Member, groups_in},
@@ -41,7 +41,8 @@ struct Replay {
     breaks: Vec<LogIndex>,
 }
 
-/// Rewrites the shared log of `data`. `is_damaged` is false if only snapshots are damaged.
+/// Rewrites the shared log of `data`, and puts the damaged snapshots of all its groups aside. `is_damaged` is
+/// false if only snapshots are damaged.
 pub(super) fn rewrite(
     disk: &Arc<dyn Disk>,
     data: &GroupLayout,
@@ -53,9 +54,15 @@ pub(super) fn rewrite(
     let log = DamagedLog::read(folder)?;
     let mut replay = Replay::read(&log)?;
     let mut members: BTreeMap<Key, Member> = BTreeMap::new();
+    let (mut without_meta, mut damaged): (Vec<GroupId>, Vec<PathBuf>) = Default::default();
     for group in groups_in(&**disk, data)? {
-        // If META is unreadable, the group does not open, but keeps its records.
-        if let Ok(Some(member)) = Member::read(&**disk, &data.log(group)) {
+        let layout = Layout::of(&data.log(group));
+        // If META is unreadable or not mounted, the group does not open, but keeps its records.
+        let Ok(Some(of_group)) = Meta::read_from(&**disk, &layout.meta()) else {
+            without_meta.push(group);
+            continue;
+        };
+        if let Some(member) = Member::of(of_group, layout) {
             meta.check(member.meta.identity, &data.shared())?;
             if is_damaged {
                 replay.index.replicas.entry(member.key).or_default();
@@ -82,13 +89,16 @@ pub(super) fn rewrite(
         } else if !has_entries {
             hard_state = fenced(hard_state)?;
         }
-        if member.is_some() && hard_state != replica.state.hard_state {
+        // The records of a removed or converted group can outlive it.
+        let exists = member.is_some() || (without_meta.contains(&key.group) && !hard_state.is_retired());
+        if exists && (hard_state != replica.state.hard_state || is_fenced(hard_state)) {
             losses.push(snapshots.loss(&data.group(key.group), kept, last));
             done.hard_state = hard_state;
         }
         if snapshots.lack(purged) {
             done.kept = (kept.purged, kept.last);
         }
+        damaged.extend(snapshots.damaged.iter().cloned());
         states.insert(*key, State { hard_state, purged: kept.purged, last: kept.last.index });
     }
     let purged = LogId::new(Term(0), log.salvage.last());
@@ -98,7 +108,11 @@ pub(super) fn rewrite(
     }
     let term = states.values().map(|state| state.hard_state.term).fold(log.hard_state().term, Term::max);
     let hard_state = HardState { term, ..log.hard_state() };
-    Ok(Repaired { put_aside: log.replace(new, hard_state)?, losses, ..done })
+    done.put_aside = log.replace(new, hard_state)?;
+    for path in &damaged {
+        done.put_aside.push(put_aside(&**disk, path)?);
+    }
+    Ok(Repaired { losses, ..done })
 }
 
 impl Replay {

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use raft_actor::{
     entry::SnapshotMeta,
     storage::StorageError,
-    types::{LogId, LogIndex},
+    types::{HardState, LogId, LogIndex},
 };
 
-use super::{Loss, refuse};
+use super::{Loss, is_fenced, refuse};
 use crate::{disk::Disk, layout::is_foreign, snapshots::snapshot_file::SnapshotFile};
 
 #[derive(Default)]
@@ -85,5 +85,10 @@ impl Snapshots {
     pub(super) fn loss(&self, folder: &Path, kept: Kept, last: LogIndex) -> Loss {
         let kept = kept.last.index.max(self.covered().index);
         Loss { folder: folder.to_owned(), kept, last_known: last.max(kept) }
+    }
+
+    /// Describes the loss of an intact log that ends with `last`, if it has a fence already.
+    pub(super) fn earlier_loss(&self, folder: &Path, hard_state: HardState, last: LogId) -> Option<Loss> {
+        is_fenced(hard_state).then(|| self.loss(folder, Kept { purged: last, last }, last.index))
     }
 }
