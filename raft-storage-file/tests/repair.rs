@@ -448,3 +448,16 @@ fn a_second_run_reports_the_fence_of_an_interrupted_repair() {
     let done = repair_node(&disk, true).unwrap();
     assert_eq!((done.hard_state, done.losses.len()), (FENCED, 1));
 }
+
+#[test]
+fn a_torn_write_beside_a_damaged_snapshot_needs_no_fence() {
+    let disk = node(true);
+    let last = segments(&disk).pop().unwrap();
+    let end = disk.bytes(&last).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
+    disk.damage(&last, |bytes| bytes[end / BLOCK * BLOCK..][..BLOCK].fill(0));
+    assert!(matches!(verdict(&disk), Verdict::Torn { .. }), "{:?}", verdict(&disk));
+    flip(&disk, disk.paths().last().unwrap(), 5000);
+    assert!(repair_node(&disk, true).unwrap().losses.is_empty());
+    let (_, state) = open(&disk).unwrap();
+    assert_eq!((state.purged(), state.last().index.0, state.hard_state), (LogId::ZERO, LAST - 1, VOTED));
+}

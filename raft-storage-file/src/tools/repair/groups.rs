@@ -48,7 +48,7 @@ pub(super) fn repair(
         match Meta::read_from(&**disk, &Layout::of(log).meta()) {
             Ok(Some(meta)) if meta.contents == Contents::Records => {
                 let data: GroupLayout = meta.data_around(log);
-                results.extend(repair_shared(disk, &data, &members, is_damaged, why, &mut earlier)?);
+                results.extend(repair_shared(disk, &data, &members, &report.verdict, why, &mut earlier)?);
             }
             _ => {
                 let snapshots: Snapshots = Snapshots::next_to(&**disk, log)?;
@@ -84,10 +84,11 @@ fn repair_shared(
     disk: &Arc<dyn Disk>,
     data: &GroupLayout,
     members: &[Member],
-    is_damaged: bool,
+    of_log: &Verdict,
     why: &Verdict,
     earlier: &mut Vec<Loss>,
 ) -> Result<Option<Repaired>, StorageError> {
+    let is_damaged: bool = matches!(of_log, Verdict::Damaged { .. });
     let mut losses: Vec<Loss> = Vec::new();
     let (mut damaged, mut needs_rewrite, mut done): (Vec<PathBuf>, bool, Option<Repaired>) =
         Default::default();
@@ -108,7 +109,7 @@ fn repair_shared(
     }
     drop(intact);
     if is_damaged || needs_rewrite {
-        return shared::rewrite(disk, data, is_damaged, why).map(Some);
+        return shared::rewrite(disk, data, of_log, why).map(Some);
     }
     earlier.extend(losses);
     if let Some(done) = &mut done {

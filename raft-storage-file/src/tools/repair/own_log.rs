@@ -38,12 +38,13 @@ pub(super) fn repair(
     snapshots: &Snapshots,
     why: &Verdict,
 ) -> Result<Repaired, StorageError> {
-    let mut done = match inspect_log(disk, log).content.filter(|content| !snapshots.lack(content.purged)) {
+    let report = inspect_log(disk, log);
+    let mut done = match report.content.filter(|content| !snapshots.lack(content.purged)) {
         Some(LogContent { hard_state, purged, last }) => {
             let losses = Vec::from_iter(snapshots.earlier_loss(named, hard_state, last));
             Repaired { losses, ..Repaired::new(why, (purged, last), hard_state) }
         }
-        None => rewrite(disk, (named, log), snapshots, why)?,
+        None => rewrite(disk, (named, log), snapshots, &report.verdict, why)?,
     };
     let _locked = lock_log(disk, log)?;
     for path in &snapshots.damaged {
@@ -56,10 +57,11 @@ fn rewrite(
     disk: &Arc<dyn Disk>,
     (named, log): (&Path, &Path),
     snapshots: &Snapshots,
+    of_log: &Verdict,
     why: &Verdict,
 ) -> Result<Repaired, StorageError> {
     let (folder, meta, _lock) = lock_log(disk, log)?;
-    let log = DamagedLog::read(folder)?;
+    let log = DamagedLog::read(folder, of_log)?;
     let (salvage, mut hard_state) = (&log.salvage, log.hard_state());
     let (runs, purged, last) = (runs_of(salvage)?, salvage.newest().purged, salvage.last());
     if let Some(run) = runs.last().filter(|run| run.last.term > hard_state.term) {

@@ -22,6 +22,7 @@ use crate::{
         segment::{Segment, SegmentHeader},
         store::LogFolder,
     },
+    tools::inspect::Verdict,
 };
 
 /// A frame ends with the entry that reaches this size.
@@ -35,12 +36,15 @@ pub(super) struct DamagedLog {
 }
 
 impl DamagedLog {
-    /// Fails if the latest vote is lost.
-    pub(super) fn read(folder: LogFolder) -> Result<DamagedLog, StorageError> {
+    /// `verdict` is that of the log alone. Fails if the latest vote is lost.
+    pub(super) fn read(folder: LogFolder, verdict: &Verdict) -> Result<DamagedLog, StorageError> {
         let path = folder.layout.hard_state();
         let hard_state =
             HardStateFile::open(&*folder.disk, path, folder.incarnation).map_err(cannot_repair)?;
-        let salvage = Salvage::read(&folder, hard_state.newest.log_seq)?;
+        let mut salvage = Salvage::read(&folder, hard_state.newest.log_seq)?;
+        if let Verdict::Torn { offset, .. } = verdict {
+            salvage.drop_torn_write(*offset);
+        }
         let (seq, known_seq) = (hard_state.newest.seq, salvage.newest().hard_state_seq);
         let log = DamagedLog { folder, salvage, hard_state };
         if seq < known_seq {

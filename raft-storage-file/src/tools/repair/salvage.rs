@@ -57,6 +57,13 @@ impl Salvage {
         Ok(salvage)
     }
 
+    /// Ends the log before a torn write at this offset of the last segment. It was never acknowledged.
+    pub(super) fn drop_torn_write(&mut self, offset: u64) {
+        let segments = self.segments.len();
+        self.frames.retain(|frame| frame.segment + 1 < segments || frame.offset < offset);
+        self.has_end = true;
+    }
+
     /// Returns whether the segment can be the last one: only zeros follow its frames.
     fn add_segment(&mut self, segment: Segment, has_header: bool) -> Result<bool, StorageError> {
         if has_header {

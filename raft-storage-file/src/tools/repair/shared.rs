@@ -41,17 +41,18 @@ struct Replay {
     breaks: Vec<LogIndex>,
 }
 
-/// Rewrites the shared log of `data`, and puts the damaged snapshots of all its groups aside. `is_damaged` is
-/// false if only snapshots are damaged.
+/// Rewrites the shared log of `data`, and puts the damaged snapshots of all its groups aside. `of_log` is
+/// the verdict of the shared log alone.
 pub(super) fn rewrite(
     disk: &Arc<dyn Disk>,
     data: &GroupLayout,
-    is_damaged: bool,
+    of_log: &Verdict,
     why: &Verdict,
 ) -> Result<Repaired, StorageError> {
+    let is_damaged = matches!(of_log, Verdict::Damaged { .. });
     let (folder, meta, _lock) = lock_log(disk, &data.shared())?;
     meta.check_contents(Contents::Records, &data.shared())?;
-    let log = DamagedLog::read(folder)?;
+    let log = DamagedLog::read(folder, of_log)?;
     let mut replay = Replay::read(&log)?;
     let mut members: BTreeMap<Key, Member> = BTreeMap::new();
     let (mut without_meta, mut damaged): (Vec<GroupId>, Vec<PathBuf>) = Default::default();
