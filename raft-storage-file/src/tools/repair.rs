@@ -115,7 +115,13 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
     let refused = |reason: &str| refuse(format!("cannot repair {}: {reason}", folder.display()));
     let is_shared: bool = found.logs.iter().any(|log| shared_log::is_part(disk, log));
     match (&why, &found.logs[..]) {
-        (Verdict::Damaged { .. }, _) if is_shared => groups::repair(disk, found, &why),
+        (Verdict::Damaged { .. }, _) if is_shared => {
+            if really {
+                // A refusal for a later log must not hide what the repair of an earlier one has dropped.
+                groups::repair(&disk_for(disk, false), DataFolder::find(&**disk, folder)?, &why)?;
+            }
+            groups::repair(disk, found, &why)
+        }
         (Verdict::Damaged { .. }, [log]) if found.snapshots.is_empty() && log == folder => {
             let snapshots = Snapshots::next_to(&**disk, log)?;
             let named = log.parent().filter(|_| snapshots.newest.is_some()).unwrap_or(log);

@@ -342,3 +342,14 @@ fn a_round_of_checks_reads_the_log_once_for_all_groups() {
     let rounds = (1..100).find(round).unwrap();
     assert!((14..=20).contains(&rounds), "{rounds}");
 }
+
+#[test]
+fn a_repair_that_refuses_one_group_changes_nothing() {
+    let (disk, _) = written(1);
+    let copy = damaged(&disk, &segments(&disk).pop().unwrap(), 0);
+    copy.damage(Path::new("/store/group1/raft/META"), |bytes| bytes.fill(7));
+    let files = || Vec::from_iter(copy.paths().into_iter().map(|path| (copy.bytes(&path), path)));
+    let before = files();
+    let error = repair(&shared(&copy), FOLDER.as_ref(), true).unwrap_err().to_string();
+    assert!(error.contains("only set aside") && files() == before, "{error}");
+}
