@@ -353,3 +353,24 @@ fn a_repair_that_refuses_one_group_changes_nothing() {
     let error = repair(&shared(&copy), FOLDER.as_ref(), true).unwrap_err().to_string();
     assert!(error.contains("only set aside") && files() == before, "{error}");
 }
+
+#[test]
+fn a_repair_never_continues_a_purged_entry_with_entries_of_another_log() {
+    let disk = SimulatedDisk::new();
+    let mut node = Node::open(&disk, 0..3).unwrap();
+    let old = vec![command(1, 1, 9), command(2, 3, 9), command(3, 3, 9), command(4, 3, 9)];
+    node.run(1, Step::Write(vec![vote(3, 1), append(old)]));
+    let new = vec![command(2, 2, 9), command(3, 4, 9), command(4, 4, 2000)];
+    node.run(1, Step::Write(vec![vote(4, 1), replace(2, new)]));
+    node.run(1, Step::Purge(node.models[&1].entries[1].id));
+    (0..3).for_each(|group| node.push(group, 4, 10));
+    drop(node);
+    let needle = [4 * 7 + 4_u8; 2000];
+    let find = |path: PathBuf| Some((disk.bytes(&path)?.windows(2000).position(|it| it == needle)?, path));
+    let (offset, path) = segments(&disk).into_iter().find_map(find).unwrap();
+    // Without the header of the frame, all its records are lost.
+    let copy = damaged(&disk, &path, offset / BLOCK);
+    repair(&shared(&copy), FOLDER.as_ref(), true).unwrap();
+    let found = Node::open(&copy, 0..3).unwrap().models[&1].clone();
+    assert!(found.entries.iter().all(|entry| entry.id.term == Term(4)), "{found:?}");
+}

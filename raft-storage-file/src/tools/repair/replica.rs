@@ -18,6 +18,8 @@ pub(super) struct Remains<'a> {
     pub(super) replica: &'a Replica,
     /// The records before which others may be lost, in ascending order. They divide the log into *epochs*.
     pub(super) breaks: &'a [LogIndex],
+    /// For each record, the last entry that its group had purged at that time.
+    pub(super) starts: &'a [LogIndex],
     pub(super) snapshots: &'a Snapshots,
     pub(super) node: NodeId,
 }
@@ -43,6 +45,9 @@ impl Remains<'_> {
             last = LogId::new(run.term, run.last());
             runs.push(run);
         }
+        if runs.first().is_some_and(|first| self.follows_another(start, first)) {
+            return (start, false);
+        }
         // Whether a run and the next one were in one log. One leader has written all entries of a term.
         let fits = |run: &Run, next: &Run| {
             self.epoch(run.record) == self.epoch(next.record)
@@ -63,6 +68,14 @@ impl Remains<'_> {
             return (start, true);
         };
         (LogId::new(runs[end].term, runs[end].last()), is_current[end])
+    }
+
+    /// Returns whether a run continues an entry that `start` has replaced. A run that the group wrote after
+    /// it had purged that entry continues `start` itself.
+    fn follows_another(&self, start: LogId, run: &Run) -> bool {
+        let before: Option<Run> = self.replica.runs_of(start.index, start.index).next();
+        before.is_some_and(|it| it.term != start.term && self.epoch(it.record) == self.epoch(run.record))
+            && self.starts[run.record.0 as usize - 1] < start.index
     }
 
     /// Returns whether this node was the only voter at the end of a run. Then nobody can replace the run.

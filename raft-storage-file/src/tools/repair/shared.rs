@@ -39,6 +39,8 @@ struct Replay {
     places: Vec<(usize, LogIndex)>,
     /// See [`Remains::breaks`].
     breaks: Vec<LogIndex>,
+    /// See [`Remains::starts`].
+    starts: Vec<LogIndex>,
 }
 
 /// Rewrites the shared log of `data`, and puts the damaged snapshots of all its groups aside. `of_log` is
@@ -77,7 +79,7 @@ pub(super) fn rewrite(
         let member = members.get(key);
         let snapshots = member.map(|it| Snapshots::next_to(&**disk, it.layout.folder())).transpose()?;
         let (snapshots, node) = (&snapshots.unwrap_or_default(), meta.identity.node_id);
-        let remains = Remains { replica, breaks: &replay.breaks, snapshots, node };
+        let remains = Remains { replica, breaks: &replay.breaks, starts: &replay.starts, snapshots, node };
         let (purged, last) = (replay.purged.get(key).copied().unwrap_or_default(), replica.state.last);
         let kept: Kept = snapshots.choose(purged, last, |start| remains.reach(start).0);
         let has_entries =
@@ -119,7 +121,8 @@ pub(super) fn rewrite(
 impl Replay {
     fn read(log: &DamagedLog) -> Result<Replay, StorageError> {
         let (salvage, index) = (&log.salvage, Index::starting_at(LogIndex(1)));
-        let mut replay = Replay { index, purged: BTreeMap::new(), places: Vec::new(), breaks: Vec::new() };
+        let (places, breaks, starts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut replay = Replay { index, purged: BTreeMap::new(), places, breaks, starts };
         // No group needs the records before this one.
         let first = salvage.newest().purged.index.next();
         let mut expected = first;
@@ -155,6 +158,7 @@ impl Replay {
         if record.state.hard_state.term > log.hard_state().term {
             return Err(log.lost_vote(format!("group {} has a higher term", record.key.group)));
         }
+        self.starts.push(record.state.purged.index);
         self.purged.insert(record.key, std::mem::take(&mut record.state.purged));
         self.index.push(&record);
         self.places.push((frame, entry.id.index));
