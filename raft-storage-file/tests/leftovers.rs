@@ -65,3 +65,17 @@ fn an_old_copy_of_a_segment_that_is_still_needed_is_damage() {
     let error = Model::open(&copy).unwrap_err().to_string();
     assert!(error.contains(first.to_str().unwrap()) && segments(&copy) == before, "{error}");
 }
+
+#[test]
+fn a_newer_segment_with_a_lower_id_is_not_a_leftover() {
+    // The seed gives both logs the same incarnation.
+    let ((stale, _, _), disk) = (history(), SimulatedDisk::new());
+    let ((mut log, _), mut model) = (open(&disk).unwrap(), Model::default());
+    (1..=60).for_each(|term| model.write(&mut log, &[vote(term, 1)]));
+    model.write(&mut log, &[append(vec![command(1, 60, 10)])]);
+    drop(log);
+    add_missing_files(&stale, &disk);
+    let before = segments(&disk);
+    let error = Model::open(&disk).unwrap_err().to_string();
+    assert!(error.contains("mixes two logs") && segments(&disk) == before, "{error}");
+}

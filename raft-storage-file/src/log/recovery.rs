@@ -187,6 +187,7 @@ fn read_without_leftovers(
             Ok((segments, scan, end)) => {
                 scan.check_start(&segments[0]).map_err(|error| first_error.unwrap_or(error))?;
                 names.truncate(start);
+                check_leftovers(folder, &names, scan.hard_state_seq)?;
                 return Ok((segments, scan, end, names));
             }
             Err(error) => error,
@@ -198,6 +199,32 @@ fn read_without_leftovers(
             None => return Err(first_error.unwrap_or(error)),
         }
     }
+}
+
+/// Checks that no leftover is newer than the log, which refers to the write `hard_state_seq`. A repair of
+/// release 0.1.2 can start again with segment 1, so the highest ids can belong to an older log.
+fn check_leftovers(
+    folder: &LogFolder,
+    leftovers: &[SegmentName],
+    hard_state_seq: u64,
+) -> Result<(), StorageError> {
+    for (id, first, path) in leftovers {
+        let segment = match Segment::open(&*folder.disk, path.clone(), (*first, *id), Some(folder.incarnation)) {
+            Err(StorageError::Corrupt { .. }) => continue,
+            opened => opened?,
+        };
+        let frames = read_valid_frames(&segment, segment.seal_offset());
+        let newest = frames.last().map_or(segment.header.hard_state_seq, |(it, _)| it.hard_state_seq);
+        if newest > hard_state_seq {
+            // This is not reported as damage, because a repair would keep the older log too.
+            return Err(StorageError::Refused(format!(
+                "{} is newer than the segments with higher ids, so the directory mixes two logs; copy the \
+                 original again into an empty directory, or replace the node",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn read_segments(
