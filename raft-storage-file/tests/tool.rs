@@ -330,3 +330,16 @@ fn recover_turns_one_node_into_a_new_cluster_only_with_consent() {
     assert!(done.status.success() && text_of(&done).contains("node 3 is the only member"), "{done:?}");
     assert!(text_of(&run(&["recover"], &node)).contains("voters:       3\n"));
 }
+
+#[test]
+fn repair_finds_the_data_directory_from_a_relative_path_of_its_log() {
+    for (directory, name) in [("", "raft"), ("raft", ".")] {
+        let (_folder, node) = node();
+        change(&segments(&node)[1], 4096 + 40, &[7; 8]);
+        let mut tool = Command::new(env!("CARGO_BIN_EXE_raft-storage"));
+        let done = tool.current_dir(node.join(directory)).args(["repair", name, "--yes"]).output().unwrap();
+        let data = if name == "." { node.canonicalize().unwrap() } else { PathBuf::from(".") };
+        let advice = format!("raft-storage recover {} --yes", data.display());
+        assert!(text_of(&done).contains(&advice), "{}", text_of(&done));
+    }
+}

@@ -109,6 +109,9 @@ pub struct Loss {
 /// of the node is lost. In the last case, use [`set_aside`] instead. Also the errors of [`inspect`].
 pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repaired, StorageError> {
     let disk = &disk_for(disk, really);
+    // `.` has neither the name nor the parent that lead to the snapshots next to a log.
+    let resolved = if folder.file_name().is_none() { folder.canonicalize().ok() } else { None };
+    let folder: &Path = resolved.as_deref().unwrap_or(folder);
     let report = inspect(disk, folder)?;
     let why = report.verdict();
     let found = DataFolder::find(&**disk, folder)?;
@@ -125,6 +128,7 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
         (Verdict::Damaged { .. }, [log]) if found.snapshots.is_empty() && log == folder => {
             let snapshots = Snapshots::next_to(&**disk, log)?;
             let named = log.parent().filter(|_| snapshots.newest.is_some()).unwrap_or(log);
+            let named = if named.as_os_str().is_empty() { Path::new(".") } else { named };
             own_log::repair(disk, (named, log), &snapshots, &why)
         }
         (Verdict::Damaged { .. }, [log]) => {
