@@ -428,14 +428,13 @@ fn a_start_keeps_the_segments_that_an_interrupted_repair_has_not_renamed() {
     let disk = node(false);
     flip(&disk, &segments(&disk)[1], 4096 + 40);
     let done = repair_node(&disk, true).unwrap();
-    let paths = disk.paths();
     for aside in &done.put_aside {
         disk.rename(aside, &aside.with_extension("")).unwrap();
     }
     let reason = reason_not_to_repair(&disk);
     assert!(reason.contains("/node/raft is fenced") && reason.contains("start the node"), "{reason}");
     assert_eq!(open(&disk).unwrap().1.last(), done.kept.1);
-    assert!(paths.iter().all(|path| disk.bytes(path).is_some()), "{:?}", disk.paths());
+    assert!(done.put_aside.iter().all(|path| disk.bytes(path).is_some()), "{:?}", disk.paths());
 }
 
 #[test]

@@ -209,10 +209,11 @@ fn check_leftovers(
     hard_state_seq: u64,
 ) -> Result<(), StorageError> {
     for (id, first, path) in leftovers {
-        let segment = match Segment::open(&*folder.disk, path.clone(), (*first, *id), Some(folder.incarnation)) {
-            Err(StorageError::Corrupt { .. }) => continue,
-            opened => opened?,
-        };
+        let segment =
+            match Segment::open(&*folder.disk, path.clone(), (*first, *id), Some(folder.incarnation)) {
+                Err(StorageError::Corrupt { .. }) => continue,
+                opened => opened?,
+            };
         let frames = read_valid_frames(&segment, segment.seal_offset());
         let newest = frames.last().map_or(segment.header.hard_state_seq, |(it, _)| it.hard_state_seq);
         if newest > hard_state_seq {
