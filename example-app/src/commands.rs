@@ -201,7 +201,7 @@ fn run_serve(
     flags: &ArgMatches,
     serve: impl AsyncFnOnce(&Settings) -> Result<ExitCode, Box<dyn Error>>,
 ) -> ExitCode {
-    raft_net_http::run::exit_on_early_signal();
+    let _early_exit = raft_net_http::run::exit_on_early_signal();
     let settings = match load(flags) {
         Ok(settings) => settings,
         Err(error) => {

@@ -36,7 +36,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
     /// [`cannot_start`]. To handle the error yourself, use [`Service::builder`]. A witness has no state, so
     /// with the setting `witness`, this function [runs the witness](serve_witness) and then ends the process.
     pub async fn start(state: S) -> Service<S> {
-        exit_on_early_signal();
+        let _early_exit = exit_on_early_signal();
         let settings = Settings::of_this_process_with(storage::check);
         if settings.witness {
             exit(serve_witness(&settings).await);
@@ -136,6 +136,8 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// The storage or the trace file can't be opened, the settings describe a witness, or
     /// [`NodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit code for it.
     pub async fn start(self) -> Result<Service<S, M>, Box<dyn Error>> {
+        // A program that passes its own settings may already serve other clients.
+        let _early_exit = self.settings.is_none().then(exit_on_early_signal);
         let check = if self.has_storage { Settings::check } else { storage::check };
         let settings: Settings = self.settings.unwrap_or_else(|| Settings::of_this_process_with(check));
         logging::start();

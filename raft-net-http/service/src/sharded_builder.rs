@@ -9,7 +9,7 @@ use raft_actor::{
     storage::GroupStorage,
     transport::Transport,
 };
-use raft_net_http::{Settings, cannot_start};
+use raft_net_http::{Settings, cannot_start, run::exit_on_early_signal};
 
 use crate::{
     builder::exit,
@@ -36,7 +36,6 @@ where
     /// If the node can't start, this function logs the reason and ends the process with the exit code of
     /// [`cannot_start`].
     pub async fn start() -> ShardedService<S> {
-        raft_net_http::run::exit_on_early_signal();
         Self::builder().start_or_exit().await
     }
 
@@ -132,6 +131,8 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     /// setting, or [`ShardedNodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit
     /// code for it.
     pub async fn start(self) -> Result<ShardedService<S, M>, Box<dyn Error>> {
+        // A program that passes its own settings may already serve other clients.
+        let _early_exit = self.settings.is_none().then(exit_on_early_signal);
         let uses_files: bool = self.storage.is_none();
         let settings: Settings = self.settings.unwrap_or_else(|| {
             Settings::of_this_process_with(|settings| storage::check_sharded(settings, uses_files))

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak, atomic::Ordering, mpsc},
+    sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak, mpsc},
     thread,
 };
 
@@ -11,7 +11,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use super::signals::{EXITS_EARLY, catch_early_signals};
+use super::signals::{EarlyExit, catch_early_signals};
 use crate::{Tls, Tokens};
 
 const LOG_TARGET: &str = "raft_net_http::run";
@@ -81,14 +81,18 @@ pub fn catch_sighup() {
     });
 }
 
-/// Makes SIGINT and SIGTERM end process 1 of a container at once, until [`run()`](crate::run()) begins. Call
-/// this at the beginning of `main`. Without it, such a process stops only after the node has loaded its data.
+/// Makes SIGINT and SIGTERM end process 1 of a container at once, until you drop the result or
+/// [`run()`](crate::run()) begins. Call this at the beginning of `main`. Without it, such a process stops
+/// only after the node has loaded its data.
+///
+/// Drop the result before you start a server of your own. `run()` still receives a later signal.
 ///
 /// This also calls [`catch_sighup`]. It has no other effect in any other process, which these signals end
 /// anyway.
-pub fn exit_on_early_signal() {
-    EXITS_EARLY.store(true, Ordering::Relaxed);
+pub fn exit_on_early_signal() -> EarlyExit {
+    let guard: EarlyExit = EarlyExit::begin();
     catch_sighup();
+    guard
 }
 
 /// tokio delivers a signal to all its listeners, and also calls the handler that was installed before.

@@ -17,7 +17,7 @@ pub use super::{
     exit::{EXIT_FAILED, EXIT_FORCED, EXIT_PORT_BUSY, EXIT_REFUSED, cannot_start},
     hangup::{catch_sighup, exit_on_early_signal},
     listen::Listen,
-    signals::EXIT_WITH_PARENT,
+    signals::{EXIT_WITH_PARENT, EarlyExit},
 };
 pub use crate::nodes::Served;
 use crate::{Endpoint, LogWriter};

@@ -8,7 +8,7 @@ use std::{
     io, process,
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
 };
 
@@ -27,8 +27,31 @@ pub const EXIT_WITH_PARENT: &str = "RAFT_EXIT_WITH_PARENT";
 /// In process 1, this keeps the signals that arrive before [`run()`](crate::run()) takes it.
 static EARLY: Mutex<Option<StopSignals>> = Mutex::new(None);
 
-/// Whether such a signal ends the process at once.
-pub(super) static EXITS_EARLY: AtomicBool = AtomicBool::new(false);
+/// The number of [`EarlyExit`] guards. While there is one, such a signal ends the process at once.
+static EARLY_EXITS: AtomicUsize = AtomicUsize::new(0);
+
+/// The guard that [`exit_on_early_signal`](crate::run::exit_on_early_signal) returns.
+#[derive(Debug)]
+#[must_use = "the early exit ends when you drop this guard"]
+#[non_exhaustive]
+pub struct EarlyExit;
+
+impl EarlyExit {
+    pub(super) fn begin() -> EarlyExit {
+        EARLY_EXITS.fetch_add(1, Ordering::SeqCst);
+        EarlyExit
+    }
+
+    fn is_active() -> bool {
+        EARLY_EXITS.load(Ordering::SeqCst) > 0
+    }
+}
+
+impl Drop for EarlyExit {
+    fn drop(&mut self) {
+        EARLY_EXITS.fetch_sub(1, Ordering::SeqCst);
+    }
+}
 
 /// Installs the handlers if this is process 1. Call this on a runtime that runs until the process ends.
 pub(super) fn catch_early_signals() -> io::Result<()> {
@@ -39,7 +62,7 @@ pub(super) fn catch_early_signals() -> io::Result<()> {
     *early() = Some(StopSignals::without_parent()?);
     tokio::spawn(async move {
         let signal: &str = signals.next().await;
-        if EXITS_EARLY.load(Ordering::Relaxed) && early().is_some() {
+        if EarlyExit::is_active() && early().is_some() {
             report(&format!("{signal}: stopped during the start"));
             LogWriter::drain();
             // The node has served nothing yet, and its storage tolerates a crash at any point.
@@ -103,4 +126,18 @@ fn parent_ended() -> oneshot::Receiver<()> {
         let _ = sender.send(());
     });
     receiver
+}
+
+#[cfg(test)]
+mod tests {
+    use super::EarlyExit;
+
+    #[test]
+    fn the_early_exit_ends_with_its_last_guard() {
+        let (outer, inner) = (EarlyExit::begin(), EarlyExit::begin());
+        drop(inner);
+        assert!(EarlyExit::is_active());
+        drop(outer);
+        assert!(!EarlyExit::is_active());
+    }
 }
