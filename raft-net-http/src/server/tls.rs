@@ -24,6 +24,8 @@ impl Tls {
     /// same value to [`Endpoint::use_tls`](crate::Endpoint::use_tls). All routes of the application need a
     /// [`RequestGuard`](crate::RequestGuard), which checks the certificates of the callers.
     ///
+    /// The server closes an idle connection after 5 s. When it stops, open requests get 2 s to finish.
+    ///
     /// # Errors
     ///
     /// The system rejects the listener.
@@ -44,7 +46,9 @@ impl Tls {
             > + 'static,
         B: MessageBody + 'static,
     {
-        self.serve_with(listener, workers, connections_max, None, Timeouts::default(), app)
+        // Without admission control, a long keep-alive would let idle clients lock out the peers.
+        let timeouts = Timeouts { idle: Duration::from_secs(5), shutdown_seconds: 2, ..Timeouts::default() };
+        self.serve_with(listener, workers, connections_max, None, timeouts, app)
     }
 
     pub(super) fn serve_with<T, B>(
