@@ -63,3 +63,8 @@ fn one_service_builds_the_image_without_secrets() {
     assert_eq!(read("docs/deploy/compose.yaml").matches("build:").count(), 1);
     assert_has("Dockerfile.dockerignore", &["**/certs", "**/data", "**/*.backup"]);
 }
+
+#[test]
+fn haproxy_marks_forwarded_requests_and_keeps_quiet_watches() {
+    assert_has("haproxy.cfg", &["option forwardfor", "timeout client 24h", "timeout server 24h"]);
+}
