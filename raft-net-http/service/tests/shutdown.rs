@@ -6,6 +6,8 @@ use std::{
     path::Path,
     process::{Command, ExitCode, Stdio},
     sync::Arc,
+    thread,
+    time::Duration,
 };
 
 use raft_harness::process::Process;
@@ -173,5 +175,20 @@ async fn a_server_closes_idle_connections_as_configured_and_knows_its_scheme() {
         let mut response = String::new();
         stream.read_to_string(&mut response).expect("the server closes the connection");
         assert!(response.ends_with(&format!("\r\n{scheme}")), "{response}");
+    }
+}
+
+#[test]
+fn by_default_an_idle_connection_outlives_the_five_seconds_of_actix() {
+    let nodes = [false, true].map(|has_tls| Child::start((Framework::Actix, has_tls), &[]));
+    let mut streams = Vec::new();
+    for node in &nodes {
+        let mut stream = node.open();
+        use_once(&mut stream);
+        streams.push(stream);
+    }
+    thread::sleep(Duration::from_secs(6));
+    for stream in streams {
+        assert_eq!(exchange(stream, "GET /livez", &[], "").status, 200);
     }
 }
