@@ -153,6 +153,12 @@ impl Config {
         self.request_timeout / 4 * 3
     }
 
+    /// How long a shutdown waits for the state machine to apply committed writes, before it transfers
+    /// leadership. This time is a part of `shutdown_timeout`.
+    pub(crate) fn final_apply_timeout(&self) -> Duration {
+        (self.request_timeout / 2).min(self.shutdown_timeout).max(self.election_timeout_max)
+    }
+
     /// Checks the settings.
     ///
     /// # Errors

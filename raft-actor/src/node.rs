@@ -445,7 +445,8 @@ impl<S: BatchStateMachine> Node<S> {
     }
 
     /// Stops the node cleanly: rejects new writes, completes those in progress, transfers leadership, and
-    /// closes the storage. Writes that other nodes forward meanwhile go to the next leader.
+    /// closes the storage. Writes that other nodes forward meanwhile go to the next leader. A leader waits
+    /// up to half of [`Config::request_timeout`] for its state machine to apply the committed writes.
     ///
     /// Returns when all of this is done, even if another call has started the shutdown. If the disk or the
     /// state machine does not finish within [`Config::shutdown_timeout`], this method returns
@@ -453,7 +454,8 @@ impl<S: BatchStateMachine> Node<S> {
     pub async fn shutdown(&self) -> ShutdownOutcome {
         let Shared { consensus, shutdown, config, runtime, .. } = &*self.0;
         consensus.send(ToConsensus::Shutdown);
-        // Pending writes and the transfer of leadership take at most one election timeout each.
+        // Pending writes and the transfer of leadership take at most one election timeout each. A longer wait
+        // for the state machine is a part of `shutdown_timeout`.
         let patience = config.shutdown_timeout.saturating_add(config.election_timeout_max.saturating_mul(2));
         shutdown.stopped_within(patience, runtime).await;
         match shutdown.failure() {

@@ -6,7 +6,7 @@ use futures_util::future::{join, join_all};
 use raft_actor::{Config, NodeId, Position, ShutdownOutcome, StateMachine};
 use raft_actor_testkit::Cluster;
 
-use crate::support::simulate_on_one_machine;
+use crate::support::{TestCluster, simulate, simulate_on_one_machine};
 
 #[derive(Default)]
 struct Counter(u64);
@@ -58,4 +58,22 @@ fn a_leader_that_stops_returns_the_writes_that_are_on_their_way_to_it() {
 #[test]
 fn a_follower_waits_for_the_replies_of_a_leader_that_has_transferred_leadership() {
     check(async |cluster, leader| cluster.node(leader).transfer_leadership(None).await.unwrap());
+}
+
+#[test]
+fn a_leader_that_stops_finishes_a_forwarded_write_that_is_slow_to_apply() {
+    simulate(1, async |simulator| {
+        let test = TestCluster::running(&simulator).await;
+        let leader = test.cluster.leader().await;
+        test.cluster.sleep(Duration::from_secs(1)).await;
+        let (machine, slow) = (test.machines.machine(leader), Duration::from_millis(1500));
+        machine.set_work_time(slow..=slow);
+        let stop = async {
+            test.cluster.sleep(Duration::from_millis(100)).await;
+            machine.set_work_time(Duration::ZERO..=Duration::ZERO);
+            test.node(leader.0).shutdown().await
+        };
+        let outcomes = join(test.node(leader.0 % 3 + 1).write(7), stop).await;
+        assert_eq!(outcomes, (Ok(7), ShutdownOutcome::Clean));
+    });
 }

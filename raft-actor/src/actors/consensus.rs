@@ -152,7 +152,7 @@ enum Phase {
     Running,
     /// The node rejects new writes, and completes those in progress.
     FinishingWrites {
-        until: Time,
+        since: Time,
     },
     TransferringLeadership {
         until: Time,
@@ -483,7 +483,7 @@ impl Consensus {
 
     fn begin_shutdown(&mut self, now: Time) {
         if self.phase == Phase::Running {
-            self.phase = Phase::FinishingWrites { until: now.after(self.config.election_timeout_max) };
+            self.phase = Phase::FinishingWrites { since: now };
         }
     }
 
@@ -643,14 +643,22 @@ impl Consensus {
     /// Continues a clean shutdown: finishes pending writes, transfers leadership, returns the writes that
     /// were forwarded meanwhile, then stops the node.
     fn continue_shutdown(&mut self, now: Time) {
-        if let Phase::FinishingWrites { until } = self.phase {
+        if let Phase::FinishingWrites { since } = self.phase {
             self.forwarding.reject_waiting();
             // Wait for the applier as well: it answers clients, and needs the replicators to answer those of
             // other nodes.
             let is_finished = !self.writes.any_waiting()
                 && self.forwarding.is_empty()
                 && self.raft.applied_index() >= self.raft.commit_index();
-            if is_finished || now >= until {
+            // Committed writes need no quorum, and only this node can send their responses.
+            let is_applying = self.raft.role() == Role::Leader
+                && self.raft.applied_index() < self.raft.commit_index()
+                && self.raft.apply_stalled_for(now).is_none();
+            let limit = match is_applying {
+                true => self.config.final_apply_timeout(),
+                false => self.config.election_timeout_max,
+            };
+            if is_finished || now >= since.after(limit) {
                 let until = now.after(self.config.election_timeout_max);
                 self.phase = Phase::TransferringLeadership { until };
                 self.inputs.push(Input::Transfer { to: None });

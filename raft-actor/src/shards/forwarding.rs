@@ -1,6 +1,6 @@
 //! Both ends of a request to another node.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -82,8 +82,29 @@ impl Router {
             let _ = self.forward(node, Target::NODE, Request::Stopping(self.groups.id())).await;
             Ok::<(), Infallible>(())
         };
-        let announced = try_for_each(self.peers.others(), usize::MAX, announce);
-        timeout(self.runtime(), self.config.election_timeout_max, announced).await;
+        let mut announced = pin!(try_for_each(self.peers.others(), usize::MAX, announce));
+        let limit = self.config.election_timeout_max;
+        if timeout(self.runtime(), limit, announced.as_mut()).await.is_some() {
+            return;
+        }
+        // Wait longer for a slow state machine, but not for a silent node or a quorum.
+        let applied = async {
+            if self.is_applying().await {
+                let _ = announced.await;
+            }
+        };
+        timeout(self.runtime(), self.config.final_apply_timeout().saturating_sub(limit), applied).await;
+    }
+
+    /// Returns whether any group has committed entries to apply, and a state machine that does not hang.
+    async fn is_applying(&self) -> bool {
+        for node in self.groups.nodes().into_values() {
+            let status = node.status().await;
+            if status.applied_index < status.commit_index && status.apply_stalled_for.is_none() {
+                return true;
+            }
+        }
+        false
     }
 }
 

@@ -111,6 +111,26 @@ fn a_rolling_restart_fails_no_request_that_another_node_forwards() {
 }
 
 #[test]
+fn a_node_that_stops_finishes_a_forwarded_write_that_is_slow_to_apply() {
+    simulate(2, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        concentrate(&cluster, &[2, 3, 4]).await;
+        cluster.sleep(2000).await;
+        cluster.elect(3, 2).await;
+        assert_eq!(cluster.node(1).write(Increment(0)).await, Ok(1));
+        let (machine, slow) = (&cluster.machines[&NodeId(2)].tasks, Duration::from_millis(2000));
+        machine.set_work_time(slow..=slow);
+        let write = async { cluster.node(1).write(Increment(0)).await };
+        let stop = async {
+            cluster.sleep(100).await;
+            machine.set_work_time(Duration::ZERO..=Duration::ZERO);
+            cluster.groups(2).shutdown().await
+        };
+        assert_eq!(future::join(write, stop).await, (Ok(2), ShutdownOutcome::Clean));
+    });
+}
+
+#[test]
 fn a_node_starts_and_stops_a_group_when_the_members_change() {
     simulate(1, async |simulator| {
         let cluster = Cluster::start(&simulator).await;
