@@ -73,10 +73,12 @@ pub struct Config {
     /// Maximum time that a shutdown waits for the disk and the state machine. Default: 10 s.
     pub shutdown_timeout: Duration,
     /// How long the server of `raft-net-http` keeps serving after SIGINT or SIGTERM, while `/readyz` fails.
-    /// The node itself does not use this. Default: 0 ns.
+    /// The node itself ignores this. The server gets it only from `Settings` or `Listen::with_config`, not
+    /// from the builder of the node. Default: 0 ns.
     pub drain_period: Duration,
-    /// How long the server of `raft-net-http` keeps an idle client connection open. The node itself does not
-    /// use this. Default: 620 s.
+    /// How long the server of `raft-net-http` keeps an idle client connection open. The node itself ignores
+    /// this. The server gets it only from `Settings` or `Listen::with_config`, not from the builder of the
+    /// node. Default: 620 s.
     pub idle_timeout: Duration,
     /// Number of applied entries after which a node takes a snapshot. At least 1. If the last snapshot is
     /// larger than 1 MiB, the node also waits until the log has grown by the size of that snapshot. Default:
