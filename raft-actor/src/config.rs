@@ -70,7 +70,9 @@ pub struct Config {
     /// Timeout of a write or a read. At least `election_timeout_max`. A leader transfers leadership if its
     /// state machine makes no progress for three quarters of this time. Default: 5 s.
     pub request_timeout: Duration,
-    /// Maximum time that a shutdown waits for the disk and the state machine. Default: 10 s.
+    /// Maximum time that a shutdown waits for the disk and the state machine. The server of `raft-net-http`
+    /// then gives the remaining responses and streams the same time, rounded down to whole seconds, but at
+    /// least 2 s. Default: 10 s.
     pub shutdown_timeout: Duration,
     /// How long the server of `raft-net-http` keeps serving after SIGINT or SIGTERM, while `/readyz` fails.
     /// The node itself ignores this. The server gets it only from `Settings` or `Listen::with_config`, not

@@ -173,7 +173,8 @@ pub const DEFINITIONS: &[Definition] = &[
         "shutdown_timeout_ms",
         "10000",
         "Timeout for the shutdown of the node, in milliseconds. If the disk or the state machine needs\n\
-         longer, the process exits with code 75.",
+         longer, the process exits with code 75. After the node has stopped, the remaining responses and\n\
+         streams get the same time, rounded down to whole seconds, but at least 2 seconds.",
     ),
     Definition::new(
         "drain_period_ms",
