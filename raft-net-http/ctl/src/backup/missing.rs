@@ -31,9 +31,22 @@ impl Logs {
     /// Returns the data groups whose shards lack entries, with their number.
     pub(super) fn of_shards(&self) -> Option<BTreeMap<GroupId, u64>> {
         let Logs::Groups(groups) = self else { return None };
-        let data_groups = groups.iter().filter(|(id, _)| **id != GroupId(0));
-        Some(data_groups.map(|(id, group)| (*id, unapplied(group))).filter(|(_, count)| *count > 0).collect())
+        let counts = leaderless(groups).map(|(id, group)| (*id, unapplied(group)));
+        Some(counts.filter(|(_, count)| *count > 0).collect())
     }
+}
+
+/// Returns the data groups without a working leader. In the others, uncommitted entries are writes in
+/// progress, which no client has seen acknowledged.
+fn leaderless(groups: &BTreeMap<GroupId, Cluster>) -> impl Iterator<Item = (&GroupId, &Cluster)> {
+    groups.iter().filter(|(id, group)| **id != GroupId(0) && !has_working_leader(group))
+}
+
+fn has_working_leader(group: &Cluster) -> bool {
+    let statuses = || group.nodes.values().filter_map(|node| node.status.as_ref());
+    let term = statuses().map(|it| it.term).max();
+    let mut leaders = statuses().filter(|it| it.leader == Some(it.id) && Some(it.term) == term);
+    leaders.any(|it| it.failure.is_none() && it.replication_error.is_none())
 }
 
 /// A backup takes the shards from the member that has applied the most. A restarted member first applies
@@ -47,4 +60,42 @@ fn unapplied(group: &Cluster) -> u64 {
     };
     let applied: Option<LogIndex> = statuses().filter(|it| it.failure.is_none()).map(reached).max();
     last.0.saturating_sub(applied.unwrap_or_default().0)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::types::{ClusterId, Term};
+    use raft_actor_client::cluster::NodeReport;
+
+    use super::*;
+
+    fn member(id: u64, commit: u64, last: u64) -> NodeStatus {
+        let (id, commit_index, last_index) = (NodeId(id), LogIndex(commit), LogIndex(last));
+        NodeStatus { id, term: Term(2), commit_index, last_index, ..NodeStatus::default() }
+    }
+
+    fn group_1(members: [NodeStatus; 2]) -> Logs {
+        let nodes = members.map(|it| (it.id, NodeReport { status: Some(it), error: None }));
+        let group = Cluster {
+            summary: String::new(),
+            is_healthy: false,
+            cluster_id: ClusterId(1),
+            collected_by: NodeId(1),
+            leader: None,
+            members: Default::default(),
+            nodes: BTreeMap::from(nodes),
+        };
+        Logs::Groups(BTreeMap::from([(GroupId(1), group)]))
+    }
+
+    #[test]
+    fn uncommitted_entries_are_missing_only_without_a_working_leader() {
+        let leader = NodeStatus { leader: Some(NodeId(1)), ..member(1, 50, 53) };
+        assert_eq!(group_1([leader.clone(), member(2, 50, 50)]).of_shards(), Some(BTreeMap::new()));
+
+        let missing = Some(BTreeMap::from([(GroupId(1), 3)]));
+        assert_eq!(group_1([member(1, 50, 53), member(2, 50, 50)]).of_shards(), missing);
+        let in_later_term = NodeStatus { term: Term(3), ..member(2, 50, 50) };
+        assert_eq!(group_1([leader, in_later_term]).of_shards(), missing);
+    }
 }
