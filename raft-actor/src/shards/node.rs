@@ -174,7 +174,8 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// With [`Consistency::Local`], the backup needs no leaders. It takes each shard from the most up-to-date
     /// member that responds, so the latest writes can be missing. Nodes that have restarted since group 0
-    /// lost its leader have no shards to offer.
+    /// lost its leader have no shards to offer. The backup also skips a member whose log has lost applied
+    /// entries, so check [`Status::fence`](crate::status::Status::fence) in groups without a leader.
     ///
     /// # Errors
     ///

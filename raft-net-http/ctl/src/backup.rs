@@ -122,21 +122,32 @@ fn run_save(
 
 fn write_missing(saved: &Saved, out: &mut dyn Write) -> io::Result<()> {
     let entries = |count: u64| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
+    for (group, nodes) in &saved.fenced_by_group {
+        for node in nodes {
+            writeln!(
+                out,
+                "warning: the backup may lack acknowledged writes of group {group}, because node {node} is \
+                 fenced: its log may have lost entries; if another member of the group can return, start \
+                 it, and save again"
+            )?;
+        }
+    }
     match saved.missing_entries {
         Some(0) => return Ok(()),
         Some(count) if saved.shards.is_none() => {
             writeln!(out, "warning: the backup lacks the last {} of the node's log", entries(count))?;
         }
-        Some(_) => saved.missing_by_group.iter().try_for_each(|(group, count)| {
-            writeln!(
-                out,
-                "warning: the backup lacks the last {} of the log of group {group}",
-                entries(*count)
-            )
-        })?,
-        None => {
-            writeln!(out, "warning: without the node's status, the number of missing entries is unknown")?
+        None if saved.missing_by_group.is_empty() && !saved.fenced_by_group.is_empty() => return Ok(()),
+        _ if !saved.missing_by_group.is_empty() => {
+            saved.missing_by_group.iter().try_for_each(|(group, count)| {
+                writeln!(
+                    out,
+                    "warning: the backup lacks the last {} of the log of group {group}",
+                    entries(*count)
+                )
+            })?
         }
+        _ => writeln!(out, "warning: without the node's status, the number of missing entries is unknown")?,
     }
     writeln!(
         out,
@@ -160,11 +171,14 @@ struct Saved {
     /// After `save`: whether the file existed before.
     #[serde(skip_serializing_if = "Option::is_none")]
     replaced: Option<bool>,
-    /// After `save --stale`: how many entries of the logs the backup lacks.
+    /// After `save --stale`: how many entries of the logs the backup lacks, if that is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing_entries: Option<u64>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     missing_by_group: BTreeMap<GroupId, u64>,
+    /// After `save --stale`: the members that may have lost writes that the backup lacks.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    fenced_by_group: BTreeMap<GroupId, Vec<NodeId>>,
 }
 
 impl Saved {
@@ -182,6 +196,7 @@ impl Saved {
             replaced: None,
             missing_entries: None,
             missing_by_group: BTreeMap::new(),
+            fenced_by_group: BTreeMap::new(),
         }
     }
 
@@ -189,7 +204,9 @@ impl Saved {
         if self.shards.is_none() {
             self.missing_entries = logs.after(self.node_id, self.last.index);
         } else if let Some(groups) = logs.of_shards() {
-            (self.missing_entries, self.missing_by_group) = (Some(groups.values().sum()), groups);
+            self.fenced_by_group = logs.fenced();
+            self.missing_entries = self.fenced_by_group.is_empty().then(|| groups.values().sum::<u64>());
+            self.missing_by_group = groups;
         }
     }
 }

@@ -34,6 +34,19 @@ impl Logs {
         let counts = leaderless(groups).map(|(id, group)| (*id, unapplied(group)));
         Some(counts.filter(|(_, count)| *count > 0).collect())
     }
+
+    /// Returns the fenced members of the data groups without a leader. Their logs may have lost acknowledged
+    /// writes that no other responding member has, so these writes can't be counted.
+    pub(super) fn fenced(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
+        let Logs::Groups(groups) = self else { return BTreeMap::new() };
+        let members = leaderless(groups).map(|(id, group)| (*id, fenced_members(group)));
+        members.filter(|(_, nodes)| !nodes.is_empty()).collect()
+    }
+}
+
+fn fenced_members(group: &Cluster) -> Vec<NodeId> {
+    let statuses = group.nodes.values().filter_map(|node| node.status.as_ref());
+    statuses.filter(|it| it.fence.is_some()).map(|it| it.id).collect()
 }
 
 /// Returns the data groups without a working leader. In the others, uncommitted entries are writes in
@@ -97,5 +110,15 @@ mod tests {
         assert_eq!(group_1([member(1, 50, 53), member(2, 50, 50)]).of_shards(), missing);
         let in_later_term = NodeStatus { term: Term(3), ..member(2, 50, 50) };
         assert_eq!(group_1([leader, in_later_term]).of_shards(), missing);
+    }
+
+    #[test]
+    fn a_repaired_member_is_reported_unless_its_group_has_a_leader() {
+        let repaired = NodeStatus { fence: Some(Term(2)), ..member(1, 40, 40) };
+        let logs = group_1([repaired.clone(), member(2, 50, 50)]);
+        assert_eq!(logs.fenced(), BTreeMap::from([(GroupId(1), vec![NodeId(1)])]));
+
+        let leader = NodeStatus { leader: Some(NodeId(2)), ..member(2, 50, 50) };
+        assert!(group_1([repaired, leader]).fenced().is_empty());
     }
 }
