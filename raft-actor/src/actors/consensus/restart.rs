@@ -133,9 +133,9 @@ impl Consensus {
         self.fail(format!(
             "the cluster has lost committed entries: the leader, node {leader}, contradicts entry {index}, \
              but node {node} had seen the entries through {commit} committed; this happens if a voter runs \
-             with an old copy of its data, or if a disk loses flushed data; copy the data directory of node \
-             {node}, which may have the only copy of acknowledged writes; then start the node again to drop \
-             these entries, and replace it if it stops again"
+             with an old copy of its data, or if a disk loses flushed data; node {node} may have the only \
+             copy of acknowledged writes, and drops them at its next start, also at an automatic one; if it \
+             is still stopped, copy its data directory first; replace it if it stops again"
         ));
     }
 }
