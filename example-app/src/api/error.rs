@@ -176,6 +176,7 @@ impl From<ReadError> for ApiError {
             ReadError::NotLeader { .. } => ApiError::no_leader(),
             ReadError::Overloaded => ApiError::overloaded(),
             ReadError::Stopped => ApiError::stopped(),
+            ReadError::Unreachable { reason } => ApiError::unavailable(format!("etcdserver: {reason}")),
             _ => ApiError::timed_out(),
         }
     }

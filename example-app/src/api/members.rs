@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use actix_web::web;
 use raft_actor::{
+    error::ReadError,
     membership::{MembershipChange, TransferError},
     state_machine::BatchStateMachine,
     status::Status,
@@ -205,7 +206,11 @@ impl<S: BatchStateMachine> Api<S> {
             }))
         };
         let all: Vec<_> = members.nodes().map(member).collect();
-        Ok(self
-            .answer(self.summary().await?.revision, json!({ "member": added.map(member), "members": all })))
+        // The members are known even if the store is unreadable.
+        let revision = match self.summary_in_time().await {
+            Err(ReadError::Unreachable { .. } | ReadError::TimedOut) => 0,
+            summary => summary?.revision,
+        };
+        Ok(self.answer(revision, json!({ "member": added.map(member), "members": all })))
     }
 }

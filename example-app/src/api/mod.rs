@@ -63,6 +63,9 @@ pub(crate) type Answer = Result<HttpResponse, ApiError>;
 /// If a request has no answer after this time, check whether the other nodes reject this node.
 const REJECTED_AFTER: Duration = Duration::from_millis(500);
 
+/// How long the routes that describe a node wait for its store. A restarted node can replay for much longer.
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The data that the routes about a node and its cluster share.
 pub struct Api<S: BatchStateMachine> {
     pub(crate) node: Node<S>,
@@ -162,6 +165,11 @@ impl<S: BatchStateMachine> Api<S> {
     /// Returns the revision and the size of this node's own store.
     pub(crate) async fn summary(&self) -> Result<Summary, ReadError> {
         self.node.read_with(Consistency::Local, self.summary).await
+    }
+
+    /// Does the same as [`Api::summary`] for the routes that must respond while the node replays its log.
+    pub(crate) async fn summary_in_time(&self) -> Result<Summary, ReadError> {
+        timeout(SUMMARY_TIMEOUT, self.summary()).await.unwrap_or(Err(ReadError::TimedOut))
     }
 
     /// Adds the header to the fields of an answer, and omits those that are zero, false or empty.

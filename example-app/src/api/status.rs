@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::{API_VERSION, Answer, Api, Keys, body::Body, error::ApiError};
-use crate::store::AlarmKind;
+use crate::store::{AlarmKind, Summary};
 
 pub(super) async fn version() -> HttpResponse {
     HttpResponse::Ok().json(json!({ "etcdserver": API_VERSION, "etcdcluster": API_VERSION }))
@@ -28,7 +28,7 @@ pub(super) async fn health<S: BatchStateMachine>(
         if !is_set("serializable", "true") {
             api.barrier().await?;
         }
-        let alarm = api.summary().await?.alarm.map(AlarmKind::name);
+        let alarm = api.summary_in_time().await?.alarm.map(AlarmKind::name);
         let alarm = alarm.filter(|alarm| !is_set("exclude", alarm));
         Ok::<_, ReadError>(alarm.map(|alarm| format!("ALARM {alarm}")))
     };
@@ -43,12 +43,17 @@ pub(super) async fn health<S: BatchStateMachine>(
 pub(super) async fn status<S: BatchStateMachine>(api: web::Data<Api<S>>, body: Body) -> Answer {
     body.decode::<IgnoredAny>()?;
     let status = api.node.status().await;
-    // A rejected empty node serves no reads, but must still say why.
-    let summary = api
-        .summary()
-        .await
-        .or_else(|error| status.refusal.as_ref().map(|_| Default::default()).ok_or(error))?;
     let mut errors: Vec<String> = status.failure.iter().chain(&status.refusal).cloned().collect();
+    // A node that serves no reads must still say why.
+    let summary = match api.summary_in_time().await {
+        Ok(summary) => summary,
+        Err(error @ (ReadError::Unreachable { .. } | ReadError::TimedOut)) => {
+            errors.push(ApiError::from(error).to_string());
+            Summary::default()
+        }
+        Err(_) if status.refusal.is_some() => Summary::default(),
+        Err(error) => return Err(error.into()),
+    };
     errors.extend(status.leader.is_none().then(|| "etcdserver: no leader".to_owned()));
     errors.extend(summary.alarm.map(|alarm| format!("alarm:{}", alarm.name())));
     let fields = json!({
@@ -69,7 +74,7 @@ pub(super) async fn status<S: BatchStateMachine>(api: web::Data<Api<S>>, body: B
 pub(super) async fn metrics(keys: web::Data<Keys>) -> String {
     let has_leader = keys.node().status().await.leader.is_some();
     let leader_changes = keys.node().meters().await.unwrap_or_default().leader_changes;
-    let summary = keys.api.summary().await;
+    let summary = keys.api.summary_in_time().await;
     let mut registry = Registry::default();
     // The encoder appends `_total`.
     let changes = ConstCounter::new(leader_changes);

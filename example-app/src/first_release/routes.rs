@@ -33,7 +33,7 @@ async fn status<S: BatchStateMachine>(api: web::Data<Api<S>>) -> HttpResponse {
 
 pub(super) async fn status_json<S: BatchStateMachine>(api: &Api<S>, status: &Status) -> Value {
     // A failed node has no revision, but must still report its failure.
-    old::status(api.cluster_id, api.summary().await.map_or(0, |summary| summary.revision), status)
+    old::status(api.cluster_id, api.summary_in_time().await.map_or(0, |summary| summary.revision), status)
 }
 
 async fn snapshot<S: BatchStateMachine>(api: web::Data<Api<S>>) -> Answer {

@@ -1,9 +1,22 @@
 //! The routes about the state of a node.
 
+use std::sync::Arc;
+
+use raft_actor::{
+    node::Node,
+    runtime::{ActixRuntime, SharedRuntime},
+    sessions::Sessions,
+    storage::LogStorage,
+    types::{LogId, LogIndex, NodeId, Term},
+};
+use raft_actor_testkit::{
+    memory::{MemoryLog, MemorySnapshots},
+    network::Network,
+};
 use serde_json::json;
 
-use super::{get, post, start};
-use crate::store::limits::VERSION_BYTES;
+use super::{get, keys_of, post, start};
+use crate::store::{Store, limits::VERSION_BYTES};
 
 #[actix_web::test]
 async fn a_node_describes_its_state() {
@@ -46,4 +59,25 @@ async fn the_options_of_the_health_check_can_be_repeated_and_encoded() {
     ] {
         assert_eq!(get(&keys, &format!("/health?{query}")).await.0, status, "{query}");
     }
+}
+
+#[actix_web::test]
+async fn a_node_that_has_lost_applied_entries_says_so() {
+    let runtime: SharedRuntime = Arc::new(ActixRuntime::new(1).expect("a thread can start"));
+    let (id, mut log) = (NodeId(1), MemoryLog::new());
+    log.record_applied(LogId { term: Term(5), index: LogIndex(9) }).await;
+    // Node 2 never starts, so there is no leader.
+    let node = Node::builder(id, Sessions::new(Store::default()))
+        .members([(id, "127.0.0.1:7001"), (NodeId(2), "127.0.0.1:7002")])
+        .storage(log)
+        .snapshots(MemorySnapshots::default())
+        .transport(Network::new(runtime.clone(), 1).transport(id))
+        .runtime(runtime)
+        .start();
+    let keys = keys_of(&node.await.expect("the node can start"), u64::MAX);
+    let reason = "its log has lost that entry";
+    let (code, status) = post(&keys, "/v3/maintenance/status", "{}").await;
+    assert!(code == 200 && status["errors"].to_string().contains(reason), "{status}");
+    let (code, health) = get(&keys, "/health?serializable=true").await;
+    assert!(code == 503 && health["reason"].to_string().contains(reason), "{health}");
 }
