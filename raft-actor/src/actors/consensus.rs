@@ -524,6 +524,10 @@ impl Consensus {
             // There is no state to read.
             return;
         }
+        if self.is_replaying() {
+            // The snapshot that replaces a lost state can be older than that state.
+            return;
+        }
         let ready = self.reads.take_ready(self.raft.applied_index());
         if !ready.is_empty() {
             self.actors.applier.send(ToApplier::Read(ready));

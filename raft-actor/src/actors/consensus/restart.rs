@@ -44,7 +44,7 @@ impl Consensus {
         }
     }
 
-    fn is_replaying(&self) -> bool {
+    pub(super) fn is_replaying(&self) -> bool {
         self.raft.applied_index() < self.raft.replay_end()
     }
 
