@@ -643,3 +643,30 @@ fn read_section(reader: &mut dyn Read) -> io::Result<Vec<u8>> {
     }
     Ok(bytes)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Stages = BTreeMap<ShardId, (u64, Stage)>;
+
+    #[test]
+    fn the_head_keeps_its_bytes_and_older_releases_can_read_it() {
+        let stages: Stages = BTreeMap::from([(ShardId(7), (2, Stage::Serving))]);
+        let cases: [(BTreeMap<ShardId, u64>, Vec<u8>); 2] = [
+            (BTreeMap::new(), vec![1, 1, 7, 2, 1]),
+            (BTreeMap::from([(ShardId(7), 3)]), vec![1, 1, 7, 2, 1, 1, 7, 3]),
+        ];
+        for (idle_entries, bytes) in cases {
+            let head = Head { stages: stages.clone(), idle_entries };
+            assert_eq!(head.encode().unwrap().to_vec(), bytes);
+            // Release 0.1.2 decodes what follows the version like this.
+            assert_eq!(postcard::from_bytes::<Stages>(&bytes[1..]).unwrap(), stages);
+
+            let mut section: Vec<u8> = Vec::new();
+            write_section(&mut section, &bytes).unwrap();
+            let read = Head::read(&mut section.as_slice()).unwrap();
+            assert_eq!((read.stages, read.idle_entries), (head.stages, head.idle_entries));
+        }
+    }
+}
