@@ -166,8 +166,8 @@ pub trait SnapshotStorage: Send + Sync + 'static {
 ///
 /// # Contract
 ///
-/// * The node calls `check` about once per second, less often in a process with more than 100 groups, and more
-///   often while little space is free. The call runs on a worker thread. It may block, but must not make
+/// * The node calls `check` about once per second, less often in a process with more than 100 groups, and
+///   more often while little space is free. The call runs on a worker thread. It may block, but must not make
 ///   writes wait for the data that it reads.
 /// * `check` reports a problem in every call, until the problem is gone. Data that the storage has purged or
 ///   replaced in the meantime is not damaged.
@@ -284,7 +284,8 @@ impl StorageError {
 
     /// Returns whether this error comes from [`StorageError::no_space`].
     pub fn is_no_space(&self) -> bool {
-        matches!(self, StorageError::Io { source, .. } if source.get_ref().is_some_and(|it| it.is::<NoSpace>()))
+        let StorageError::Io { source, .. } = self else { return false };
+        source.get_ref().is_some_and(|inner| inner.is::<NoSpace>())
     }
 }
 

@@ -256,8 +256,8 @@ fn a_thousand_groups_share_one_worker_thread() {
     let tokio = tokio.enable_all().max_blocking_threads(1).build().expect("the runtime starts");
     tokio.block_on(async {
         let runtime: SharedRuntime = Arc::new(TokioRuntime::current());
-        // This runs in real time. With the default timeouts, the timers of all groups keep one thread busy, and
-        // a write can time out on a slow machine.
+        // This runs in real time. With the default timeouts, the timers of all groups keep one thread busy,
+        // and a write can time out on a slow machine.
         let mut config = Config::default();
         (config.election_timeout_min, config.election_timeout_max) =
             (Duration::from_secs(3), Duration::from_secs(4));

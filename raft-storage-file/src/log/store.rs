@@ -39,8 +39,8 @@ const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 const RESERVE_SHARE: u64 = 16;
 const RESERVE_BYTES_MAX: u64 = 1 << 20;
 
-/// The log leaves this part of its purgeable size free, up to the maximum. So a small state still has space for the
-/// snapshot that compacts the log, even if the node notices the shortage late.
+/// The log leaves this part of its purgeable size free, up to the maximum. So a small state still has
+/// space for the snapshot that compacts the log, even if the node notices the shortage late.
 const KEPT_SHARE: u64 = 8;
 const KEPT_BYTES_MAX: u64 = 64 << 20;
 

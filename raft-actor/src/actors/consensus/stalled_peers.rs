@@ -49,8 +49,8 @@ impl StalledPeers {
         let node: &NodeId = full.first()?;
         raft.membership().is_quorum_impossible(|node| full.contains(&node)).then(|| {
             format!(
-                "no quorum stores new writes; check whether the disk of node {node} is full, and run `raftctl \
-                 health`"
+                "no quorum stores new writes; check whether the disk of node {node} is full, and run \
+                 `raftctl health`"
             )
         })
     }

@@ -151,8 +151,8 @@ impl UnusableData {
     pub(crate) fn snapshot_lacks_space(&mut self, snapshot: &SnapshotMeta, reason: &str, raft: &Raft) {
         let (node, bytes) = (raft.id(), snapshot.size_bytes);
         let error = format!(
-            "the disk of node {node} has no space for the leader's snapshot of {bytes} bytes ({reason}); free \
-             some space or enlarge the volume, and the node catches up by itself"
+            "the disk of node {node} has no space for the leader's snapshot of {bytes} bytes ({reason}); \
+             free some space or enlarge the volume, and the node catches up by itself"
         );
         tracing::error!(target: "raft_actor::actors::unusable", "{error}");
         self.error = Some((raft.commit_index().next(), error));

@@ -123,8 +123,8 @@ impl Store {
         }
         if findings.free_bytes.is_some_and(|free| free < capacity) {
             findings.warning = Some(format!(
-                "the disk is full: {} has no space left for the next segment of {capacity} bytes, so the node \
-                 may soon reject writes; check `df -h`, and free some space or enlarge the volume",
+                "the disk is full: {} has no space left for the next segment of {capacity} bytes, so the \
+                 node may soon reject writes; check `df -h`, and free some space or enlarge the volume",
                 folder.display()
             ));
             return findings;
