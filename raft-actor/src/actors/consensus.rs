@@ -273,14 +273,12 @@ impl Consensus {
                 self.new_writes.push(NewWrite { command, since, waiter, deadline });
             }
             ToConsensus::WriteInTerm { term, command, since, waiter } => {
-                if (self.raft.role(), self.raft.term()) == (Role::Leader, term) {
-                    // If the next step ends the leadership first, the core rejects the write. A node can't
-                    // win another election in the same step, because its vote must be flushed first.
-                    let deadline = now.after(self.config.request_timeout);
-                    self.new_writes.push(NewWrite { command, since, waiter, deadline });
-                } else {
-                    waiter.answer(Err(WriteError::NotLeader { leader: self.raft.leader() }));
+                // If the next step ends the leadership first, the core rejects the write. A node can't win
+                // another election in the same step, because its vote must be flushed first.
+                if (self.raft.role(), self.raft.term()) != (Role::Leader, term) {
+                    return waiter.answer(Err(WriteError::NotLeader { leader: self.raft.leader() }));
                 }
+                self.collect(ToConsensus::Write { command, since, waiter }, now);
             }
             ToConsensus::Undecodable { reason, waiter } => waiter.answer(Err(match self.raft.role() {
                 Role::Leader => WriteError::Rejected { reason },
@@ -335,10 +333,7 @@ impl Consensus {
                 self.unusable.snapshot_rejected(&snapshot, &reason, &self.raft);
                 self.inputs.push(Input::SnapshotRejected { id: snapshot.id });
             }
-            ToConsensus::LogFull(error) => {
-                self.inputs.push(Input::LogFull { is_full: error.is_some() });
-                self.storage_warnings.set_log_full(self.raft.id(), error);
-            }
+            ToConsensus::LogFull(error) => self.set_log_full(error),
             ToConsensus::NoSpaceForSnapshot { received, reason } => self.no_space_for(received, reason, now),
             ToConsensus::SnapshotSlot(slot) => self.begin_waiting_snapshot(Some(slot), now),
             ToConsensus::Digested(result) => self.digests.ended(result, self.raft.id()),
@@ -468,6 +463,11 @@ impl Consensus {
 
     fn scrubbed(&mut self, storage: Scrubbed, findings: Findings) {
         self.inputs.extend(self.storage_warnings.update(&self.raft, storage, findings));
+    }
+
+    fn set_log_full(&mut self, error: Option<String>) {
+        self.inputs.push(Input::LogFull { is_full: error.is_some() });
+        self.storage_warnings.set_log_full(self.raft.id(), error);
     }
 
     fn no_space_for(&mut self, received: Option<Box<SnapshotMeta>>, reason: String, now: Time) {

@@ -147,7 +147,7 @@ fn nothing_to_repair(report: &Report) -> String {
         Some(log) => format!(
             "nothing is damaged, but {} is fenced, so it may have lost a vote or entries; start the node as \
              usual; if the other voters are no quorum, run `raft-storage recover` on the node with the \
-             longest log",
+             newest last entry",
             log.folder.display()
         ),
         None => NOTHING_DAMAGED.to_owned(),
