@@ -247,6 +247,8 @@ async fn new_certificates_take_effect_without_losing_a_message() {
     create();
     let load = |node: NodeId| Tls::load(folder.path().join(format!("node-{node}")), CLUSTER, node).unwrap();
     let (one, two) = (load(ONE), load(TWO));
+    create();
+    assert!(one.reload().unwrap() && two.reload().unwrap(), "the files have changed");
     let inbox = Collector::new();
     let endpoint = Endpoint::new(CLUSTER, TWO, inbox.clone());
     let server = Server::start_with_tls(([127, 0, 0, 1], 0).into(), &endpoint, two.clone());
@@ -257,7 +259,9 @@ async fn new_certificates_take_effect_without_losing_a_message() {
     let sending = async {
         for replaced in 1..=5 {
             create();
-            assert!(one.reload().unwrap() && two.reload().unwrap());
+            // On a slow machine, the periodic reload may come first, so the results can be false.
+            one.reload().unwrap();
+            two.reload().unwrap();
             // The link is opened again.
             while connections.load(Ordering::Relaxed) == replaced {
                 link.send(&mut vec![numbered(number)]).await.unwrap();

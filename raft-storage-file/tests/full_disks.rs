@@ -231,6 +231,26 @@ fn a_leader_with_a_full_disk_hands_over_and_catches_up_later() {
 }
 
 #[test]
+fn a_node_that_holds_entries_outlasts_several_terms() {
+    simulate(|runtime| async move {
+        let cluster = Cluster::start(&runtime, 3, Config::default()).await;
+        let leader = cluster.leader().await;
+        let (full, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        cluster.leave_free(full, 0);
+        // The entry is larger than the reserve of the log.
+        cluster.nodes[leader].write(put(1, 2 * SEGMENT_BYTES as usize)).await.unwrap();
+        for (from, to) in [(leader, other), (other, leader), (leader, other)] {
+            cluster.nodes[from].transfer_leadership(Some(cluster.nodes[to].id())).await.unwrap();
+            cluster.wait(1).await;
+        }
+        assert_eq!(cluster.alarms().await, ["disk_full"]);
+        cluster.disks[full].set_bytes_max(None);
+        cluster.wait(3).await;
+        cluster.assert_all_have(&[1]).await;
+    });
+}
+
+#[test]
 fn writes_are_rejected_with_the_reason_if_only_the_followers_are_full() {
     simulate(|runtime| async move {
         let cluster = Cluster::start(&runtime, 3, Config::default()).await;

@@ -524,7 +524,7 @@ impl Consensus {
             // There is no state to read.
             return;
         }
-        if self.is_replaying() {
+        if self.is_replaying() || self.raft.replay_obstacle().is_some() {
             // The snapshot that replaces a lost state can be older than that state.
             return;
         }

@@ -102,7 +102,12 @@ impl LogStore {
             // Older releases would see an ordinary fence, and let the node follow a leader again.
             self.storage.exclude_older_releases().await?;
         }
-        self.storage.write(&self.group).await?;
+        if let Err(error) = self.storage.write(&self.group).await {
+            // The storage may have kept the newest hard state, and would refuse an older one after it.
+            let newest: Option<HardState> = self.group.iter().rev().find_map(|write| write.hard_state);
+            self.group.iter_mut().for_each(|write| write.hard_state = write.hard_state.and(newest));
+            return Err(error);
+        }
         self.group.clear();
         self.consensus.send(ToConsensus::Flushed { sequence });
         Ok(())

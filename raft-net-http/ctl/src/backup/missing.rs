@@ -31,7 +31,10 @@ impl Logs {
     /// Returns the data groups whose shards lack entries, with their number.
     pub(super) fn of_shards(&self) -> Option<BTreeMap<GroupId, u64>> {
         let Logs::Groups(groups) = self else { return None };
-        let counts = leaderless(groups).map(|(id, group)| (*id, unapplied(group)));
+        // In a healthy group, uncommitted entries are writes in progress, which no client has seen
+        // acknowledged. A leader is not enough: on full disks, it may be unable to commit the older entries.
+        let unhealthy = data_groups(groups).filter(|(_, group)| !group.is_healthy);
+        let counts = unhealthy.map(|(id, group)| (*id, unapplied(group)));
         Some(counts.filter(|(_, count)| *count > 0).collect())
     }
 
@@ -39,7 +42,8 @@ impl Logs {
     /// writes that no other responding member has, so these writes can't be counted.
     pub(super) fn fenced(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
         let Logs::Groups(groups) = self else { return BTreeMap::new() };
-        let members = leaderless(groups).map(|(id, group)| (*id, fenced_members(group)));
+        let leaderless = data_groups(groups).filter(|(_, group)| !has_working_leader(group));
+        let members = leaderless.map(|(id, group)| (*id, fenced_members(group)));
         members.filter(|(_, nodes)| !nodes.is_empty()).collect()
     }
 }
@@ -49,10 +53,8 @@ fn fenced_members(group: &Cluster) -> Vec<NodeId> {
     statuses.filter(|it| it.fence.is_some()).map(|it| it.id).collect()
 }
 
-/// Returns the data groups without a working leader. In the others, uncommitted entries are writes in
-/// progress, which no client has seen acknowledged.
-fn leaderless(groups: &BTreeMap<GroupId, Cluster>) -> impl Iterator<Item = (&GroupId, &Cluster)> {
-    groups.iter().filter(|(id, group)| **id != GroupId(0) && !has_working_leader(group))
+fn data_groups(groups: &BTreeMap<GroupId, Cluster>) -> impl Iterator<Item = (&GroupId, &Cluster)> {
+    groups.iter().filter(|(id, _)| **id != GroupId(0))
 }
 
 fn has_working_leader(group: &Cluster) -> bool {
@@ -102,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn uncommitted_entries_are_missing_only_without_a_working_leader() {
+    fn uncommitted_entries_are_missing_unless_the_group_is_healthy() {
         let leader = NodeStatus { leader: Some(NodeId(1)), ..member(1, 50, 53) };
-        assert_eq!(group_1([leader.clone(), member(2, 50, 50)]).of_shards(), Some(BTreeMap::new()));
+        let mut logs = group_1([leader, member(2, 50, 50)]);
+        assert_eq!(logs.of_shards(), Some(BTreeMap::from([(GroupId(1), 3)])));
 
-        let missing = Some(BTreeMap::from([(GroupId(1), 3)]));
-        assert_eq!(group_1([member(1, 50, 53), member(2, 50, 50)]).of_shards(), missing);
-        let in_later_term = NodeStatus { term: Term(3), ..member(2, 50, 50) };
-        assert_eq!(group_1([leader, in_later_term]).of_shards(), missing);
+        let Logs::Groups(groups) = &mut logs else { unreachable!() };
+        groups.values_mut().for_each(|group| group.is_healthy = true);
+        assert_eq!(logs.of_shards(), Some(BTreeMap::new()));
     }
 
     #[test]
