@@ -13,6 +13,8 @@ mod as_root {
     };
 
     const TIMEOUT: Duration = Duration::from_secs(60);
+    /// A node is not healthy unless its next segment fits.
+    const SMALL_SEGMENTS: &str = "--segment-bytes=2MiB";
 
     /// The disks come first, so that they are unmounted before their directories are deleted.
     struct Small {
@@ -36,7 +38,10 @@ mod as_root {
             match self.cluster.subcommand {
                 "serve" => self.cluster.put(1, key, &value),
                 _ => {
-                    self.cluster.post(1, "/raft/v1/write", &json!({ "put": { "key": key, "value": value } }))
+                    let url = format!("http://{}/raft/v1/write", self.cluster.address(1));
+                    let command = json!({ "put": { "key": key, "value": value } });
+                    let mut response = self.cluster.agent.post(url).send_json(command).unwrap();
+                    (response.status().as_u16(), response.body_mut().read_json().unwrap())
                 }
             }
         }
@@ -63,13 +68,13 @@ mod as_root {
     #[test]
     #[ignore = "needs root, to mount a tmpfs"]
     fn a_cluster_with_full_disks_says_why_serves_backups_restarts_and_continues() {
-        all_disks_fill_up(Small::start("serve", &[]));
+        all_disks_fill_up(Small::start("serve", &[SMALL_SEGMENTS]));
     }
 
     #[test]
     #[ignore = "needs root, to mount a tmpfs"]
     fn so_does_a_sharded_cluster() {
-        all_disks_fill_up(Small::start("serve-sharded", &["--groups", "2", "--shards", "4"]));
+        all_disks_fill_up(Small::start("serve-sharded", &["--groups=2", "--shards=4", SMALL_SEGMENTS]));
     }
 
     #[test]
