@@ -99,11 +99,7 @@ impl<W: Workload> Run<W> {
             | Fault::StalledDisk { .. }
             | Fault::SlowMachine { .. }
             | Fault::BrokenDisk { .. } => self.inject_disk_fault(fault).await,
-            Fault::FullDisks { chance, lasts } => {
-                let disks =
-                    self.machines().iter().filter(|it| it.id.is_some()).map(|it| it.disk.clone()).collect();
-                fill(disks, chance, lasts, &self.runtime, &self.monitor).await
-            }
+            Fault::FullDisks { chance, lasts } => self.fill_disks(chance, lasts).await,
             Fault::BitFlip { target, chance } => self.flip_bits(target, chance).await,
             Fault::LostDatabase { target, age, down } => self.lose_database(target, age, down).await,
             Fault::Upgrade { target, down, back_for } => self.change_release(target, down, back_for).await,
@@ -149,6 +145,11 @@ impl<W: Workload> Run<W> {
             | Fault::Demote { .. }
             | Fault::Priority { .. } => self.inject_membership_change(fault).await,
         }
+    }
+
+    async fn fill_disks(&self, chance: u64, lasts: Duration) -> Option<()> {
+        let disks = self.machines().iter().filter(|it| it.id.is_some()).map(|it| it.disk.clone()).collect();
+        fill(disks, chance, lasts, &self.runtime, &self.monitor).await
     }
 
     /// Suspends a process. It does nothing, and does not read from its connections.
