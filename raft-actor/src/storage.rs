@@ -65,8 +65,8 @@ pub trait LogStorage: Send + 'static {
     }
 
     /// Records the last entry that the node has applied, in place of the previous one. After a restart, the
-    /// node applies its log up to this entry without a leader. Default: does nothing, so the node has only
-    /// its snapshot until it hears from a leader.
+    /// node applies its log up to this entry without a leader. Default: does nothing, so a restarted
+    /// node needs a leader for local reads.
     ///
     /// The node calls this method up to 50 times per second, and when it stops. The next `write` waits for
     /// the call. The record needs no flush, because an older one is safe. For the same reason, an error must
@@ -119,8 +119,9 @@ pub trait LogStorage: Send + 'static {
 ///   continues and calls `write` again: [`StorageError::Corrupt`] from `read_chunk`, a `write` whose view
 ///   fails because of the application, and a failed `write` of a snapshot that only another node needs, or
 ///   that replaces damaged data. If the view fails, `write` returns an error and stores nothing.
-/// * The node also continues after [`StorageError::no_space`] from `write`, `receive_chunk` or
-///   `finish_receive`, and tries again later. The storage should delete the incomplete snapshot first.
+/// * The node also continues after [`StorageError::no_space`] from `write`, `receive_chunk`,
+///   `finish_receive` or `adopt_received`, and tries again later. The storage should delete an incomplete
+///   snapshot first.
 #[async_trait]
 pub trait SnapshotStorage: Send + Sync + 'static {
     /// Returns the newest complete snapshot. The node calls this method first.

@@ -28,6 +28,11 @@ impl TestCluster {
         self.node(node).read_with(Consistency::Local, |sum| sum.0).await
     }
 
+    async fn seen_within_a_second(&self, node: u64) -> Option<Result<u64, ReadError>> {
+        timeout(self.machines.machine(NodeId(node)), SECOND, self.node(node).wait_for(|sum| Some(sum.0)))
+            .await
+    }
+
     fn crash_all(&mut self) {
         (1..=3).for_each(|node| self.crash(node));
     }
@@ -95,14 +100,40 @@ fn a_restart_applies_no_entry_that_was_not_committed() {
 }
 
 #[test]
-fn a_node_without_a_record_answers_from_its_snapshot() {
+fn a_node_without_a_record_needs_a_leader_for_local_reads() {
+    for has_quorum in [false, true] {
+        simulate(1, async |simulator| {
+            let mut test = TestCluster::running(&simulator).await;
+            let node = test.count_to_100().await;
+            test.crash_all();
+            test.cluster.log(NodeId(node)).record_applied(LogId::ZERO).await;
+            test.start(node).await;
+            if !has_quorum {
+                let error = test.local_sum(node).await.unwrap_err().to_string();
+                assert!(error.contains("has no record") && error.contains("recover"), "{error}");
+                let refusal = test.node(node).backup(Consistency::Local).await.err();
+                assert_eq!(refusal, Some(SnapshotError::Outdated { reason: error }));
+                assert_eq!(test.seen_within_a_second(node).await, None);
+                // The node does not record its snapshot as what it has applied.
+                test.node(node).shutdown().await;
+                test.crash(node);
+                test.start(node).await;
+            }
+            test.start(node % 3 + 1).await;
+            assert_eq!(test.local_sum(node).await, Ok(100));
+        });
+    }
+}
+
+#[test]
+fn a_node_that_never_had_a_command_serves_local_reads_without_a_leader() {
     simulate(1, async |simulator| {
-        let mut test = TestCluster::running(&simulator).await;
-        let node = test.count_to_100().await;
-        test.crash_all();
-        test.cluster.log(NodeId(node)).record_applied(LogId::ZERO).await;
-        test.start(node).await;
-        assert_eq!(test.local_sum(node).await, Ok(10));
+        let mut test = TestCluster::new(&simulator);
+        for _ in 0..2 {
+            test.start(1).await;
+            assert_eq!(test.local_sum(1).await, Ok(0));
+            test.crash(1);
+        }
     });
 }
 
@@ -125,6 +156,7 @@ fn a_node_whose_log_has_lost_applied_entries_says_so_until_it_has_caught_up_or_i
             assert!(error.contains("its log has lost that entry") && error.contains("recover"), "{error}");
             let refusal = test.node(node).backup(Consistency::Local).await.err();
             assert_eq!(refusal, Some(SnapshotError::Outdated { reason: error }));
+            assert_eq!(test.seen_within_a_second(node).await, None);
 
             if is_recovered {
                 test.crash(node);

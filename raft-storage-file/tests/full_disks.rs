@@ -1,10 +1,10 @@
 //! Clusters whose disks fill up: no node stops, and the cluster continues by itself.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_actor::{
-    Consistency,
+    Consistency, ShutdownOutcome,
     config::Config,
     entry::SnapshotView,
     error::{SnapshotError, WriteError},
@@ -64,14 +64,19 @@ struct Cluster {
     network: Network,
     config: Config,
     disks: Vec<SimulatedDisk>,
+    backup: Option<PathBuf>,
     nodes: Vec<Node<Values>>,
 }
 
 impl Cluster {
-    async fn start(runtime: &SharedRuntime, count: usize, config: Config) -> Cluster {
+    fn new(runtime: &SharedRuntime, count: usize, config: Config) -> Cluster {
         let (network, disks) = (Network::new(runtime.clone(), 1), (0..count).map(|_| SimulatedDisk::new()));
-        let mut cluster =
-            Cluster { runtime: runtime.clone(), network, config, disks: disks.collect(), nodes: Vec::new() };
+        let (runtime, disks) = (runtime.clone(), disks.collect());
+        Cluster { runtime, network, config, disks, backup: None, nodes: Vec::new() }
+    }
+
+    async fn start(runtime: &SharedRuntime, count: usize, config: Config) -> Cluster {
+        let mut cluster = Cluster::new(runtime, count, config);
         for node in 0..count {
             cluster.nodes.push(cluster.start_node(node).await);
         }
@@ -92,7 +97,8 @@ impl Cluster {
             .transport(self.network.transport(id))
             .runtime(self.runtime.clone())
             .config(self.config.clone());
-        let node = builder.start().await.unwrap();
+        let node =
+            self.backup.iter().fold(builder, |builder, file| builder.restore(file)).start().await.unwrap();
         self.network.attach(id, node.inbox());
         node
     }
@@ -318,6 +324,36 @@ fn a_follower_without_space_for_the_snapshot_of_the_leader_waits_for_space() {
         cluster.leave_free(2, 10 << 20);
         cluster.wait(10).await;
         cluster.assert_all_have(&[1]).await;
+        assert!(cluster.health().await.is_healthy());
+    });
+}
+
+#[test]
+fn a_restored_cluster_waits_for_the_space_of_its_first_snapshot() {
+    simulate(|runtime| async move {
+        let old = Cluster::start(&runtime, 1, Config::default()).await;
+        old.nodes[0].write(put(1, 2_000_000)).await.unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let backup = old.nodes[0].backup(Consistency::Linearizable).await.unwrap();
+        backup.write_to(ClusterId(1), &mut file.as_file()).unwrap();
+
+        let mut cluster = Cluster::new(&runtime, 3, Config::default());
+        cluster.backup = Some(file.path().to_owned());
+        for node in 0..3 {
+            cluster.disks[node].set_bytes_max(Some(3_800_000));
+            cluster.nodes.push(cluster.start_node(node).await);
+        }
+        cluster.wait(100).await;
+        assert_eq!(cluster.alarms().await, ["no_space_for_snapshot"]);
+        for node in 0..3 {
+            assert!(matches!(cluster.nodes[node].shutdown().await, ShutdownOutcome::Clean));
+            cluster.restart(node).await;
+        }
+        cluster.wait(5).await;
+        cluster.leave_free_everywhere(10 << 20);
+        cluster.wait(40).await;
+        cluster.nodes[0].write(put(2, 1)).await.unwrap();
+        cluster.assert_all_have(&[1, 2]).await;
         assert!(cluster.health().await.is_healthy());
     });
 }

@@ -2,8 +2,13 @@
 
 use std::{fs, io::Read, path::Path, sync::Arc, time::Duration};
 
-use raft_actor::backup::BackupReader;
+use raft_actor::{
+    backup::BackupReader,
+    storage::LogStorage,
+    types::{ClusterId, LogId, LogIndex, NodeId, Term},
+};
 use raft_storage_file::{
+    FileLog, Identity, Options,
     convert::{Direction, convert},
     disk::RealDisk,
 };
@@ -47,6 +52,13 @@ fn open(files: &Files, snapshot: u32, groups: &[&str]) -> Vec<Vec<u8>> {
     open_converted(files, snapshot, groups, &[])
 }
 
+fn unpack<'a>(files: impl Iterator<Item = (&'a str, &'a [u8])>, directory: &Path) {
+    for (path, bytes) in files {
+        let path = directory.join(path);
+        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
+    }
+}
+
 fn open_converted(files: &Files, snapshot: u32, groups: &[&str], directions: &[Direction]) -> Vec<Vec<u8>> {
     let mut cluster = Cluster::new(PROGRAM, 1);
     cluster.flags = ["--segment-bytes", "131072"].map(str::to_owned).to_vec();
@@ -54,10 +66,7 @@ fn open_converted(files: &Files, snapshot: u32, groups: &[&str], directions: &[D
         cluster.subcommand = "serve-sharded";
         cluster.flags.extend(["--groups", "2", "--shards", "4"].map(str::to_owned));
     }
-    for (path, bytes) in below(files, "/data/").chain(below(files, &format!("/snapshot-{snapshot}/"))) {
-        let path = cluster.data(1).join(path);
-        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
-    }
+    unpack(below(files, "/data/").chain(below(files, &format!("/snapshot-{snapshot}/"))), &cluster.data(1));
     for direction in directions {
         let moved = convert(&(Arc::new(RealDisk) as _), &cluster.data(1), *direction, true).unwrap();
         assert_eq!(moved.len(), groups.len());
@@ -139,6 +148,17 @@ fn the_third_store_opens_and_writes_the_released_snapshot() {
 fn the_shared_log_opens_and_writes_the_released_snapshots() {
     assert_eq!(fixture("third-shards")["/data/group0/raft/META"][8], 3, "the major version");
     check_third("third-shards", &["group0", "group1", "group2"]);
+}
+
+#[tokio::test]
+async fn the_fourth_store_opens_with_its_last_applied_entry() {
+    let (files, data) = (fixture("fourth-store"), tempfile::tempdir().unwrap());
+    unpack(below(&files, "/data/raft/"), data.path());
+    let identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(1) };
+    let mut log = FileLog::open(data.path(), identity, Options::default()).unwrap();
+    log.recover().await.unwrap();
+    assert_eq!(log.last_applied().await, LogId::new(Term(2), LogIndex(35)));
+    assert!(open(&files, 0, &[""]) == open(&files, 3, &[""]));
 }
 
 fn check_third(name: &str, groups: &[&str]) {

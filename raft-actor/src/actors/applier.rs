@@ -39,8 +39,8 @@ use crate::{
         on_worker, sleep,
     },
     state_machine::{Records, StateMachineError, guarded, panic_message, position_record},
-    storage::SnapshotStorage,
-    types::{ClusterTime, LogId, LogIndex, Time},
+    storage::{SnapshotStorage, StorageError},
+    types::{ClusterTime, LogId, Time},
 };
 
 /// How long the state machine works on the thread of the actors before it lets them run. A fraction of a
@@ -54,6 +54,10 @@ const PAUSE: Duration = Duration::from_micros(1);
 /// How long a deadline waits that has already passed when a command sets it, if no client writes. If a state
 /// machine never removes such a deadline, the leader appends an entry this often.
 const OVERDUE_MAX: Duration = Duration::from_secs(1);
+
+/// The pauses before a snapshot that the node can't do without is stored again on a full disk.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct Applier {
     /// `None` while a worker thread uses it.
@@ -107,7 +111,7 @@ impl Applier {
             next_deadline: None,
             new_conditions: Vec::new(),
             conditions: BTreeMap::new(),
-            replay_end: LogIndex(0),
+            replay_end: LogId::ZERO,
         };
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
         Applier { machine: Some(Box::new(machine)), watchdog, consensus, snapshots, turns, deadline: None }
@@ -120,7 +124,7 @@ impl Applier {
     }
 
     /// Hides the states before `end` from [`Node::wait_for`](crate::Node::wait_for).
-    pub(crate) fn replaying_to(mut self, end: LogIndex) -> Applier {
+    pub(crate) fn replaying_to(mut self, end: LogId) -> Applier {
         self.machine.iter_mut().for_each(|machine| machine.replay_end = end);
         self
     }
@@ -293,17 +297,22 @@ impl Applier {
             machine.applied.0 = last;
             machine.snapshot(id, true)
         };
-        let snapshot = match self.on_worker(context, skip).await?? {
-            Ok((snapshot, view)) => Some(storage.write(snapshot, view).await.inspect_err(|error| {
-                tracing::error!(%error, "a restore or a recovery needs a snapshot, and space for it");
-            })?),
-            Err(error @ SnapshotError::Failed { .. }) => return Err(error.into()),
-            Err(_) => {
-                tracing::warn!(
-                    "the state machine has no snapshots, so log indexes of the old cluster can repeat"
-                );
-                None
+        let (mut view, mut pause) = (self.on_worker(context, skip).await??, RETRY_MIN);
+        let snapshot = loop {
+            match view {
+                Ok((snapshot, view)) => match storage.write(snapshot, view).await {
+                    Ok(snapshot) => break Some(snapshot),
+                    Err(error) => self.wait_for_space(error, None, &mut pause, context).await?,
+                },
+                Err(error @ SnapshotError::Failed { .. }) => return Err(error.into()),
+                Err(_) => {
+                    tracing::warn!(
+                        "the state machine has no snapshots, so log indexes of the old cluster can repeat"
+                    );
+                    break None;
+                }
             }
+            view = self.on_worker(context, move |machine| machine.snapshot(id, true)).await??;
         };
         self.consensus.send(Input::IndexesSkipped { snapshot }.into());
         Ok(())
@@ -324,9 +333,30 @@ impl Applier {
             self.consensus.send(ToConsensus::SnapshotRejected { snapshot, reason });
             return Ok(());
         }
-        self.watchdog.watch(context, storage.adopt_received(&snapshot).as_mut()).await?;
+        let mut pause: Duration = RETRY_MIN;
+        while let Err(error) = self.watchdog.watch(context, storage.adopt_received(&snapshot).as_mut()).await
+        {
+            self.wait_for_space(error, Some(Box::new(snapshot.clone())), &mut pause, context).await?;
+        }
         self.consensus.send(Input::SnapshotRestored { id: snapshot.id }.into());
         Ok(())
+    }
+
+    /// Pauses after a snapshot did not fit that the state already depends on. Any other error stops the node.
+    async fn wait_for_space(
+        &mut self,
+        error: StorageError,
+        received: Option<Box<SnapshotMeta>>,
+        pause: &mut Duration,
+        context: &Context<ToApplier>,
+    ) -> Result<(), Stop> {
+        if !error.is_no_space() {
+            return Err(error.into());
+        }
+        self.consensus.send(ToConsensus::NoSpaceForSnapshot { received, reason: error.to_string() });
+        let until: Time = context.now().after(*pause);
+        *pause = RETRY_MAX.min(*pause * 2);
+        self.watchdog.pause(until, context).await.then_some(()).ok_or(Stop::Shutdown)
     }
 }
 
@@ -362,7 +392,7 @@ struct Machine {
     new_conditions: Vec<(u64, Condition)>,
     conditions: BTreeMap<u64, Condition>,
     /// Before this entry, the state is older than it was before the restart.
-    replay_end: LogIndex,
+    replay_end: LogId,
 }
 
 /// Limits how long the state machine works on the thread of the actors.
@@ -480,7 +510,7 @@ impl Machine {
         if self.conditions.is_empty() && self.new_conditions.is_empty() {
             return;
         }
-        if self.applied.0.index < self.replay_end {
+        if self.applied.0 < self.replay_end {
             return self.conditions.extend(self.new_conditions.drain(..));
         }
         let state = &*self.state_machine.state();

@@ -520,12 +520,8 @@ impl Consensus {
             effects.drain(..).for_each(|effect| self.carry_out(effect, now));
             self.effects = effects;
         }
-        if self.raft.has_lost_state() {
-            // There is no state to read.
-            return;
-        }
-        if self.is_replaying() || self.raft.replay_obstacle().is_some() {
-            // The snapshot that replaces a lost state can be older than that state.
+        // The snapshot that replaces a lost state can be older than that state.
+        if self.reads.is_empty() || self.raft.has_lost_state() || self.is_behind_restart() {
             return;
         }
         let ready = self.reads.take_ready(self.raft.applied_index());

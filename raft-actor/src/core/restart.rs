@@ -3,6 +3,8 @@
 //! Raft keeps the commit index in memory (Figure 2), which leaves a restarted node with its snapshot until a
 //! leader confirms the log. So the node also stores its last applied entry, and commits it at the start. That
 //! is safe, because a committed entry stays committed. For the same reason, the record may lag.
+//!
+//! Without a record, the node may have applied its whole log, and only a leader can confirm that.
 
 use super::state::Raft;
 use crate::types::{LogId, LogIndex, NodeId};
@@ -10,6 +12,7 @@ use crate::types::{LogId, LogIndex, NodeId};
 /// What keeps a node from returning to the state that it had before its restart.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Obstacle {
+    NoRecord,
     LostEntries,
     OlderBuild,
 }
@@ -25,11 +28,12 @@ pub(crate) struct Contradiction {
 impl Raft {
     /// Commits the entry that the node had applied before its restart. From then on, the core reports a
     /// [`Contradiction`] instead of panicking, so that the node can reset the record before it stops.
-    pub(crate) fn with_last_applied(mut self, last: LogId) -> Raft {
-        if self.log.holds(last) {
-            self.commit_to(last.index);
+    pub(crate) fn with_last_applied(mut self, record: LogId) -> Raft {
+        if self.log.holds(record) {
+            self.commit_to(record.index);
         }
-        self.applied_before_start = Some(last);
+        self.lacks_record = record == LogId::ZERO && !self.log.has_only_elections();
+        self.applied_before_start = Some(if self.lacks_record { self.log.last() } else { record });
         self
     }
 
@@ -37,20 +41,25 @@ impl Raft {
         self.applied_before_start.unwrap_or_default()
     }
 
-    /// Returns the index up to which the node applies its log without a leader.
-    pub(crate) fn replay_end(&self) -> LogIndex {
+    /// Returns whether the node still applies committed entries that it had applied before its restart.
+    pub(crate) fn is_replaying(&self) -> bool {
         let last: LogId = self.applied_before_start();
-        if self.is_committed(last) { last.index.min(self.last_applicable()) } else { LogIndex(0) }
+        self.applied_index < last.index
+            && self.applied_index < self.last_applicable()
+            && self.is_committed(last)
     }
 
     /// Returns why the node can't return to the entry that it had applied before its restart. A state with an
     /// entry of a later term counts as newer, because a recovered cluster continues there.
     pub(crate) fn replay_obstacle(&self) -> Option<Obstacle> {
         let last: LogId = self.applied_before_start();
-        if self.has_lost_state || self.log_id_at(self.applied_index).max(self.log.purged()) >= last {
+        if self.applied_index >= last.index
+            || self.has_lost_state
+            || self.log_id_at(self.applied_index).max(self.log.purged()) >= last
+        {
             None
         } else if !self.is_committed(last) {
-            Some(Obstacle::LostEntries)
+            Some(if self.lacks_record { Obstacle::NoRecord } else { Obstacle::LostEntries })
         } else {
             (self.last_applicable() < last.index).then_some(Obstacle::OlderBuild)
         }

@@ -61,6 +61,8 @@ pub struct Raft {
     pub(super) applied_index: LogIndex,
     /// The last entry that the node had applied before it started. `None` in a core without a node.
     pub(super) applied_before_start: Option<LogId>,
+    /// Whether that entry is only an upper bound, because the storage has no record of it.
+    pub(super) lacks_record: bool,
     pub(super) contradiction: Option<super::restart::Contradiction>,
     pub(super) applying: Applying,
     pub(super) snapshots: Snapshots,
@@ -380,6 +382,7 @@ impl Raft {
             dispatched_index: purged,
             applied_index: purged,
             applied_before_start: None,
+            lacks_record: false,
             contradiction: None,
             applying: Applying::default(),
             snapshots: Snapshots::default(),

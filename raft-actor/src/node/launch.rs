@@ -320,7 +320,7 @@ impl Parts {
         let snapshotter = snapshots.as_ref().map(|(_, snapshotter)| snapshotter.clone());
         let applier =
             Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
-        let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.replay_end());
+        let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.applied_before_start());
         let applier = starter.start("applier", Addr::new(0), applier);
 
         let expected_peers = Arc::new(ExpectedPeers::default());

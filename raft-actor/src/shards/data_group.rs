@@ -605,15 +605,17 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
 /// The first section of a snapshot.
 struct Head {
     stages: BTreeMap<ShardId, (u64, Stage)>,
-    /// See [`Shard::idle_entries`]. It is written only if it is not empty, and older releases ignore it.
+    /// See [`Shard::idle_entries`]. It is part of version 1.1, which is written only if it is not empty.
     idle_entries: BTreeMap<ShardId, u64>,
 }
 
 impl Head {
+    const MINOR: u8 = 1;
+
     fn encode(&self) -> Result<Bytes, StateMachineError> {
         match self.idle_entries.is_empty() {
             true => encode(&(FORMAT, &self.stages), &[]),
-            false => encode(&(FORMAT, &self.stages, &self.idle_entries), &[]),
+            false => encode(&(FORMAT, &self.stages, Head::MINOR, &self.idle_entries), &[]),
         }
     }
 
@@ -623,7 +625,10 @@ impl Head {
             return Err("the snapshot of the group has an unknown format; upgrade this node".into());
         };
         let (stages, rest) = postcard::take_from_bytes(stages)?;
-        let idle_entries = if rest.is_empty() { BTreeMap::new() } else { postcard::from_bytes(rest)? };
+        let idle_entries = match rest.split_first() {
+            Some((Head::MINOR.., added)) => postcard::from_bytes(added)?,
+            _ => BTreeMap::new(),
+        };
         Ok(Head { stages, idle_entries })
     }
 }
@@ -655,7 +660,7 @@ mod tests {
         let stages: Stages = BTreeMap::from([(ShardId(7), (2, Stage::Serving))]);
         let cases: [(BTreeMap<ShardId, u64>, Vec<u8>); 2] = [
             (BTreeMap::new(), vec![1, 1, 7, 2, 1]),
-            (BTreeMap::from([(ShardId(7), 3)]), vec![1, 1, 7, 2, 1, 1, 7, 3]),
+            (BTreeMap::from([(ShardId(7), 3)]), vec![1, 1, 7, 2, 1, 1, 1, 7, 3]),
         ];
         for (idle_entries, bytes) in cases {
             let head = Head { stages: stages.clone(), idle_entries };

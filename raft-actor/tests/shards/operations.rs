@@ -251,6 +251,20 @@ fn a_node_stops_if_a_group_cannot_start() {
 }
 
 #[test]
+fn a_new_group_starts_when_there_is_space() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let disk_of = |id| cluster.machines[&id].disks.lock().unwrap().entry(GroupId(3)).or_default().clone();
+        assert!(NODES.iter().all(|id| disk_of(*id).inject(DiskFault::NoSpace, 0)));
+        cluster.node(1).change(join(3, &[])).await.unwrap();
+        cluster.sleep(20_000).await;
+        assert!((1..=5).all(|id| cluster.process(id).groups.nodes().keys().max() < Some(&GroupId(3))));
+        NODES.iter().for_each(|id| disk_of(*id).end_faults());
+        assert!(cluster.settled().await.shards.iter().any(|shard| shard.group == GroupId(3)));
+    });
+}
+
+#[test]
 fn an_invalid_change_leaves_the_map_as_it_was() {
     simulate(1, async |simulator| {
         let cluster = Cluster::start(&simulator).await;

@@ -14,10 +14,13 @@ fn simulation() -> Simulation<Customers> {
 }
 
 /// `TEST_FIRST_SEED` repeats a seed, or divides the seeds among several processes.
+fn first_seed() -> u64 {
+    env::var("TEST_FIRST_SEED").map_or(0, |seed| seed.parse().expect("TEST_FIRST_SEED is a number"))
+}
+
 #[test]
 fn no_write_is_lost_or_repeated_and_no_read_is_stale() {
-    let first =
-        env::var("TEST_FIRST_SEED").map_or(0, |seed| seed.parse().expect("TEST_FIRST_SEED is a number"));
+    let first = first_seed();
     let total = simulation().sharded().check(first..first + seeds(4));
     println!("{total}");
     let minimum = [
@@ -47,6 +50,6 @@ fn the_same_seed_gives_the_same_run_in_another_process() {
 fn no_group_stops_if_all_disks_are_full() {
     let faults = Faults::default().with_full_disks(20).every(Duration::from_secs(1));
     let simulation = simulation().faults(faults).duration(Duration::from_secs(10));
-    let total = simulation.sharded().check(0..seeds(1));
+    let total = simulation.sharded().check(first_seed()..first_seed() + seeds(1));
     assert_eq!(total.below(&[(coverage::ALL_DISKS_FULL, seeds(1)), (coverage::MOVES, seeds(1))]), [""; 0]);
 }

@@ -53,8 +53,8 @@ impl AppliedFile {
         }
         tracing::warn!(
             path = %self.path.display(),
-            "ignoring an unreadable record of the last applied entry; the node has only its snapshot until \
-             it hears from a leader"
+            "ignoring an unreadable record of the last applied entry; the node serves no local reads \
+             until it hears from a leader"
         );
         LogId::ZERO
     }
@@ -66,8 +66,8 @@ impl AppliedFile {
             tracing::warn!(
                 path = %self.path.display(),
                 %error,
-                "cannot record the last applied entry; after a restart, the node has an older state until it \
-                 hears from a leader"
+                "cannot record the last applied entry; after a restart, the node can have an older state \
+                 until it hears from a leader"
             );
         }
     }

@@ -19,7 +19,7 @@ use crate::{
     config::Config,
     core::Input,
     error::{ReadError, WriteError},
-    runtime::{Timer, actor::Context, mailbox::Addr},
+    runtime::{Timer, actor::Context, mailbox::Addr, sleep},
     types::Time,
 };
 
@@ -107,6 +107,18 @@ impl Watchdog {
             }
             Poll::Pending
         })
+    }
+
+    /// Waits for another reason than the state machine. Returns false as soon as the applier must stop.
+    pub(super) async fn pause(&mut self, until: Time, context: &Context<ToApplier>) -> bool {
+        while context.now() < until {
+            sleep(&**context.runtime(), self.interval).await;
+            self.expire(context);
+            if self.backlog.iter().any(|message| matches!(message, ToApplier::Stop)) {
+                return false;
+            }
+        }
+        true
     }
 
     fn resumed(&mut self) {

@@ -23,6 +23,8 @@ pub(super) struct Restart {
     pub(super) record_at: Option<Time>,
     /// Returns the number of groups in the process.
     count_groups: Option<Box<dyn Fn() -> usize + Send + Sync>>,
+    /// Until this time, local reads wait for a leader if the node can't return to its state without one.
+    holds_until: Time,
     /// Their timeout begins after the replay, because a long log can take longer than `request_timeout`.
     pub(super) held_reads: Vec<Read>,
 }
@@ -35,44 +37,47 @@ impl Consensus {
 
     pub(super) fn begin_replay(&mut self, now: Time) {
         self.restart.recorded = self.raft.applied_before_start();
-        if let Some(reason) = self.replay_error() {
-            tracing::warn!(node = %self.raft.id(), "{reason}");
+        self.restart.holds_until = now.after(self.config.request_timeout / 2);
+        // A missing record is normal after an upgrade, and with some storages.
+        if let Some(obstacle @ (Obstacle::LostEntries | Obstacle::OlderBuild)) = self.raft.replay_obstacle() {
+            tracing::warn!(node = %self.raft.id(), "{}", self.describe(obstacle));
         }
-        if self.is_replaying() {
+        if self.raft.is_replaying() {
             self.inputs.push(Input::Tick);
             self.step(now);
         }
     }
 
-    pub(super) fn is_replaying(&self) -> bool {
-        self.raft.applied_index() < self.raft.replay_end()
+    /// Returns whether the state is older than it was before the restart.
+    pub(super) fn is_behind_restart(&self) -> bool {
+        self.raft.is_replaying() || self.raft.replay_obstacle().is_some()
     }
 
-    /// Returns why the node can't return to the state that it had before its restart.
-    fn replay_error(&self) -> Option<String> {
-        let problem: &str = match self.raft.replay_obstacle()? {
-            Obstacle::LostEntries => {
-                "its log has lost that entry; use another node until this one has caught up with a leader; \
-                 if the majority is gone for good, use a backup or `raft-storage recover`"
+    fn describe(&self, obstacle: Obstacle) -> String {
+        const NEXT_STEP: &str = "use another node until this one has caught up with a leader; if the majority \
+                                 is gone for good, use a backup or `raft-storage recover`";
+        let (node, last) = (self.raft.id(), self.raft.applied_before_start());
+        let problem: String = match obstacle {
+            Obstacle::NoRecord => {
+                format!(
+                    "it has no record of how much of its log it had applied before it stopped; {NEXT_STEP}"
+                )
             }
-            Obstacle::OlderBuild => "this build is too old for that entry; start the newer build",
+            Obstacle::LostEntries => format!(
+                "it had applied entry {last} before it stopped, but its log has lost that entry; {NEXT_STEP}"
+            ),
+            Obstacle::OlderBuild => format!(
+                "it had applied entry {last} before it stopped, but this build is too old for that entry; \
+                 start the newer build"
+            ),
         };
-        let (node, applied) = (self.raft.id(), self.raft.applied_before_start());
-        Some(format!(
-            "node {node} serves no local reads or stale backups: it had applied entry {applied} before it \
-             stopped, but {problem}"
-        ))
+        format!("node {node} serves no local reads or stale backups: {problem}")
     }
 
     pub(super) fn collect_read(&mut self, read: Read) {
-        if read.consistency != Consistency::Local {
-            self.new_reads.push(read);
-        } else if let Some(reason) = self.replay_error() {
-            read.answer(Err(ReadError::Unreachable { reason }));
-        } else if self.is_replaying() {
-            self.restart.held_reads.push(read);
-        } else {
-            self.new_reads.push(read);
+        match read.consistency == Consistency::Local && self.is_behind_restart() {
+            true => self.restart.held_reads.push(read),
+            false => self.new_reads.push(read),
         }
     }
 
@@ -92,12 +97,17 @@ impl Consensus {
     fn release_reads(&mut self, now: Time) {
         let stalled_for: Option<Duration> =
             self.raft.apply_stalled_for(now).max(self.raft.disk_stalled_for(now));
-        if !self.is_replaying() {
-            self.new_reads.append(&mut self.restart.held_reads);
-            self.step(now);
-        } else if stalled_for >= Some(self.config.request_timeout) {
-            self.restart.held_reads.drain(..).for_each(|read| read.answer(Err(ReadError::TimedOut)));
-        }
+        let error: ReadError = match self.raft.replay_obstacle() {
+            Some(_) if now < self.restart.holds_until => return,
+            Some(obstacle) => ReadError::Unreachable { reason: self.describe(obstacle) },
+            None if !self.raft.is_replaying() => {
+                self.new_reads.append(&mut self.restart.held_reads);
+                return self.step(now);
+            }
+            None if stalled_for >= Some(self.config.request_timeout) => ReadError::TimedOut,
+            None => return,
+        };
+        self.restart.held_reads.drain(..).for_each(|read| read.answer(Err(error.clone())));
     }
 
     /// Informs the core, and schedules the next record.

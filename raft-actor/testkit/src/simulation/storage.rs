@@ -191,10 +191,11 @@ impl LogStorage for GradualLog {
             writes.iter().filter(|write| !write.entries.is_empty() || write.truncate_from.is_some());
         let entries = entries.map(|write| LogWrite { hard_state: None, ..write.clone() });
         let parts: Vec<LogWrite> = hard_state.into_iter().chain(entries).collect();
-        if self.disk.content().is_full && writes.iter().any(|write| !write.entries.is_empty()) {
-            return Err(StorageError::no_space("write", "memory", io::ErrorKind::StorageFull.into()));
-        }
+        let is_full = self.disk.content().is_full && writes.iter().any(|write| !write.entries.is_empty());
         for (number, part) in parts.iter().enumerate() {
+            if is_full && part.hard_state.is_none() {
+                return Err(StorageError::no_space("write", "memory", io::ErrorKind::StorageFull.into()));
+            }
             if number > 0 {
                 sleep(&*self.runtime, Duration::from_micros(self.runtime.random() % 2000)).await;
             }
