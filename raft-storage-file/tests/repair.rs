@@ -247,6 +247,52 @@ fn purged_entries_that_are_still_in_the_files_replace_a_damaged_snapshot() {
 }
 
 #[test]
+fn a_missing_snapshot_or_a_damaged_version_is_repaired_like_other_damage() {
+    for offset in [None, Some(4), Some(5)] {
+        let disk = node(true);
+        let snapshot = disk.paths().pop().unwrap();
+        match offset {
+            Some(offset) => flip(&disk, &snapshot, offset),
+            None => disk.remove(&snapshot).unwrap(),
+        }
+        assert_eq!(repair_and_count(&disk, &format!("missing, or damaged at {offset:?}")), LAST);
+        assert_eq!(verdict(&disk), Verdict::Valid);
+    }
+}
+
+/// Returns a log of one segment with the entries through `LAST`, all of them applied. A snapshot covers two.
+fn applied_in_one_segment() -> SimulatedDisk {
+    let disk = SimulatedDisk::new();
+    disk.create_folder(Path::new(NODE)).unwrap();
+    let snapshot = SnapshotMeta { last: LogId::new(Term(1), LogIndex(2)), ..describe(9, 2, 0) };
+    block_on(snapshots(&disk).write(snapshot, Box::new(|writer| writer.write_all(&[1])))).unwrap();
+    let options = options().with_segment_bytes(1 << 20);
+    let mut log = FileLog::open_on(Arc::new(disk.clone()), LOG, IDENTITY, options).unwrap();
+    block_on(log.recover()).unwrap();
+    block_on(log.write(&[vote(1, 3)])).unwrap();
+    (1..=LAST).for_each(|index| block_on(log.write(&[append(vec![command(index, 1, 5001)])])).unwrap());
+    block_on(log.record_applied(LogId::new(Term(1), LogIndex(LAST))));
+    assert_eq!(block_on(log.last_applied()).index.0, LAST);
+    disk.crash(Unflushed::Kept)
+}
+
+#[test]
+fn an_open_segment_survives_the_loss_of_its_first_blocks() {
+    let disk = applied_in_one_segment();
+    disk.damage(&segments(&disk)[0], |bytes| bytes[..4 * BLOCK].fill(0));
+    assert_eq!(repair_and_count(&disk, "the header and two frames"), LAST);
+}
+
+#[test]
+fn a_repair_reports_the_loss_of_applied_entries_that_have_left_no_trace_in_the_log() {
+    let disk = applied_in_one_segment();
+    disk.damage(&segments(&disk)[0], |bytes| bytes[21 * BLOCK..].fill(0));
+    flip(&disk, &segments(&disk)[0], BLOCK + 400);
+    let done = repair_node(&disk, true).unwrap();
+    assert_eq!((done.hard_state, done.losses[0].kept.0, done.losses[0].last_known.0), (FENCED, 10, LAST));
+}
+
+#[test]
 fn damage_in_data_that_nobody_needs_costs_neither_an_entry_nor_the_vote() {
     // Entry 4 is purged, and the snapshot covers entry 5. Then come a segment's header, and its seal.
     for (segment, offset) in [(0, BLOCK + 40), (0, 3 * BLOCK + 400), (2, 40), (2, 7 * BLOCK + 40)] {

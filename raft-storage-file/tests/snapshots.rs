@@ -163,9 +163,9 @@ fn snapshots_of_another_node_or_a_newer_format_are_rejected() {
     let storage = FileSnapshots::open_on(Arc::new(disk.clone()), FOLDER, other).unwrap();
     let error = block_on(storage.recover()).unwrap_err().to_string();
     assert!(error.contains("belongs to node 3 of cluster 7"), "{error}");
-    disk.damage(&snapshot_file(&disk), |bytes| bytes[4] = 9);
+    disk.damage(&snapshot_file(&disk), |bytes| (bytes[4], bytes[16]) = (9, !bytes[16]));
     let error = block_on(open(&disk).recover()).unwrap_err().to_string();
-    assert!(error.contains("has format 9"), "{error}");
+    assert!(error.contains("has format 9, but this program reads"), "{error}");
 }
 
 #[test]

@@ -400,6 +400,16 @@ fn print_next_step(losses: &[Loss], out: &mut dyn Write) -> io::Result<()> {
             _ => writeln!(out, "  raft-storage recover {} --{CONSENT}", folder.display())?,
         }
     }
+    let is_group =
+        |loss: &Loss| loss.folder.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"group"));
+    if losses.iter().any(is_group) {
+        writeln!(
+            out,
+            "warning: in a sharded cluster, the lost entries may have moved shards; when all groups have a \
+             leader, repeat any lost `raftctl shard join` or `leave`; if a shard stays unavailable, restore \
+             a backup"
+        )?;
+    }
     Ok(())
 }
 

@@ -11,8 +11,8 @@ use std::{
 use bytes::Bytes;
 use raft_actor::{
     backup::{
-        BLOCK_BYTES, CHUNK_BYTES, CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, Header, HeaderError,
-        PREFIX_BYTES, Totals, encode_chunk_header,
+        BLOCK_BYTES, CHUNK_BYTES, CHUNK_HEADER_BYTES, FOOTER_BYTES, FORMAT_MAJOR, Footer, Header,
+        HeaderError, PREFIX_BYTES, Totals, encode_chunk_header,
     },
     entry::SnapshotMeta,
     storage::StorageError,
@@ -62,13 +62,25 @@ fn decode_header(file: &dyn DiskFile, path: &Path) -> Result<(Header, u64), Stor
     }
     let mut prefix = [0; PREFIX_BYTES];
     file.read_at(0, &mut prefix).map_err(|source| bad(0, &unreadable(&source)))?;
-    let (header_bytes, body_bytes) = Header::lengths(&prefix).map_err(wrong)?;
-    if header_bytes > size {
-        return Err(bad(8, "the length in the header is impossible"));
-    }
-    let mut body = vec![0; body_bytes];
-    file.read_at(PREFIX_BYTES as u64, &mut body).map_err(|source| bad(20, &unreadable(&source)))?;
-    Ok((Header::decode(&prefix, &body).map_err(wrong)?, header_bytes))
+    let decode = |prefix: &[u8; PREFIX_BYTES]| {
+        let (header_bytes, body_bytes) = Header::lengths(prefix).map_err(wrong)?;
+        if header_bytes > size {
+            return Err(bad(8, "the length in the header is impossible"));
+        }
+        let mut body = vec![0; body_bytes];
+        file.read_at(PREFIX_BYTES as u64, &mut body).map_err(|source| bad(20, &unreadable(&source)))?;
+        Ok((Header::decode(prefix, &body).map_err(wrong)?, header_bytes))
+    };
+    decode(&prefix).map_err(|error| {
+        let major: u16 = u16::from_le_bytes([prefix[4], prefix[5]]);
+        prefix[4..6].copy_from_slice(&FORMAT_MAJOR.to_le_bytes());
+        match decode(&prefix) {
+            Ok(_) => {
+                bad(4, &format!("the file has format {major}, but the checksum of format {FORMAT_MAJOR}"))
+            }
+            Err(_) => error,
+        }
+    })
 }
 
 /// Reads chunk `number`, which starts at `position`. Returns its data and its checksum.

@@ -60,3 +60,17 @@ impl DataFolder {
         self.snapshots.extend(snapshots.map(|name| folder.join(name)));
     }
 }
+
+/// Returns the files in the directory `snapshots` next to a directory `raft`, or `None` if it does not exist.
+pub(crate) fn snapshots_next_to(disk: &dyn Disk, log: &Path) -> Option<Vec<PathBuf>> {
+    let folder: PathBuf = log.with_file_name("snapshots");
+    let names: Vec<String> = disk.list(&folder).ok().filter(|_| log.ends_with("raft"))?;
+    Some(names.iter().filter(|name| !is_foreign(name)).map(|name| folder.join(name)).collect())
+}
+
+/// Returns whether the directory `snapshots` next to a log must contain its snapshots. A `GroupStorage`
+/// creates that directory even if the program stores them elsewhere.
+pub(crate) fn has_all_snapshots(disk: &dyn Disk, log: &Path) -> bool {
+    let parent: Option<&str> = log.parent().and_then(Path::file_name).and_then(|name| name.to_str());
+    parent.and_then(GroupLayout::parse).is_none() && snapshots_next_to(disk, log).is_some()
+}

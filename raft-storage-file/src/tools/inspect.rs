@@ -16,11 +16,15 @@ use raft_actor::{
 };
 use serde::Serialize;
 
-use super::{data_folder::DataFolder, read_only_disk::ReadOnlyDisk, shared_log};
+use super::{
+    data_folder::{DataFolder, has_all_snapshots},
+    read_only_disk::ReadOnlyDisk,
+    shared_log,
+};
 use crate::{
     disk::Disk,
     encoding::is_zero,
-    error::unreadable,
+    error::{ADVICE, unreadable},
     identity::{Contents, Identity, Meta},
     layout::{BLOCK_BYTES, Layout, LogName},
     log::{
@@ -50,8 +54,29 @@ pub fn inspect(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Report, StorageErr
     let shared: Option<Result<SharedStore, Verdict>> =
         members.first().map(|member| shared_log::open_around(disk, member, false).map_err(Verdict::from));
     logs.extend(shared.iter().flat_map(|shared| members.iter().map(move |it| inspect_member(shared, it))));
-    let snapshots = snapshots.iter().map(|path| inspect_snapshot(&**disk, path)).collect();
+    let snapshots: Vec<SnapshotReport> = snapshots.iter().map(|it| inspect_snapshot(&**disk, it)).collect();
+    for log in logs.iter_mut().filter(|log| log.folder != folder) {
+        if let Some(verdict) = missing_snapshot(&**disk, log, &snapshots) {
+            log.verdict = verdict;
+        }
+    }
     Ok(Report { logs, snapshots })
+}
+
+/// Returns the damage if a compacted log has lost its snapshot. A damaged snapshot has its own verdict.
+fn missing_snapshot(disk: &dyn Disk, log: &LogReport, snapshots: &[SnapshotReport]) -> Option<Verdict> {
+    let purged: LogId = log.content.filter(|_| has_all_snapshots(disk, &log.folder))?.purged;
+    let may_cover = |it: &SnapshotReport| {
+        it.verdict != Verdict::Unfinished && it.last.is_none_or(|last| last.index >= purged.index)
+    };
+    let file: PathBuf = log.folder.with_file_name("snapshots");
+    let detail: String =
+        format!("the snapshot up to {purged} or later is missing; if you can't put it back, {ADVICE}");
+    (purged.index > LogIndex(0) && !snapshots.iter().any(may_cover)).then_some(Verdict::Damaged {
+        file,
+        offset: 0,
+        detail,
+    })
 }
 
 /// Passes every frame and every entry of the logs in a directory to `each`, including damaged places. For

@@ -40,6 +40,7 @@ use crate::{
     identity::{Contents, Meta},
     layout::{BLOCK_BYTES, Layout},
     log::{
+        applied::AppliedFile,
         aside::put_aside,
         frame::{self, FrameHeader, HEADER_BYTES},
         preallocation::PreparedSegment,
@@ -132,7 +133,8 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
             own_log::repair(disk, (named, log), &snapshots, &why)
         }
         (Verdict::Damaged { .. }, [log]) => {
-            own_log::repair(disk, (folder, log), &Snapshots::check(&**disk, &found.snapshots)?, &why)
+            let snapshots: Snapshots = Snapshots::check(&**disk, &found.snapshots)?.of_log(&**disk, log);
+            own_log::repair(disk, (folder, log), &snapshots, &why)
         }
         (Verdict::Damaged { .. }, _) => refused("name the data directory of a single node, or of one group"),
         (Verdict::Unknown { detail }, _) => refused(detail),
@@ -157,6 +159,11 @@ fn nothing_to_repair(report: &Report) -> String {
 /// Returns whether a log has to catch up before it votes. The fence of a retired log stands for no loss.
 fn is_fenced(hard_state: HardState) -> bool {
     hard_state.fence.is_some() && !hard_state.is_retired()
+}
+
+/// Returns the last entry that the node had applied, if it has a record of that.
+fn last_applied(disk: &Arc<dyn Disk>, layout: &Layout, meta: &Meta) -> LogId {
+    AppliedFile::new(disk.clone(), layout, meta.short_incarnation()).read()
 }
 
 /// Locks the directory of a log, and reads its owner.

@@ -12,7 +12,7 @@ use raft_actor::{
 };
 
 use super::{
-    Repaired, fenced, is_fenced, lock_log, put_aside,
+    Repaired, fenced, is_fenced, last_applied, lock_log, put_aside,
     rewrite::DamagedLog,
     salvage::Salvage,
     snapshots::{Kept, Snapshots},
@@ -71,6 +71,7 @@ fn rewrite(
     }
     let kept: Kept =
         snapshots.choose(purged, last, |start| chain(&runs, start).last().map_or(start, |it| it.last));
+    let last: LogIndex = snapshots.last_known(kept, last, last_applied(disk, &log.folder.layout, &meta));
     let is_complete = salvage.has_end && kept.last.index >= last && snapshots.replace(purged, kept);
     if !is_complete {
         hard_state = fenced(hard_state)?;

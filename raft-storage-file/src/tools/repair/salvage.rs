@@ -13,7 +13,7 @@ use crate::{
     error::io_error,
     layout::{BLOCK_BYTES, SECTOR_BYTES},
     log::{
-        frame::{FrameHeader, Kind, decode_entries, intact_entries, salt_of},
+        frame::{FrameHeader, FramePosition, Kind, decode_entries, intact_entries, salt_of},
         segment::{Segment, SegmentHeader},
         store::LogFolder,
     },
@@ -162,7 +162,7 @@ fn open(folder: &LogFolder, path: PathBuf, id: u64) -> Result<Option<(Segment, b
         Ok(Err(error @ StorageError::Refused(_))) => return Err(error),
         _ => {}
     }
-    // Only the first frame and the seal can supply the salt. Any other block may contain a user's bytes.
+    // The first frame and the seal can supply the salt. Any other block may contain a user's bytes.
     for offset in [BLOCK_BYTES, segment.header.capacity.saturating_sub(BLOCK_BYTES)] {
         let Ok(sector) = segment.read(offset, SECTOR_BYTES as u64) else { continue };
         segment.header.salt = salt_of(&sector);
@@ -170,5 +170,29 @@ fn open(folder: &LogFolder, path: PathBuf, id: u64) -> Result<Option<(Segment, b
             return Ok(Some((segment, false)));
         }
     }
-    Ok(None)
+    Ok(salt_of_last_frame(&segment).map(|salt| {
+        segment.header.salt = salt;
+        (segment, false)
+    }))
+}
+
+/// Returns the salt of the last frames of an open segment. A user's bytes can look like frames, but only
+/// inside a real frame, and the search skips each intact frame. So two frames that end the data are real,
+/// unless the last real frame is damaged too.
+fn salt_of_last_frame(segment: &Segment) -> Option<u32> {
+    let (mut offset, mut salts): (u64, [Option<u32>; 2]) = (BLOCK_BYTES, [None; 2]);
+    while offset < segment.header.capacity {
+        let block: Vec<u8> = segment.read(offset, BLOCK_BYTES).unwrap_or(vec![0; BLOCK_BYTES as usize]);
+        let position = FramePosition { salt: salt_of(&block), ..segment.position(offset) };
+        let is_intact = |header: &FrameHeader| {
+            offset + header.extent() <= segment.header.capacity
+                && segment.read(offset, header.extent()).is_ok_and(|it| decode_entries(header, it).is_ok())
+        };
+        let frame: Option<FrameHeader> = FrameHeader::decode(&block, position).filter(is_intact);
+        if !is_zero(&block) {
+            salts = [salts[1], frame.as_ref().map(|_| position.salt)];
+        }
+        offset += frame.map_or(BLOCK_BYTES, |header| header.extent());
+    }
+    salts[0].filter(|salt| Some(*salt) == salts[1])
 }

@@ -10,7 +10,7 @@ use raft_actor::{
 };
 
 use super::{
-    Loss, Repaired, changed, fenced, is_fenced, lock_log, put_aside,
+    Loss, Repaired, changed, fenced, is_fenced, last_applied, lock_log, put_aside,
     replica::Remains,
     rewrite::{DamagedLog, NewSegment},
     snapshots::{Kept, Snapshots},
@@ -82,6 +82,8 @@ pub(super) fn rewrite(
         let remains = Remains { replica, breaks: &replay.breaks, starts: &replay.starts, snapshots, node };
         let (purged, last) = (replay.purged.get(key).copied().unwrap_or_default(), replica.state.last);
         let kept: Kept = snapshots.choose(purged, last, |start| remains.reach(start).0);
+        let applied: LogId = member.map_or(LogId::ZERO, |it| last_applied(disk, &it.layout, &it.meta));
+        let last: LogIndex = snapshots.last_known(kept, last, applied);
         let has_entries =
             kept.last.index >= last && remains.reach(kept.purged).1 && snapshots.replace(purged, kept);
         let mut hard_state = replica.state.hard_state;

@@ -9,13 +9,19 @@ use raft_actor::{
 };
 
 use super::{Loss, is_fenced, refuse};
-use crate::{disk::Disk, layout::is_foreign, snapshots::snapshot_file::SnapshotFile};
+use crate::{
+    disk::Disk,
+    snapshots::snapshot_file::SnapshotFile,
+    tools::data_folder::{has_all_snapshots, snapshots_next_to},
+};
 
 #[derive(Default)]
 pub(super) struct Snapshots {
     /// The newest intact snapshot.
     pub(super) newest: Option<SnapshotMeta>,
     pub(super) damaged: Vec<PathBuf>,
+    /// Whether these are all snapshots of the log. A program can keep them where the tool does not look.
+    are_all: bool,
 }
 
 /// A part of a log without a gap: the entries after `purged`, up to `last`.
@@ -40,12 +46,15 @@ impl Snapshots {
         Ok(found)
     }
 
+    /// Adds the knowledge that `log` has no other snapshots, if its usual directory for them exists.
+    pub(super) fn of_log(self, disk: &dyn Disk, log: &Path) -> Snapshots {
+        Snapshots { are_all: has_all_snapshots(disk, log), ..self }
+    }
+
     /// Checks the directory `snapshots` next to the directory `raft`, even if the operator has not named it.
     pub(super) fn next_to(disk: &dyn Disk, log: &Path) -> Result<Snapshots, StorageError> {
-        let folder = log.with_file_name("snapshots");
-        let names = if log.ends_with("raft") { disk.list(&folder).unwrap_or_default() } else { Vec::new() };
-        let files = names.iter().filter(|name| !is_foreign(name)).map(|name| folder.join(name));
-        Snapshots::check(disk, &files.collect::<Vec<_>>())
+        let files: Vec<PathBuf> = snapshots_next_to(disk, log).unwrap_or_default();
+        Ok(Snapshots::check(disk, &files)?.of_log(disk, log))
     }
 
     /// Returns the last entry that an intact snapshot covers.
@@ -53,9 +62,9 @@ impl Snapshots {
         self.newest.as_ref().map_or(LogId::ZERO, |snapshot| snapshot.last)
     }
 
-    /// Returns whether a log that starts after `purged` depends on a damaged snapshot.
+    /// Returns whether a log that starts after `purged` depends on a damaged or missing snapshot.
     pub(super) fn lack(&self, purged: LogId) -> bool {
-        !self.damaged.is_empty() && self.covered().index < purged.index
+        (self.are_all || !self.damaged.is_empty()) && self.covered().index < purged.index
     }
 
     /// Chooses what to keep of a log that had the entries after `purged`, up to `last`. `reach` returns the
@@ -79,6 +88,12 @@ impl Snapshots {
     /// witness does not, because a lagging voter may need them.
     pub(super) fn replace(&self, purged: LogId, kept: Kept) -> bool {
         kept.purged.index <= purged.index || self.newest.as_ref().is_some_and(|it| !it.without_state)
+    }
+
+    /// Returns the last entry that a log has had at least. It has had `last`, and the node had applied
+    /// `applied`. That entry has an older term than the kept ones if the cluster was recovered since.
+    pub(super) fn last_known(&self, kept: Kept, last: LogIndex, applied: LogId) -> LogIndex {
+        if applied > kept.last.max(self.covered()) { last.max(applied.index) } else { last }
     }
 
     /// Describes the loss of a log in `folder`, which had the entries up to `last` or more.
