@@ -171,7 +171,8 @@ pub enum SnapshotError {
         /// The error of the storage.
         reason: String,
     },
-    /// The node can't return to the state that it had before its restart. This happens only for backups.
+    /// The node can't return to the state that it had before its restart, or can't catch up because its disk
+    /// is full. This happens only for backups.
     /// What to do: Use another node, or follow the advice in `reason`.
     #[error("{reason}")]
     Outdated {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_actor::{
-    Consistency, ShutdownOutcome,
+    Consistency, MembershipChange, ShutdownOutcome,
     config::Config,
     entry::SnapshotView,
     error::{SnapshotError, WriteError},
@@ -65,6 +65,7 @@ struct Cluster {
     config: Config,
     disks: Vec<SimulatedDisk>,
     backup: Option<PathBuf>,
+    segment_bytes: u64,
     nodes: Vec<Node<Values>>,
 }
 
@@ -72,7 +73,15 @@ impl Cluster {
     fn new(runtime: &SharedRuntime, count: usize, config: Config) -> Cluster {
         let (network, disks) = (Network::new(runtime.clone(), 1), (0..count).map(|_| SimulatedDisk::new()));
         let (runtime, disks) = (runtime.clone(), disks.collect());
-        Cluster { runtime, network, config, disks, backup: None, nodes: Vec::new() }
+        Cluster {
+            runtime,
+            network,
+            config,
+            disks,
+            backup: None,
+            segment_bytes: SEGMENT_BYTES,
+            nodes: Vec::new(),
+        }
     }
 
     async fn start(runtime: &SharedRuntime, count: usize, config: Config) -> Cluster {
@@ -88,7 +97,7 @@ impl Cluster {
     async fn start_node(&self, node: usize) -> Node<Values> {
         let (id, disk) = (NodeId(node as u64 + 1), Arc::new(self.disks[node].clone()));
         let identity = Identity { cluster_id: ClusterId(1), node_id: id };
-        let options = Options::default().with_segment_bytes(SEGMENT_BYTES);
+        let options = Options::default().with_segment_bytes(self.segment_bytes);
         let log = FileLog::open_simulated(self.runtime.clone(), disk.clone(), "/raft", identity, options);
         let builder = Node::builder(id, Values::default())
             .members((1..=self.disks.len() as u64).map(|id| (NodeId(id), Network::address(NodeId(id)))))
@@ -217,6 +226,19 @@ fn nodes_restart_on_full_disks_elect_a_leader_and_serve_reads() {
 }
 
 #[test]
+fn a_member_can_be_added_without_space_for_a_new_file() {
+    simulate(|runtime| async move {
+        let cluster = Cluster::start(&runtime, 3, Config::default()).await;
+        cluster.leave_free_everywhere(0);
+        let change = MembershipChange::new()
+            .add_learner(NodeId(4), Network::address(NodeId(4)))
+            .promote_when_ready(NodeId(4));
+        cluster.nodes[0].change_membership(change).await.unwrap();
+        cluster.nodes[0].write(put(1, 1)).await.unwrap();
+    });
+}
+
+#[test]
 fn a_leader_with_a_full_disk_hands_over_and_catches_up_later() {
     simulate(|runtime| async move {
         let cluster = Cluster::start(&runtime, 3, Config::default()).await;
@@ -230,6 +252,11 @@ fn a_leader_with_a_full_disk_hands_over_and_catches_up_later() {
         let (status, health) = (cluster.nodes[full].status().await, cluster.health().await);
         assert!(status.is_log_full && status.role == Role::Follower);
         assert_eq!(health.failures_tolerated(), Some(0));
+        cluster.wait(2).await;
+        let error = cluster.nodes[full].read(|_| ()).await.unwrap_err();
+        assert!(error.to_string().contains("is full"), "{error}");
+        let error = cluster.nodes[full].backup(Consistency::Linearizable).await.err().unwrap();
+        assert!(error.to_string().contains("is full"), "{error}");
         cluster.disks[full].set_bytes_max(None);
         cluster.wait(3).await;
         cluster.assert_all_have(&keys).await;
@@ -370,6 +397,20 @@ fn a_small_state_lives_on_a_disk_that_is_far_smaller_than_the_limits_of_the_log(
                 sleep(&runtime, Duration::from_millis(20)).await;
             }
             assert_eq!(cluster.alarms().await, [""; 0]);
+        }
+    });
+}
+
+#[test]
+fn a_state_of_a_quarter_of_the_disk_never_blocks_writes() {
+    simulate(|runtime| async move {
+        let mut cluster = Cluster::new(&runtime, 1, Config::default());
+        cluster.segment_bytes = 64 << 20;
+        cluster.disks[0].set_bytes_max(Some(32 << 20));
+        cluster.nodes.push(cluster.start_node(0).await);
+        for number in 0..160 {
+            cluster.nodes[0].write(put(number % 22, 400_000)).await.unwrap();
+            sleep(&runtime, Duration::from_millis(200)).await;
         }
     });
 }

@@ -67,7 +67,8 @@ fn if_there_is_no_space_for_the_next_file_the_log_uses_the_current_one_to_its_en
         }
         model.write(&mut log, &[vote(1, 1), append(vec![command(index, 1, 3000)])]);
     }
-    assert_eq!(segments(&disk).len(), 2);
+    // The first segment takes about 240 entries, and each later one an eighth of the free space.
+    assert_eq!(segments(&disk).len(), 3);
 }
 
 /// Fills half of the first segment with frames of this size, and waits up to `wait_ms`. Returns whether the

@@ -127,7 +127,7 @@ fn a_node_that_cannot_replace_a_file_on_a_full_disk_warns_until_it_can() {
         }
         disk.set_bytes_max(None);
         sleep(&runtime, SECOND * 2).await;
-        assert!(!node.status().await.storage_warning.unwrap().contains("no space left"));
+        assert!(!node.status().await.storage_warning.unwrap().contains("next segment"));
         sleep(&runtime, SECOND * 300).await;
         assert_heals(&runtime, &machines, node).await;
     });

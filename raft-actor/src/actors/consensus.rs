@@ -520,8 +520,12 @@ impl Consensus {
             effects.drain(..).for_each(|effect| self.carry_out(effect, now));
             self.effects = effects;
         }
+        if self.raft.has_lost_state() {
+            // There is no state to read.
+            return;
+        }
         // The snapshot that replaces a lost state can be older than that state.
-        if self.reads.is_empty() || self.raft.has_lost_state() || self.is_behind_restart() {
+        if self.reads.is_empty() || self.is_behind_restart() {
             return;
         }
         let ready = self.reads.take_ready(self.raft.applied_index());
@@ -617,6 +621,8 @@ impl Consensus {
             for write in self.forwarding.take_waiting() {
                 write.waiter.answer(Err(WriteError::Unreachable { reason: reason.clone() }));
             }
+            // The node applies only flushed entries.
+            self.reads.fail_after(self.raft.flushed_index(), reason);
         }
         self.reads.expire(now, leader);
         self.check_state_machine(now);

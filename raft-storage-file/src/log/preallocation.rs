@@ -25,6 +25,10 @@ use crate::{
     layout::{BLOCK_BYTES, Layout},
 };
 
+/// A new file takes at most one part in this many of the free space. So the node sees the space shrink in
+/// small steps, and can compact its log while a snapshot still fits.
+const FREE_SHARE: u64 = 8;
+
 /// The size of each write of zeros with direct I/O. The disk does nothing else during such a write, so a
 /// write to the log may have to wait for it.
 const DIRECT_BYTES: u64 = 256 << 10;
@@ -183,7 +187,7 @@ impl Preallocator {
 
     /// Returns whether the disk can spare a file of this size before it is needed.
     fn can_spare(&self, bytes: u64) -> bool {
-        self.free_bytes() / 4 >= bytes
+        self.free_bytes() / FREE_SHARE >= bytes
     }
 
     /// Keeps the file of a purged segment for reuse. Deletes it if its size is not `wanted`, if another file
@@ -283,7 +287,8 @@ impl Preallocator {
             Next::NotStarted | Next::Failed => {}
         }
         let (smallest, capacity) = sizes.into_inner();
-        let affordable = capacity.min(self.free_bytes().saturating_sub(kept) / 2 / BLOCK_BYTES * BLOCK_BYTES);
+        let affordable =
+            capacity.min(self.free_bytes().saturating_sub(kept) / FREE_SHARE / BLOCK_BYTES * BLOCK_BYTES);
         // The free space does not show a quota, for example.
         if affordable >= smallest
             && let Some(prepared) = if_space(self.create(affordable))?

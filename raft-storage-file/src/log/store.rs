@@ -167,7 +167,8 @@ impl Store {
             return Ok(());
         }
         if group.has_promotions {
-            self.raise_version(|meta| Meta { has_promotions: true, ..meta })?;
+            // Older releases ignore the minor version, so elections need not wait for it on a full disk.
+            if_space(self.raise_version(|meta| Meta { has_promotions: true, ..meta }))?;
         }
         if group.has_first_layout {
             self.exclude_older_releases()?;
@@ -266,6 +267,13 @@ impl Store {
         matches!(self.successor, Successor::NotNeeded) && segment.has_room_for(frame_bytes + reserve)
     }
 
+    /// Returns whether half of the reserve is left. If not, tries to start a segment with a new one.
+    pub(crate) fn renew_reserve(&mut self) -> Result<bool, StorageError> {
+        let segment: &Segment = self.newest_segment();
+        let is_left: bool = segment.has_room_for(self.folder.reserve(segment.header.id) / 2 + BLOCK_BYTES);
+        Ok(is_left || if_space(self.start_segment(0, true))?.is_some())
+    }
+
     /// Continues in a new segment, because the newest one ends with an incomplete frame. If the disk is full,
     /// the next write does this.
     pub(crate) fn leave_segment(&mut self) -> Result<(), StorageError> {
@@ -319,10 +327,15 @@ impl Store {
         let needed = whole_blocks(frame_bytes) + reserve + 2 * BLOCK_BYTES;
         // Otherwise, each small frame could need another segment, with another reserve.
         let smallest = needed.max(2 * reserve).max(SEGMENT_BYTES_MIN);
-        let kept = if is_urgent { 0 } else { (self.purgeable_bytes() / KEPT_SHARE).min(KEPT_BYTES_MAX) };
+        let kept = if is_urgent { 0 } else { self.kept_bytes() };
         let prepared =
             self.preallocator.take(needed, smallest..=self.folder.capacity(id).max(needed), kept)?;
         Segment::create(&*self.folder.disk, &self.folder.layout, prepared, header)
+    }
+
+    /// Returns how much space ordinary writes leave for the snapshot that frees the log.
+    pub(crate) fn kept_bytes(&self) -> u64 {
+        (self.purgeable_bytes() / KEPT_SHARE).min(KEPT_BYTES_MAX)
     }
 
     /// Returns the size of the segments that a purge can delete, which are all but the newest.

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite, TermMap},
     storage::{LogStorage, Scrubber, StorageError},
-    types::{HardState, LogId, LogIndex},
+    types::{GroupId, HardState, LogId, LogIndex},
 };
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
     read::{Place, Read},
     record::{Key, OVERHEAD_BYTES, Record, State, records},
     scrub::{GroupScrubber, Scrub},
-    threads::SharedLog,
+    threads::{SharedLog, Urgency},
 };
 use crate::{
     disk::Disk,
@@ -98,7 +98,7 @@ impl GroupLog {
     }
 
     /// Writes the current state, with these entries. Returns to the state `before` if the disk is full.
-    async fn store(&mut self, runs: &[Entries], is_urgent: bool, before: Saved) -> Result<(), StorageError> {
+    async fn store(&mut self, runs: &[Entries], urgency: Urgency, before: Saved) -> Result<(), StorageError> {
         let (key, last): (Key, LogIndex) = (self.member.key, self.index.last().index);
         let state: State = State { hard_state: self.hard_state, purged: self.index.purged, last };
         let records: Vec<Record> = match runs {
@@ -109,7 +109,7 @@ impl GroupLog {
                 &runs.iter().flat_map(|run| run.iter().cloned()).collect::<Vec<_>>().into(),
             ),
         };
-        let written: Result<(), StorageError> = self.log.write(records, is_urgent).await;
+        let written: Result<(), StorageError> = self.log.write(records, urgency).await;
         if written.as_ref().is_err_and(StorageError::is_no_space) {
             (self.hard_state, self.index.purged, self.index.terms) = before;
         }
@@ -151,7 +151,12 @@ impl LogStorage for GroupLog {
         self.hard_state = group.hard_state.unwrap_or(self.hard_state);
         group.truncate_from.into_iter().for_each(|from| self.index.truncate(from));
         group.entries.iter().flat_map(|run| run.iter()).for_each(|entry| self.index.terms.push(entry.id));
-        self.store(&group.entries, group.is_urgent, before).await
+        let urgency: Urgency = match (group.is_urgent, self.member.key.group) {
+            (false, _) => Urgency::Nothing,
+            (true, GroupId(0)) => Urgency::All,
+            (true, _) => Urgency::Half,
+        };
+        self.store(&group.entries, urgency, before).await
     }
 
     async fn read(
@@ -174,7 +179,7 @@ impl LogStorage for GroupLog {
         self.index.check_purge(through)?;
         let before: Saved = self.save();
         self.index.purge(through);
-        self.store(&[], true, before).await
+        self.store(&[], Urgency::All, before).await
     }
 
     async fn record_applied(&mut self, last: LogId) {

@@ -33,9 +33,18 @@ type Work = Box<dyn FnOnce(&mut Writer) + Send>;
 /// The records of one group.
 struct Write {
     records: Vec<Record>,
-    /// Whether they may use the reserve of the segment.
-    is_urgent: bool,
+    urgency: Urgency,
     reply: Reply,
+}
+
+/// How much of the reserve of a segment a write may use.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Urgency {
+    Nothing,
+    /// The elections of many groups can use up any reserve.
+    Half,
+    /// A purge frees space, and every backup of shards needs a leader in group 0.
+    All,
 }
 
 enum Message {
@@ -83,11 +92,11 @@ impl SharedLog {
     pub(super) fn write(
         &self,
         records: Vec<Record>,
-        is_urgent: bool,
+        urgency: Urgency,
     ) -> impl Future<Output = Result<(), StorageError>> + use<> {
         let (reply, result) = oneshot::channel();
         // If the thread has ended, this drops `reply`.
-        let _ = self.messages.send(Message::Write(Write { records, is_urgent, reply }));
+        let _ = self.messages.send(Message::Write(Write { records, urgency, reply }));
         async { result.await.map_err(|_| ended())? }
     }
 
@@ -222,16 +231,26 @@ impl Writer {
 
     /// Writes one frame, and answers the groups. If the disk is full, the frame has only the urgent records.
     fn write(&mut self, mut writes: Vec<Write>) {
-        let urgent: Vec<Record> =
-            writes.iter().filter(|it| it.is_urgent).flat_map(|it| it.records.iter().cloned()).collect();
-        let all: Vec<Record> = writes.iter_mut().flat_map(|it| std::mem::take(&mut it.records)).collect();
+        let records = |it: &mut Write| match it.urgency {
+            Urgency::Nothing => std::mem::take(&mut it.records),
+            Urgency::Half | Urgency::All => it.records.clone(),
+        };
+        let all: Vec<Record> = writes.iter_mut().flat_map(records).collect();
         let mut written: Result<(), StorageError> = match self.is_full {
             true => self.with(|shared| shared.append_as(&all, false)),
             false => self.with(|shared| shared.append_and_copy(all).map(drop)),
         };
         self.is_full = written.as_ref().is_err_and(StorageError::is_no_space);
-        if self.is_full && !urgent.is_empty() {
-            self.answer(writes.extract_if(.., |it| !it.is_urgent), written);
+        if self.is_full && writes.iter().any(|it| it.urgency > Urgency::Nothing) {
+            // After an error, the next call fails, too.
+            let has_half: bool = self.with(|shared| shared.store.renew_reserve()).unwrap_or(true);
+            let needed: Urgency = if has_half { Urgency::Half } else { Urgency::All };
+            self.answer(writes.extract_if(.., |it| it.urgency < needed), written);
+            if writes.is_empty() {
+                return;
+            }
+            let urgent: Vec<Record> =
+                writes.iter_mut().flat_map(|it| std::mem::take(&mut it.records)).collect();
             written = self.with(|shared| shared.append(&urgent));
         }
         let written = written.and_then(|()| self.with(|shared| shared.store.live_files.check_if_due()));

@@ -88,7 +88,10 @@ impl Scrubber for SnapshotScrubber {
             .map(|failure| format!("cannot verify the snapshot ({failure}); fix the cause"))
             .or_else(|| {
                 let error = self.folder.condition().write_failure.clone()?;
-                Some(format!("the last snapshot failed ({error}); fix the cause, and run `raftctl snapshot`"))
+                Some(format!(
+                    "the last snapshot failed ({error}); fix the cause, and run `raftctl snapshot`, with \
+                     `--group` if there are several"
+                ))
             });
         Ok(findings)
     }

@@ -36,6 +36,19 @@ fn on_a_full_disk_groups_still_vote_and_free_space_with_a_purge() {
 }
 
 #[test]
+fn the_elections_of_other_groups_leave_a_reserve_for_group_0_and_for_purges() {
+    let disk = SimulatedDisk::new();
+    let mut node = open(&disk, 256 << 10);
+    (0..3).for_each(|group| node.push(group, 1, 10));
+    disk.set_bytes_max(Some(used_bytes(&disk)));
+    (0..1000).find_map(|_| node.try_run(1, &next_entry(&node, 1, 3000)).err()).unwrap();
+    let refused = (2..100).find(|term| node.try_run(2, &Step::Write(vec![vote(*term, 2)])).is_err());
+    assert!(refused > Some(2), "{refused:?}");
+    node.run(0, Step::Write(vec![vote(2, 2)]));
+    node.run(1, Step::Purge(last(&node.models[&1])));
+}
+
+#[test]
 fn a_busy_group_lives_on_a_small_disk_next_to_idle_ones() {
     let disk = SimulatedDisk::new();
     let mut node = open(&disk, 256 << 10);

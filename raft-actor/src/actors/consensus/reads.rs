@@ -109,6 +109,15 @@ impl Reads {
         ready.flat_map(|(_, batch)| batch.reads).collect()
     }
 
+    /// Fails the reads that need entries after `last`.
+    pub(crate) fn fail_after(&mut self, last: LogIndex, reason: &str) {
+        for (_, batch) in self.confirmed.extract_if(.., |(read_index, _)| *read_index > last) {
+            for read in batch.reads {
+                read.answer(Err(ReadError::Unreachable { reason: reason.to_owned() }));
+            }
+        }
+    }
+
     /// Fails the reads whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time, leader: Option<NodeId>) {
         for batch in self.waiting.extract_if(.., |batch| batch.deadline <= now) {

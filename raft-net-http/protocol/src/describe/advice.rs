@@ -38,7 +38,8 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool, is_sharded
     let step = match cause {
         Cause::Silent => "Start it, or check its address and the network",
         Cause::NotStarted => "If this lasts, read its log",
-        Cause::Failed | Cause::Storage => "Solve this and restart it",
+        Cause::Failed => "Solve this and restart it",
+        Cause::Storage => "Solve this while it keeps running",
         Cause::Stopping => "Start it again when it has exited",
         Cause::LostData => "Check that its volume is mounted, and restart it with its own data directory",
         Cause::OtherCluster | Cause::Rejected => {

@@ -121,10 +121,11 @@ impl Store {
         if findings.free_bytes.is_some() {
             findings.log_bytes = self.purgeable_bytes();
         }
-        if findings.free_bytes.is_some_and(|free| free < capacity) {
+        // Segments shrink with the free space, so the normal size is no measure.
+        if findings.free_bytes.is_some_and(|free| free < capacity / 8 + self.kept_bytes()) {
             findings.warning = Some(format!(
-                "the disk is full: {} has no space left for the next segment of {capacity} bytes, so the \
-                 node may soon reject writes; check `df -h`, and free some space or enlarge the volume",
+                "the disk is full: {} has hardly any space left for the next segment, so the node may soon \
+                 reject writes; check `df -h`, and free some space or enlarge the volume",
                 folder.display()
             ));
             return findings;
