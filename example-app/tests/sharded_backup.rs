@@ -171,10 +171,13 @@ fn a_stale_backup_names_the_groups_whose_logs_have_more() {
     }
     repeat(&cluster, "shard join 2 --members 2,3");
     repeat(&cluster, "snapshot --group 2");
+    let record = cluster.data(2).join("group2/raft/APPLIED");
+    wait_until(Duration::from_secs(60), "a record", || fs::metadata(&record).is_ok_and(|it| it.len() > 0));
+    let earlier = fs::read(&record).unwrap();
     (0..KEYS).for_each(|n| put(&cluster, n));
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
-    // A power failure can lose the record of the last applied entry.
-    fs::remove_file(cluster.data(2).join("group2/raft/APPLIED")).unwrap();
+    // A power failure can bring an earlier record of the last applied entry back.
+    fs::write(record, earlier).unwrap();
     cluster.start(2);
     let survivor = Operator::new([cluster.address(2)], Duration::from_secs(60)).with_group(GroupId(2));
     wait_until(Duration::from_secs(60), "the start of the group", || survivor.cluster().is_ok());

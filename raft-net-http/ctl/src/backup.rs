@@ -5,25 +5,25 @@ mod missing;
 mod part;
 
 use std::{
-    collections::BTreeMap,
     fs::File,
     io::{self, BufReader, IsTerminal, Read, Seek, Write},
     os::fd::AsFd,
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
     backup::{BackupReader, CHUNK_BYTES, Header},
     entry::SnapshotMeta,
-    types::{ClusterId, GroupId, LogId, NodeId},
+    types::{ClusterId, LogId, NodeId},
 };
 use raft_actor_client::{Operator, Reason};
 use serde::Serialize;
 
 use self::{
     destination::{Destination, folder_of},
-    missing::Logs,
+    missing::{Logs, Missing},
     part::Part,
 };
 use crate::{
@@ -35,6 +35,9 @@ use crate::{
 
 /// How much to write between two flushes. If a node uses the same disk, a large flush would delay its writes.
 const SYNC_BYTES: u64 = 8 << 20;
+
+/// A node closes the connection of a client that does not read for this long.
+const STALL_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) fn command() -> Command {
     let file = || Arg::new("file").required(true).value_parser(crate::flags::path());
@@ -102,10 +105,13 @@ fn run_save(
     let out: &mut dyn Write = if destination.is_stdout() { &mut stderr } else { out };
     let stale: bool = flags.get_flag("stale");
     // The backup matters more than the count, so it is saved even if the statuses are unavailable.
-    let logs: Option<Logs> = stale.then(|| Logs::of(operator, group(flags)).ok()).flatten();
+    let logs: Option<Logs> = stale.then(|| missing::logs(operator, group(flags)).ok()).flatten();
     let mut saved: Saved = save(operator, stale, destination, file, json)?;
     if let Some(logs) = logs {
-        saved.count_missing(&logs);
+        saved.missing = match saved.shards {
+            Some(_) => Missing::of_shards(&logs),
+            None => Missing::after(&logs, saved.node_id, saved.last.index),
+        };
     }
     if json {
         return print_json(&saved, out);
@@ -115,44 +121,9 @@ fn run_save(
         writeln!(out, "this backup has replaced the earlier file {}", file.display())?;
     }
     if stale {
-        write_missing(&saved, out)?;
+        saved.missing.warn(out)?;
     }
     Ok(())
-}
-
-fn write_missing(saved: &Saved, out: &mut dyn Write) -> io::Result<()> {
-    let entries = |count: u64| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
-    for (group, nodes) in &saved.fenced_by_group {
-        for node in nodes {
-            writeln!(
-                out,
-                "warning: the backup may lack acknowledged writes of group {group}, because node {node} is \
-                 fenced: its log may have lost entries; if another member of the group can return, start \
-                 it, and save again"
-            )?;
-        }
-    }
-    match saved.missing_entries {
-        Some(0) => return Ok(()),
-        Some(count) if saved.shards.is_none() => {
-            writeln!(out, "warning: the backup lacks the last {} of the node's log", entries(count))?;
-        }
-        None if saved.missing_by_group.is_empty() && !saved.fenced_by_group.is_empty() => return Ok(()),
-        _ if !saved.missing_by_group.is_empty() => {
-            saved.missing_by_group.iter().try_for_each(|(group, count)| {
-                writeln!(
-                    out,
-                    "warning: the backup lacks the last {} of the log of group {group}",
-                    entries(*count)
-                )
-            })?
-        }
-        _ => writeln!(out, "warning: without the node's status, the number of missing entries is unknown")?,
-    }
-    writeln!(
-        out,
-        "they can be acknowledged writes; if the majority is gone, `raft-storage recover` keeps them"
-    )
 }
 
 /// What a backup contains.
@@ -171,14 +142,9 @@ struct Saved {
     /// After `save`: whether the file existed before.
     #[serde(skip_serializing_if = "Option::is_none")]
     replaced: Option<bool>,
-    /// After `save --stale`: how many entries of the logs the backup lacks, if that is known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    missing_entries: Option<u64>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    missing_by_group: BTreeMap<GroupId, u64>,
-    /// After `save --stale`: the members that may have lost writes that the backup lacks.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    fenced_by_group: BTreeMap<GroupId, Vec<NodeId>>,
+    /// Empty except after `save --stale`.
+    #[serde(flatten)]
+    missing: Missing,
 }
 
 impl Saved {
@@ -194,19 +160,7 @@ impl Saved {
             shards,
             size_bytes: None,
             replaced: None,
-            missing_entries: None,
-            missing_by_group: BTreeMap::new(),
-            fenced_by_group: BTreeMap::new(),
-        }
-    }
-
-    fn count_missing(&mut self, logs: &Logs) {
-        if self.shards.is_none() {
-            self.missing_entries = logs.after(self.node_id, self.last.index);
-        } else if let Some(groups) = logs.of_shards() {
-            self.fenced_by_group = logs.fenced();
-            self.missing_entries = self.fenced_by_group.is_empty().then(|| groups.values().sum::<u64>());
-            self.missing_by_group = groups;
+            missing: Missing::default(),
         }
     }
 }
@@ -233,16 +187,23 @@ fn save(
     json: bool,
 ) -> Result<Saved, Failure> {
     let failed = |error: io::Error| unwritable(file, &error);
-    let incomplete = |error: io::Error| {
+    let incomplete = |error: io::Error, has_stalled: bool| {
         let is_permanent: bool = Reason::of(&error.to_string()) == Some(Reason::SnapshotFailed);
-        let advice: &str = if is_permanent { "fix the application first" } else { "try again" };
+        let advice: &str = match (is_permanent, has_stalled) {
+            (true, _) => "fix the application first",
+            (_, true) => {
+                "the destination took no data for 10 s, which is a node's limit; save to a file first"
+            }
+            _ => "try again",
+        };
         Failure::Refused(format!("the backup is incomplete ({error}), so it was not saved; {advice}"))
     };
     let source = operator.backup(stale)?;
-    let mut copy = Tee { source, destination: &destination, unsynced: 0, write_error: None };
+    let mut copy =
+        Tee { source, destination: &destination, unsynced: 0, has_stalled: false, write_error: None };
     let received: io::Result<Saved> = receive(&mut copy, &mut Meter::new(json));
     copy.write_error.map_or(Ok(()), Err).map_err(failed)?;
-    let saved: Saved = received.map_err(incomplete)?;
+    let saved: Saved = received.map_err(|error| incomplete(error, copy.has_stalled))?;
     destination.sync().map_err(failed)?;
     let (mut part, path): (Part, PathBuf) = match destination {
         Destination::Named { part, path } => (part, path),
@@ -280,6 +241,7 @@ struct Tee<'a, R> {
     source: R,
     destination: &'a Destination,
     unsynced: u64,
+    has_stalled: bool,
     /// Tells a problem of the destination from a problem of the source.
     write_error: Option<io::Error>,
 }
@@ -299,7 +261,9 @@ impl<R> Tee<'_, R> {
 impl<R: Read> Read for Tee<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count: usize = self.source.read(buffer)?;
+        let began: Instant = Instant::now();
         self.write(&buffer[..count]).map_err(|error| self.write_error.insert(error).kind())?;
+        self.has_stalled |= began.elapsed() >= STALL_MAX;
         Ok(count)
     }
 }

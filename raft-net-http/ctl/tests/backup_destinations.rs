@@ -60,6 +60,11 @@ fn a_backup_goes_to_standard_output_through_links_and_into_pipes() {
         succeed(command(words).stdout(File::create(directory.join("out")).unwrap()));
         assert_complete(&fs::read(directory.join("out")).unwrap());
     }
+    let both = File::create(directory.join("out")).unwrap();
+    let mixed = command("backup save -").stdout(both.try_clone().unwrap()).stderr(both).status().unwrap();
+    let printed = fs::read_to_string(directory.join("out")).unwrap();
+    assert!(!mixed.success() && printed.contains("it is also standard error"), "{printed}");
+
     let mut saving = command("backup save -").stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let verified = succeed(command("backup verify -").stdin(saving.stdout.take().unwrap()));
     assert!(verified.stdout.starts_with(b"- is complete") && saving.wait().unwrap().success());

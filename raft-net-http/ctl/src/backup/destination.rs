@@ -43,11 +43,11 @@ impl Destination {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Destination::named(follow(path)),
             found => found?,
         };
-        let is_same = |other: Metadata| (other.dev(), other.ino()) == (existing.dev(), existing.ino());
+        let is_existing = |other: Metadata| is_same(&other, &existing);
         let (kind, target) = (existing.file_type(), follow(path));
-        if stdout().and_then(|stdout| stdout.metadata()).is_ok_and(is_same) {
+        if stdout().and_then(|stdout| stdout.metadata()).is_ok_and(is_existing) {
             Stream::of(stdout()?, true)
-        } else if kind.is_file() && target.symlink_metadata().is_ok_and(is_same) {
+        } else if kind.is_file() && target.symlink_metadata().is_ok_and(is_existing) {
             Destination::named(target)
         } else if kind.is_file() || kind.is_fifo() || kind.is_char_device() {
             // A link such as /dev/fd/3 can lead to a regular file without a name.
@@ -83,7 +83,14 @@ impl Stream {
         if file.is_terminal() {
             return Err(io::Error::other("it is a terminal; redirect the output, or name a file"));
         }
-        let truncate_to: Option<u64> = Some(file.metadata()?).filter(Metadata::is_file).map(|it| it.len());
+        let (own, stderr): (Metadata, File) =
+            (file.metadata()?, io::stderr().as_fd().try_clone_to_owned()?.into());
+        if !own.file_type().is_char_device() && stderr.metadata().is_ok_and(|it| is_same(&it, &own)) {
+            return Err(io::Error::other(
+                "it is also standard error, so messages would damage the backup; redirect them with `2>`",
+            ));
+        }
+        let truncate_to: Option<u64> = Some(own).filter(Metadata::is_file).map(|it| it.len());
         Ok(Destination::Stream(Stream { file, is_stdout, truncate_to }))
     }
 
@@ -99,6 +106,10 @@ impl Drop for Stream {
             let _ = self.file.set_len(length).and_then(|()| self.file.seek(SeekFrom::Start(length)));
         }
     }
+}
+
+fn is_same(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
 /// Returns the end of a chain of links, which need not exist.
