@@ -262,6 +262,9 @@ impl<S: BatchStateMachine> Node<S> {
     /// serve thousands of clients, use a single call that informs them. If `look` panics, the panic continues
     /// in the caller, and the node keeps running. To stop waiting, drop the future.
     ///
+    /// After a restart, `look` sees no state that is older than the one before. So the call can wait for a
+    /// leader, for example if the storage has no record of the last applied entry.
+    ///
     /// # Errors
     ///
     /// * [`ReadError::Overloaded`]: [`Config::pending_reads_max`] calls are already waiting.
@@ -399,7 +402,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// * [`SnapshotError::Unsupported`]: the state machine has no snapshots, or the node is a witness.
     /// * [`SnapshotError::Unconfirmed`]: no leader could confirm that the state is current.
-    /// * [`SnapshotError::Outdated`]: the node can't return to the state that it had before its restart.
+    /// * [`SnapshotError::Outdated`]: the node can't return to the state that it had before its restart, or
+    ///   its full disk keeps it from catching up.
     /// * [`SnapshotError::Busy`]: no entry has been applied yet, or the state machine did not respond within
     ///   [`Config::request_timeout`].
     /// * [`SnapshotError::Failed`]: `snapshot` has failed, or the state machine lacks `restore`.

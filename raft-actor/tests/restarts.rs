@@ -3,8 +3,13 @@
 use std::time::Duration;
 
 use raft_actor::{
-    Config, Consistency, LogIndex, NodeId, ReadError, entry::LogWrite, error::SnapshotError,
-    node::recovery::ClusterRecovery, runtime::timeout, storage::LogStorage, types::LogId,
+    Config, Consistency, LogIndex, NodeId, ReadError,
+    entry::LogWrite,
+    error::SnapshotError,
+    node::recovery::ClusterRecovery,
+    runtime::timeout,
+    storage::LogStorage,
+    types::{LogId, Term},
 };
 
 use crate::support::{Sum, TestCluster, simulate};
@@ -126,6 +131,31 @@ fn a_node_without_a_record_needs_a_leader_for_local_reads() {
 }
 
 #[test]
+fn a_follower_with_no_record_or_an_outdated_one_writes_a_new_one_without_a_new_entry() {
+    for record in [LogId::ZERO, LogId::new(Term(1), LogIndex(1))] {
+        simulate(1, async |simulator| {
+            let mut config = Config::default();
+            config.trailing_entries = 0;
+            let mut test = TestCluster::with(&simulator, config, Sum::default);
+            let node = test.start_all().await.0 % 3 + 1;
+            test.node(node).write(1).await.unwrap();
+            test.cluster.sleep(SECOND).await;
+            test.node(node).snapshot().await.unwrap();
+            test.node(node).write(1).await.unwrap();
+            test.cluster.sleep(SECOND).await;
+            test.crash(node);
+            test.cluster.log(NodeId(node)).record_applied(record).await;
+            test.start(node).await;
+            assert_eq!(test.local_sum(node).await, Ok(2));
+            test.cluster.sleep(SECOND).await;
+            test.crash_all();
+            test.start(node).await;
+            assert_eq!(test.local_sum(node).await, Ok(2));
+        });
+    }
+}
+
+#[test]
 fn a_node_that_never_had_a_command_serves_local_reads_without_a_leader() {
     simulate(1, async |simulator| {
         let mut test = TestCluster::new(&simulator);
@@ -177,8 +207,27 @@ fn a_node_whose_log_has_lost_applied_entries_says_so_until_it_has_caught_up_or_i
 }
 
 #[test]
+fn a_node_fences_itself_if_its_log_ends_before_the_entry_that_it_had_applied() {
+    simulate(1, async |simulator| {
+        let mut test = TestCluster::running(&simulator).await;
+        let node = test.count_to_100().await;
+        test.cluster.sleep(SECOND).await;
+        test.crash_all();
+        let mut log = test.cluster.log(NodeId(node));
+        let truncate_from = Some(log.state().last().index);
+        log.write(&[LogWrite { truncate_from, ..LogWrite::default() }]).await.unwrap();
+        test.start(node).await;
+        assert!(log.state().hard_state.fence.is_some());
+        for other in (1..=3).filter(|other| *other != node) {
+            test.start(other).await;
+        }
+        assert_eq!(test.sum_on(node).await, 100);
+    });
+}
+
+#[test]
 fn the_last_node_with_a_committed_entry_stops_before_it_drops_the_entry() {
-    for is_compacted in [false, true] {
+    for (is_compacted, is_old_compacted) in [(false, false), (true, false), (false, true)] {
         simulate(1, async |simulator| {
             let mut config = Config::default();
             config.trailing_entries = 0;
@@ -192,6 +241,9 @@ fn the_last_node_with_a_committed_entry_stops_before_it_drops_the_entry() {
             let image = log.state().last();
             for _ in 0..5 {
                 test.node(old).write(10).await.unwrap();
+            }
+            if is_old_compacted {
+                test.node(old).snapshot().await.unwrap();
             }
             test.cluster.sleep(SECOND).await;
             [old, reverted].into_iter().for_each(|node| test.crash(node));
@@ -215,7 +267,13 @@ fn the_last_node_with_a_committed_entry_stops_before_it_drops_the_entry() {
 
             test.crash(old);
             test.start(old).await;
-            assert_eq!(test.sum_on(old).await, 2);
+            if is_old_compacted {
+                // The snapshot contains the lost entries, so the node must be replaced.
+                test.cluster.sleep(5 * SECOND).await;
+                assert!(test.node(old).status().await.failure.is_some());
+            } else {
+                assert_eq!(test.sum_on(old).await, 2);
+            }
         });
     }
 }

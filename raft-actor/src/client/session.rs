@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 use super::{Attempts, Cluster, Shared};
 use crate::{
-    error::{ClientError, WriteError},
+    error::{ClientError, ReadError, WriteError},
     node::{Consistency, Node},
     runtime::timeout,
     sessions::{SessionCommand, SessionId, SessionOutput, SessionTable},
@@ -107,7 +107,12 @@ pub(crate) async fn adapt_open<M: BatchStateMachine, C>(
     };
     // A local read can miss the newest session. That matters only if the table is full.
     for consistency in [Consistency::Local, Consistency::Linearizable] {
-        let Ok(Some((count, adapted))) = node.read_any(consistency, look).await else { return };
+        let (count, adapted): (u64, u64) = match node.read_any(consistency, look).await {
+            Ok(Some(found)) => found,
+            // After a restart, a node may serve no local reads until it has a leader.
+            Err(ReadError::Unreachable { .. }) => continue,
+            _ => return,
+        };
         limits.sessions_max = adapted;
         if count < requested {
             return;

@@ -96,7 +96,10 @@ impl Raft {
         // A recorded member yields only by retiring, so any other fence comes from lost entries.
         let is_unrecorded = || self.membership().incarnation(self.id) == 0;
         self.is_retired()
-            || (self.fence() == Some(self.log.last().term) && self.is_empty() && is_unrecorded())
+            || (self.fence() == Some(self.log.last().term)
+                && self.is_empty()
+                && is_unrecorded()
+                && !self.has_lost_applied())
     }
 
     /// Returns whether a quorum of pre-votes is not enough yet, because a silent voter may still object.

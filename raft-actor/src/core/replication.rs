@@ -258,6 +258,12 @@ impl Raft {
     }
 }
 
+/// Returns the last entry up to `index` that a request names.
+fn last_through(request: &AppendEntries, index: LogIndex) -> LogId {
+    let ids = request.entries.iter().map(|entry| entry.id);
+    ids.take_while(|id| id.index <= index).last().unwrap_or(request.prev_log_id)
+}
+
 // A follower.
 impl Raft {
     /// Handles entries or a heartbeat from the leader (Raft Figure 2, AppendEntries).
@@ -281,6 +287,9 @@ impl Raft {
         let prev = request.prev_log_id;
         // Purged entries were committed, so every leader has the same ones (Raft §5.4).
         let is_purged = prev.index < self.log.purged().index;
+        if is_purged && self.is_contradicted_by(last_through(&request, self.log.purged().index)) {
+            return;
+        }
         if self.skip.is_some() {
             self.follow_skip(prev);
         }

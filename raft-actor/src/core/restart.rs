@@ -32,9 +32,16 @@ impl Raft {
         if self.log.holds(record) {
             self.commit_to(record.index);
         }
-        self.lacks_record = record == LogId::ZERO && !self.log.has_only_elections();
+        // A release that ignores the record may have run in the meantime.
+        let is_outdated: bool = record == LogId::ZERO || record < self.log.purged();
+        self.lacks_record = is_outdated && !self.log.has_only_elections();
         self.applied_before_start = Some(if self.lacks_record { self.log.last() } else { record });
         self
+    }
+
+    /// Returns whether the record shows that the log has lost entries.
+    pub(super) fn has_lost_applied(&self) -> bool {
+        !self.lacks_record && self.applied_before_start() > self.log.last()
     }
 
     pub(crate) fn applied_before_start(&self) -> LogId {
@@ -81,8 +88,14 @@ impl Raft {
     /// Returns whether the leader's `entry` differs from a committed one. The state may contain that entry,
     /// so the caller must ignore the message, and the node must stop.
     pub(super) fn is_contradicted_by(&mut self, entry: LogId) -> bool {
-        let differs: bool =
-            entry.index <= self.commit_index && self.term_at(entry.index).is_some_and(|it| it != entry.term);
+        let differs: bool = match self.term_at(entry.index) {
+            Some(term) => entry.index <= self.commit_index && term != entry.term,
+            // Terms never decrease in a log.
+            None => {
+                let purged: LogId = self.log.purged();
+                entry.index < purged.index && entry.term > purged.term && !self.has_skipped_over(entry)
+            }
+        };
         let Some(leader) = self.leader.filter(|_| differs && self.applied_before_start.is_some()) else {
             return false;
         };

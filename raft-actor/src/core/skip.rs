@@ -128,6 +128,14 @@ impl Raft {
         (candidate.index >= destination(LogId::new(term, first)).index).then_some(true)
     }
 
+    /// Returns whether `entry` can be a no-op of a leader that has not skipped yet, unlike this node.
+    pub(super) fn has_skipped_over(&self, entry: LogId) -> bool {
+        let purged: LogId = self.log.purged();
+        purged.term.0 >= TERMS_SKIPPED
+            && (destination(LogId::new(purged.term, entry.index)) == purged
+                || entry.index.0 < purged.index.0.saturating_sub(ENTRIES_SKIPPED / 2))
+    }
+
     /// Returns whether this leader can't commit yet because it or its followers are skipping.
     pub(super) fn waits_for_skip(&self) -> bool {
         let begins_log =

@@ -168,7 +168,7 @@ impl Parts {
         } else if is_durable {
             raft = raft.with_applied(contained.last.index);
         }
-        raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(storage.last_applied().await);
+        raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(recovered.applied);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft);
         let is_alone = reservation.is_none();

@@ -94,6 +94,10 @@ impl Restoration {
         } else {
             let members = state.memberships.last().map(|(_, membership)| membership);
             let members = members.or(newest.as_ref().map(|snapshot| &*snapshot.membership));
+            if members.is_none() && state.hard_state.fence.is_some() {
+                // A repair has emptied the log. The leader sends the data.
+                return Ok(());
+            }
             let genesis = members.map_or(0, Membership::genesis);
             // A newer backup, from the cluster that was restored, may have replaced the file.
             let was_restored = state.hard_state.term.0 >= TERMS_SKIPPED;

@@ -21,6 +21,8 @@ pub(super) struct Recovered {
     pub(super) snapshot: Option<SnapshotMeta>,
     /// Describes the entries that the state contains, like those of a snapshot.
     pub(super) contained: SnapshotMeta,
+    /// See [`LogStorage::last_applied`].
+    pub(super) applied: LogId,
     /// Whether the state machine stores its state itself.
     pub(super) is_durable: bool,
     /// Whether neither the state nor the newest snapshot can continue with the entries in the log.
@@ -97,8 +99,35 @@ pub(super) async fn recover(
         continue_after(snapshot, log, &mut state).await?;
     }
     exclude_older_releases(log, &state, newest.as_ref()).await?;
+    let applied: LogId = last_applied(log, &mut state).await?;
     let (log, snapshot) = (state, newest);
-    Ok(Recovered { state_machine, log, snapshot, contained, is_durable, has_lost_state, lacks_restore })
+    Ok(Recovered {
+        state_machine,
+        log,
+        snapshot,
+        contained,
+        applied,
+        is_durable,
+        has_lost_state,
+        lacks_restore,
+    })
+}
+
+/// Returns the record of the last applied entry. A node applies only flushed entries, so it fences itself if
+/// its log ends before that entry.
+async fn last_applied(log: &mut dyn LogStorage, state: &mut LogState) -> Result<LogId, StorageError> {
+    let (applied, last): (LogId, LogId) = (log.last_applied().await, state.last());
+    let is_unnoticed: bool = applied > last && state.hard_state.fence.is_none() && !state.is_new();
+    if let Some(fenced) = state.hard_state.fenced().filter(|_| is_unnoticed) {
+        tracing::error!(
+            "this node has lost log entries that it had acknowledged: it had applied entry {applied}, but \
+             its log ends with {last}; it catches up from a leader, and does not vote until then; if the \
+             other voters are no quorum, restore a backup or run `raft-storage recover`"
+        );
+        log.write(&[LogWrite { hard_state: Some(fenced), ..LogWrite::default() }]).await?;
+        state.hard_state = fenced;
+    }
+    Ok(applied)
 }
 
 /// Returns the stored records, and whether the state machine lacks `restore`.
@@ -222,7 +251,7 @@ pub(super) fn check(
         if state.purged().index > LogIndex(0) {
             return refuse(format!(
                 "the log starts after {}, but there is no snapshot of the entries before that; restore the \
-                 snapshots that belong to this log, or replace the node",
+                 snapshots that belong to this log, try `raft-storage repair`, or replace the node",
                 state.purged()
             ));
         }
@@ -246,7 +275,7 @@ pub(super) fn check(
     if state.purged().index > snapshot.last.index {
         return refuse(format!(
             "the log starts after {}, but the latest snapshot ends at {}; restore the snapshots that belong \
-             to this log, or replace the node",
+             to this log, try `raft-storage repair`, or replace the node",
             state.purged(),
             snapshot.last
         ));

@@ -6,6 +6,7 @@ use raft_actor::{
     GroupId, MembershipChange, NodeId, entry::LogWrite, node::recovery::ClusterRecovery, storage::LogStorage,
     types::LogIndex,
 };
+use raft_actor_testkit::memory::{MemoryLog, MemorySnapshots};
 
 use super::site::{Site, plain, plain_and_sharded, sharded};
 
@@ -130,6 +131,38 @@ fn a_repaired_node_returns_although_its_log_ends_before_the_cluster_grew() {
                 site.refusal(id).await
             );
         }
+        site.assert_serve(ALL).await;
+    });
+}
+
+#[test]
+fn a_repaired_node_whose_log_ends_before_its_first_command_is_not_mistaken_for_an_empty_one() {
+    plain(ALL, async |site| {
+        site.sleep(1000).await;
+        site.stop(ALL);
+        let mut log = site.machine(1).directory(GroupId(0)).0;
+        let (hard_state, truncate_from) = (log.state().hard_state.fenced(), Some(LogIndex(3)));
+        log.write(&[LogWrite { hard_state, truncate_from, ..LogWrite::default() }]).await.unwrap();
+        site.start(&[1]).await;
+        site.sleep(1000).await;
+        assert_eq!(site.refusal(1).await, "");
+    });
+}
+
+#[test]
+fn a_restored_node_whose_log_a_repair_has_emptied_starts_with_its_usual_settings() {
+    plain(ALL, async |site| {
+        site.reset(ALL, ALL, Some(&site.back_up(1).await));
+        site.start(ALL).await;
+        site.assert_serve(ALL).await;
+        site.stop(&[3]);
+        let state = site.machine(3).directory(GroupId(0)).0.state();
+        let mut log = MemoryLog::new().with_incarnation(state.incarnation);
+        log.write(&[LogWrite { hard_state: state.hard_state.fenced(), ..LogWrite::default() }])
+            .await
+            .unwrap();
+        site.machine(3).volume.lock().unwrap().insert(GroupId(0), (log, MemorySnapshots::new()));
+        site.start(&[3]).await;
         site.assert_serve(ALL).await;
     });
 }

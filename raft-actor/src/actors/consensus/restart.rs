@@ -17,13 +17,13 @@ const RECORD_DELAY_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Restart {
-    /// The entry that the storage has received last.
+    /// The entry that the storage has received last, since the start.
     recorded: LogId,
     /// When to record the next one. `None` until the node applies another entry.
     pub(super) record_at: Option<Time>,
     /// Returns the number of groups in the process.
     count_groups: Option<Box<dyn Fn() -> usize + Send + Sync>>,
-    /// Until this time, local reads wait for a leader if the node can't return to its state without one.
+    /// Until this time, local reads wait for a leader if the record is missing. Some storages never have one.
     holds_until: Time,
     /// Their timeout begins after the replay, because a long log can take longer than `request_timeout`.
     pub(super) held_reads: Vec<Read>,
@@ -36,7 +36,6 @@ impl Consensus {
     }
 
     pub(super) fn begin_replay(&mut self, now: Time) {
-        self.restart.recorded = self.raft.applied_before_start();
         self.restart.holds_until = now.after(self.config.request_timeout / 2);
         // A missing record is normal after an upgrade, and with some storages.
         if let Some(obstacle @ (Obstacle::LostEntries | Obstacle::OlderBuild)) = self.raft.replay_obstacle() {
@@ -54,8 +53,8 @@ impl Consensus {
     }
 
     fn describe(&self, obstacle: Obstacle) -> String {
-        const NEXT_STEP: &str = "use another node until this one has caught up with a leader; if the majority \
-                                 is gone for good, use a backup or `raft-storage recover`";
+        const NEXT_STEP: &str = "use another node until this one has caught up with a leader; if the \
+                                 majority is gone for good, use a backup or `raft-storage recover`";
         let (node, last) = (self.raft.id(), self.raft.applied_before_start());
         let problem: String = match obstacle {
             Obstacle::NoRecord => {
@@ -98,7 +97,7 @@ impl Consensus {
         let stalled_for: Option<Duration> =
             self.raft.apply_stalled_for(now).max(self.raft.disk_stalled_for(now));
         let error: ReadError = match self.raft.replay_obstacle() {
-            Some(_) if now < self.restart.holds_until => return,
+            Some(Obstacle::NoRecord) if now < self.restart.holds_until => return,
             Some(obstacle) => ReadError::Unreachable { reason: self.describe(obstacle) },
             None if !self.raft.is_replaying() => {
                 self.new_reads.append(&mut self.restart.held_reads);
@@ -129,7 +128,7 @@ impl Consensus {
 
     fn record_applied(&mut self, includes_pending: bool) {
         let last: LogId = self.raft.last_applied(includes_pending);
-        if last > self.restart.recorded {
+        if last > self.restart.recorded && last >= self.raft.applied_before_start() {
             self.restart.recorded = last;
             self.actors.log_store.send(ToLogStore::RecordApplied(last));
         }
