@@ -79,7 +79,7 @@ spec:
       containers:
         - name: node
           image: raft-example
-          # Kubernetes first evicts the pods that use more than they request. Raise the memory as the store grows.
+          # Kubernetes first evicts the pods that use more than they request. Raise the memory and the quota together.
           resources:
             requests: { cpu: 500m, memory: 1Gi }
           securityContext:
@@ -103,6 +103,9 @@ spec:
             # Kubernetes sends SIGTERM while the service still routes to the pod, so keep serving for a while.
             - name: RAFT_DRAIN_PERIOD_MS
               value: "5000"
+            # A quarter of the memory.
+            - name: RAFT_QUOTA_BACKEND_BYTES
+              value: "268435456"
             - name: RAFT_CERTS
               value: /certs/node-$(RAFT_NODE_ID)
           ports:

@@ -61,6 +61,24 @@ fn a_follower_waits_for_the_replies_of_a_leader_that_has_transferred_leadership(
 }
 
 #[test]
+fn a_leader_that_stops_chooses_no_successor_that_has_just_stopped() {
+    simulate_on_one_machine(1, async move |runtime| {
+        let cluster = Cluster::start(runtime, 5, Config::default(), Counter::default).await.unwrap();
+        let leader = cluster.leader().await;
+        cluster.node(leader).write(()).await.unwrap();
+        cluster.sleep(Duration::from_secs(1)).await;
+        let favourite = NodeId(if leader.0 == 1 { 2 } else { 1 });
+        cluster.node(favourite).shutdown().await;
+        cluster.network().detach(favourite);
+        cluster.sleep(Duration::from_millis(10)).await;
+        let term = cluster.node(leader).status().await.term;
+        cluster.node(leader).shutdown().await;
+        assert!(cluster.node(leader).status().await.term > term, "a successor has begun its term");
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
 fn a_leader_that_stops_finishes_a_forwarded_write_that_is_slow_to_apply() {
     simulate(1, async |simulator| {
         let test = TestCluster::running(&simulator).await;

@@ -73,6 +73,8 @@ pub(super) struct Progress {
     pub(super) readiness: Readiness,
     /// When the leader last received a reply from the peer in this term.
     last_reply: Option<Time>,
+    /// Whether the link to the peer has broken since that reply.
+    pub(super) is_disconnected: bool,
     /// Whether the peer is catching up. This begins when entries for it must be read from disk, and ends when
     /// its next entry is in the log cache.
     pub(super) is_catching_up: bool,
@@ -104,6 +106,7 @@ impl Progress {
             is_fenced: false,
             readiness: Readiness::default(),
             last_reply: None,
+            is_disconnected: false,
             is_catching_up: false,
             needs_snapshot: false,
             snapshot: None,
@@ -161,6 +164,7 @@ impl Progress {
             snapshot.retry_at = Time(0);
         }
         self.last_reply = Some(now);
+        self.is_disconnected = false;
     }
 
     /// Returns whether the leader can send another AppendEntries message with entries.
@@ -275,6 +279,7 @@ impl Progress {
 
     /// Handles the possible loss of all messages in flight. The next heartbeat probes the peer again.
     pub(super) fn disconnected(&mut self) {
+        self.is_disconnected = true;
         if let (PeerState::Snapshot, Some(snapshot)) = (self.state, &mut self.snapshot) {
             snapshot.is_asking = true;
             return;

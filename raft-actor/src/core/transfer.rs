@@ -58,8 +58,8 @@ impl Raft {
         peer.readiness.needs_snapshot.is_none() && peer.readiness.version >= self.membership().version()
     }
 
-    /// Returns the best of the voters that could lead and have answered recently: the one with the longest
-    /// matching log, and among equals the one with the highest priority.
+    /// Returns the best of the voters that could lead and have answered recently: a connected one with the
+    /// longest matching log, and among equals the one with the highest priority.
     pub(super) fn best_successor(&self) -> Option<NodeId> {
         let membership = self.membership();
         let peers = self.leadership().into_iter().flat_map(|leadership| &leadership.peers);
@@ -71,7 +71,7 @@ impl Raft {
         // result. With several groups, the choice depends on the group.
         let order = |node: NodeId| self.group.map_or(node.0, |_| self.turn_of(node, self.id).0.into());
         let best = able.max_by_key(|(node, peer)| {
-            (peer.match_index(), membership.priority(**node), Reverse(order(**node)))
+            (!peer.is_disconnected, peer.match_index(), membership.priority(**node), Reverse(order(**node)))
         });
         best.map(|(node, _)| *node)
     }

@@ -195,6 +195,9 @@ impl Search<'_> {
                     {
                         return Err(format!("node {node}: {}", problem(Err(error))));
                     }
+                    Err(WriteError::Stopped) if self.router.peers.is_closed() => {
+                        return Err("this node is stopping".to_owned());
+                    }
                     other => Err(problem(other)),
                 };
             match found {

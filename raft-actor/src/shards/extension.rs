@@ -68,7 +68,7 @@ impl Extension for ShardExtension {
     fn prepare_shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             if let Some(router) = self.source.upgrade() {
-                router.announce_stop().await;
+                router.prepare_stop().await;
             }
         })
     }

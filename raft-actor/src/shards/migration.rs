@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{
     data_group::{GroupCommand, Owner, Stage, Step},
-    map::{GroupState, MapCommand, Placement, ShardMap},
+    map::{GroupState, MapChange, MapCommand, Placement, ShardMap},
     replica::Replica,
     requests::Reply,
     routing::{Router, Target},
@@ -92,6 +92,9 @@ impl Migrations {
                 Some(&(generation, Stage::Frozen { .. })) if generation < placement.generation => {
                     self.step(shard, generation, Step::Delete).await?;
                 }
+                Some(&(generation, Stage::Serving)) if is_unrecorded(&placement, group, generation) => {
+                    self.record_arrival(shard, generation).await?;
+                }
                 _ => {}
             }
         }
@@ -100,6 +103,18 @@ impl Migrations {
         }
         self.pull_all(map).await?;
         Ok(stages.into_keys().collect())
+    }
+
+    /// Repeats a move that a recovery of group 0 has lost. Otherwise, this group could leave with the shard.
+    async fn record_arrival(&self, shard: ShardId, generation: u64) -> Result<(), Error> {
+        let (to, map_node) = (self.replica.group(), &self.router.map_node);
+        // The router's copy of the map may only be late.
+        let placement: Placement = map_node.read(move |map| map.0.placement(shard)).await??;
+        if is_unrecorded(&placement, to, generation) {
+            tracing::warn!(%shard, group = %to, "the shard map has lost a move of this shard; repeating it");
+            map_node.write(MapCommand::Change(MapChange::Move { shard, to })).await??;
+        }
+        Ok(())
     }
 
     /// Pulls one shard at a time, so that the others are served in the meantime.
@@ -124,6 +139,11 @@ impl Migrations {
                         continue;
                     }
                 }
+            }
+            // If the shard has left again, the map is late or has lost moves. It must keep the real owner.
+            let stage = self.replica.read(move |shards| shards.stages().get(&shard).map(|it| it.1)).await?;
+            if stage != Some(Stage::Serving) && !placement.awaits_backup {
+                continue;
             }
             let mut moved: MapCommand = MapCommand::Moved { shard, generation };
             if placement.awaits_backup {
@@ -167,6 +187,14 @@ impl Migrations {
             self.replica.write_in(self.leading.fence(), GroupCommand::Step(shard, generation, step)).await?,
         )
     }
+}
+
+/// Returns whether the map knows nothing of the move that has brought this generation of a shard to `group`.
+fn is_unrecorded(placement: &Placement, group: GroupId, generation: u64) -> bool {
+    generation > placement.generation
+        && placement.group != group
+        && placement.moving_to.is_none()
+        && !placement.awaits_backup
 }
 
 fn step_result(reply: Reply) -> Result<(), Error> {

@@ -62,6 +62,8 @@ struct State {
     /// group, and can't crowd out heartbeats.
     links: BTreeMap<NodeId, SharedLink>,
     received: Received,
+    /// Whether this node stops. The reply to a new request could then arrive too late.
+    is_closed: bool,
     /// The share of each group, so that requests for a group without a leader leave room for the others.
     permits: BTreeMap<GroupId, Permits>,
 }
@@ -143,6 +145,18 @@ impl Peers {
         }
     }
 
+    /// Refuses new requests, and waits until those in flight have ended.
+    pub(super) async fn close(&self) {
+        self.lock().is_closed = true;
+        while !self.lock().waiting.is_empty() {
+            sleep(self.groups.runtime(), CHECK_EVERY).await;
+        }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
     /// Returns all nodes except this one.
     pub(super) fn others(&self) -> Vec<NodeId> {
         self.lock().nodes.nodes().filter(|node| *node != self.groups.id()).collect()
@@ -158,6 +172,9 @@ impl Peers {
         let (reply, replied) = oneshot::channel();
         let _waiting = Waiting { peers: self, key: (to, id) };
         self.lock().waiting.insert((to, id), reply);
+        if self.is_closed() {
+            return Err(WriteError::Stopped);
+        }
         self.lock().silent_since.entry(to).or_insert(runtime.now());
         // This link only reports the end of the connection.
         let mut link = self.connect(to).await?;

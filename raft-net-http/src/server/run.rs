@@ -117,7 +117,11 @@ fn exit_code(outcome: ShutdownOutcome) -> ExitCode {
             ExitCode::from(EXIT_FAILED)
         }
         outcome => {
-            report_error(&format!("the shutdown did not finish: {outcome:?}"));
+            let reason: String = match outcome {
+                ShutdownOutcome::TimedOut { reason } => reason,
+                other => format!("{other:?}"),
+            };
+            report_error(&format!("the shutdown did not finish: {reason}"));
             // Exit without cleaning up, because a part of the process may hang forever. All acknowledged
             // writes are already on disk.
             LogWriter::drain();

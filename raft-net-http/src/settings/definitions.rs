@@ -186,7 +186,8 @@ pub const DEFINITIONS: &[Definition] = &[
         "idle_timeout_ms",
         "620000",
         "How long the node keeps an idle client connection open, in milliseconds. Set it to more than the\n\
-         idle timeout of your proxy. Otherwise, a request can cross the close, and fail.",
+         idle timeout of your proxy. Otherwise, a request can cross the close, and fail.\n\
+         A new connection must begin its first request within 5 seconds.",
     ),
     Definition::new(
         "lease_reads",
@@ -240,7 +241,8 @@ pub const DEFINITIONS: &[Definition] = &[
     Definition::new(
         "command_bytes_max",
         "2097152",
-        "Maximum size of one command in the log, in bytes. At least 1.",
+        "Maximum size of one command in the log, in bytes. At least 1. Above 60 MiB, all nodes need the\n\
+         same value, as long as a log contains such a command. The log stores no command above 768 MiB.",
     ),
     Definition::new(
         "promotion_lag_max",
