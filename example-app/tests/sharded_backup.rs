@@ -172,7 +172,8 @@ fn a_stale_backup_names_the_groups_whose_logs_have_more() {
     repeat(&cluster, "shard join 2 --members 2,3");
     repeat(&cluster, "snapshot --group 2");
     let record = cluster.data(2).join("group2/raft/APPLIED");
-    wait_until(Duration::from_secs(60), "a record", || fs::metadata(&record).is_ok_and(|it| it.len() > 0));
+    let has_index = || fs::read(&record).is_ok_and(|bytes| bytes.get(24).is_some_and(|index| *index > 0));
+    wait_until(Duration::from_secs(60), "a record", has_index);
     let earlier = fs::read(&record).unwrap();
     (0..KEYS).for_each(|n| put(&cluster, n));
     [2, 3].into_iter().for_each(|node| cluster.kill(node));

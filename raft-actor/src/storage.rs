@@ -68,9 +68,10 @@ pub trait LogStorage: Send + 'static {
     /// node applies its log up to this entry without a leader. Default: does nothing, so a restarted
     /// node needs a leader for local reads.
     ///
-    /// The node calls this method up to 50 times per second, and when it stops. The next `write` waits for
-    /// the call. The record needs no flush, because an older one is safe. For the same reason, an error must
-    /// not affect other calls. A storage that wraps another one should forward the call.
+    /// The node calls this method up to 50 times per second, when it stops, and with [`LogId::ZERO`] if it
+    /// starts without a record. The next `write` waits for the call. The record needs no flush, because an
+    /// older one is safe. For the same reason, an error must not affect other calls. A storage that wraps
+    /// another one should forward the call.
     async fn record_applied(&mut self, last: LogId) {
         let _ = last;
     }

@@ -226,6 +226,25 @@ fn nodes_restart_on_full_disks_elect_a_leader_and_serve_reads() {
 }
 
 #[test]
+fn a_node_records_its_last_applied_entry_on_a_disk_that_was_full_before_its_first_one() {
+    simulate(|runtime| async move {
+        let mut cluster = Cluster::new(&runtime, 2, Config::default());
+        for node in 0..2 {
+            cluster.nodes.push(cluster.start_node(node).await);
+        }
+        cluster.leave_free_everywhere(0);
+        cluster.nodes[0].write(put(1, 1)).await.unwrap();
+        cluster.wait(1).await;
+        for node in &cluster.nodes {
+            node.shutdown().await;
+        }
+        cluster.disks[0] = cluster.disks[0].crash(Unflushed::Kept);
+        let node = cluster.start_node(0).await;
+        assert_eq!(node.read_with(Consistency::Local, |values| values.0.len()).await, Ok(1));
+    });
+}
+
+#[test]
 fn a_member_can_be_added_without_space_for_a_new_file() {
     simulate(|runtime| async move {
         let cluster = Cluster::start(&runtime, 3, Config::default()).await;

@@ -117,6 +117,10 @@ pub(super) async fn recover(
 /// its log ends before that entry.
 async fn last_applied(log: &mut dyn LogStorage, state: &mut LogState) -> Result<LogId, StorageError> {
     let (applied, last): (LogId, LogId) = (log.last_applied().await, state.last());
+    if applied == LogId::ZERO {
+        // The storage can allocate the record now. The disk may be full when the node needs it.
+        log.record_applied(applied).await;
+    }
     let is_unnoticed: bool = applied > last && state.hard_state.fence.is_none() && !state.is_new();
     if let Some(fenced) = state.hard_state.fenced().filter(|_| is_unnoticed) {
         tracing::error!(

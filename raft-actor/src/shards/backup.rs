@@ -158,7 +158,7 @@ impl Search<'_> {
                 }
                 (Ok(Found::Deleted(next)), _) => next,
                 (Ok(Found::NotOpened), Some(frozen)) => break frozen,
-                (Err(_), Some(frozen)) if self.is_stale() => break frozen,
+                (Err(_), Some(frozen)) if self.is_stale() && !self.router.peers.is_closed() => break frozen,
                 (Ok(Found::NotOpened), None) => return Err(format!("group {} lacks it", owner.group)),
                 (Err(reason), _) => return Err(reason),
             };

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{
     data_group::{GroupCommand, Owner, Stage, Step},
-    map::{GroupState, MapChange, MapCommand, Placement, ShardMap},
+    map::{GroupState, MapChange, MapCommand, MapMachine, Placement, ShardMap},
     replica::Replica,
     requests::Reply,
     routing::{Router, Target},
@@ -140,9 +140,8 @@ impl Migrations {
                     }
                 }
             }
-            // If the shard has left again, the map is late or has lost moves. It must keep the real owner.
-            let stage = self.replica.read(move |shards| shards.stages().get(&shard).map(|it| it.1)).await?;
-            if stage != Some(Stage::Serving) && !placement.awaits_backup {
+            if !placement.awaits_backup && self.would_drop_owner(shard, from).await? {
+                result = Err(failed("the shard map has lost moves of this shard; restore a backup".into()));
                 continue;
             }
             let mut moved: MapCommand = MapCommand::Moved { shard, generation };
@@ -158,6 +157,19 @@ impl Migrations {
             self.router.map_node.write(moved).await??;
         }
         result
+    }
+
+    /// Returns whether a shard has left this group before the map knows of its arrival, while `from` leaves
+    /// the cluster. After a recovery of group 0, `from` can have the only copy.
+    async fn would_drop_owner(&self, shard: ShardId, from: GroupId) -> Result<bool, Error> {
+        let stage = self.replica.read(move |shards| shards.stages().get(&shard).map(|it| it.1)).await?;
+        let to: GroupId = self.replica.group();
+        // The router's copy of the map may only be late.
+        let is_drained = move |MapMachine(map): &MapMachine| {
+            map.groups.get(&from).is_some_and(|it| it.state == GroupState::Leaving)
+                && map.placement(shard).is_ok_and(|it| (it.group, it.moving_to) == (from, Some(to)))
+        };
+        Ok(stage != Some(Stage::Serving) && self.router.map_node.read(is_drained).await?)
     }
 
     async fn freeze(&self, source: Target) -> Result<Transfer<'_>, Error> {

@@ -105,7 +105,7 @@ fn run_save(
     let out: &mut dyn Write = if destination.is_stdout() { &mut stderr } else { out };
     let stale: bool = flags.get_flag("stale");
     // The backup matters more than the count, so it is saved even if the statuses are unavailable.
-    let logs: Option<Logs> = stale.then(|| missing::logs(operator, group(flags)).ok()).flatten();
+    let logs: Option<Logs> = stale.then(|| Logs::of(operator, group(flags)).ok()).flatten();
     let mut saved: Saved = save(operator, stale, destination, file, json)?;
     if let Some(logs) = logs {
         saved.missing = match saved.shards {

@@ -242,7 +242,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "command_bytes_max",
         "2097152",
         "Maximum size of one command in the log, in bytes. At least 1. Above 60 MiB, all nodes need the\n\
-         same value, as long as a log contains such a command. The log stores no command above 768 MiB.",
+         same value, as long as a log contains such a command. A shared log stores none above 768 MiB.",
     ),
     Definition::new(
         "promotion_lag_max",

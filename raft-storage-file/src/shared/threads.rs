@@ -243,7 +243,8 @@ impl Writer {
         self.is_full = written.as_ref().is_err_and(StorageError::is_no_space);
         if self.is_full && writes.iter().any(|it| it.urgency > Urgency::Nothing) {
             // After an error, the next call fails, too.
-            let has_half: bool = self.with(|shared| shared.store.renew_reserve()).unwrap_or(true);
+            let has_half: bool = writes.iter().any(|it| it.urgency == Urgency::Half)
+                && self.with(|shared| shared.store.renew_reserve()).unwrap_or(true);
             let needed: Urgency = if has_half { Urgency::Half } else { Urgency::All };
             self.answer(writes.extract_if(.., |it| it.urgency < needed), written);
             if writes.is_empty() {

@@ -71,6 +71,11 @@ pub(crate) fn snapshots_next_to(disk: &dyn Disk, log: &Path) -> Option<Vec<PathB
 /// Returns whether the directory `snapshots` next to a log must contain its snapshots. A `GroupStorage`
 /// creates that directory even if the program stores them elsewhere.
 pub(crate) fn has_all_snapshots(disk: &dyn Disk, log: &Path) -> bool {
-    let parent: Option<&str> = log.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-    parent.and_then(GroupLayout::parse).is_none() && snapshots_next_to(disk, log).is_some()
+    let is_group = |log: &Path| {
+        log.parent().and_then(Path::file_name).and_then(|name| GroupLayout::parse(name.to_str()?)).is_some()
+    };
+    // A relative path can lack the name of the group.
+    !is_group(log)
+        && !log.canonicalize().is_ok_and(|it| is_group(&it))
+        && snapshots_next_to(disk, log).is_some()
 }

@@ -10,13 +10,21 @@ use raft_actor_client::{ClientError, Operator, cluster::Cluster, status::NodeSta
 use serde::Serialize;
 
 /// The statuses from before the backup. A log can only have grown since, with writes that began later.
-pub(super) type Logs = BTreeMap<GroupId, Cluster>;
+pub(super) struct Logs {
+    groups: BTreeMap<GroupId, Cluster>,
+    /// This also counts the groups of which no member has responded.
+    group_count: usize,
+}
 
-pub(super) fn logs(operator: &Operator, group: Option<GroupId>) -> Result<Logs, ClientError> {
-    Ok(match if group.is_some() { None } else { operator.groups()? } {
-        Some(overview) => overview.groups,
-        None => Logs::from([(group.unwrap_or_default(), operator.cluster()?)]),
-    })
+impl Logs {
+    pub(super) fn of(operator: &Operator, group: Option<GroupId>) -> Result<Logs, ClientError> {
+        Ok(match if group.is_some() { None } else { operator.groups()? } {
+            Some(overview) => Logs { groups: overview.groups, group_count: overview.group_count },
+            None => {
+                Logs { groups: [(group.unwrap_or_default(), operator.cluster()?)].into(), group_count: 1 }
+            }
+        })
+    }
 }
 
 /// What a stale backup lacks.
@@ -41,7 +49,7 @@ pub(super) struct Missing {
 impl Missing {
     /// For the backup of one group, which `node` has saved up to the entry `last`.
     pub(super) fn after(logs: &Logs, node: NodeId, last: LogIndex) -> Missing {
-        let Some((id, group)) = logs.iter().next().filter(|_| logs.len() == 1) else {
+        let Some((id, group)) = logs.groups.iter().next().filter(|_| logs.groups.len() == 1) else {
             return Missing::default();
         };
         let newest = statuses(group).max_by_key(|it| (it.last_term, it.last_index, it.id == node));
@@ -54,12 +62,12 @@ impl Missing {
     pub(super) fn of_shards(logs: &Logs) -> Missing {
         // In a healthy group, uncommitted entries are writes in progress, which no client has seen
         // acknowledged. A leader is not enough: on full disks, it may be unable to commit the older entries.
-        let unhealthy = || logs.iter().filter(|(id, group)| **id != GroupId(0) && !group.is_healthy);
+        let unhealthy = || logs.groups.iter().filter(|(id, group)| **id != GroupId(0) && !group.is_healthy);
         let counts =
             unhealthy().filter_map(|(id, group)| Some((*id, unapplied(group).filter(|it| *it > 0)?)));
         let total: Option<u64> = unhealthy().map(|(_, group)| unapplied(group)).sum();
         let missing = Missing { missing_by_group: counts.collect(), ..Missing::default() };
-        missing.with_total(total.filter(|_| logs.len() > 1), unhealthy())
+        missing.with_total(total.filter(|_| logs.groups.len() >= logs.group_count.max(2)), unhealthy())
     }
 
     fn with_total<'a>(
@@ -162,11 +170,16 @@ mod tests {
     }
 
     fn of_shards(group: Cluster) -> Missing {
-        Missing::of_shards(&Logs::from([(GroupId(0), self::group(&[])), (GroupId(1), group)]))
+        let groups = [(GroupId(0), self::group(&[])), (GroupId(1), group)].into();
+        Missing::of_shards(&Logs { groups, group_count: 2 })
     }
 
     fn of_node_1(members: &[NodeStatus]) -> Missing {
-        Missing::after(&Logs::from([(GroupId(0), group(members))]), NodeId(1), members[0].applied_index)
+        Missing::after(
+            &Logs { groups: [(GroupId(0), group(members))].into(), group_count: 1 },
+            NodeId(1),
+            members[0].applied_index,
+        )
     }
 
     fn warning(missing: &Missing) -> String {
@@ -188,9 +201,11 @@ mod tests {
 
     #[test]
     fn a_group_that_did_not_respond_has_no_count() {
-        let missing = of_shards(group(&[]));
-        assert_eq!(missing.missing_entries, None);
-        assert!(warning(&missing).contains("may lack entries; save again"));
+        let two = [0, 1].map(|id| (GroupId(id), group(&[member(1, 50, 50)]))).into();
+        for missing in [of_shards(group(&[])), Missing::of_shards(&Logs { groups: two, group_count: 3 })] {
+            assert_eq!(missing.missing_entries, None);
+            assert!(warning(&missing).contains("may lack entries; save again"));
+        }
     }
 
     #[test]
