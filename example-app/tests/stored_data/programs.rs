@@ -8,7 +8,7 @@ use raft_actor::{
     types::{ClusterId, LogId, LogIndex, NodeId, Term},
 };
 use raft_storage_file::{
-    FileLog, Identity, Options,
+    FileLog, Identity,
     convert::{Direction, convert},
     disk::RealDisk,
 };
@@ -155,7 +155,7 @@ async fn the_fourth_store_opens_with_its_last_applied_entry() {
     let (files, data) = (fixture("fourth-store"), tempfile::tempdir().unwrap());
     unpack(below(&files, "/data/raft/"), data.path());
     let identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(1) };
-    let mut log = FileLog::open(data.path(), identity, Options::default()).unwrap();
+    let mut log = FileLog::open(data.path(), identity).unwrap();
     log.recover().await.unwrap();
     assert_eq!(log.last_applied().await, LogId::new(Term(2), LogIndex(35)));
     assert!(open(&files, 0, &[""]) == open(&files, 3, &[""]));
