@@ -133,6 +133,11 @@ fn the_power_can_fail_at_every_step_of_an_upgrade() {
 fn a_node_writes_no_snapshot_and_no_backup_before_the_first_layout_has_ended() {
     let (disks, _) = released();
     simulate(1, async |machines| {
+        // Without a record of the last applied entry, the node would refuse the backup for that reason.
+        let mut log = machines.log(1, &disks[1]).unwrap();
+        let last = log.recover().await.unwrap().last();
+        log.record_applied(last).await;
+        drop(log);
         let node = &start(&machines, &disks, &[1]).await[0];
         assert!(matches!(node.snapshot().await, Err(SnapshotError::Busy)));
         assert!(matches!(node.backup(Consistency::Local).await, Err(SnapshotError::Busy)));
