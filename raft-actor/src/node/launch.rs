@@ -326,7 +326,7 @@ impl Parts {
         let expected_peers = Arc::new(ExpectedPeers::default());
         let start_replicator = starter.clone().replicators(id, transport, is_alone);
         let addresses = self.members.into_iter().collect();
-        let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft);
+        let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft, &config);
         let actor = Consensus::new(
             (raft, machine_type),
             config.clone(),

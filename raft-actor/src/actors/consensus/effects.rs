@@ -1,25 +1,21 @@
 //! How the consensus actor carries out the effects of the core.
 
-use super::{Consensus, Phase, barrier::Barrier};
+use super::{Consensus, LOG_TARGET, reports};
 use crate::{
     actors::messages::{ToApplier, ToLogStore, ToSnapshotter},
     core::Effect,
     entry::{Entries, SnapshotMeta},
     error::SnapshotError,
-    membership::TransferError,
     message::Message,
     runtime::Slot,
-    types::{LogIndex, NodeId, Role, Term, Time},
+    types::{NodeId, Role, Term, Time},
 };
-
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::actors::consensus";
 
 impl Consensus {
     pub(super) fn carry_out(&mut self, effect: Effect, now: Time) {
         match effect {
             Effect::Write(write) => {
-                self.metering.flush_begun(write.sequence, now);
+                self.reports.metering.flush_begun(write.sequence, now);
                 self.actors.log_store.send(ToLogStore::Write(write));
             }
             Effect::ReadLog { reader, first, last, bytes_max } => {
@@ -35,30 +31,33 @@ impl Consensus {
             }
             Effect::Apply(entries) => self.apply_with_digests(entries, now),
             Effect::Proposed { first, .. } => {
-                self.metering.write_appended(first.index, now);
-                self.writes.accepted(first);
+                self.reports.metering.write_appended(first.index, now);
+                self.clients.writes.accepted(first);
             }
             // Each step has at most one proposal.
             Effect::ProposalRefused { leader, commands } => {
-                for write in self.writes.rejected(commands) {
-                    self.forwarding.wait_for_leader(write, leader);
+                for write in self.clients.writes.rejected(commands) {
+                    self.clients.forwarding.wait_for_leader(write, leader);
                 }
             }
             Effect::ReadReady { ids, read_index } => {
-                let deadline = self.reads.confirmed(&ids, read_index);
-                self.metering.reads_confirmed(deadline, self.config.request_timeout, now);
+                let deadline = self.clients.reads.confirmed(&ids, read_index);
+                self.reports.metering.reads_confirmed(deadline, self.config.request_timeout, now);
             }
-            Effect::ReadFailed { ids } => self.reads.failed(&ids),
+            Effect::ReadFailed { ids } => self.clients.reads.failed(&ids),
             Effect::RoleChanged { role, term, leader } => self.role_changed(role, term, leader, now),
-            Effect::TransferEnded { outcome } => self.transfer_ended(&outcome),
-            Effect::MembershipChanged { id, log_id } => self.forwarding.change_ended(id, Ok(log_id)),
-            Effect::MembershipRefused { id, reason } => self.forwarding.change_ended(id, Err(reason)),
-            Effect::PeersChanged { .. } => self.members_changed(),
-            Effect::PeerRejected { peer, reason } => self.core_rejected(peer, reason, now),
-            Effect::EntriesLost { leader, acknowledged, fenced } => {
-                self.log_lost_entries(leader, acknowledged, fenced);
+            Effect::TransferEnded { outcome } => {
+                self.clients.transfer_ended(&outcome);
+                self.shutdown.transfer_ended(outcome.is_ok(), &self.raft);
             }
-            Effect::PeerFenced { peer } => self.log_fenced_peer(peer),
+            Effect::MembershipChanged { id, log_id } => self.clients.forwarding.change_ended(id, Ok(log_id)),
+            Effect::MembershipRefused { id, reason } => self.clients.forwarding.change_ended(id, Err(reason)),
+            Effect::PeersChanged { .. } => self.members_changed(),
+            Effect::PeerRejected { peer, reason } => self.peers.core_rejected(peer, reason, &self.raft, now),
+            Effect::EntriesLost { leader, acknowledged, fenced } => {
+                reports::log_lost_entries(&self.raft, leader, acknowledged, fenced);
+            }
+            Effect::PeerFenced { peer } => reports::log_fenced_peer(&self.raft, peer),
             Effect::FenceLifted { fence } => {
                 tracing::info!(
                     target: LOG_TARGET,
@@ -72,7 +71,7 @@ impl Consensus {
             Effect::SnapshotRefused => {
                 let is_supported = self.actors.snapshotter.is_some();
                 let error = if is_supported { SnapshotError::Busy } else { SnapshotError::Unsupported };
-                self.answer_snapshot_clients(&Err(error));
+                self.clients.snapshot_ended(&Err(error));
             }
             Effect::SendSnapshot { to, term, snapshot, offset, bytes_max } => {
                 if let Some(replicator) = self.peers.replicator(to).cloned() {
@@ -96,7 +95,7 @@ impl Consensus {
 
     /// Divides the entries wherever a digest is due.
     fn apply_with_digests(&mut self, mut entries: Entries, now: Time) {
-        while let Some((position, replies)) = self.digests.due_within(&entries, &self.raft, now) {
+        while let Some((position, replies)) = self.reports.digests.due_within(&entries, &self.raft, now) {
             self.apply(entries.slice(0, position));
             self.actors.applier.send(ToApplier::Digest(replies));
             entries = entries.slice(position, entries.len());
@@ -106,8 +105,8 @@ impl Consensus {
 
     fn apply(&mut self, entries: Entries) {
         if let Some(last) = entries.last() {
-            self.metering.meters.entries_committed += entries.len() as u64;
-            let waiters = self.writes.committed(last.id.index);
+            self.reports.metering.meters.entries_committed += entries.len() as u64;
+            let waiters = self.clients.writes.committed(last.id.index);
             self.actors.applier.send(ToApplier::Apply { entries, waiters });
         }
     }
@@ -117,27 +116,14 @@ impl Consensus {
             target: LOG_TARGET,
             node = %self.raft.id(), %term, %role, leader = leader.map(|node| node.0), "new role"
         );
-        self.metering.role_changed(role, term, leader);
+        self.reports.metering.role_changed(role, term, leader);
         // All writes in the log are from an earlier role of this node.
-        self.writes.leadership_lost();
+        self.clients.writes.leadership_lost();
         if leader.is_some() {
-            self.forwarding.new_leader(term, self.config.election_timeout_min, now);
+            self.clients.forwarding.new_leader(term, self.config.election_timeout_min, now);
         }
         self.peers.update_expected(&self.raft);
-        self.retry();
-    }
-
-    fn transfer_ended(&mut self, result: &Result<(), TransferError>) {
-        for reply in self.transfer_clients.drain(..) {
-            // The caller may have stopped waiting. That is not an error.
-            let _ = reply.send(result.clone());
-        }
-        self.new_writes.extend(self.forwarding.take_waiting());
-        // A shutdown tries only once to transfer leadership.
-        if let Phase::TransferringLeadership { until } = self.phase {
-            self.barrier = Barrier::begin(&self.raft);
-            self.phase = if result.is_ok() { Phase::ReturningWrites { until } } else { Phase::Stopped };
-        }
+        self.clients.retry(&self.raft, &mut self.inputs);
     }
 
     fn members_changed(&mut self) {
@@ -147,9 +133,9 @@ impl Consensus {
             (membership.voters(), membership.outgoing(), membership.learners());
         tracing::info!(target: LOG_TARGET, %node, %log_id, ?voters, ?outgoing, ?learners, "new members");
         self.peers.follow_members(&self.raft);
-        self.rejections.clear();
+        self.peers.rejections.clear();
         if let Some(error) = membership.role_mismatch(node, self.machine_type.is_witness) {
-            self.fail(error.to_string());
+            self.shutdown.fail(error.to_string());
         }
     }
 
@@ -173,7 +159,7 @@ impl Consensus {
     }
 
     fn begin_snapshot(&mut self, with_state: bool, now: Time) {
-        self.metering.snapshot_begun(now);
+        self.reports.metering.snapshot_begun(now);
         // A node with damaged data must keep running, because it could not start again.
         let is_optional = with_state || self.raft.can_heal();
         self.actors.applier.send(ToApplier::TakeSnapshot { with_state, is_optional });
@@ -183,45 +169,7 @@ impl Consensus {
         if let Some(share) = &mut self.snapshot_share {
             share.snapshot_ended();
         }
-        self.metering.snapshot_ended(result.is_ok(), now);
-        self.answer_snapshot_clients(result);
-    }
-
-    pub(super) fn answer_snapshot_clients(&mut self, result: &Result<SnapshotMeta, SnapshotError>) {
-        for reply in self.snapshot_clients.drain(..) {
-            // The caller may have stopped waiting. That is not an error.
-            let _ = reply.send(result.clone());
-        }
-    }
-
-    fn log_fenced_peer(&self, peer: NodeId) {
-        tracing::error!(
-            target: LOG_TARGET,
-            node = %self.raft.id(),
-            "node {peer} has lost log entries that it had acknowledged; it catches up by itself, and does \
-             not vote until then; see the log messages of node {peer} for what to do"
-        );
-    }
-
-    /// Logs an error: this node has acknowledged entries to the leader that are missing in its own log.
-    fn log_lost_entries(&self, leader: NodeId, acknowledged: LogIndex, fenced: bool) {
-        let (node, last) = (self.raft.id(), self.raft.last_log_id().index);
-        if fenced {
-            tracing::error!(
-                target: LOG_TARGET,
-                %node,
-                "this node has lost log entries that it had acknowledged: its log ends at {last}, but node \
-                 {leader} has its acknowledgement of entry {acknowledged}; if the data directory is an old \
-                 copy, replace the node; otherwise, replace the disk, because it loses flushed data; the \
-                 node catches up by itself, and does not vote until then"
-            );
-        } else {
-            tracing::error!(
-                target: LOG_TARGET,
-                %node,
-                "node {leader} reports that this node has acknowledged entry {acknowledged}, but the log \
-                 ends at {last}, and no entry was lost since the node started; a new election resolves this"
-            );
-        }
+        self.reports.metering.snapshot_ended(result.is_ok(), now);
+        self.clients.snapshot_ended(result);
     }
 }

@@ -6,18 +6,28 @@
 //! A node that is new, or whose log is far behind, receives messages from nodes that are missing in its log.
 //! These nodes also send their addresses. The node connects to them when it has a reply to send.
 
+mod addresses;
+mod identity;
+mod outdated_members;
+mod rejections;
+mod stalled_peers;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::addresses::Addresses;
+use self::{
+    addresses::Addresses, outdated_members::OutdatedMembers, rejections::Rejections,
+    stalled_peers::StalledPeers,
+};
 use crate::{
     actors::messages::ToReplicator,
+    config::Config,
     core::Raft,
     message::{AnnounceAddress, Message},
     runtime::mailbox::Addr,
-    types::{NodeId, SenderIdentity},
+    types::{NodeId, SenderIdentity, Time},
 };
 
 /// Starts a replicator for a peer at an address.
@@ -30,6 +40,10 @@ pub(crate) struct Peers {
     connected: BTreeMap<NodeId, Peer>,
     addresses: Addresses,
     expected: Arc<ExpectedPeers>,
+    next_announcement: Time,
+    outdated_members: OutdatedMembers,
+    pub(super) rejections: Rejections,
+    pub(super) stalled: StalledPeers,
 }
 
 struct Peer {
@@ -46,6 +60,7 @@ impl Peers {
         configured: BTreeMap<NodeId, String>,
         expected: Arc<ExpectedPeers>,
         raft: &Raft,
+        config: &Config,
     ) -> Peers {
         let mut peers = Peers {
             start_replicator,
@@ -53,6 +68,10 @@ impl Peers {
             connected: BTreeMap::new(),
             addresses: Addresses::new(configured),
             expected,
+            next_announcement: Time(0),
+            outdated_members: OutdatedMembers::new(config),
+            rejections: Rejections::new(config),
+            stalled: StalledPeers::default(),
         };
         peers.follow_members(raft);
         peers

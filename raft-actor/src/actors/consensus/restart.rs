@@ -76,7 +76,7 @@ impl Consensus {
     pub(super) fn collect_read(&mut self, read: Read) {
         match read.consistency == Consistency::Local && self.is_behind_restart() {
             true => self.restart.held_reads.push(read),
-            false => self.new_reads.push(read),
+            false => self.clients.new_reads.push(read),
         }
     }
 
@@ -100,7 +100,7 @@ impl Consensus {
             Some(Obstacle::NoRecord) if now < self.restart.holds_until => return,
             Some(obstacle) => ReadError::Unreachable { reason: self.describe(obstacle) },
             None if !self.raft.is_replaying() => {
-                self.new_reads.append(&mut self.restart.held_reads);
+                self.clients.new_reads.append(&mut self.restart.held_reads);
                 return self.step(now);
             }
             None if stalled_for >= Some(self.config.request_timeout) => ReadError::TimedOut,
@@ -122,7 +122,7 @@ impl Consensus {
     /// cause, and would keep the next start from serving what the node has.
     pub(super) fn record_at_stop(&mut self) {
         if self.raft.contradiction().is_none() {
-            self.record_applied(self.shutdown.failure().is_none());
+            self.record_applied(self.shutdown.state.failure().is_none());
         }
     }
 
@@ -139,7 +139,7 @@ impl Consensus {
     fn stop_after(&mut self, Contradiction { leader, entry }: Contradiction) {
         self.actors.log_store.send(ToLogStore::RecordApplied(LogId::ZERO));
         let (node, index, commit) = (self.raft.id(), entry.index, self.raft.commit_index());
-        self.fail(format!(
+        self.shutdown.fail(format!(
             "the cluster has lost committed entries: the leader, node {leader}, contradicts entry {index}, \
              but node {node} had seen the entries through {commit} committed; this happens if a voter runs \
              with an old copy of its data, or if a disk loses flushed data; node {node} may have the only \

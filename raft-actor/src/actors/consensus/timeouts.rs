@@ -1,7 +1,7 @@
 //! When the core receives [`Input::Tick`]. The election timer causes the tick at the election deadline, and
 //! the consensus actor all others.
 
-use super::{Consensus, Phase};
+use super::Consensus;
 use crate::{
     actors::messages::{ToConsensus, ToElectionTimer},
     core::Input,
@@ -44,13 +44,10 @@ impl Consensus {
 
     /// Returns when this actor has something to do even if no message arrives.
     fn deadline(&self, now: Time) -> Option<Time> {
-        let anyone_waits = !self.writes.is_empty()
-            || !self.forwarding.is_empty()
-            || !self.reads.is_empty()
-            || !self.restart.held_reads.is_empty()
-            || self.phase != Phase::Running;
+        let anyone_waits =
+            !self.clients.is_empty() || !self.restart.held_reads.is_empty() || !self.shutdown.is_running();
         let check = anyone_waits.then_some(self.next_check);
-        let event = self.events.committed_event_due(&self.raft);
+        let event = self.reports.events.committed_event_due(&self.raft);
         [check, event, self.restart.record_at, self.next_tick(now)].into_iter().flatten().min()
     }
 }

@@ -6,12 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::NewWrite;
 use crate::{
     actors::messages::{Impairment, ImpairmentWatch},
     core::Raft,
     entry::{Entries, Entry, Payload, SnapshotMeta},
-    error::WriteError,
     membership::Membership,
     message::AppendEntries,
     state_machine::MachineType,
@@ -168,21 +166,9 @@ impl UnusableData {
         raft.set_impaired(self.impairment().is_some());
     }
 
-    fn impairment(&self) -> Option<Arc<Impairment>> {
+    /// Returns for which writes this node could compute no output, and why.
+    pub(crate) fn impairment(&self) -> Option<Arc<Impairment>> {
         self.impairment.as_ref()?.get()
-    }
-
-    /// Rejects the writes for which this node could compute no output.
-    pub(crate) fn reject_affected(&self, writes: &mut Vec<NewWrite>) {
-        let Some(impairment) = self.impairment() else { return };
-        for write in writes.extract_if(.., |write| (impairment.affects)(&write.command)) {
-            // A follower keeps its write for the next leader.
-            let error: WriteError = match write.waiter.is_local() {
-                true => WriteError::Unreachable { reason: impairment.reason.clone() },
-                false => WriteError::NotLeader { leader: None },
-            };
-            write.waiter.answer(Err(error));
-        }
     }
 
     /// Returns the reason why this node cannot follow its leader, if there is one.

@@ -5,7 +5,7 @@
 //! don't wait. Otherwise, the leader first sends each batch of commands to the members with another or an
 //! unknown build, and rejects those that one of them cannot decode. A minority that stops responding delays
 //! only one batch. If it can't decode a command later, it waits and reports that as
-//! [unusable](super::unusable) data.
+//! [unusable](super::super::unusable) data.
 //!
 //! This applies only to MessagePack. Postcard can't tell that a field is new.
 
@@ -16,8 +16,9 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{peers::Peers, writes::NewWrite};
+use super::writes::NewWrite;
 use crate::{
+    actors::consensus::peers::Peers,
     core::Raft,
     message::{CommandCheck, Message},
     state_machine::{Encoding, MachineType, cannot_decode},
@@ -109,7 +110,7 @@ impl Screening {
 
     /// Followers do this, too, so that a new leader need not wait for the previous one.
     pub(crate) fn request_builds(&mut self, raft: &Raft, peers: &mut Peers, now: Time) {
-        if now < self.next_request_for_builds {
+        if self.machine_type.encoding == Encoding::Postcard || now < self.next_request_for_builds {
             return;
         }
         self.next_request_for_builds = now.after(self.timeout / 2);

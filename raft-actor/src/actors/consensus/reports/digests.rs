@@ -15,6 +15,9 @@ use crate::{
     types::{ClusterTime, LogIndex, NodeId, Time},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::actors::consensus::digests";
+
 /// How many digests the status contains. A node that lags has no newer ones in common with the others.
 const RECENT_MAX: usize = 8;
 
@@ -24,11 +27,11 @@ const REQUEST_IDLE: Duration = Duration::from_secs(1);
 /// A node digests an idle state after this fraction of `digest_interval`.
 const IDLE_DIVISOR: u32 = 10;
 
-pub(super) struct Digests {
+pub(crate) struct Digests {
     /// Zero turns the periodic digests off.
     interval: Duration,
     /// The latest results, oldest first.
-    pub(super) recent: Vec<StateDigest>,
+    pub(crate) recent: Vec<StateDigest>,
     requests: Vec<Request>,
     /// The time of the last entry that the applier has received since the start.
     last_time: Option<ClusterTime>,
@@ -48,7 +51,7 @@ struct Request {
 }
 
 impl Digests {
-    pub(super) fn new(interval: Duration) -> Digests {
+    pub(crate) fn new(interval: Duration) -> Digests {
         Digests {
             interval,
             recent: Vec::new(),
@@ -61,13 +64,13 @@ impl Digests {
         }
     }
 
-    pub(super) fn request(&mut self, time: ClusterTime, reply: DigestReply, now: Time) {
+    pub(crate) fn request(&mut self, time: ClusterTime, reply: DigestReply, now: Time) {
         self.requests.push(Request { time, since: now, reply });
     }
 
     /// Called with committed entries before the applier receives them. If a digest is due before one of them,
     /// returns the position of that entry and the clients that wait. Pass the entries from there on again.
-    pub(super) fn due_within(
+    pub(crate) fn due_within(
         &mut self,
         entries: &[Entry],
         raft: &Raft,
@@ -98,7 +101,7 @@ impl Digests {
     }
 
     /// If a digest of the idle state is due, returns the clients that wait for it.
-    pub(super) fn due_when_idle(&mut self, raft: &Raft, now: Time) -> Option<Vec<DigestReply>> {
+    pub(crate) fn due_when_idle(&mut self, raft: &Raft, now: Time) -> Option<Vec<DigestReply>> {
         if self.applied.0 != raft.applied_index() {
             self.applied = (raft.applied_index(), now);
         }
@@ -118,7 +121,7 @@ impl Digests {
         self.requests.extract_if(.., |request| is_due(request)).map(|request| request.reply).collect()
     }
 
-    pub(super) fn ended(&mut self, result: Result<StateDigest, DigestError>, node: NodeId) {
+    pub(crate) fn ended(&mut self, result: Result<StateDigest, DigestError>, node: NodeId) {
         self.in_progress -= 1;
         match result {
             Ok(digest) => {
@@ -127,7 +130,10 @@ impl Digests {
                 self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX));
             }
             Err(DigestError::Unsupported | DigestError::Stopped) => {}
-            Err(error) => tracing::error!(%node, "{error}; this replica is not compared with the others"),
+            Err(error) => tracing::error!(
+                target: LOG_TARGET,
+                %node, "{error}; this replica is not compared with the others"
+            ),
         }
     }
 }

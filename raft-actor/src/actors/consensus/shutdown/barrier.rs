@@ -11,8 +11,8 @@
 
 use std::collections::BTreeMap;
 
-use super::peers::Peers;
 use crate::{
+    actors::consensus::peers::Peers,
     core::Raft,
     message::{Message, ReadId, ReadIndex},
     types::NodeId,
@@ -24,7 +24,7 @@ const SECOND: ReadId = ReadId(u64::MAX);
 
 /// The peers that have not finished both round trips.
 #[derive(Default)]
-pub(super) struct Barrier(BTreeMap<NodeId, Trip>);
+pub(crate) struct Barrier(BTreeMap<NodeId, Trip>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Trip {
@@ -37,7 +37,7 @@ impl Barrier {
         Barrier(raft.peers().keys().map(|peer| (*peer, Trip::Due(FIRST))).collect())
     }
 
-    pub(super) fn replied(&mut self, peer: NodeId, id: ReadId) {
+    pub(crate) fn replied(&mut self, peer: NodeId, id: ReadId) {
         if self.0.get(&peer) != Some(&Trip::Sent(id)) {
             return;
         }

@@ -9,12 +9,15 @@ use crate::{
     types::NodeId,
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::actors::consensus::storage_warnings";
+
 const NEXT_SNAPSHOT: &str = "the disk is almost full: the next snapshot may not fit, and without it the log \
     keeps growing; check `df -h`, and free some space or enlarge the volume";
 
 /// The current problems of the storage.
 #[derive(Default)]
-pub(super) struct StorageWarnings(BTreeMap<Topic, String>);
+pub(crate) struct StorageWarnings(BTreeMap<Topic, String>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
@@ -26,7 +29,7 @@ enum Topic {
 impl StorageWarnings {
     /// Records and logs the findings. Returns the inputs that let the core replace damaged data, and compact
     /// the log in time.
-    pub(super) fn update(
+    pub(crate) fn update(
         &mut self,
         raft: &Raft,
         storage: Scrubbed,
@@ -46,7 +49,7 @@ impl StorageWarnings {
     }
 
     /// Records the error of a log that has no space, or its end.
-    pub(super) fn set_log_full(&mut self, node: NodeId, error: Option<String>) {
+    pub(crate) fn set_log_full(&mut self, node: NodeId, error: Option<String>) {
         let describe = |error: String| {
             format!(
                 "the disk of node {node} is full, so it stores no new writes ({error}); free some space or \
@@ -56,24 +59,24 @@ impl StorageWarnings {
         self.set(node, Topic::LogFull, error.map(describe));
     }
 
-    pub(super) fn log_full(&self) -> Option<&String> {
+    pub(crate) fn log_full(&self) -> Option<&String> {
         self.0.get(&Topic::LogFull)
     }
 
     fn set(&mut self, node: NodeId, topic: Topic, warning: Option<String>) {
         match warning {
             Some(warning) if self.0.get(&topic) != Some(&warning) => {
-                tracing::warn!(%node, "{warning}");
+                tracing::warn!(target: LOG_TARGET, %node, "{warning}");
                 self.0.insert(topic, warning);
             }
             None if self.0.remove(&topic).is_some() && self.0.is_empty() => {
-                tracing::warn!(%node, "the problem with the storage is resolved");
+                tracing::warn!(target: LOG_TARGET, %node, "the problem with the storage is resolved");
             }
             _ => {}
         }
     }
 
-    pub(super) fn text(&self) -> Option<String> {
+    pub(crate) fn text(&self) -> Option<String> {
         join(self.0.values())
     }
 }

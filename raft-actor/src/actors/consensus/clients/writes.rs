@@ -20,6 +20,15 @@ pub(crate) struct NewWrite {
     pub(crate) deadline: Time,
 }
 
+impl NewWrite {
+    /// Fails a local write with `error`. A write from another node goes back to that node, which retries it
+    /// with the next leader.
+    pub(crate) fn reject(self, error: WriteError) {
+        let error = if self.waiter.is_local() { error } else { WriteError::NotLeader { leader: None } };
+        self.waiter.answer(Err(error));
+    }
+}
+
 /// A [`NewWrite`] while the core has its command.
 struct Unanswered {
     since: u32,

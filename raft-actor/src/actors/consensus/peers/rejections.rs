@@ -27,7 +27,7 @@ const YIELDED: &str = "this node started with an empty data directory although t
 const RETIRED: &str = "it has formed a second cluster in the meantime, so keep its directory if clients have \
     written to it: `raft-storage recover` makes that data available again";
 
-pub(super) struct Rejections {
+pub(crate) struct Rejections {
     valid_for: Duration,
     /// The peers that this node rejects, and why.
     sent: BTreeMap<NodeId, IdentityMismatch>,
@@ -44,19 +44,19 @@ struct Received {
 }
 
 impl Rejections {
-    pub(super) fn new(config: &Config) -> Rejections {
+    pub(crate) fn new(config: &Config) -> Rejections {
         let valid_for: Duration = config.election_timeout_max.saturating_mul(TIMEOUTS_VALID);
         Rejections { valid_for, sent: BTreeMap::new(), received: None, has_yielded: false }
     }
 
     /// Called when the members have changed. Earlier results of identity checks may be outdated.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.sent.clear();
         self.received = None;
     }
 
     /// Logs why this node rejects a peer, if the reason is new.
-    pub(super) fn sent(&mut self, peer: NodeId, reason: &IdentityMismatch, raft: &Raft) {
+    pub(crate) fn sent(&mut self, peer: NodeId, reason: &IdentityMismatch, raft: &Raft) {
         if self.sent.get(&peer) != Some(reason) && self.sent.len() < REJECTED_MAX {
             tracing::warn!(target: LOG_TARGET, node = %raft.id(), %peer, "rejected another node: {reason}");
             self.sent.insert(peer, reason.clone());
@@ -65,7 +65,7 @@ impl Rejections {
 
     /// Called when a peer rejects this node. While there is a leader, only its opinion counts: any other node
     /// may be stray or outdated.
-    pub(super) fn received(&mut self, from: NodeId, reason: IdentityMismatch, raft: &Raft, now: Time) {
+    pub(crate) fn received(&mut self, from: NodeId, reason: IdentityMismatch, raft: &Raft, now: Time) {
         if raft.leader().is_some_and(|leader| leader != from) && raft.has_history() {
             return;
         }
@@ -80,7 +80,7 @@ impl Rejections {
     }
 
     /// Forgets an outdated rejection, and logs when this node begins to yield to another cluster.
-    pub(super) fn follow(&mut self, raft: &Raft, now: Time) {
+    pub(crate) fn follow(&mut self, raft: &Raft, now: Time) {
         if raft.has_yielded() {
             if !std::mem::replace(&mut self.has_yielded, true) {
                 tracing::error!(
@@ -99,12 +99,12 @@ impl Rejections {
     }
 
     /// Returns whether even a local read would pass off an empty state as that of the cluster.
-    pub(super) fn bars_reads(&self, raft: &Raft) -> bool {
+    pub(crate) fn bars_reads(&self, raft: &Raft) -> bool {
         raft.has_yielded() || (self.received.is_some() && !raft.has_history())
     }
 
     /// Returns why this node cannot take part in the cluster, and what to do about it.
-    pub(super) fn refusal(&self, raft: &Raft) -> Option<String> {
+    pub(crate) fn refusal(&self, raft: &Raft) -> Option<String> {
         let reason: Option<String> = self.received.as_ref().map(|received| received.reason.to_string());
         if !raft.has_yielded() {
             return reason;

@@ -1,0 +1,262 @@
+//! The clients that wait for the consensus actor, on this node or behind another one.
+//!
+//! A new write passes the [`screening`], and then waits in [`writes`] if this node leads, or in
+//! [`forwarding`] if it does not. A new read waits in [`reads`].
+
+mod forwarding;
+mod reads;
+mod screening;
+mod writes;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use self::{
+    forwarding::{ChangeClient, Forwarding, accept_writes},
+    reads::Reads,
+    screening::Screening,
+    writes::{NewWrite, Writes},
+};
+use super::peers::Peers;
+use crate::{
+    actors::messages::{ChangeResult, Read, Waiter},
+    config::Config,
+    core::{Input, Raft},
+    entry::SnapshotMeta,
+    error::{SnapshotError, WriteError},
+    membership::{ChangeError, MembershipChange, TransferError},
+    message::{ForwardMembershipChange, ForwardWrites, Message},
+    runtime::{Permits, Watch},
+    state_machine::{Encoding, MachineType, cannot_decode},
+    types::{NodeId, Role, Term, Time},
+};
+
+pub(super) struct Clients {
+    machine_type: &'static MachineType,
+    timeout: Duration,
+    forwards: bool,
+    pub(super) screening: Screening,
+    pub(super) writes: Writes,
+    /// Limits the writes in progress, including those that other nodes have forwarded here.
+    write_permits: Permits,
+    pub(super) forwarding: Forwarding,
+    pub(super) reads: Reads,
+    pub(super) transfers: Vec<oneshot::Sender<Result<(), TransferError>>>,
+    pub(super) snapshots: Vec<oneshot::Sender<Result<SnapshotMeta, SnapshotError>>>,
+    /// Each task that runs while this node leads watches its term here.
+    pub(super) leader_tasks: Vec<Watch<Option<Term>>>,
+    /// The requests of the current batch. Between batches, these lists are empty.
+    pub(super) new_writes: Vec<NewWrite>,
+    pub(super) new_reads: Vec<Read>,
+}
+
+impl Clients {
+    pub(super) fn new(
+        machine_type: &'static MachineType,
+        config: &Config,
+        write_permits: Permits,
+        run: u32,
+    ) -> Clients {
+        Clients {
+            machine_type,
+            timeout: config.request_timeout,
+            forwards: config.forward_writes,
+            screening: Screening::new(machine_type, config.election_timeout_min, run),
+            writes: Writes::new(),
+            write_permits,
+            forwarding: Forwarding::new(run),
+            reads: Reads::new(run),
+            transfers: Vec::new(),
+            snapshots: Vec::new(),
+            leader_tasks: Vec::new(),
+            new_writes: Vec::new(),
+            new_reads: Vec::new(),
+        }
+    }
+
+    /// Returns whether no write, read or membership change is in progress.
+    pub(super) fn is_empty(&self) -> bool {
+        self.writes.is_empty() && self.forwarding.is_empty() && self.reads.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn write(&mut self, command: Bytes, since: u32, waiter: Waiter, now: Time) {
+        self.new_writes.push(NewWrite { command, since, waiter, deadline: now.after(self.timeout) });
+    }
+
+    pub(super) fn receive_writes(
+        &mut self,
+        from: NodeId,
+        forward: ForwardWrites,
+        raft: &Raft,
+        peers: &mut Peers,
+        now: Time,
+    ) {
+        let Some(reply_to) = peers.replicator(from) else { return };
+        if self.forwarding.is_new(from, forward.id) {
+            let deadline = now.after(self.timeout);
+            let undecodable = |command: &[u8], cause: &str| match raft.is_new_enough() {
+                true => self.machine_type.encoding.of(command).rejection(cannot_decode(raft.id(), cause)),
+                // The next leader can decode the command.
+                false => WriteError::NotLeader { leader: None },
+            };
+            let writes = accept_writes(
+                self.machine_type,
+                forward,
+                reply_to,
+                &self.write_permits,
+                deadline,
+                undecodable,
+            );
+            self.new_writes.extend(writes);
+        }
+    }
+
+    pub(super) fn receive_change(
+        &mut self,
+        from: NodeId,
+        forward: ForwardMembershipChange,
+        peers: &mut Peers,
+        now: Time,
+    ) -> Option<Input> {
+        let client = ChangeClient::Remote { id: forward.id, reply_to: peers.replicator(from)?.clone() };
+        self.forwarding.is_new(from, forward.id).then(|| {
+            let id = self.forwarding.add_change(client, now.after(self.timeout));
+            Input::ChangeMembership { id, change: forward.change }
+        })
+    }
+
+    /// Forwards a client's membership change to the leader, or returns it for the core if this node leads.
+    pub(super) fn change_membership(
+        &mut self,
+        change: MembershipChange,
+        reply: oneshot::Sender<ChangeResult>,
+        raft: &Raft,
+        peers: &mut Peers,
+        now: Time,
+    ) -> Option<Input> {
+        let deadline = now.after(self.timeout);
+        let id = self.forwarding.add_change(ChangeClient::Local(reply), deadline);
+        let leader = raft.leader().filter(|leader| *leader != raft.id());
+        let Some(leader) = leader.filter(|_| self.forwards) else {
+            return Some(Input::ChangeMembership { id, change });
+        };
+        if peers.reachable(leader).is_some() {
+            let forward = ForwardMembershipChange { id, change };
+            peers.send(leader, Message::ForwardMembershipChange(forward));
+        } else {
+            self.forwarding.change_ended(id, Err(ChangeError::NotLeader { leader: Some(leader) }));
+        }
+        None
+    }
+
+    /// Rejects commands that some members cannot apply yet. A follower does this too, because a leader with
+    /// an older build cannot decode them.
+    pub(super) fn reject_newer_commands(&mut self, raft: &Raft) {
+        let in_force = raft.membership().version();
+        for write in self.new_writes.extract_if(.., |write| write.since > in_force) {
+            write.waiter.answer(Err(WriteError::NotYet { version: write.since, in_force }));
+        }
+    }
+
+    /// Rejects the new writes that this node cannot complete.
+    pub(super) fn reject_writes(&mut self, reason: &str, is_affected: impl Fn(&Bytes) -> bool) {
+        for write in self.new_writes.extract_if(.., |write| is_affected(&write.command)) {
+            write.reject(WriteError::Unreachable { reason: reason.to_owned() });
+        }
+    }
+
+    /// Passes new writes to the core if this node leads. Otherwise, forwards them to the leader, or keeps
+    /// them until there is one.
+    pub(super) fn route_writes(
+        &mut self,
+        is_running: bool,
+        raft: &Raft,
+        peers: &mut Peers,
+        inputs: &mut Vec<Input>,
+        now: Time,
+    ) {
+        let accepts_writes = is_running && raft.role() == Role::Leader;
+        match (self.machine_type.encoding, accepts_writes) {
+            (Encoding::Postcard, _) => {}
+            (_, true) => self.screening.screen(&mut self.new_writes, raft, peers, now),
+            (_, false) => self.screening.release(&mut self.new_writes),
+        }
+        if self.new_writes.is_empty() {
+            return;
+        }
+        if accepts_writes {
+            let commands = self.writes.propose(&mut self.new_writes);
+            return inputs.push(Input::Propose { commands });
+        }
+        let (writes, leader) = (std::mem::take(&mut self.new_writes), raft.leader());
+        if !is_running {
+            writes.into_iter().for_each(|write| write.reject(WriteError::Stopped));
+        } else if self.forwards {
+            let replicator = leader.and_then(|leader| peers.reachable(leader));
+            self.forwarding.forward(writes, leader, raft.term(), replicator);
+        } else {
+            writes.into_iter().for_each(|write| write.waiter.answer(Err(WriteError::NotLeader { leader })));
+        }
+    }
+
+    #[inline]
+    pub(super) fn route_reads(&mut self, inputs: &mut Vec<Input>, now: Time) {
+        if !self.new_reads.is_empty() {
+            inputs.extend(self.reads.request(std::mem::take(&mut self.new_reads), now.after(self.timeout)));
+        }
+    }
+
+    /// Answers the clients that have waited too long. `log_full` is the warning about a full disk.
+    pub(super) fn expire(&mut self, log_full: Option<&String>, raft: &Raft, now: Time) {
+        self.writes.expire(now);
+        self.forwarding.expire(now, raft.leader());
+        if let Some(reason) = log_full.filter(|_| raft.stays_full(now)) {
+            // These writes have found no leader with space, and would otherwise time out without a reason.
+            for write in self.forwarding.take_waiting() {
+                write.waiter.answer(Err(WriteError::Unreachable { reason: reason.clone() }));
+            }
+            // The node applies only flushed entries.
+            self.reads.fail_after(raft.flushed_index(), reason);
+        }
+        self.reads.expire(now, raft.leader());
+    }
+
+    /// If there is a leader, retries the writes and reads that were waiting for one.
+    pub(super) fn retry(&mut self, raft: &Raft, inputs: &mut Vec<Input>) {
+        if raft.leader().is_some() {
+            self.new_writes.extend(self.forwarding.take_waiting());
+            inputs.extend(self.reads.retry());
+        }
+    }
+
+    pub(super) fn peer_connected(&mut self, peer: NodeId) {
+        self.screening.forget(peer);
+        self.new_writes.extend(self.forwarding.take_waiting());
+    }
+
+    pub(super) fn peer_disconnected(&mut self, peer: NodeId) {
+        self.forwarding.disconnected(peer);
+        self.screening.forget(peer);
+    }
+
+    pub(super) fn transfer_ended(&mut self, result: &Result<(), TransferError>) {
+        // The caller may have stopped waiting. That is not an error.
+        self.transfers.drain(..).for_each(|reply| _ = reply.send(result.clone()));
+        self.new_writes.extend(self.forwarding.take_waiting());
+    }
+
+    pub(super) fn snapshot_ended(&mut self, result: &Result<SnapshotMeta, SnapshotError>) {
+        self.snapshots.drain(..).for_each(|reply| _ = reply.send(result.clone()));
+    }
+
+    /// Starts and ends the tasks of [`Node::while_leading`](crate::Node::while_leading).
+    pub(super) fn inform_leader_tasks(&self, raft: &Raft) {
+        let term = raft.leading_term();
+        for watcher in self.leader_tasks.iter().filter(|known| known.get() != term) {
+            watcher.set(term);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! A clean shutdown: the node finishes its pending writes, transfers leadership, returns the writes that were
+//! forwarded meanwhile, and stops. [`ShutdownState`] tells the handles of the node how it has ended.
+
+mod barrier;
+
+use std::sync::Arc;
+
+use self::barrier::Barrier;
+use super::{clients::Clients, peers::Peers};
+use crate::{
+    config::Config,
+    core::Raft,
+    shutdown::ShutdownState,
+    types::{Role, Time},
+};
+
+pub(super) struct Shutdown {
+    pub(super) state: Arc<ShutdownState>,
+    pub(super) barrier: Barrier,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// The node rejects new writes, and completes those in progress.
+    FinishingWrites {
+        since: Time,
+    },
+    TransferringLeadership {
+        until: Time,
+    },
+    /// The node no longer leads, and returns forwarded writes to their senders. See [`barrier`].
+    ReturningWrites {
+        until: Time,
+    },
+    Stopped,
+}
+
+impl Shutdown {
+    pub(super) fn new(state: Arc<ShutdownState>) -> Shutdown {
+        Shutdown { state, barrier: Barrier::default(), phase: Phase::Running }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.phase == Phase::Stopped
+    }
+
+    pub(super) fn begin(&mut self, now: Time) {
+        if self.is_running() {
+            self.phase = Phase::FinishingWrites { since: now };
+        }
+    }
+
+    /// Stops the node because of an error.
+    pub(super) fn fail(&mut self, reason: String) {
+        self.state.fail(reason);
+        self.phase = Phase::Stopped;
+    }
+
+    /// Waits for the pending writes. Returns `true` once, when the core must begin the leadership transfer.
+    pub(super) fn finish_writes(
+        &mut self,
+        clients: &mut Clients,
+        raft: &Raft,
+        config: &Config,
+        now: Time,
+    ) -> bool {
+        let Phase::FinishingWrites { since } = self.phase else { return false };
+        clients.forwarding.reject_waiting();
+        // Wait for the applier as well: it answers clients, and needs the replicators to answer those of
+        // other nodes.
+        let is_finished = !clients.writes.any_waiting()
+            && clients.forwarding.is_empty()
+            && raft.applied_index() >= raft.commit_index();
+        // Committed writes need no quorum, and only this node can send their responses.
+        let is_applying = raft.role() == Role::Leader
+            && raft.applied_index() < raft.commit_index()
+            && raft.apply_stalled_for(now).is_none();
+        let limit = match is_applying {
+            true => config.final_apply_timeout(),
+            false => config.election_timeout_max,
+        };
+        let is_over = is_finished || now >= since.after(limit);
+        if is_over {
+            self.phase = Phase::TransferringLeadership { until: now.after(config.election_timeout_max) };
+        }
+        is_over
+    }
+
+    /// A shutdown tries only once to transfer leadership.
+    pub(super) fn transfer_ended(&mut self, has_succeeded: bool, raft: &Raft) {
+        if let Phase::TransferringLeadership { until } = self.phase {
+            self.barrier = Barrier::begin(raft);
+            self.phase = if has_succeeded { Phase::ReturningWrites { until } } else { Phase::Stopped };
+        }
+    }
+
+    /// Stops the node when it has nothing left to transfer or return, or no time.
+    pub(super) fn finish_transfer(&mut self, raft: &Raft, peers: &mut Peers, now: Time) {
+        let is_over = match self.phase {
+            Phase::TransferringLeadership { until } => {
+                raft.role() != Role::Leader || raft.membership().voters().len() < 2 || now >= until
+            }
+            Phase::ReturningWrites { until } => self.barrier.advance(raft, peers) || now >= until,
+            _ => false,
+        };
+        if is_over {
+            self.phase = Phase::Stopped;
+        }
+    }
+}
