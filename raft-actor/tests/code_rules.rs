@@ -294,6 +294,7 @@ fn dependencies_of(manifest: &str) -> BTreeSet<String> {
 fn the_table_in_contributing_lists_every_dependency_with_its_packages() {
     let packages = [
         ("raft-actor", "raft-actor"),
+        ("raft-actor-testkit", "raft-actor/testkit"),
         ("raft-storage-file", "raft-storage-file"),
         ("raft-net-http", "raft-net-http"),
         ("raft-actor-protocol", "raft-net-http/protocol"),
