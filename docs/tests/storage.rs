@@ -44,6 +44,13 @@ fn the_table_of_repairs_is_complete_and_names_existing_tests() {
 }
 
 #[test]
+fn the_table_of_the_shared_log_is_complete_and_names_existing_tests() {
+    let rows = rows(&read("docs/src/contributing/storage.md"), "Event");
+    assert_eq!(rows.len(), 6);
+    check(&rows);
+}
+
+#[test]
 fn the_table_of_requirements_is_complete_and_names_existing_tests() {
     let rows = rows(&read("docs/src/contributing/storage.md"), "Id");
     let expected = [("P", 8), ("F", 5), ("A", 6), ("R", 4)];

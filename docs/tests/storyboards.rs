@@ -175,25 +175,21 @@ fn a_page_with_a_board_has_at_most_250_words() {
     report(problems);
 }
 
-/// Checks links such as ``[`start_election`](../../../raft-actor/src/core/election.rs)``, which name a
-/// function in a file.
+/// Checks phrases such as `` `start_election` in `raft-actor/src/core/election.rs` ``.
 #[test]
-fn every_function_that_a_page_links_to_exists() {
+fn every_function_that_a_page_names_exists() {
     let (mut problems, mut count) = (Vec::new(), 0);
     for (page, text) in texts() {
-        for link in text.split("[`").skip(1).filter_map(|rest| rest.split_once("`](")) {
-            let (name, target) = (link.0, link.1.split(')').next().unwrap_or_default());
-            if !target.ends_with(".rs") {
-                continue;
-            }
+        let parts: Vec<&str> = text.split('`').collect();
+        for phrase in parts.windows(3).filter(|phrase| phrase[1] == " in " && phrase[2].ends_with(".rs")) {
+            let (function, file) = (phrase[0], phrase[2]);
             count += 1;
-            let source = fs::read_to_string(directory().join(target)).unwrap_or_default();
-            let function = name.rsplit("::").next().unwrap_or_default();
+            let source = fs::read_to_string(pages::root().join(file)).unwrap_or_default();
             if !source.contains(&format!("fn {function}(")) && !source.contains(&format!("fn {function}<")) {
-                problems.push(format!("{page}: {target} has no function `{name}`"));
+                problems.push(format!("{page}: {file} has no function `{function}`"));
             }
         }
     }
-    assert!(count >= BOARDS.len(), "each page links to a function; there are only {count} links");
+    assert!(count >= BOARDS.len(), "each page names a function; there are only {count} names");
     report(problems);
 }

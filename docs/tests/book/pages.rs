@@ -123,9 +123,9 @@ pub(super) fn includes_of(text: &str) -> Vec<Include> {
 }
 
 /// Returns the text between `ANCHOR: name` and `ANCHOR_END: name` for each name, without the marks of other
-/// anchors.
+/// anchors. Joins the parts of a name that occurs several times.
 pub(super) fn anchors_of(source: &str) -> BTreeMap<String, String> {
-    let mut anchors = BTreeMap::new();
+    let mut anchors = BTreeMap::<String, String>::new();
     let mark = |line: &str, mark: &str| {
         let comment = line.trim().strip_prefix("//").or_else(|| line.trim().strip_prefix('#'))?;
         comment.trim().strip_prefix(mark).map(|name| name.trim().to_owned())
@@ -141,7 +141,7 @@ pub(super) fn anchors_of(source: &str) -> BTreeMap<String, String> {
         let ends = source.lines().any(|line| mark(line, "ANCHOR_END:").as_ref() == Some(&name));
         let inside: Vec<&str> = inside.collect();
         let part = if ends { inside.join("\n") } else { String::new() };
-        anchors.insert(name, part);
+        anchors.entry(name).and_modify(|earlier| *earlier += &format!("\n{part}")).or_insert(part);
     }
     anchors
 }
@@ -301,6 +301,7 @@ mod tests {
         let anchors = anchors_of(source);
         assert_eq!(anchors["one"], "b\nc\nd");
         assert_eq!(anchors["two"], "c");
+        assert_eq!(anchors_of(&source.repeat(2))["two"], "c\nc");
         assert_eq!(anchors_of("// ANCHOR: open\nx\n")["open"], "", "an anchor without an end is empty");
     }
 

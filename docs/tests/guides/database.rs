@@ -1,6 +1,5 @@
 //! A state machine that stores its state in a database, and a test that restarts its node.
 
-// ANCHOR: machine
 use std::{
     io::{self, BufRead, BufReader},
     path::Path,
@@ -10,6 +9,7 @@ use raft_actor::{Batch, BatchStateMachine, SnapshotView, StateMachineError, stat
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 
+// ANCHOR: machine
 const STOCK: TableDefinition<&str, i64> = TableDefinition::new("stock");
 const RAFT: TableDefinition<&[u8], &[u8]> = TableDefinition::new("raft");
 
@@ -88,6 +88,7 @@ impl BatchStateMachine for Stock {
         // This transaction is flushed, and so are all earlier ones.
         Ok(self.begin_flushed()?.commit()?)
     }
+    // ANCHOR_END: machine
 
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         let stock = self.0.begin_read()?.open_table(STOCK)?;
@@ -117,10 +118,10 @@ impl BatchStateMachine for Stock {
         }
         Ok(write.commit()?)
     }
+    // ANCHOR: machine
 }
 // ANCHOR_END: machine
 
-// ANCHOR: test
 use raft_actor::{ClusterId, Node, NodeId};
 use raft_net_http::HttpTransport;
 use raft_storage_file::{FileLog, FileSnapshots, Identity};
@@ -150,7 +151,6 @@ async fn a_restart_does_not_apply_changes_again() {
         node.shutdown().await;
     }
 }
-// ANCHOR_END: test
 
 use raft_actor::Consistency;
 

@@ -1,9 +1,9 @@
 //! A state machine, tested as a plain struct.
 
 // ANCHOR: machine
-use std::{collections::BTreeMap, io};
+use std::collections::BTreeMap;
 
-use raft_actor::{Position, SnapshotView, StateMachine, StateMachineError};
+use raft_actor::{Position, StateMachine};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
@@ -37,7 +37,9 @@ impl StateMachine for Bank {
             }
         }
     }
+    // ANCHOR_END: machine
 
+    // ANCHOR: snapshots
     fn snapshot(&self) -> Option<SnapshotView> {
         let balances = self.balances.clone();
         Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &balances)?)))
@@ -52,8 +54,14 @@ impl StateMachine for Bank {
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         Bank::default().restore(reader)
     }
+    // ANCHOR_END: snapshots
+    // ANCHOR: machine
 }
 // ANCHOR_END: machine
+
+use std::io;
+
+use raft_actor::{SnapshotView, StateMachineError};
 
 // ANCHOR: queries
 use raft_actor::Queries;
