@@ -83,6 +83,69 @@ fn every_link_has_a_target() {
     report(problems);
 }
 
+/// Returns why a link works in the repository, but not in the built book.
+fn problem_in_built_book(page: &Page, target: &str) -> Option<&'static str> {
+    let file = target.split('#').next().unwrap_or_default();
+    if file.is_empty() || file.contains(':') {
+        return None;
+    }
+    let path = page.beside(file);
+    let Some(inside) = path.strip_prefix("docs/src/") else {
+        return Some("leaves the book; write the path from the root of the repository in backticks");
+    };
+    // mdBook builds `README.md` as `index.html`, but adapts only the links in the summary.
+    let directory = inside.strip_suffix("README.md").filter(|_| page.path != "docs/src/SUMMARY.md")?;
+    let has_redirect = pages::read("docs/book.toml").text.contains(&format!("\"/{directory}README.html\""));
+    (!has_redirect).then_some("needs a redirect to index.html in docs/book.toml")
+}
+
+#[test]
+fn every_link_works_in_the_built_book() {
+    let mut problems = Vec::new();
+    for page in pages::book() {
+        for link in links_of(&page.text) {
+            if let Some(reason) = problem_in_built_book(&page, &link.target) {
+                problems.push(format!("{}:{}: {} {reason}", page.path, link.line, link.target));
+            }
+        }
+    }
+    report(problems);
+    let page = pages::read("docs/src/start.md");
+    for target in ["../book.toml", "../../CHANGELOG.md#013", "README.md"] {
+        assert!(problem_in_built_book(&page, target).is_some(), "{target}");
+    }
+}
+
+#[test]
+fn every_path_in_the_book_exists() {
+    let packages = ["docs/", "example-app/", "raft-actor/", "raft-net-http/", "raft-storage-file/"];
+    let mut problems = Vec::new();
+    for page in pages::book() {
+        for name in names_of(&page.text) {
+            let is_path = packages.iter().any(|package| name.text.starts_with(package));
+            if is_path && !pages::root().join(&name.text).exists() {
+                problems.push(format!("{}:{}: `{}` does not exist", page.path, name.line, name.text));
+            }
+        }
+    }
+    report(problems);
+}
+
+#[test]
+fn only_upgrade_pages_and_format_references_name_old_releases() {
+    // The summary has the titles of the upgrade pages, and a benchmark names the release that it measured.
+    let exempt = ["/operations/upgrade", "-format.md", "/SUMMARY.md", "/benchmarks.md"];
+    let is_old = |word: &&str| word.starts_with("0.1.") && *word != raft_actor::FRAMEWORK_VERSION;
+    let mut problems = Vec::new();
+    for page in pages::book().iter().filter(|page| !exempt.iter().any(|part| page.path.contains(part))) {
+        let words = page.text.split(|it: char| it != '.' && !it.is_ascii_digit());
+        for release in words.map(|word| word.trim_end_matches('.')).filter(is_old) {
+            problems.push(format!("{}: move the text about {release} to an upgrade page", page.path));
+        }
+    }
+    report(problems);
+}
+
 #[test]
 fn only_the_table_of_releases_names_commits() {
     // Other hashes and ids on the pages are longer, have only digits, or are cut off with `[..]`.
