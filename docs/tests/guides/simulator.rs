@@ -35,7 +35,6 @@ impl StateMachine for Bank {
     }
 }
 
-// ANCHOR: workload
 struct Customers;
 
 impl Workload for Customers {
@@ -60,7 +59,6 @@ impl Workload for Customers {
         bank.balances.get(account).copied()
     }
 }
-// ANCHOR_END: workload
 
 fn run() -> Coverage {
     // ANCHOR: run

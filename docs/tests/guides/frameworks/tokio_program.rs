@@ -2,7 +2,6 @@
 
 use crate::guides::state_machine::Bank;
 
-// ANCHOR: program
 use std::{env, error::Error, net::TcpListener, thread};
 
 use actix_web::{App, HttpServer, rt};
@@ -41,7 +40,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     node.shutdown().await;
     Ok(())
 }
-// ANCHOR_END: program
 
 #[test]
 fn it_runs_until_it_is_interrupted() -> Result<(), Box<dyn Error>> {
