@@ -18,7 +18,7 @@ use crate::{
     storage,
 };
 
-/// More groups use more cores, but each has its own log to fsync. Operators can add groups later.
+/// More groups use more cores, but their batches are smaller. Operators can add groups later.
 const INITIAL_GROUPS: u32 = 4;
 
 const SHARDS: u32 = 256;
