@@ -7,24 +7,8 @@
 //! - [`Client`]: retries writes without applying them twice.
 //! - [`Config`]: timeouts and limits.
 //! - [`error`]: what can fail, and what to do about it.
-//!
-//! # How the code is organized
-//!
-//! A node consists of actors around the [`core`]. The core makes every Raft decision and does no I/O. The
-//! actors exchange data with clients, disks and the network. If you want to read the code, take the modules
-//! in this order:
-//!
-//! 1. [`types`], [`membership`], [`entry`] and [`message`] define the terms that all other modules use.
-//! 2. [`config`], [`error`], [`status`] and [`meters`] are plain data.
-//! 3. [`storage`], [`state_machine`], [`transport`] and [`runtime`] are the traits that connect a node to the
-//!    outside.
-//! 4. [`core`] makes the decisions. An [`observer`] receives each step, and a [`trace`] records all steps.
-//! 5. [`node`] starts the actors, and contains the handle to a running node. [`events`] reports what happens
-//!    to a node.
-//! 6. [`groups`] runs several Raft groups in one process.
-//! 7. [`backup`] contains the format of backups.
-//! 8. [`client`] finds the leader and retries writes. [`sessions`] make sure that each write is applied once.
-//! 9. [`shards`] spreads the data of an application over several groups.
+//! - [`Groups`]: runs several Raft groups in one process. [`shards`] spreads data over them.
+//! - [`core`]: makes every Raft decision, and does no I/O. An [`observer`] receives each of its steps.
 
 // Terms that all other modules use.
 pub mod entry;

@@ -6,8 +6,7 @@
 //!   and responses.
 //! * [`requests`] describes the requests of an application's clients.
 //! * [`Outcome`] decides whether a failed request was applied, and [`Reason`] names the cause of an error.
-//! * [`summary()`] says in plain words how a cluster is, [`words`] how each node is, and [`story`] what has
-//!   happened.
+//! * [`summary()`] describes a cluster in plain words. [`words`] describes nodes, and [`story`] events.
 //! * [`Address`], [`parse_list`], [`parse_duration`], [`parse_size`] and [`parse_path`] parse typed values.
 //! * [`certificates`] describes the certificates of nodes and clients, and [`tokens`] the tokens of clients.
 

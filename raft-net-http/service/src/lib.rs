@@ -1,4 +1,5 @@
 #![doc = include_str!("../README.md")]
+#![doc = include_str!("guide.md")]
 
 #[cfg(feature = "axum")]
 mod axum_server;
