@@ -20,7 +20,7 @@ pub use self::sharded::SavedShard;
 pub(crate) use self::sharded::ShardWriter;
 use crate::{
     entry::{SnapshotMeta, SnapshotView},
-    membership::{FirstMembership, Membership},
+    membership::Membership,
     stored::decode_exact,
     types::{ClusterId, ClusterTime, LogId, NodeId},
 };
@@ -281,16 +281,6 @@ struct Body {
     without_state: bool,
 }
 
-impl Body {
-    /// Both layouts end with a membership and a `bool`, so the membership tells them apart.
-    fn of_first_layout(bytes: &[u8]) -> Option<Body> {
-        let (cluster_id, node_id, id, last, membership_log_id, membership, without_state) =
-            decode_exact(bytes)?;
-        let (time, membership) = (ClusterTime(0), Box::new(FirstMembership::convert(membership)?));
-        Some(Body { cluster_id, node_id, id, last, time, membership_log_id, membership, without_state })
-    }
-}
-
 /// Why a header can't be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
@@ -378,7 +368,10 @@ impl Header {
         }
         let [major, minor] = [4, 6].map(|at| u16::from_le_bytes([prefix[at], prefix[at + 1]]));
         let body = match (major, minor) {
-            (FORMAT_MAJOR, FORMAT_MINOR) => decode_exact(body).or_else(|| Body::of_first_layout(body)),
+            (FORMAT_MAJOR, FORMAT_MINOR) => match decode_exact(body) {
+                None => return Header::of_first_layout(body).ok_or(HeaderError::Newer(major)),
+                body => body,
+            },
             // A later minor version can append fields.
             (FORMAT_MAJOR, _) => postcard::from_bytes(body).ok(),
             _ => None,

@@ -50,6 +50,9 @@ pub mod groups;
 pub mod sessions;
 pub mod shards;
 
+// For old releases.
+mod compat;
+
 // For actix users.
 #[cfg(feature = "actix")]
 pub mod actix;

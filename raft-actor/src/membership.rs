@@ -10,28 +10,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{LogIndex, NodeId};
+use crate::{
+    compat::membership::promotion::Pending,
+    types::{LogIndex, NodeId},
+};
 
-mod first_layout;
 mod promotion;
 
 pub use crate::transfer_error::TransferError;
-pub(crate) use first_layout::FirstMembership;
 
 /// The priority of members for which no priority was set.
-const PRIORITY_DEFAULT: u8 = 1;
+pub(crate) const PRIORITY_DEFAULT: u8 = 1;
 
 /// The members of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    members: BTreeMap<NodeId, Member>,
+    pub(crate) members: BTreeMap<NodeId, Member>,
     /// See [`Membership::genesis`].
-    genesis: u64,
+    pub(crate) genesis: u64,
     /// See [`Membership::is_changed`].
-    changed: bool,
+    pub(crate) changed: bool,
     /// See [`Membership::version`]. 0 until it is raised for the first time. Also marks the first layout.
-    version: u32,
-    pending: promotion::Pending,
+    pub(crate) version: u32,
+    pub(crate) pending: Pending,
 }
 
 /// A member of a cluster.
@@ -242,7 +243,7 @@ impl MembershipStep {
 /// so the order of the steps does not matter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipChange {
-    steps: Vec<MembershipStep>,
+    pub(crate) steps: Vec<MembershipStep>,
 }
 
 impl MembershipChange {

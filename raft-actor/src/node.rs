@@ -47,7 +47,6 @@ mod any;
 mod builder;
 mod launch;
 mod leading;
-mod promotion;
 mod reads;
 pub mod recovery;
 mod restore;
@@ -113,7 +112,7 @@ pub use leading::Leading;
 ///     Ok(())
 /// }
 /// ```
-pub struct Node<S: BatchStateMachine>(Arc<Shared>, PhantomData<fn(S) -> S>);
+pub struct Node<S: BatchStateMachine>(pub(crate) Arc<Shared>, PhantomData<fn(S) -> S>);
 
 impl Node<Witness> {
     /// Returns a builder for a witness: a node that votes and stores the log, but has no state machine.
@@ -147,14 +146,14 @@ pub enum ShutdownOutcome {
 }
 
 /// The part of a node that all its handles share.
-struct Shared {
+pub(crate) struct Shared {
     id: NodeId,
-    group: GroupId,
+    pub(crate) group: GroupId,
     machine_type: &'static MachineType,
-    config: Config,
-    runtime: SharedRuntime,
+    pub(crate) config: Config,
+    pub(crate) runtime: SharedRuntime,
     expected_peers: Arc<ExpectedPeers>,
-    consensus: Addr<ToConsensus>,
+    pub(crate) consensus: Addr<ToConsensus>,
     applier: Addr<ToApplier>,
     write_permits: Permits,
     read_permits: Permits,
@@ -536,7 +535,7 @@ impl<S: BatchStateMachine> Node<S> {
         self.submit_change(change).await
     }
 
-    async fn submit_change(&self, change: MembershipChange) -> Result<LogId, ChangeError> {
+    pub(crate) async fn submit_change(&self, change: MembershipChange) -> Result<LogId, ChangeError> {
         let (reply, outcome) = oneshot::channel();
         if self.0.consensus.send_or_return(ToConsensus::ChangeMembership { change, reply }).is_err() {
             return Err(ChangeError::Stopped);
@@ -605,8 +604,12 @@ impl<S: BatchStateMachine> Node<S> {
         self.change_when_ready(&MembershipChange::new().promote(node), true).await
     }
 
-    /// Makes a learner a voter as soon as it has caught up. Waits for the node, and returns the same errors
-    /// as [`Node::add_voter`].
+    /// Waits until a learner has caught up, and makes it a voter. Returns the same errors as
+    /// [`Node::add_voter`].
+    ///
+    /// **This does not survive a restart.** The cluster records nothing, so the node remains a learner if you
+    /// drop the future or this process stops. [`MembershipChange::promote_when_ready`] puts the request into
+    /// the log instead, and any leader completes it.
     pub async fn promote_when_ready(&self, node: NodeId) -> Result<LogId, ChangeError> {
         self.change_when_ready(&MembershipChange::new().promote(node), false).await
     }

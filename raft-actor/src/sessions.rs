@@ -63,16 +63,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    compat::state_machine::Layout,
     entry::SnapshotView,
     error::SessionError,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, Layout, Position, Queries,
-        RecordChange, Records, StateMachine, StateMachineError, encode, fire_if_due, position_in,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, Position, Queries, RecordChange,
+        Records, StateMachine, StateMachineError, encode, fire_if_due, position_in,
     },
     types::ClusterTime,
 };
 
-mod table;
+pub(crate) mod table;
 
 pub use table::SessionTable;
 use table::{Admission, WriteId};
@@ -429,6 +430,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         head.around(|| S::decode_command(&bytes.slice_ref(command)))
     }
 
+    #[allow(deprecated, reason = "old releases need these members")]
     fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
         let (head, command) = SessionCommand::take_first_layout(bytes)?;
         head.around(|| S::decode_first_layout(&bytes.slice_ref(command)))
@@ -504,6 +506,7 @@ struct NewCommands<'a, 'b, S: BatchStateMachine> {
     first_layout: Option<Position>,
 }
 
+#[allow(deprecated, reason = "old releases need these members")]
 impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
     fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
         let Some((at, command)) = self.batch.next_entry()? else { return Ok(None) };

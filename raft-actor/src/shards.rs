@@ -47,7 +47,7 @@ mod routing;
 mod shard;
 mod transfer;
 mod unreadable;
-mod versions;
+pub(crate) mod versions;
 
 use crc_fast::CrcAlgorithm;
 use serde::{Serialize, de::DeserializeOwned};

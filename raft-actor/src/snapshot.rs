@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     membership::{Membership, digest},
-    types::{ClusterTime, LogId, LogIndex, Term},
+    types::{ClusterTime, LogId},
 };
 
 /// Describes a snapshot: a copy of the state, up to a certain committed entry (Raft §7).
@@ -58,14 +58,6 @@ impl SnapshotMeta {
         let backup_id = self.id.wrapping_sub(u64::from(self.without_state));
         self.membership_log_id == self.last
             && genesis_of(backup_id, self.last) == self.membership.genesis() & !LOWER_HALF
-    }
-
-    /// Returns whether this snapshot is the backup from which release 9cbe1214 has started the cluster.
-    pub(crate) fn is_from_backup(&self) -> bool {
-        let term = self.last.term.0.checked_sub(TERMS_SKIPPED).map(Term);
-        let index = self.last.index.0.checked_sub(ENTRIES_SKIPPED).map(LogIndex);
-        let genesis = term.zip(index).map(|(term, index)| genesis_of(self.id, LogId::new(term, index)));
-        self.membership_log_id == self.last && genesis == Some(self.membership.genesis() & !LOWER_HALF)
     }
 }
 

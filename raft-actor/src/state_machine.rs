@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
+    compat::state_machine::{Layout, restore_probe::MissingRestore},
     entry::SnapshotView,
     types::{ClusterTime, LogId},
 };
@@ -17,7 +18,6 @@ mod guard;
 mod machine_type;
 mod message_pack;
 mod records;
-mod restore_probe;
 mod serde_machine;
 
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
@@ -31,7 +31,6 @@ pub(crate) use guard::{guarded, panic_message};
 pub(crate) use machine_type::{CheckSnapshot, MachineType};
 pub use records::{RecordChange, Records};
 pub(crate) use records::{position_in, position_record};
-use restore_probe::MissingRestore;
 pub use serde_machine::SerdeMachine;
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.
@@ -47,16 +46,6 @@ pub struct Position {
     pub(crate) layout: Layout,
     /// The encoding of the command. Its output has the same one, also when a later build replays the entry.
     pub(crate) encoding: Encoding,
-}
-
-/// Which release has written an entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Layout {
-    First,
-    /// The entry that ends the first layout. It has no command.
-    EndOfFirst,
-    #[default]
-    Second,
 }
 
 impl Position {
@@ -80,12 +69,6 @@ impl Position {
     /// Sets the version.
     pub fn with_version(self, version: u32) -> Position {
         Position { version, ..self }
-    }
-
-    /// Returns whether the first release of raft-actor wrote this entry. See
-    /// [`StateMachine::decode_first_layout`].
-    pub fn is_first_layout(&self) -> bool {
-        self.layout == Layout::First
     }
 }
 
@@ -320,21 +303,6 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).
-    /// Default: does nothing.
-    ///
-    /// The node calls this method whenever [`StateMachine::restore`] has loaded the backup. The method must
-    /// be deterministic, like `apply`, so it has the same result in every restore of a backup. For counters
-    /// whose values must never repeat, use [`StateMachine::raise_counters`].
-    ///
-    /// In a sharded cluster, one node calls it for each shard, and the replicas receive the result. The
-    /// recovery of a data group starts no new cluster, so it calls only `raise_counters`.
-    fn start_from_backup(&mut self) {}
-
-    /// Whether [`StateMachine::raise_counters`] replaces [`StateMachine::start_from_backup`]. If so, the node
-    /// calls the latter only in a cluster that release 0.1.1 has restored. Default: `false`.
-    const REPLACES_START_FROM_BACKUP: bool = false;
-
     /// Raises the counters whose values must never repeat to at least `floor`. Default: does nothing.
     ///
     /// Each node of a restored or recovered cluster calls this method before the first new command, or
@@ -344,23 +312,50 @@ pub trait StateMachine: Send + 'static {
         let _ = floor;
     }
 
+    // The other members serve the programs and the data of old releases.
+
+    /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).
+    /// Default: does nothing.
+    ///
+    /// The node calls this method whenever [`StateMachine::restore`] has loaded the backup. The method must
+    /// be deterministic, like `apply`, so it has the same result in every restore of a backup. For counters
+    /// whose values must never repeat, use [`StateMachine::raise_counters`].
+    ///
+    /// In a sharded cluster, one node calls it for each shard, and the replicas receive the result. The
+    /// recovery of a data group starts no new cluster, so it calls only `raise_counters`.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "use `raise_counters`")]
+    fn start_from_backup(&mut self) {}
+
+    /// Whether [`StateMachine::raise_counters`] replaces [`StateMachine::start_from_backup`]. If so, the node
+    /// calls the latter only in a cluster that release 0.1.1 has restored. Default: `false`.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "use `raise_counters`")]
+    const REPLACES_START_FROM_BACKUP: bool = false;
+
     /// Decodes a command that your application wrote with the first release of raft-actor. Default:
     /// [`StateMachine::decode_command`].
     ///
     /// You need this method and the next three only if your own encodings have changed since that release. A
     /// state machine that wraps another one must forward them.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "only for the data of release 0.1.0")]
     fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
         Self::decode_command(bytes)
     }
 
     /// Restores a snapshot that your application wrote with the first release. Default:
     /// [`StateMachine::restore`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "only for the data of release 0.1.0")]
     fn restore_first_layout(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         StateMachine::restore(self, reader)
     }
 
     /// Encodes an output as the sessions of the first release stored it. Its size decided which later writes
     /// they accepted. `None` means that the output is gone. Default: Postcard.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "only for the data of release 0.1.0")]
     fn encode_first_layout_output(at: Position, output: &Self::Output) -> Option<Bytes> {
         let _ = at;
         encode(output, &[]).ok()
@@ -368,6 +363,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Converts such an output to the Postcard encoding of [`StateMachine::Output`]. `None` means that the
     /// output is gone. Default: returns it unchanged.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "only for the data of release 0.1.0")]
     fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
         Some(output.clone())
     }

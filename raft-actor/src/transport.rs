@@ -106,11 +106,3 @@ pub enum TransportError {
         reason: String,
     },
 }
-
-impl TransportError {
-    /// Returns whether the peer belongs to a cluster without `node`. Older releases send only this text.
-    pub(crate) fn is_not_a_member(&self, node: NodeId) -> bool {
-        let text = || format!("node {node} is not a member of the cluster");
-        matches!(self, TransportError::Refused { reason, .. } if reason.contains(&text()))
-    }
-}

@@ -3,8 +3,7 @@
 //! # How it is built
 //!
 //! * [`FileLog`] and [`FileSnapshots`] are what a node uses. [`SharedGroupStorage`] keeps all groups of a
-//!   sharded application in one log, and [`FileGroupStorage`] gives each its own. Everything else supports
-//!   them.
+//!   sharded application in one log. Everything else supports them.
 //! * [`inspect`] checks a directory, and [`repair`] repairs it. [`survivor`] turns one surviving node into a
 //!   new cluster, and [`convert`] moves groups into a shared log or out of it. The command `raft-storage`
 //!   uses all four.
@@ -17,20 +16,22 @@
 //!
 //! This crate works on Unix systems only.
 
+mod compat;
 pub mod disk;
 mod encoding;
 mod error;
-mod groups;
 mod identity;
 pub mod layout;
 mod log;
+mod removal;
 mod shared;
 mod snapshots;
 #[cfg(feature = "testkit")]
 mod testing;
 mod tools;
 
-pub use groups::FileGroupStorage;
+#[allow(deprecated, reason = "released programs use it")]
+pub use compat::FileGroupStorage;
 pub use identity::Identity;
 pub use log::{file_log::FileLog, options::Options};
 pub use shared::storage::SharedGroupStorage;

@@ -1,5 +1,7 @@
 //! Files and directories that disappear while they are in use, on a real disk.
 
+#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
+
 use std::{fs, path::Path, thread, time::Duration};
 
 use raft_actor::{

@@ -1,5 +1,7 @@
 //! Entries that the file system or other tools put into a directory.
 
+#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
+
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,

@@ -1,5 +1,7 @@
 //! Who can read the files on a real disk.
 
+#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
+
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,

@@ -20,6 +20,7 @@ impl StateMachine for Store {
     type Output = Response;
 
     fn apply(&mut self, at: Position, command: Command) -> Response {
+        #[allow(deprecated, reason = "the store opens the data of release 0.1.0")]
         if at.is_first_layout() {
             return self.apply_first_layout(command);
         }

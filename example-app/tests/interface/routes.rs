@@ -1,5 +1,7 @@
 //! Lists the paths that the routers register, and probes which methods real nodes serve on them.
 
+#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{BufRead, BufReader, Write},

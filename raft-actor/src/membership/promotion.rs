@@ -1,27 +1,9 @@
 //! Pending promotions: learners that the leader makes voters once they have caught up.
-//!
-//! Release 9cbe1214 must read every membership and every change, so neither can have a new field or variant:
-//!
-//! * A binary membership lists such a learner twice in a row. That release keeps one copy, and so sees an
-//!   ordinary learner. Text formats, which may reject duplicate keys, have a field instead.
-//! * A change requests the promotion with a step for the reserved node 0. A leader of that release rejects
-//!   the whole change with [`MembershipError::ZeroNodeId`](super::MembershipError::ZeroNodeId).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::BTreeSet;
 
-use serde::{
-    Deserialize, Deserializer, Serialize, Serializer,
-    de::{MapAccess, Visitor},
-};
-
-use super::{Member, MemberRole, Membership, MembershipChange, MembershipStep};
+use super::{MemberRole, Membership, MembershipChange, MembershipStep};
 use crate::types::NodeId;
-
-/// The address in the step for node 0. The id of the learner follows.
-const REQUEST: &str = "promote when ready: ";
 
 impl MembershipChange {
     /// Lets the leader make the learner `node` a voter as soon as it has caught up. The same change may add
@@ -29,23 +11,10 @@ impl MembershipChange {
     ///
     /// The log records the request, so it survives restarts and leader changes. A later change cancels it if
     /// it removes or demotes the node, or adds it as a learner again.
+    /// [`Node::promote_when_ready`](crate::Node::promote_when_ready) differs: it only waits and retries.
     pub fn promote_when_ready(self, node: NodeId) -> MembershipChange {
-        self.set_address(NodeId(0), format!("{REQUEST}{}", node.0))
+        self.with_requested_promotion(node)
     }
-
-    pub(crate) fn requested_promotions(&self) -> impl Iterator<Item = NodeId> {
-        self.steps.iter().filter_map(requested_promotion)
-    }
-
-    pub(crate) fn without_requested_promotions(&self) -> MembershipChange {
-        let steps = self.steps.iter().filter(|step| requested_promotion(step).is_none());
-        MembershipChange { steps: steps.cloned().collect() }
-    }
-}
-
-fn requested_promotion(step: &MembershipStep) -> Option<NodeId> {
-    let MembershipStep::SetAddress { node: NodeId(0), address } = step else { return None };
-    address.strip_prefix(REQUEST)?.parse().ok().map(NodeId)
 }
 
 impl Membership {
@@ -65,101 +34,9 @@ impl Membership {
         self.add_promotions(change.requested_promotions());
     }
 
-    fn add_promotions(&mut self, nodes: impl Iterator<Item = NodeId>) {
+    pub(crate) fn add_promotions(&mut self, nodes: impl Iterator<Item = NodeId>) {
         let is_learner =
             |node: &NodeId| self.members.get(node).is_some_and(|it| it.role == MemberRole::Learner);
         self.pending.0.extend(nodes.filter(is_learner));
-    }
-}
-
-/// See [`Membership::pending_promotions`].
-#[derive(Clone, Debug, Default, Eq)]
-pub(super) struct Pending(BTreeSet<NodeId>);
-
-impl PartialEq for Pending {
-    fn eq(&self, _: &Pending) -> bool {
-        true
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename = "Membership")]
-struct Binary {
-    members: Listed,
-    genesis: u64,
-    changed: bool,
-    version: u32,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename = "Membership")]
-struct Text {
-    members: BTreeMap<NodeId, Member>,
-    genesis: u64,
-    changed: bool,
-    version: u32,
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pending_promotions: BTreeSet<NodeId>,
-}
-
-impl Serialize for Membership {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Membership { members, genesis, changed, version, pending: Pending(pending) } = self.clone();
-        if serializer.is_human_readable() {
-            return Text { members, genesis, changed, version, pending_promotions: pending }
-                .serialize(serializer);
-        }
-        let copies =
-            |(node, member)| std::iter::repeat_n((node, member), 1 + usize::from(pending.contains(&node)));
-        let members = Listed(members.into_iter().flat_map(copies).collect());
-        Binary { members, genesis, changed, version }.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Membership {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
-        let Text { members, genesis, changed, version, pending_promotions } =
-            if deserializer.is_human_readable() {
-                Text::deserialize(deserializer)?
-            } else {
-                let Binary { members: Listed(listed), genesis, changed, version } =
-                    Binary::deserialize(deserializer)?;
-                let twice = listed.windows(2).filter(|pair| pair[0] == pair[1]);
-                let pending_promotions = twice.map(|pair| pair[0].0).collect();
-                Text { members: listed.into_iter().collect(), genesis, changed, version, pending_promotions }
-            };
-        let mut membership = Membership { members, genesis, changed, version, pending: Pending::default() };
-        membership.add_promotions(pending_promotions.into_iter());
-        Ok(membership)
-    }
-}
-
-/// A map that keeps duplicate keys.
-struct Listed(Vec<(NodeId, Member)>);
-
-impl Serialize for Listed {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(node, member)| (node, member)))
-    }
-}
-
-impl<'de> Deserialize<'de> for Listed {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Listed, D::Error> {
-        deserializer.deserialize_map(Listed(Vec::new()))
-    }
-}
-
-impl<'de> Visitor<'de> for Listed {
-    type Value = Listed;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a map of members")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Listed, A::Error> {
-        while let Some(member) = map.next_entry()? {
-            self.0.push(member);
-        }
-        Ok(self)
     }
 }

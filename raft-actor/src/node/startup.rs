@@ -5,6 +5,7 @@ use std::io;
 use super::restore::{Restoration, Stored};
 use crate::{
     actors::applier::AnyMachine,
+    compat::node::exclude_older_releases,
     entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
     error::StartError,
     runtime::{Runtime, on_worker},
@@ -140,17 +141,6 @@ fn load(machine: &mut dyn AnyMachine, has_snapshots: bool) -> Result<(Option<Rec
     let records: Option<Records> = machine.load_records().map_err(StartError::Load)?;
     let needs_restore: bool = has_snapshots && records.is_none();
     Ok((records, needs_restore && machine.lacks_restore_method().map_err(StartError::Restore)?))
-}
-
-/// If the node has data in the first layout, keeps older releases from opening its log.
-async fn exclude_older_releases(
-    log: &mut dyn LogStorage,
-    state: &LogState,
-    newest: Option<&SnapshotMeta>,
-) -> Result<(), StorageError> {
-    let has_first_layout = state.memberships.iter().any(|(_, membership)| membership.is_first_layout())
-        || newest.is_some_and(|snapshot| snapshot.membership.is_first_layout());
-    if has_first_layout { log.exclude_older_releases().await } else { Ok(()) }
 }
 
 /// Calls the state machine on a worker thread, because the call may block.

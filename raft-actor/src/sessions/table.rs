@@ -10,27 +10,27 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{ALL_ANSWER_BYTES_MAX, ANSWER_OVERHEAD, SessionCommand, SessionId, SessionLimits, SessionOutput};
 use crate::{
+    compat::state_machine::Layout,
     error::SessionError,
     state_machine::{Encoding, Position, RecordChange, Records, StateMachineError},
     stored::decode_stored,
     types::{ClusterTime, LogIndex},
 };
 
-mod first_layout;
 mod output_cache;
 
 /// The numbers of a write in a session.
 #[derive(Clone, Copy)]
-pub(super) struct WriteId {
-    session: SessionId,
-    sequence: u64,
-    lowest_awaited: u64,
+pub(crate) struct WriteId {
+    pub(crate) session: SessionId,
+    pub(crate) sequence: u64,
+    pub(crate) lowest_awaited: u64,
     /// The encoding in which the session stores the output.
-    encoding: Encoding,
+    pub(crate) encoding: Encoding,
 }
 
 /// The decision about a command.
-pub(super) enum Admission<C, O> {
+pub(crate) enum Admission<C, O> {
     /// The state machine applies it. If it is in a session, `write` contains its numbers.
     Apply { command: C, write: Option<WriteId> },
     /// The state machine does not receive it.
@@ -41,9 +41,9 @@ pub(super) enum Admission<C, O> {
 /// node must change it in the same way.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionTable {
-    sessions: BTreeMap<SessionId, Session>,
+    pub(crate) sessions: BTreeMap<SessionId, Session>,
     /// The ids of the same sessions, sorted by [`Session::expiry`].
-    by_expiry: BTreeMap<(ClusterTime, LogIndex), SessionId>,
+    pub(crate) by_expiry: BTreeMap<(ClusterTime, LogIndex), SessionId>,
     by_name: BTreeMap<String, SessionId>,
     usage: Usage,
     /// The records that the current batch has changed. Can contain duplicates.
@@ -76,27 +76,27 @@ impl Usage {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Session {
-    limits: SessionLimits,
-    owner: Option<Owner>,
-    last_use: LogIndex,
+pub(crate) struct Session {
+    pub(crate) limits: SessionLimits,
+    pub(crate) owner: Option<Owner>,
+    pub(crate) last_use: LogIndex,
     /// The session expires after this time.
-    expires: ClusterTime,
+    pub(crate) expires: ClusterTime,
     /// Writes with lower sequence numbers are not applied, and their outputs are deleted.
-    forgotten_below: u64,
+    pub(crate) forgotten_below: u64,
     /// The encoded outputs of all other writes that were applied. If an output is gone, its value is empty.
     /// Outputs without content, such as `()`, also have an empty value, but that value can be decoded.
     #[serde(skip)]
-    answers: Answers,
+    pub(crate) answers: Answers,
     #[serde(skip)]
-    answer_bytes: u64,
+    pub(crate) answer_bytes: u64,
 }
 
-type Answers = BTreeMap<u64, Bytes>;
+pub(crate) type Answers = BTreeMap<u64, Bytes>;
 
 /// The client of a named session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Owner {
+pub(crate) struct Owner {
     name: String,
     client: u64,
 }
@@ -114,7 +114,7 @@ fn record_key((session, sequence): RecordId) -> Vec<u8> {
 }
 
 /// Reads the length of an encoded table, and then the table.
-fn read_encoded<T: DeserializeOwned>(reader: &mut dyn io::Read) -> io::Result<T> {
+pub(crate) fn read_encoded<T: DeserializeOwned>(reader: &mut dyn io::Read) -> io::Result<T> {
     let mut length = [0; 8];
     reader.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
@@ -190,7 +190,7 @@ impl SessionTable {
         SessionTable::of_snapshot(read_encoded(reader)?)
     }
 
-    fn of_snapshot(sessions: Vec<(SessionId, Session, Answers)>) -> io::Result<SessionTable> {
+    pub(crate) fn of_snapshot(sessions: Vec<(SessionId, Session, Answers)>) -> io::Result<SessionTable> {
         let words = "cannot decode the session table in the snapshot: it is inconsistent";
         SessionTable::with(sessions).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, words))
     }
@@ -264,7 +264,7 @@ impl SessionTable {
         encoding: Encoding,
         command: SessionCommand<C>,
     ) -> Admission<C, O> {
-        if at.is_first_layout() {
+        if at.layout == Layout::First {
             return self.admit_first_layout(at, command);
         }
         let output = match command {
@@ -383,7 +383,7 @@ impl SessionTable {
         Ok((id, has_writes))
     }
 
-    fn insert(&mut self, id: SessionId, session: Session) {
+    pub(crate) fn insert(&mut self, id: SessionId, session: Session) {
         self.by_expiry.insert(session.expiry(), id);
         if let Some(owner) = &session.owner {
             self.by_name.insert(owner.name.clone(), id);
@@ -393,7 +393,7 @@ impl SessionTable {
         self.sessions.insert(id, session);
     }
 
-    fn remove(&mut self, id: SessionId) -> Option<Session> {
+    pub(crate) fn remove(&mut self, id: SessionId) -> Option<Session> {
         let session = self.sessions.remove(&id)?;
         self.by_expiry.remove(&session.expiry());
         if let Some(owner) = &session.owner {
@@ -459,7 +459,7 @@ impl SessionTable {
     }
 
     /// Records that an open session is used, and deletes the outputs that its client no longer needs.
-    fn use_now(&mut self, at: Position, write: WriteId) -> Option<&Session> {
+    pub(crate) fn use_now(&mut self, at: Position, write: WriteId) -> Option<&Session> {
         self.end_expired(at.time);
         let id = write.session;
         let session = self.sessions.get_mut(&id)?;
@@ -471,7 +471,11 @@ impl SessionTable {
     }
 
     /// Changes the outputs of an open session. `act` returns the sequence numbers of the changed outputs.
-    fn change(&mut self, id: SessionId, act: impl FnOnce(&mut Session) -> Vec<u64>) -> Option<&Session> {
+    pub(crate) fn change(
+        &mut self,
+        id: SessionId,
+        act: impl FnOnce(&mut Session) -> Vec<u64>,
+    ) -> Option<&Session> {
         let session = self.sessions.get_mut(&id)?;
         self.usage.subtract(session);
         let changed = act(session);
@@ -495,7 +499,7 @@ impl SessionTable {
 }
 
 impl Session {
-    fn new(at: Position, limits: SessionLimits) -> Session {
+    pub(crate) fn new(at: Position, limits: SessionLimits) -> Session {
         let mut session = Session {
             limits,
             owner: None,

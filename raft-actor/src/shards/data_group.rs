@@ -30,9 +30,6 @@ use crate::{
 /// The version of the snapshot format.
 const FORMAT: u8 = 1;
 
-/// Part of every message about an unreadable shard.
-pub(super) const CANNOT_RESTORE: &str = "this build cannot restore shard";
-
 #[derive(Default)]
 pub(super) struct Shards<S> {
     /// Every shard that the group has or once had. Slots stay forever, so that the group recognizes late
@@ -405,8 +402,8 @@ impl<S: Sharded> Shards<S> {
 /// Logs and returns why a shard is unreadable.
 fn log_unreadable(shard: ShardId, cause: &str) -> String {
     let reason: String = format!(
-        "{CANNOT_RESTORE} {shard} ({cause}); keep the node's files, upgrade no other node to this build, and \
-         restart the node with a build that can"
+        "this build cannot restore shard {shard} ({cause}); keep the node's files, upgrade no other node to \
+         this build, and restart the node with a build that can"
     );
     tracing::error!("{reason}");
     reason

@@ -12,9 +12,10 @@ use super::{
     peers::REPLY_BYTES_MAX,
     replica::Replica,
     requests::{Reply, Request},
-    routing::{self, Outcome, Router, Target},
+    routing::{self, Outcome, Replied, Router, Target},
 };
 use crate::{
+    compat::shards::check_legacy_write,
     error::{SessionError, WriteError},
     message::{Envelope, ShardMessage},
     node::AnyNode,
@@ -32,25 +33,22 @@ impl Router {
         node: NodeId,
         target: Target,
         write: SessionCommand<Input>,
-    ) -> Outcome {
+    ) -> Replied {
         let unusable = |reason: String| malformed(self.application.encoding(), reason);
         let EncodedWrite { command, since, write } =
             self.application.encode_write(write).map_err(unusable)?;
-        match self.forward(node, target, Request::Command { since, command }).await {
-            Ok(Reply::Undecodable(reason)) => return Err(unusable(reason)),
-            // The node runs release 9cbe1214, which knows only `Request::Write`.
-            Err(WriteError::Malformed) => {}
-            outcome => return outcome,
+        match self.forward(node, target, Request::Command { since, command }).await? {
+            Ok(Reply::Undecodable(reason)) => Ok(Err(unusable(reason))),
+            // The node runs release 0.1.1, which knows only `Request::Write`.
+            Err(WriteError::Malformed) => {
+                check_legacy_write(since, self.decided_version())?;
+                self.forward(node, target, Request::Write(write)).await
+            }
+            outcome => Ok(outcome),
         }
-        // That release ignores trailing bytes, so it would drop a new field, and acknowledge the write.
-        let in_force: u32 = self.decided_version();
-        if since > in_force {
-            return Err(WriteError::NotYet { version: since, in_force });
-        }
-        self.forward(node, target, Request::Write(write)).await
     }
 
-    pub(super) async fn forward(&self, node: NodeId, target: Target, request: Request) -> Outcome {
+    pub(super) async fn forward(&self, node: NodeId, target: Target, request: Request) -> Replied {
         let unusable = |error: StateMachineError| malformed(self.application.encoding(), error.to_string());
         let command_bytes: Option<usize> =
             if let Request::Command { command, .. } = &request { Some(command.len()) } else { None };
@@ -69,7 +67,7 @@ impl Router {
             // The reply has no reason. If the request is at fault, this node finds the same one.
             self.application.decode_request(&body).map_err(unusable)?;
         }
-        outcome
+        Ok(outcome)
     }
 
     /// Waits until the requests between this node and the others have ended, and prevents new ones.

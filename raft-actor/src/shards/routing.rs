@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     application::{Application, Input},
     copies::Copies,
-    data_group::{AnyShards, CANNOT_RESTORE, Export, GroupCommand, Owner},
+    data_group::{AnyShards, Export, GroupCommand, Owner},
     map::{MapMachine, ShardMap},
     peers::{Peers, unreachable},
     replica::Replica,
@@ -54,6 +54,9 @@ impl Target {
 }
 
 pub(super) type Outcome = Result<Reply, WriteError>;
+
+/// The outcome that another node has sent, or why this node has no reply.
+pub(super) type Replied = Result<Outcome, WriteError>;
 
 /// The part of a [`ShardedNode`](super::ShardedNode) that its handles and tasks share.
 pub(super) struct Router {
@@ -180,12 +183,11 @@ impl Router {
             outcome => return outcome,
         };
         for node in self.other_members(group) {
-            match self.send_to_node(node, target, request.clone()).await {
-                Err(WriteError::Unreachable { reason }) if reason.contains(CANNOT_RESTORE) => {
-                    error = Some(WriteError::Unreachable { reason });
-                }
-                Err(WriteError::Stopped | WriteError::Unreachable { .. }) => {}
-                outcome => return outcome,
+            match self.send_to_other(node, target, request.clone()).await {
+                // The reason of a member helps more than the failure to connect to another one.
+                Ok(Err(reason @ WriteError::Unreachable { .. })) => error = error.or(Some(reason)),
+                Ok(Err(WriteError::Stopped)) | Err(WriteError::Stopped | WriteError::Unreachable { .. }) => {}
+                replied => return replied?,
             }
         }
         Err(error.unwrap_or_else(|| {
@@ -213,8 +215,14 @@ impl Router {
     }
 
     pub(super) async fn send_to_node(&self, node: NodeId, target: Target, request: Request) -> Outcome {
+        match node == self.groups.id() {
+            true => self.execute(target, request).await,
+            false => self.send_to_other(node, target, request).await?,
+        }
+    }
+
+    async fn send_to_other(&self, node: NodeId, target: Target, request: Request) -> Replied {
         match request {
-            request if node == self.groups.id() => self.execute(target, request).await,
             Request::Write(write) => self.forward_write(node, target, write).await,
             request => self.forward(node, target, request).await,
         }

@@ -17,6 +17,7 @@ use super::{
     versions::Probe,
 };
 use crate::{
+    compat::shards::{exporters_for_legacy, legacy_node},
     error::WriteError,
     membership::Membership,
     runtime::{BoxFuture, on_worker, timeout},
@@ -47,8 +48,6 @@ pub(super) struct Transfer<'a> {
     /// The members of the next group.
     membership: Membership,
     receivers: BTreeMap<NodeId, Probe>,
-    /// The members of the previous group.
-    senders: BTreeMap<NodeId, Probe>,
     /// The members of the previous group whose copies the next one may use, best first.
     exporters: Vec<NodeId>,
 }
@@ -81,37 +80,12 @@ impl<'a> Transfer<'a> {
             exporters.iter().copied().filter(|it| !senders[it].is_silent()).collect();
         // A download from a silent node would keep the shard frozen for a whole `request_timeout`.
         exporters.sort_by_key(|node| senders[node].is_silent());
-        let mut transfer: Transfer<'a> =
-            Transfer { router, source, membership, receivers, senders, exporters };
-        transfer.protect_legacy_receivers()?;
+        if let Some(receiver) = legacy_node(&receivers) {
+            exporters = exporters_for_legacy(receiver, &exporters, &senders, membership.version())?;
+        }
+        let transfer = Transfer { router, source, membership, receivers, exporters };
         transfer.freeze(to, responsive).await?;
         Ok(transfer)
-    }
-
-    fn legacy_receiver(&self) -> Option<NodeId> {
-        self.receivers.iter().find(|(_, probe)| matches!(probe, Probe::Legacy)).map(|(node, _)| *node)
-    }
-
-    /// Release 9cbe1214 can't check a copy, and stops if it can't restore it. So it gets a copy from the same
-    /// release if possible, and never from a newer version of the application.
-    fn protect_legacy_receivers(&mut self) -> Result<(), String> {
-        let Some(receiver) = self.legacy_receiver() else { return Ok(()) };
-        let (mut legacy, mut others): (Vec<NodeId>, Vec<NodeId>) = (Vec::new(), Vec::new());
-        for &node in &self.exporters {
-            match self.senders[&node] {
-                Probe::Legacy => legacy.push(node),
-                Probe::Known(release) if release.version <= self.membership.version() => others.push(node),
-                Probe::Known(_) | Probe::Silent => {}
-            }
-        }
-        self.exporters = [legacy, others].concat();
-        if self.exporters.is_empty() {
-            return Err(format!(
-                "no member of that group responds that writes a snapshot for the release of node {receiver}; \
-                 upgrade node {receiver}"
-            ));
-        }
-        Ok(())
     }
 
     /// Tries one member after the other, which is safe because the step is idempotent.
@@ -157,7 +131,7 @@ impl<'a> Transfer<'a> {
                 continue;
             };
             problems.push(format!("node {node} cannot restore the copy of node {exporter}: {reason}"));
-            if has_quorum && self.legacy_receiver().is_none() {
+            if has_quorum && legacy_node(&self.receivers).is_none() {
                 for_quorum.get_or_insert(copy);
             }
         }

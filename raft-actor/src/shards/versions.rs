@@ -29,11 +29,11 @@ const FIRST_ROUNDS: u32 = 3;
 
 /// What a node reports about its program.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Release {
+pub(crate) struct Release {
     /// Equal on nodes that run copies of one executable.
     pub(super) build: u64,
     /// The newest version that the node can apply.
-    pub(super) version: u32,
+    pub(crate) version: u32,
     /// The same, limited by `version_max`.
     pub(super) allowed: u32,
     /// The version of the cluster, as far as the node knows.
@@ -42,7 +42,7 @@ pub(super) struct Release {
 
 /// The result of asking a node for its [`Release`].
 #[derive(Clone, Copy)]
-pub(super) enum Probe {
+pub(crate) enum Probe {
     Known(Release),
     /// The node runs release 9cbe1214, which does not know the request.
     Legacy,

@@ -6,10 +6,14 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Digest, Encoding, MissingRestore, Position, RecordChange, Records, StateMachine, StateMachineError,
-    encode, fire_if_due, position_in,
+    Digest, Encoding, Position, RecordChange, Records, StateMachine, StateMachineError, encode, fire_if_due,
+    position_in,
 };
-use crate::{entry::SnapshotView, types::ClusterTime};
+use crate::{
+    compat::state_machine::restore_probe::{self, MissingRestore},
+    entry::SnapshotView,
+    types::ClusterTime,
+};
 
 /// A state machine that applies commands in batches.
 ///
@@ -166,7 +170,7 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     /// Returns whether `restore` is missing. A wrapper asks the state machine in it.
     #[doc(hidden)]
     fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError> {
-        super::restore_probe::lacks_restore(self)
+        restore_probe::lacks_restore(self)
     }
 
     /// See [`StateMachine::digest`]. With a database, begin a read transaction, and return
@@ -187,22 +191,29 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     }
 
     /// See [`StateMachine::decode_first_layout`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "only for the data of release 0.1.0")]
     fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
         Self::decode_command(bytes)
     }
 
     /// See [`StateMachine::encode_first_layout_output`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "only for the data of release 0.1.0")]
     fn encode_first_layout_output(at: Position, output: &Self::Output) -> Option<Bytes> {
         let _ = at;
         encode(output, &[]).ok()
     }
 
     /// See [`StateMachine::convert_first_layout_output`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "only for the data of release 0.1.0")]
     fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
         Some(output.clone())
     }
 }
 
+#[allow(deprecated, reason = "old releases need these members")]
 impl<M: StateMachine> BatchStateMachine for M {
     type Command = <M as StateMachine>::Command;
     type Output = <M as StateMachine>::Output;

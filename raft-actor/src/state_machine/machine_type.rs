@@ -36,6 +36,7 @@ impl MachineType {
                 build: build_of::<S>,
                 check_command: |command| S::decode_command(command).map(drop),
                 since: |command| Ok(S::since(&S::decode_command(command)?)),
+                #[allow(deprecated, reason = "old releases need these members")]
                 decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),
                 check_snapshot: S::check_snapshot,
             }

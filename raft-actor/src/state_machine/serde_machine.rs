@@ -105,6 +105,7 @@ impl Read for ReadError {
     }
 }
 
+#[allow(deprecated, reason = "old releases need these members")]
 impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachine<S> {
     type Command = S::Command;
     type Output = S::Output;

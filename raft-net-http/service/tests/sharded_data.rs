@@ -1,5 +1,7 @@
 //! The data directories that a sharded program can find.
 
+#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
+
 use std::{
     collections::BTreeMap,
     fs,

@@ -28,7 +28,6 @@ use crate::{
     Options,
     disk::{Disk, Lock},
     error::{if_space, io_error, space_error},
-    identity::Meta,
     layout::{BLOCK_BYTES, Layout, whole_blocks},
 };
 
@@ -167,8 +166,7 @@ impl Store {
             return Ok(());
         }
         if group.has_promotions {
-            // Older releases ignore the minor version, so elections need not wait for it on a full disk.
-            if_space(self.raise_version(|meta| Meta { has_promotions: true, ..meta }))?;
+            self.announce_promotions()?;
         }
         if group.has_first_layout {
             self.exclude_older_releases()?;
@@ -185,19 +183,6 @@ impl Store {
         self.index.push_frame(IndexedFrame { segment_id, offset, first, count });
         self.needs_mark = true;
         Ok(())
-    }
-
-    pub(crate) fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
-        self.raise_version(|meta| Meta { is_mixed: true, ..meta })
-    }
-
-    /// Raises the version in META. After a crash, META has either the old version or the new one.
-    fn raise_version(&mut self, raise: fn(Meta) -> Meta) -> Result<(), StorageError> {
-        let (disk, layout) = (&*self.folder.disk, &self.folder.layout);
-        match Meta::read(disk, layout)? {
-            Some(meta) if raise(meta) != meta => raise(meta).write(disk, layout),
-            _ => Ok(()),
-        }
     }
 
     // Raft Figure 2: term and vote must be on disk before anything that depends on them.

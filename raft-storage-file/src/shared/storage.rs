@@ -27,9 +27,9 @@ use crate::{
     FileLog, FileSnapshots, Identity, Options,
     disk::{Disk, RealDisk},
     error::{io_error, space_error},
-    groups::remove_folder,
     identity::{Contents, Meta, check_set_aside},
     layout::{GroupLayout, Layout, is_foreign},
+    removal::remove_folder,
 };
 
 /// Stores the logs of all groups of a node in one shared log, in the directory `wal`. One flush covers the
@@ -39,8 +39,8 @@ use crate::{
 /// refuses to start empty in the data directory of a program with one group. If a write fails, all groups
 /// fail.
 ///
-/// A data directory of [`FileGroupStorage`](crate::FileGroupStorage) opens unchanged, and keeps a log for
-/// each group, also for new groups. [`convert`](crate::convert) changes the layout in both directions.
+/// A data directory with a separate log for each group opens unchanged, and keeps this layout, also for new
+/// groups. [`convert`](crate::convert) changes the layout in both directions.
 ///
 /// Create one `SharedGroupStorage` for a directory, and clone it if necessary. The directory is locked while
 /// the log of any group is open.

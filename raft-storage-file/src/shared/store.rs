@@ -15,9 +15,9 @@ use raft_actor::{
 };
 
 use super::{
-    index::{Index, Replica},
-    member::{Member, groups_in},
-    record::{Key, Record, State},
+    index::Index,
+    member::Member,
+    record::{Key, Record},
 };
 use crate::{
     Identity, Options,
@@ -112,33 +112,6 @@ impl SharedStore {
         self.store.write_group(group)?;
         records.iter().for_each(|record| self.index.push(record));
         Ok(())
-    }
-
-    /// Completes an interrupted repair of release 0.1.2: fences every group, and ends its log at the first
-    /// missing entry.
-    fn pass_fence_to_groups(&mut self) -> Result<(), StorageError> {
-        let fenced: HardState = self.store.hard_state.newest.hard_state;
-        if fenced.fence.is_none() {
-            return Ok(());
-        }
-        let rest = |it: &Replica| State { last: it.last_without_gap(), ..it.state };
-        let mut states: BTreeMap<Key, State> =
-            self.index.replicas.iter().map(|(key, replica)| (*key, rest(replica))).collect();
-        let retired: HardState = HardState { voted_for: Some(RETIRED), ..fenced };
-        for group in groups_in(self.disk(), &self.layout)? {
-            // If META is unreadable, the group does not open.
-            if let Ok(Some(member)) = Member::read(self.disk(), &self.layout.log(group)) {
-                let state: &mut State = states.entry(member.key).or_default();
-                state.hard_state = if member.meta.is_mixed { retired } else { state.hard_state };
-            }
-        }
-        let record = |(key, state): (Key, State)| {
-            let hard_state: HardState = if state.hard_state.is_retired() { retired } else { fenced };
-            Record::without_entries(key, State { hard_state, ..state })
-        };
-        self.append(&states.into_iter().map(record).collect::<Vec<Record>>())?;
-        let hard_state: Option<HardState> = Some(HardState { fence: None, ..fenced });
-        self.store.write(&[LogWrite { hard_state, ..LogWrite::default() }])
     }
 
     /// Returns the content of a group's log. Fails if this log lacks the group, or some of its entries.

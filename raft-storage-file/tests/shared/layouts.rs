@@ -1,5 +1,7 @@
 //! The format of the shared log, directories with a log for each group, and the conversion between them.
 
+#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
+
 use std::{fs, io::ErrorKind, path::Path};
 
 use raft_actor::{

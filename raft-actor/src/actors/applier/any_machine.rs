@@ -129,6 +129,7 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
             return Ok(Some((at, None)));
         };
         at.encoding = S::ENCODING.of(command);
+        #[allow(deprecated, reason = "old releases need these members")]
         let decoded =
             if at.is_first_layout() { S::decode_first_layout(command) } else { S::decode_command(command) };
         let command = decoded.map_err(|error| undecodable(at.id, error))?;

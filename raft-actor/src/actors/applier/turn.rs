@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use super::watchdog::ProgressFlag;
 use crate::{
+    compat::state_machine::Layout,
     entry::{Entries, Entry, Payload, SnapshotMeta},
     membership::Membership,
-    state_machine::{Layout, Position, RecordChange, StateMachineError, position_record},
+    state_machine::{Position, RecordChange, StateMachineError, position_record},
     types::{ClusterTime, LogId},
 };
 
@@ -74,10 +75,7 @@ impl<'a> Turn<'a> {
         self.last = (entry.id, entry.time);
         let version = self.membership.1.version();
         let mut at = Position::new(entry.id).with_time(entry.time).with_version(version);
-        if self.membership.1.is_first_layout() {
-            let ends = matches!(&entry.payload, Payload::Membership(next) if !next.is_first_layout());
-            at.layout = if ends { Layout::EndOfFirst } else { Layout::First };
-        }
+        at.layout = Layout::of(entry, &self.membership.1);
         match &entry.payload {
             Payload::Command(command) => return Ok(Some((at, Some(command)))),
             Payload::Membership(membership) => self.change_members(entry.id, membership),

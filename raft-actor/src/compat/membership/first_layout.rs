@@ -12,8 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::{Member, MemberRole, Membership, PRIORITY_DEFAULT};
-use crate::{stored::decode_exact, types::NodeId};
+use crate::{
+    membership::{Member, MemberRole, Membership, PRIORITY_DEFAULT},
+    stored::decode_exact,
+    types::NodeId,
+};
 
 /// The mark takes the place of the version, so every storage and every transport preserves it. A release that
 /// does not know the mark treats the data as too new.

@@ -1,11 +1,12 @@
-//! Keeps a requested promotion alive while release 9cbe1214 leads, which neither records nor completes it.
-//! In that case, the promotion lasts only as long as the node that has received the request.
+//! What a node does for old releases: it completes their promotions, and locks them out of its log.
 
-use super::Node;
 use crate::{
+    entry::{LogState, SnapshotMeta},
     membership::{ChangeError, MembershipChange, MembershipError},
+    node::Node,
     runtime::{Affinity, Runtime as _, sleep},
     state_machine::BatchStateMachine,
+    storage::{LogStorage, StorageError},
     types::{LogId, NodeId},
 };
 
@@ -13,7 +14,9 @@ use crate::{
 const UNSUPPORTED: Result<LogId, ChangeError> = Err(ChangeError::Invalid(MembershipError::ZeroNodeId));
 
 impl<S: BatchStateMachine> Node<S> {
-    pub(super) async fn change_with_promotions(
+    /// Keeps a requested promotion alive while release 0.1.1 leads, which neither records nor completes it.
+    /// In that case, the promotion lasts only as long as the node that has received the request.
+    pub(crate) async fn change_with_promotions(
         &self,
         change: MembershipChange,
     ) -> Result<LogId, ChangeError> {
@@ -55,4 +58,15 @@ impl<S: BatchStateMachine> Node<S> {
             }
         }
     }
+}
+
+/// If the node has data in the first layout, keeps older releases from opening its log.
+pub(crate) async fn exclude_older_releases(
+    log: &mut dyn LogStorage,
+    state: &LogState,
+    newest: Option<&SnapshotMeta>,
+) -> Result<(), StorageError> {
+    let has_first_layout = state.memberships.iter().any(|(_, membership)| membership.is_first_layout())
+        || newest.is_some_and(|snapshot| snapshot.membership.is_first_layout());
+    if has_first_layout { log.exclude_older_releases().await } else { Ok(()) }
 }

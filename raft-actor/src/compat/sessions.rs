@@ -9,10 +9,12 @@ use std::{collections::BTreeMap, io};
 use bytes::Bytes;
 use serde::Deserialize;
 
-use super::{Admission, Answers, Session, SessionTable, WriteId, read_encoded};
 use crate::{
     error::SessionError,
-    sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput},
+    sessions::{
+        SessionCommand, SessionId, SessionLimits, SessionOutput,
+        table::{Admission, Answers, Session, SessionTable, WriteId, read_encoded},
+    },
     state_machine::{Position, StateMachineError},
     types::{LogId, LogIndex, Term},
 };
@@ -91,7 +93,7 @@ impl SessionTable {
     /// Like [`SessionTable::admit`]. All entries have the time 0, so no session expires, and `by_expiry` is
     /// sorted by the last use.
     #[cold]
-    pub(super) fn admit_first_layout<C, O>(
+    pub(crate) fn admit_first_layout<C, O>(
         &mut self,
         at: Position,
         command: SessionCommand<C>,
@@ -127,7 +129,7 @@ impl SessionTable {
     }
 
     /// Like [`SessionTable::applied`], but keeps an output of any size.
-    pub(in crate::sessions) fn applied_first_layout(&mut self, write: WriteId, answer: Bytes) {
+    pub(crate) fn applied_first_layout(&mut self, write: WriteId, answer: Bytes) {
         self.change(write.session, |session| {
             session.answer_bytes += answer.len() as u64;
             session.answers.insert(write.sequence, answer);

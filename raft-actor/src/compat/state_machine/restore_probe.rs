@@ -1,4 +1,5 @@
-//! Finds out at startup whether a state machine with snapshots implements `restore`.
+//! Finds out at startup whether a state machine with snapshots implements `restore`. The compiler
+//! cannot check this, because released programs rely on the default method.
 //!
 //! Without `check_snapshot`, a node has no second instance for a trial. So it calls `restore` on the initial
 //! state, with a snapshot of that state whose last byte is a read error. The error keeps a working `restore`
@@ -9,12 +10,12 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use super::{BatchStateMachine, Encoding, Records, StateMachineError, guarded};
+use crate::state_machine::{BatchStateMachine, Encoding, Records, StateMachineError, guarded};
 
 /// The error of the default `restore`, with the name of the trait.
 #[derive(Debug, thiserror::Error)]
 #[error("this state machine can't restore snapshots; implement `{0}::restore`")]
-pub(super) struct MissingRestore(pub(super) &'static str);
+pub(crate) struct MissingRestore(pub(crate) &'static str);
 
 /// Returns whether `restore` is the default method, or a placeholder such as `todo!()`. `machine` must be in
 /// its initial state, and keeps it.
@@ -22,7 +23,7 @@ pub(super) struct MissingRestore(pub(super) &'static str);
 /// # Errors
 ///
 /// The call has changed the state, and a complete snapshot does not bring it back.
-pub(super) fn lacks_restore<S: BatchStateMachine>(machine: &mut S) -> Result<bool, StateMachineError> {
+pub(crate) fn lacks_restore<S: BatchStateMachine>(machine: &mut S) -> Result<bool, StateMachineError> {
     // A `restore` that unwraps the read error would abort the process, or poison its lock. Programs that use
     // postcard may be written for a release that never made this call.
     if cfg!(panic = "abort") || S::ENCODING == Encoding::Postcard {

@@ -1,0 +1,25 @@
+//! Code that serves only the data, the nodes and the programs of old releases. Each module has the name and
+//! the import rules of the module that it serves.
+//!
+//! | Module | What it does | Callers |
+//! |---|---|---|
+//! | [`membership::first_layout`] | Marks the data of 0.1.0 | `core/`: elections, identity, log, snapshots |
+//! | [`membership::promotion`] | Encodes promotions for 0.1.1 | `membership/promotion.rs`, serde |
+//! | [`backup`] | Reads a backup header of 0.1.0 | `Header::decode` |
+//! | [`state_machine`] | Recognizes old entries and backups | The applier, `BatchStateMachine::restore` |
+//! | [`state_machine::restore_probe`] | Detects a missing `restore` | `lacks_restore_method` |
+//! | [`sessions`] | Applies the session rules of 0.1.0 | `Sessions`, `SessionTable::admit` |
+//! | [`transport`] | Recognizes the refusal of a stranger | The replicator |
+//! | [`node`] | Promotes under a leader of 0.1.1, locks out 0.1.0 | `Node::change_membership`, `recover` |
+//! | [`shards`] | Sends writes and shards to 0.1.1 | `Router::forward_write`, `Transfer::begin` |
+
+mod backup;
+pub(crate) mod membership {
+    pub(crate) mod first_layout;
+    pub(crate) mod promotion;
+}
+pub(crate) mod node;
+mod sessions;
+pub(crate) mod shards;
+pub(crate) mod state_machine;
+mod transport;
