@@ -30,7 +30,6 @@ use crate::{
 /// `group7/snapshots`. Group 0 refuses to start empty in the data directory of a program with one group.
 ///
 /// Each group has a thread, and flushes on its own.
-#[doc(hidden)]
 #[deprecated(since = "0.1.3", note = "use `SharedGroupStorage`, which opens the same directories")]
 #[derive(Clone, Debug)]
 pub struct FileGroupStorage {

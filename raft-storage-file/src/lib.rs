@@ -30,6 +30,8 @@ mod snapshots;
 mod testing;
 mod tools;
 
+// On the struct itself, `hidden` would also hide `Send` and `Sync` from cargo-semver-checks.
+#[doc(hidden)]
 #[allow(deprecated, reason = "released programs use it")]
 pub use compat::FileGroupStorage;
 pub use identity::Identity;
