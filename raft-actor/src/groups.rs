@@ -19,6 +19,7 @@ use crate::{
         AnyNode, Node, NodeBuilder, ShutdownOutcome,
         running_groups::{Extension, RunningGroups},
     },
+    observer::Observer,
     runtime::{Runtime, SharedRuntime},
     state_machine::{BatchStateMachine, Witness},
     status::{Evidence, PeerState, Status},
@@ -86,7 +87,10 @@ pub struct Groups {
     runtime: SharedRuntime,
     transport: Arc<SharedTransport>,
     running: Arc<RunningGroups>,
+    observers: Observers,
 }
+
+type Observers = Arc<dyn Fn(GroupId) -> Option<Arc<dyn Observer>> + Send + Sync>;
 
 impl Groups {
     /// Prepares the groups of the node `id`. `addresses` contains the addresses of all nodes, including this
@@ -102,7 +106,17 @@ impl Groups {
         let runtime: SharedRuntime = Arc::new(runtime);
         let addresses = addresses.into_iter().map(|(node, address)| (node, address.into())).collect();
         let transport = SharedTransport::new(id, addresses, Arc::new(transport), runtime.clone());
-        Groups { id, runtime, transport: Arc::new(transport), running: Arc::new(RunningGroups::new()) }
+        let (transport, running) = (Arc::new(transport), Arc::new(RunningGroups::new()));
+        Groups { id, runtime, transport, running, observers: Arc::new(|_| None) }
+    }
+
+    /// Gives each group that starts the [`Observer`] that `observer` returns for it, if any. This includes
+    /// the groups that a sharded node starts. Call it before you clone the groups.
+    pub fn observed_by<O: Observer>(
+        self,
+        observer: impl Fn(GroupId) -> Option<O> + Send + Sync + 'static,
+    ) -> Groups {
+        Groups { observers: Arc::new(move |group| Some(Arc::new(observer(group)?))), ..self }
     }
 
     /// Returns the id of this node. It is the same in all groups.
@@ -117,12 +131,16 @@ impl Groups {
     ///
     /// Use the same group ids on all nodes, and never reuse the id of a deleted group.
     pub fn node<S: BatchStateMachine>(&self, group: GroupId, state_machine: S) -> NodeBuilder<S> {
-        Node::builder(self.id, state_machine)
+        let builder = Node::builder(self.id, state_machine)
             .group(group)
             .members(self.addresses())
             .transport(GroupTransport(self.transport.clone()))
             .runtime(GroupRuntime::new(self.runtime.clone(), group))
-            .in_groups(self.running.clone())
+            .in_groups(self.running.clone());
+        match (self.observers)(group) {
+            Some(observer) => builder.observer(observer),
+            None => builder,
+        }
     }
 
     /// Returns a builder for a [witness](Node::witness) in one group.

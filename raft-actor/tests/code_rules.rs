@@ -92,7 +92,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         modules: &["groups"],
-        imports: &[DATA, TRAITS, &["node"]],
+        imports: &[DATA, TRAITS, &["node", "observer"]],
         reason: "groups connect nodes, and know nothing about Raft",
     },
     Layer {

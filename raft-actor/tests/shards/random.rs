@@ -1,16 +1,19 @@
 //! Clients read and write while shards move, groups come and go, and machines, disks and the network fail.
-//! Meanwhile, the operator takes backups, and upgrades the bank to a release with other formats.
+//! Meanwhile, the operator takes backups, and upgrades the bank to a release with other formats. The groups
+//! of a node share one log.
 
-use std::{env, time::Duration};
+use std::{env, sync::Arc, time::Duration};
 
 use raft_actor_testkit::{FaultKind, Faults, Simulation, seeds, simulation::coverage};
+use raft_storage_file::simulation::SimulatedStorage;
 
 use super::accounts::Customers;
 use crate::replay::assert_replays;
 
 fn simulation() -> Simulation<Customers> {
     let faults = Faults::default().with(FaultKind::LostDisk, 6).every(Duration::from_millis(1500));
-    Simulation::new(Customers { upgrades: true }).faults(faults).clients(6)
+    let simulation = Simulation::new(Customers { upgrades: true }).faults(faults).clients(6);
+    simulation.disks(|seed| Arc::new(SimulatedStorage::new(seed)))
 }
 
 /// `TEST_FIRST_SEED` repeats a seed, or divides the seeds among several processes.
@@ -24,6 +27,8 @@ fn no_write_is_lost_or_repeated_and_no_read_is_stale() {
     let total = simulation().sharded().check(first..first + seeds(4));
     println!("{total}");
     let minimum = [
+        (coverage::STEPS, seeds(20_000)),
+        (coverage::SNAPSHOTS, seeds(20)),
         (coverage::IN_SESSIONS, seeds(100)),
         (coverage::NEW_COMMANDS, seeds(10)),
         (coverage::READS, seeds(100)),

@@ -1,12 +1,18 @@
 //! The simulation finds the typical mistakes of a sharded application, and names them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use raft_actor::{Position, Queries, SerdeMachine, Sharded, StateMachine};
+use raft_actor::{
+    NodeId, Position, Queries, SerdeMachine, Sharded, StateMachine,
+    runtime::SharedRuntime,
+    storage::{StorageError, Storages},
+};
 use raft_actor_testkit::{
     Chance, Faults, Operation, Simulation, Workload,
-    invariants::STATE_MACHINE_SAFETY,
-    simulation::{ENCODABLE, ROUTING, SAME_STATE, SNAPSHOTS_WORK, STAYS_UP, coverage},
+    invariants::{FLUSHED_IS_KEPT, STATE_MACHINE_SAFETY},
+    simulation::{
+        Disk, DiskFault, ENCODABLE, MemoryDisk, ROUTING, SAME_STATE, SNAPSHOTS_WORK, STAYS_UP, coverage,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +77,31 @@ fn new_formats_and_rules_before_their_version_are_found() {
         "the previous release can't read a snapshot",
     );
     assert_found(Bug::ChargesFeeEarly, true, STATE_MACHINE_SAFETY, "a replica with the previous release");
+}
+
+/// Every start finds it empty.
+struct ForgetfulDisk;
+
+impl Disk for ForgetfulDisk {
+    fn open(&self, node: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
+        MemoryDisk::new().open(node, runtime)
+    }
+
+    fn cut_power(&self, _: u64) {}
+
+    fn inject(&self, _: DiskFault, _: u64) -> bool {
+        false
+    }
+
+    fn end_faults(&self) {}
+}
+
+#[test]
+fn a_storage_that_breaks_an_invariant_is_found_with_its_group() {
+    let simulation = short(Customers { upgrades: true }).disks(|_| Arc::new(ForgetfulDisk));
+    let violation = simulation.sharded().run(1).unwrap_err().violation;
+    assert_eq!(violation.invariant, FLUSHED_IS_KEPT);
+    assert!(violation.what.starts_with("in group 0, "), "{violation}");
 }
 
 #[test]

@@ -431,8 +431,7 @@ impl SimulatedLog {
         identity: Identity,
         options: Options,
     ) -> Result<SimulatedLog, StorageError> {
-        let seed = options.seed.unwrap_or_else(|| runtime.random());
-        let options = options.with_seed(seed).with_preallocate_in_background(false).with_recovery_threads(1);
+        let options = options.for_simulator(&*runtime);
         let log = OpenLog::open(disk.clone(), folder, identity, options)?;
         let timed = TimedLog { log, mark_at: Time::default(), has_timer: false };
         Ok(SimulatedLog { timed: Arc::new(Mutex::new(timed)), disk, runtime })

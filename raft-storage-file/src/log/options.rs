@@ -2,6 +2,8 @@
 
 use std::{thread, time::Duration};
 
+use raft_actor::runtime::Runtime;
+
 /// The maximum number of threads. More threads would only wait for the disk or for memory.
 const RECOVERY_THREADS_MAX: usize = 16;
 
@@ -77,6 +79,12 @@ impl Options {
     /// The settings for tools, which open the log only to read or repair it.
     pub(crate) fn for_tools() -> Options {
         Options::default().with_tail_bytes(0).with_preallocate_in_background(false)
+    }
+
+    /// The same settings without threads, and with the random numbers of the simulator.
+    pub(crate) fn for_simulator(self, runtime: &dyn Runtime) -> Options {
+        let seed = self.seed.unwrap_or_else(|| runtime.random());
+        self.with_seed(seed).with_preallocate_in_background(false).with_recovery_threads(1)
     }
 
     pub(crate) fn recovery_threads(&self) -> usize {

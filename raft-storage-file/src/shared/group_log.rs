@@ -93,6 +93,13 @@ impl GroupLog {
         Ok(read.entries.into())
     }
 
+    /// Waits for the flushes of a simulated disk, whose calls return before them.
+    async fn settle(&self) {
+        if let Some(settled) = self.disk.settled() {
+            settled.await;
+        }
+    }
+
     fn save(&self) -> Saved {
         (self.hard_state, self.index.purged, self.index.terms.clone())
     }
@@ -110,6 +117,7 @@ impl GroupLog {
             ),
         };
         let written: Result<(), StorageError> = self.log.write(records, urgency).await;
+        self.settle().await;
         if written.as_ref().is_err_and(StorageError::is_no_space) {
             (self.hard_state, self.index.purged, self.index.terms) = before;
         }
@@ -125,6 +133,7 @@ fn refuse<T>(sentence: impl Into<String>) -> Result<T, StorageError> {
 impl LogStorage for GroupLog {
     async fn recover(&mut self) -> Result<LogState, StorageError> {
         if let Some(state) = self.recovered.take() {
+            self.settle().await;
             return Ok(state);
         }
         self.check_usable()?;

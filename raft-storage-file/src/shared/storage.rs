@@ -11,6 +11,7 @@ use std::{
 
 use raft_actor::{
     entry::LogState,
+    runtime::SharedRuntime,
     storage::{GroupStorage, LogStorage, StorageError, Storages},
     types::GroupId,
 };
@@ -51,6 +52,8 @@ pub struct SharedGroupStorage {
     options: Options,
     /// `None` for the real disk.
     disk: Option<Arc<dyn Disk>>,
+    /// With a simulator, the storage starts no thread.
+    simulator: Option<SharedRuntime>,
     opened: Arc<Mutex<Option<Opened>>>,
 }
 
@@ -70,6 +73,7 @@ impl SharedGroupStorage {
             identity,
             options: Options::default(),
             disk: None,
+            simulator: None,
             opened: Arc::default(),
         }
     }
@@ -82,6 +86,13 @@ impl SharedGroupStorage {
     /// Uses your own implementation of [`Disk`]. `remove` then leaves empty directories behind.
     pub fn with_disk(self, disk: Arc<dyn Disk>) -> SharedGroupStorage {
         SharedGroupStorage { disk: Some(disk), ..self }
+    }
+
+    /// See [`FileLog::open_simulated`]. The directory must be new, or have a shared log.
+    #[cfg(feature = "testkit")]
+    pub(crate) fn simulated(self, runtime: SharedRuntime) -> SharedGroupStorage {
+        let options = self.options.clone().for_simulator(&*runtime);
+        SharedGroupStorage { options, simulator: Some(runtime), ..self }
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
@@ -104,7 +115,7 @@ impl SharedGroupStorage {
         let store: SharedStore =
             SharedStore::open(self.disk(), self.layout.clone(), self.identity, self.options.clone())?;
         let (closing, closed) = channel();
-        let log: Arc<SharedLog> = Arc::new(SharedLog::start(store, closing)?);
+        let log: Arc<SharedLog> = Arc::new(SharedLog::start(store, self.simulator.clone(), closing)?);
         let scrub: Arc<Scrub> = Arc::new(Scrub::new(log.link()));
         *opened = Some(Opened { log: Arc::downgrade(&log), scrub: scrub.clone(), closed });
         Ok((log, scrub))
@@ -240,8 +251,9 @@ impl SharedStore {
 impl GroupStorage for SharedGroupStorage {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
         let log: Box<dyn LogStorage> = self.open_log(group)?;
-        let snapshots: FileSnapshots =
-            FileSnapshots::open_on(self.disk(), self.layout.snapshots(group), self.identity)?;
+        let open =
+            if self.simulator.is_some() { FileSnapshots::open_simulated } else { FileSnapshots::open_on };
+        let snapshots: FileSnapshots = open(self.disk(), self.layout.snapshots(group), self.identity)?;
         Ok(Storages { log, snapshots: Box::new(snapshots) })
     }
 

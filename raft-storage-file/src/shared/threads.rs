@@ -3,6 +3,8 @@
 //!
 //! Records that arrive during a flush go into the next frame.
 
+mod simulated;
+
 use std::{
     io,
     path::Path,
@@ -14,9 +16,10 @@ use std::{
     time::Duration,
 };
 
-use raft_actor::storage::StorageError;
+use raft_actor::{runtime::SharedRuntime, storage::StorageError};
 use tokio::sync::oneshot;
 
+use self::simulated::SimulatedWriter;
 use super::{record::Record, store::SharedStore};
 use crate::{
     error::io_error,
@@ -57,11 +60,25 @@ type Reading = Box<dyn FnOnce() + Send>;
 /// An open shared log. Dropping it waits for calls in progress, and closes the files.
 pub(super) struct SharedLog {
     // Fields are dropped in this order. Each thread ends when its sender is gone.
-    reads: Sender<Reading>,
+    reads: Option<Sender<Reading>>,
     _reader: Joined,
-    messages: Arc<Sender<Message>>,
+    messages: Arc<Queue>,
     _writer: Joined,
     _closed: Sender<()>,
+}
+
+struct Queue {
+    sender: Sender<Message>,
+    /// Replaces both threads in a simulator.
+    simulated: Option<SimulatedWriter>,
+}
+
+impl Queue {
+    /// If the thread has ended, this drops the message, and so its `reply`.
+    fn send(&self, message: Message) {
+        let _ = self.sender.send(message);
+        self.simulated.iter().for_each(SimulatedWriter::wake);
+    }
 }
 
 struct Joined(Option<JoinHandle<()>>);
@@ -74,18 +91,33 @@ impl Drop for Joined {
 }
 
 impl SharedLog {
-    /// Starts the threads. `closed` is dropped when the directory is free again.
-    pub(super) fn start(store: SharedStore, closed: Sender<()>) -> Result<SharedLog, StorageError> {
+    /// Starts the threads, or a task of `simulator`. `closed` is dropped when the directory is free again.
+    pub(super) fn start(
+        store: SharedStore,
+        simulator: Option<SharedRuntime>,
+        _closed: Sender<()>,
+    ) -> Result<SharedLog, StorageError> {
         let folder = store.layout.shared();
-        let ((messages, received), (reads, readings)) = (channel::<Message>(), channel::<Reading>());
-        let messages: Arc<Sender<Message>> = Arc::new(messages);
+        let writer = Writer { store, failure: None, is_full: false };
+        let (sender, received) = channel::<Message>();
+        if let Some(runtime) = simulator {
+            let simulated = Some(SimulatedWriter::start(writer, received, runtime));
+            let messages = Arc::new(Queue { sender, simulated });
+            return Ok(SharedLog {
+                reads: None,
+                _reader: Joined(None),
+                messages,
+                _writer: Joined(None),
+                _closed,
+            });
+        }
+        let (reads, readings) = channel::<Reading>();
         let reader: JoinHandle<()> =
             spawn("raft-log-read", &folder, move || readings.iter().for_each(|read| read()))?;
-        let writer: JoinHandle<()> = spawn("raft-log-shared", &folder, move || {
-            Writer { store, failure: None, is_full: false }.run(&received)
-        })?;
+        let writer: JoinHandle<()> = spawn("raft-log-shared", &folder, move || writer.run(&received))?;
         let (_reader, _writer): (Joined, Joined) = (Joined(Some(reader)), Joined(Some(writer)));
-        Ok(SharedLog { reads, _reader, messages, _writer, _closed: closed })
+        let messages = Arc::new(Queue { sender, simulated: None });
+        Ok(SharedLog { reads: Some(reads), _reader, messages, _writer, _closed })
     }
 
     /// Starts to write the records. The future completes when they are flushed.
@@ -95,8 +127,7 @@ impl SharedLog {
         urgency: Urgency,
     ) -> impl Future<Output = Result<(), StorageError>> + use<> {
         let (reply, result) = oneshot::channel();
-        // If the thread has ended, this drops `reply`.
-        let _ = self.messages.send(Message::Write(Write { records, urgency, reply }));
+        self.messages.send(Message::Write(Write { records, urgency, reply }));
         async { result.await.map_err(|_| ended())? }
     }
 
@@ -105,8 +136,9 @@ impl SharedLog {
         &self,
         read: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
+        let Some(reads) = &self.reads else { return read() };
         let (reply, result) = oneshot::channel();
-        let _ = self.reads.send(Box::new(move || drop(reply.send(read()))));
+        let _ = reads.send(Box::new(move || drop(reply.send(read()))));
         result.await.map_err(|_| ended())?
     }
 
@@ -117,7 +149,7 @@ impl SharedLog {
     ) -> impl Future<Output = Result<T, StorageError>> + use<T, F> {
         let (reply, result) = oneshot::channel();
         let work = |writer: &mut Writer| drop(reply.send(writer.with(|shared| Ok(work(shared)))));
-        let _ = self.messages.send(Message::Work(Box::new(work)));
+        self.messages.send(Message::Work(Box::new(work)));
         async { result.await.map_err(|_| ended())? }
     }
 
@@ -144,7 +176,7 @@ fn ended() -> StorageError {
 
 /// Access to the shared log that does not keep it open.
 #[derive(Clone)]
-pub(super) struct Link(Weak<Sender<Message>>);
+pub(super) struct Link(Weak<Queue>);
 
 impl Link {
     /// Runs `work` between two frames, and blocks until then. An error of `work` is final for all groups.
@@ -155,11 +187,11 @@ impl Link {
     ) -> Result<Option<T>, StorageError> {
         let (reply, result) = channel();
         let work: Message = Message::Work(Box::new(move |writer| drop(reply.send(writer.with(work)))));
-        self.0
-            .upgrade()
-            .and_then(|sender| sender.send(work).ok())
-            .and_then(|()| result.recv().ok())
-            .transpose()
+        let Some(queue) = self.0.upgrade() else { return Ok(None) };
+        queue.send(work);
+        queue.simulated.iter().for_each(SimulatedWriter::run_now);
+        drop(queue);
+        result.recv().ok().transpose()
     }
 
     /// Like [`Link::try_with`], for a log that must be open.
@@ -192,18 +224,29 @@ impl Writer {
     fn run(mut self, received: &Receiver<Message>) {
         let idle_mark_after: Duration = self.store.store.folder.options.idle_mark_after;
         loop {
-            let message: Result<Message, RecvTimeoutError> =
-                match self.failure.is_none() && self.store.store.needs_mark() {
-                    true => received.recv_timeout(idle_mark_after),
-                    false => received.recv().map_err(RecvTimeoutError::from),
-                };
-            // `with` keeps an error, and every later call returns it.
+            let message: Result<Message, RecvTimeoutError> = match self.needs_mark() {
+                true => received.recv_timeout(idle_mark_after),
+                false => received.recv().map_err(RecvTimeoutError::from),
+            };
             match message {
                 Ok(message) => self.handle([message].into_iter().chain(received.try_iter())),
-                Err(RecvTimeoutError::Timeout) => drop(self.with(|shared| shared.store.mark())),
-                Err(RecvTimeoutError::Disconnected) => return drop(self.with(|shared| shared.store.close())),
+                Err(RecvTimeoutError::Timeout) => self.mark(),
+                Err(RecvTimeoutError::Disconnected) => return self.close(),
             }
         }
+    }
+
+    fn needs_mark(&self) -> bool {
+        self.failure.is_none() && self.store.store.needs_mark()
+    }
+
+    fn mark(&mut self) {
+        // `with` keeps an error, and every later call returns it.
+        let _ = self.with(|shared| shared.store.mark());
+    }
+
+    fn close(&mut self) {
+        let _ = self.with(|shared| shared.store.close());
     }
 
     /// Writes one frame with the waiting records, and then does the other work.

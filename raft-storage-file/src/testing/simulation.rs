@@ -1,5 +1,6 @@
 //! The storage of a simulated node: a [`FileLog`] and [`FileSnapshots`] on a [`SimulatedDisk`]. Pass it to a
-//! [`Simulation`](raft_actor_testkit::simulation::Simulation) as its disks.
+//! [`Simulation`](raft_actor_testkit::simulation::Simulation) as its disks. A sharded node gets a
+//! [`SharedGroupStorage`].
 
 use std::{
     io,
@@ -10,13 +11,13 @@ use std::{
 
 use raft_actor::{
     runtime::{SharedRuntime, sleep},
-    storage::StorageError,
+    storage::{GroupStorage, StorageError},
     types::{ClusterId, NodeId},
 };
 use raft_actor_testkit::simulation::{Disk, DiskFault, Storages};
 
 use super::simulated_disk::{SimulatedDisk, Unflushed};
-use crate::{FileLog, FileSnapshots, Identity, Options, tools::repair::repair};
+use crate::{FileLog, FileSnapshots, Identity, Options, SharedGroupStorage, tools::repair::repair};
 
 const NODE: &str = "/node";
 const LOG: &str = "/node/raft";
@@ -47,10 +48,9 @@ impl SimulatedStorage {
     fn disk(&self) -> MutexGuard<'_, SimulatedDisk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl Disk for SimulatedStorage {
-    fn open(&self, node_id: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
+    /// Returns what a process needs to open its files.
+    fn attach(&self, node_id: NodeId, runtime: &SharedRuntime) -> (Arc<SimulatedDisk>, Identity, Options) {
         let disk = self.disk().clone();
         if !self.flush_max.is_zero() {
             let (runtime, most) = (runtime.clone(), self.flush_max.as_nanos() as u64);
@@ -60,8 +60,19 @@ impl Disk for SimulatedStorage {
             });
         }
         let identity = Identity { cluster_id: ClusterId(1), node_id };
-        let options = Options::default().with_segment_bytes(SEGMENT_BYTES);
-        let files = Arc::new(disk);
+        (Arc::new(disk), identity, Options::default().with_segment_bytes(SEGMENT_BYTES))
+    }
+}
+
+impl Disk for SimulatedStorage {
+    fn open_groups(&self, node_id: NodeId, runtime: &SharedRuntime) -> Option<Arc<dyn GroupStorage>> {
+        let (files, identity, options) = self.attach(node_id, runtime);
+        let storage = SharedGroupStorage::new(NODE, identity).with_options(options).with_disk(files);
+        Some(Arc::new(storage.simulated(runtime.clone())))
+    }
+
+    fn open(&self, node_id: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
+        let (files, identity, options) = self.attach(node_id, runtime);
         let log = FileLog::open_simulated(runtime.clone(), files.clone(), LOG, identity, options)?;
         let snapshots = FileSnapshots::open_simulated(files, SNAPSHOTS, identity)?;
         Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })

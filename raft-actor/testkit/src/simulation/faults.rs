@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Chance, misbehaviour::BadMessages, storage::DiskFault};
+use super::{Chance, single::misbehaviour::BadMessages, storage::DiskFault};
 use raft_actor::types::NodeId;
 
 /// Defines [`FaultKind`], the array of all kinds, and the name of each kind, from one list.

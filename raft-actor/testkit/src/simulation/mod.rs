@@ -22,21 +22,14 @@
 //!
 //! [`Simulation::sharded`] runs the same workload on sharded clusters.
 
-mod actions;
-mod answers;
-mod clients;
 pub mod coverage;
-mod deadlines;
+mod engine;
 mod faults;
-mod misbehaviour;
 mod monitor;
-mod network_faults;
-mod producers;
-mod run;
+mod seeds;
 mod sharded;
-mod shrinking;
+mod single;
 mod storage;
-mod upgrades;
 mod workload;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -48,6 +41,7 @@ pub use self::{
     storage::{Disk, DiskFault, MemoryDisk, Storages},
     workload::{Call, Chance, Command, Operation, Outcome, Output, Workload},
 };
+use self::{engine::Setup, storage::NewDisk};
 use super::invariants::Violation;
 use raft_actor::config::Config;
 
@@ -88,7 +82,7 @@ pub const BACKUPS_WORK: &str = "Backups work";
 /// A simulation of clusters that run a workload. Cheap to clone.
 pub struct Simulation<W: Workload> {
     workload: Arc<W>,
-    disks: Arc<dyn Fn(u64) -> Arc<dyn Disk> + Send + Sync>,
+    disks: NewDisk,
     faults: Faults,
     duration: Duration,
     clients: u64,
@@ -238,7 +232,7 @@ impl<W: Workload> Simulation<W> {
     ///
     /// Returns the first violation.
     pub fn run(&self, seed: u64) -> Result<Report, Failure> {
-        run::run(self, seed, None)
+        single::run(self, seed, None)
     }
 
     /// Repeats the run of a seed, but only with some of its faults. `faults` contains their numbers
@@ -248,7 +242,7 @@ impl<W: Workload> Simulation<W> {
     ///
     /// Returns the first violation.
     pub fn replay(&self, seed: u64, faults: &[usize]) -> Result<Report, Failure> {
-        run::run(self, seed, Some(faults))
+        single::run(self, seed, Some(faults))
     }
 
     /// Runs these seeds one after the other, and returns the sum of their counts.
@@ -259,20 +253,37 @@ impl<W: Workload> Simulation<W> {
     /// that caused it.
     #[track_caller]
     pub fn check(&self, seeds: impl IntoIterator<Item = u64>) -> Coverage {
-        let mut total = Coverage::default();
-        for seed in seeds {
-            match self.run(seed) {
-                Ok(report) => total.add(&report.coverage),
-                Err(failure) => panic!("{}", self.shrink(failure, 20)),
-            }
-        }
-        total
+        seeds::check(seeds, |seed, only| single::run(self, seed, only))
     }
 
     /// Repeats a failing run with fewer and fewer faults. Returns the run with the fewest faults that still
     /// breaks the same invariant. Makes at most `runs_max` runs.
     pub fn shrink(&self, failure: Failure, runs_max: usize) -> Failure {
-        shrinking::shrink(failure, runs_max, |seed, faults| self.replay(seed, faults))
+        seeds::shrink(failure, runs_max, |seed, faults| self.replay(seed, faults))
+    }
+
+    /// Draws the faults of a seed. With `only`, keeps only those with these numbers.
+    fn plan(
+        &self,
+        seed: u64,
+        only: Option<&[usize]>,
+        is_possible: impl Fn(FaultKind) -> bool,
+    ) -> Vec<PlannedFault> {
+        let has_previous = self.workload.previous_machine().is_some();
+        let is_possible = |kind| is_possible(kind) && (kind != FaultKind::Upgrade || has_previous);
+        let mut plan = self.faults.plan(&mut Chance::stream(seed, "faults", 0), self.duration, is_possible);
+        plan.retain(|planned| only.is_none_or(|only| only.contains(&planned.number)));
+        plan
+    }
+
+    fn setup(&self, chance: &mut Chance) -> Setup {
+        Setup {
+            nodes: *chance.pick(&self.sizes),
+            disk_time: chance.millis(0, 6),
+            config: self.config_of(chance),
+            disks: self.disks.clone(),
+            is_upgraded: self.workload.previous_machine().is_none(),
+        }
     }
 
     fn config_of(&self, chance: &mut Chance) -> Config {

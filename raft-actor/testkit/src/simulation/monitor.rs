@@ -4,51 +4,51 @@
 use std::{
     collections::BTreeMap,
     future::{Future, poll_fn},
-    hash::Hasher,
-    io,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Poll, Waker},
     time::Duration,
 };
 
-use bytes::Bytes;
-
 use super::{
     DEADLINES, SAME_STATE, SNAPSHOTS_WORK, VERSIONS,
     coverage::{self, Coverage},
-    deadlines::WithDeadline,
     faults::{Selections, Target},
-    storage::NodeContext,
-    workload::{Command, Output, Workload},
 };
-use crate::{
-    database::{DurableMachine, MemoryDatabase},
-    invariants::{
-        FLUSHED_IS_KEPT, Held, HeldLog, Invariants, Kept, NodeView, STATE_MACHINE_SAFETY, Violation, ensure,
-        lost_behind_fence,
-    },
+use crate::invariants::{
+    FLUSHED_IS_KEPT, Held, HeldLog, Invariants, Kept, NodeView, STATE_MACHINE_SAFETY, Violation, ensure,
+    lost_behind_fence,
 };
-use fnv::FnvHasher;
 use raft_actor::{
     core::{Effect, Input, Raft},
-    entry::{Entry, LogState, LogWrite, Payload, SnapshotView},
+    entry::{Entry, LogState, LogWrite, Payload},
     observer::{Observer, Step},
-    sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
-    state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, RecordChange, Records, StateMachineError,
-    },
-    types::{ClusterTime, LogId, LogIndex, NodeId, Role, Time},
+    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, Time},
 };
 
-/// All parts of a run report their events here.
+/// All parts of a run report their events here. In a sharded run, each group has a monitor of its own, too.
 #[derive(Default)]
-pub(super) struct Monitor(Mutex<State>);
+pub(super) struct Monitor {
+    state: Mutex<State>,
+    group: Option<GroupId>,
+    /// All monitors of a run share this.
+    verdict: Arc<Mutex<Verdict>>,
+}
+
+/// The first violation, and the task that waits for it.
+#[derive(Default)]
+struct Verdict {
+    violation: Option<Violation>,
+    waiting: Option<Waker>,
+}
 
 #[derive(Default)]
 struct State {
     invariants: Invariants,
     nodes: BTreeMap<NodeId, NodeState>,
+    /// The lost disks of a sharded cluster. An empty node can start there before its predecessor is removed,
+    /// so a leader can still count what the predecessor has acknowledged.
+    former_nodes: Vec<(NodeId, NodeState)>,
     /// A digest of each entry's output on the first node that applied it.
     outputs: BTreeMap<LogIndex, u64>,
     /// The first digest of the state after an entry, with its node, for each version and schema.
@@ -63,11 +63,10 @@ struct State {
     version: u32,
     coverage: Coverage,
     hash: u64,
-    violation: Option<Violation>,
     /// The current step has not changed the node's log up to this index.
     unchanged: LogIndex,
-    waiting: Option<Waker>,
     selections: Selections,
+    groups: BTreeMap<GroupId, Arc<Monitor>>,
 }
 
 /// The entries that one node has written, flushed and applied.
@@ -113,7 +112,26 @@ impl HeldLog for NodeState {
 
 impl Monitor {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn verdict(&self) -> MutexGuard<'_, Verdict> {
+        self.verdict.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the monitor of one group of a sharded cluster.
+    pub(super) fn of_group(&self, group: GroupId) -> Arc<Monitor> {
+        let new = || Monitor { state: Mutex::default(), group: Some(group), verdict: self.verdict.clone() };
+        self.lock().groups.entry(group).or_insert_with(|| Arc::new(new())).clone()
+    }
+
+    /// Records that a sharded cluster has ended. Keeps the counts and the hashes of its groups.
+    pub(super) fn end_groups(&self) {
+        let mut state = self.lock();
+        for group in std::mem::take(&mut state.groups).into_values() {
+            state.coverage.add(&group.coverage());
+            state.add_to_hash(group.hash());
+        }
     }
 
     /// Returns the result of `run`, or the first violation as soon as there is one.
@@ -124,11 +142,11 @@ impl Monitor {
         let mut run = pin!(run);
         poll_fn(|task| {
             {
-                let mut state = self.lock();
-                if let Some(violation) = state.violation.take() {
+                let mut verdict = self.verdict();
+                if let Some(violation) = verdict.violation.take() {
                     return Poll::Ready(Err(violation));
                 }
-                state.waiting = Some(task.waker().clone());
+                verdict.waiting = Some(task.waker().clone());
             }
             run.as_mut().poll(task)
         })
@@ -141,11 +159,14 @@ impl Monitor {
     }
 
     fn report(&self, outcome: Result<(), Violation>) {
-        let Err(violation) = outcome else { return };
+        let Err(mut violation) = outcome else { return };
+        if let Some(group) = self.group {
+            violation.what = format!("in group {group}, {}", violation.what);
+        }
         let waiting = {
-            let mut state = self.lock();
-            state.violation.get_or_insert(violation);
-            state.waiting.take()
+            let mut verdict = self.verdict();
+            verdict.violation.get_or_insert(violation);
+            verdict.waiting.take()
         };
         waiting.into_iter().for_each(Waker::wake);
     }
@@ -193,8 +214,10 @@ impl Monitor {
     /// Forgets a node that has lost its disk and comes back as a new node with the same id.
     pub(super) fn forget(&self, id: NodeId) {
         let mut state = self.lock();
-        state.nodes.remove(&id);
+        let former = state.nodes.remove(&id).filter(|_| self.group.is_some());
+        state.former_nodes.extend(former.map(|former| (id, former)));
         state.invariants.forget(id);
+        state.groups.values().for_each(|group| group.forget(id));
     }
 
     /// Records that an old copy replaces a node's disk.
@@ -215,7 +238,7 @@ impl Monitor {
 
     /// Records that a node restores a state that contains the entries up to `applied`. Checks that its build
     /// can apply the version of that state.
-    fn restoring(&self, node: NodeId, applied: LogIndex, build: u32) {
+    pub(super) fn restoring(&self, node: NodeId, applied: LogIndex, build: u32) {
         let version = self.lock().version_after(applied);
         self.report(ensure(version <= build, VERSIONS, || {
             format!("node {node} has a build for version {build}, but restores a state of version {version}")
@@ -321,11 +344,15 @@ impl Monitor {
         known.truncating = None;
     }
 
-    /// Records that a node's log storage begins a purge.
+    /// Records that a node's log storage begins a purge, and checks that a snapshot covers it.
     pub(super) fn purge_began(&self, node: NodeId, through: LogId) {
-        let mut state = self.lock();
-        let known = state.nodes.entry(node).or_default();
-        known.purging = known.purging.max(through.index);
+        let outcome = {
+            let State { nodes, invariants, .. } = &mut *self.lock();
+            let known = nodes.entry(node).or_default();
+            known.purging = known.purging.max(through.index);
+            invariants.purged(node, through, known.snapshot)
+        };
+        self.report(outcome);
     }
 
     /// Records that a node's log storage has completed a purge.
@@ -346,6 +373,7 @@ impl Monitor {
         self.report(ensure(last.unwrap_or_default().index >= kept.index, FLUSHED_IS_KEPT, || {
             format!("n{node} had a durable snapshot that ends at {kept}, but recovered {last:?}")
         }));
+        self.snapshot_stored(node, last.unwrap_or_default());
     }
 }
 
@@ -526,7 +554,7 @@ impl State {
         if std::mem::replace(&mut known.lacks_state, lacks_state) && !lacks_state {
             self.coverage.note(coverage::RESTORED, 1);
         }
-        let State { invariants, nodes, unchanged, .. } = self;
+        let State { invariants, nodes, former_nodes, unchanged, .. } = self;
         let Some(known) = nodes.get(&id) else { return Ok(()) };
         let applied = Held { purged: known.applied, entries: &committed };
         let view = NodeView {
@@ -537,9 +565,9 @@ impl State {
             unchanged: *unchanged,
         };
         invariants.check(view, |node, entry| {
-            nodes
-                .get(&node)
-                .is_some_and(|node| node.covers(entry) || lost_behind_fence(node.disk.hard_state, entry))
+            let former = former_nodes.iter().filter(|(id, _)| *id == node).map(|(_, former)| former);
+            let mut disks = nodes.get(&node).into_iter().chain(former);
+            disks.any(|node| node.covers(entry) || lost_behind_fence(node.disk.hard_state, entry))
         })?;
         if let (Some(known), Some(last)) = (nodes.get_mut(&id), committed.last()) {
             known.applied = last.id;
@@ -583,157 +611,5 @@ impl Observer for CoreObserver {
     fn stepped(&self, step: Step<'_>) {
         let outcome = self.0.lock().step(step);
         self.0.report(outcome);
-    }
-}
-
-/// A workload's state machine on a node: adds sessions, and reports every output to the [`Monitor`].
-pub(super) struct MonitoredStateMachine<W: Workload> {
-    sessions: Sessions<DurableMachine<WithDeadline<W::Machine>>>,
-    context: NodeContext,
-    /// The index of the last applied entry.
-    applied: LogIndex,
-}
-
-impl<W: Workload> MonitoredStateMachine<W> {
-    /// If `database` is `None`, the state lives only in memory.
-    pub(super) fn new(
-        machine: W::Machine,
-        database: Option<MemoryDatabase>,
-        context: NodeContext,
-    ) -> MonitoredStateMachine<W> {
-        let machine = DurableMachine::new(WithDeadline::new(machine, context.clone()), database);
-        MonitoredStateMachine { sessions: Sessions::new(machine), context, applied: LogIndex(0) }
-    }
-
-    pub(super) fn sessions(&self) -> &SessionTable {
-        self.sessions.table()
-    }
-
-    /// Returns the index of the last applied entry, and the user's state machine.
-    pub(super) fn state(&self) -> (LogIndex, &W::Machine) {
-        (self.applied, self.sessions.machine().machine().machine())
-    }
-}
-
-/// The key of the record that contains [`MonitoredStateMachine::applied`].
-const APPLIED: &[u8] = b"monitor";
-
-/// Returns a hash of an encoded output.
-fn digest(bytes: &[u8]) -> u64 {
-    let mut hash = FnvHasher::default();
-    hash.write(bytes);
-    hash.finish()
-}
-
-impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
-    type Command = SessionCommand<Command<W>>;
-    type Output = SessionOutput<Output<W>>;
-
-    const ENCODING: raft_actor::Encoding = <W::Machine as BatchStateMachine>::ENCODING;
-
-    fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
-        let MonitoredStateMachine { sessions, context, applied } = self;
-        let mut commands = MonitoredCommands { batch, context, applied, id: LogId::ZERO };
-        sessions.apply_batch(&mut Batch::new(&mut commands))
-    }
-
-    fn next_deadline(&self) -> Option<ClusterTime> {
-        self.sessions.next_deadline()
-    }
-
-    fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
-        let Some(records) = self.sessions.load_records()? else { return Ok(None) };
-        if let Some(applied) = records.get(APPLIED) {
-            self.applied = LogIndex(postcard::from_bytes(applied)?);
-        }
-        Ok(Some(records))
-    }
-
-    fn sync(&mut self) -> Result<(), StateMachineError> {
-        self.sessions.sync()
-    }
-
-    fn version(&self) -> u32 {
-        self.sessions.version()
-    }
-
-    fn since(command: &Self::Command) -> u32 {
-        Sessions::<W::Machine>::since(command)
-    }
-
-    fn encode_command(command: &Self::Command) -> Result<Bytes, StateMachineError> {
-        Sessions::<W::Machine>::encode_command(command)
-    }
-
-    fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
-        Sessions::<W::Machine>::decode_command(bytes)
-    }
-
-    fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
-        let Some(view) = self.sessions.snapshot()? else { return Ok(None) };
-        let applied = self.applied;
-        Ok(Some(Box::new(move |writer| {
-            writer.write_all(&applied.0.to_le_bytes())?;
-            view(writer)
-        })))
-    }
-
-    fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        let mut applied = [0; 8];
-        reader.read_exact(&mut applied)?;
-        let applied = LogIndex(u64::from_le_bytes(applied));
-        self.context.monitor.restoring(self.context.node, applied, self.version());
-        let mut records = records.clone();
-        records.insert(APPLIED.to_vec(), postcard::to_allocvec(&applied.0)?);
-        self.sessions.restore(&records, reader)?;
-        self.applied = applied;
-        Ok(())
-    }
-
-    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        reader.read_exact(&mut [0; 8])?;
-        Sessions::<WithDeadline<W::Machine>>::check_snapshot(reader)
-    }
-}
-
-/// Passes entries on, and reports every output to the [`Monitor`].
-struct MonitoredCommands<'a, 'b, W: Workload> {
-    batch: &'a mut Batch<'b, MonitoredStateMachine<W>>,
-    context: &'a NodeContext,
-    applied: &'a mut LogIndex,
-    /// The last entry.
-    id: LogId,
-}
-
-impl<W: Workload> BatchSource<Sessions<DurableMachine<WithDeadline<W::Machine>>>>
-    for MonitoredCommands<'_, '_, W>
-{
-    fn next_entry(&mut self) -> Result<Option<BatchEntry<MonitoredStateMachine<W>>>, StateMachineError> {
-        let next = self.batch.next_entry()?;
-        if let Some((at, _)) = &next {
-            (self.id, *self.applied) = (at.id, at.id.index);
-        }
-        Ok(next)
-    }
-
-    fn reply(&mut self, output: SessionOutput<Output<W>>) {
-        let NodeContext { monitor, node, .. } = self.context;
-        let encoded = MonitoredStateMachine::<W>::ENCODING.encode(&output).unwrap_or_default();
-        monitor.applied(*node, self.id, digest(&encoded), |payload| {
-            let Some(Payload::Command(bytes)) = payload else { return format!("with {output:?}") };
-            match (MonitoredStateMachine::<W>::decode_command(bytes), &output) {
-                (
-                    Ok(SessionCommand::WithoutSession(command) | SessionCommand::InSession { command, .. }),
-                    SessionOutput::Output(output),
-                ) => format!("{command:?} with {output:?}"),
-                (command, output) => format!("{command:?} with {output:?}"),
-            }
-        });
-        self.batch.reply(output);
-    }
-
-    fn records(&mut self) -> Vec<RecordChange> {
-        let applied = postcard::to_allocvec(&self.applied.0).unwrap_or_default();
-        self.batch.records().chain([(APPLIED.to_vec(), Some(applied))]).collect()
     }
 }

@@ -4,14 +4,13 @@
 //! wrapper around each shard ([`observed`]) reports every entry to the [`histories`], which compare it with
 //! the other replicas, with a copy without faults, and with the answers to clients.
 
-mod actions;
 mod backups;
 mod clients;
 mod cluster;
 mod convergence;
 mod disks;
 mod histories;
-mod machine;
+mod host;
 mod members;
 mod observed;
 mod operator;
@@ -24,7 +23,7 @@ mod upgrades;
 use std::sync::Arc;
 
 pub use self::releases::{Releases, ShardedWorkload};
-use super::{Coverage, Failure, MemoryDisk, Report, Simulation, shrinking};
+use super::{Coverage, Failure, MemoryDisk, Report, Simulation, seeds};
 
 /// A simulation of sharded clusters, from [`Simulation::sharded`]. Cheap to clone.
 ///
@@ -34,6 +33,8 @@ use super::{Coverage, Failure, MemoryDisk, Report, Simulation, shrinking};
 ///
 /// The simulation checks that:
 ///
+/// * every step of every replica keeps the [invariants](crate::invariants::INVARIANTS). The exception is
+///   group 0 of the restored cluster, whose log skips indexes;
 /// * an acknowledged write is applied exactly once in its shard, and a rejected write never;
 /// * reads are linearizable;
 /// * every replica has the outputs and the digest of a copy that never restarts or moves;
@@ -56,7 +57,10 @@ impl<W: ShardedWorkload> Clone for ShardedSimulation<W> {
 }
 
 impl<W: ShardedWorkload> Simulation<W> {
-    /// Runs the workload on sharded clusters, with the settings so far. Each replica has a disk of its own.
+    /// Runs the workload on sharded clusters, with the settings so far.
+    ///
+    /// With the `SimulatedStorage` of `raft-storage-file` as [disks](Simulation::disks), the groups of a node
+    /// share one log, as they do in production. With disks in memory, each replica has its own.
     pub fn sharded(mut self) -> ShardedSimulation<W> {
         if self.has_default_disks {
             self.disks = Arc::new(|seed| Arc::new(MemoryDisk::new().with_incarnation(seed | 1)));
@@ -101,18 +105,11 @@ impl<W: ShardedWorkload> ShardedSimulation<W> {
     /// Panics with the [`Failure`] if a run fails.
     #[track_caller]
     pub fn check(&self, seeds: impl IntoIterator<Item = u64>) -> Coverage {
-        let mut total: Coverage = Coverage::default();
-        for seed in seeds {
-            match self.run(seed) {
-                Ok(report) => total.add(&report.coverage),
-                Err(failure) => panic!("{}", self.shrink(failure, 20)),
-            }
-        }
-        total
+        seeds::check(seeds, |seed, only| run::run(self, seed, only))
     }
 
     /// See [`Simulation::shrink`].
     pub fn shrink(&self, failure: Failure, runs_max: usize) -> Failure {
-        shrinking::shrink(failure, runs_max, |seed, faults| self.replay(seed, faults))
+        seeds::shrink(failure, runs_max, |seed, faults| self.replay(seed, faults))
     }
 }

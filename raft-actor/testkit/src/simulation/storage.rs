@@ -17,9 +17,12 @@ pub use raft_actor::storage::Storages;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
     runtime::{SharedRuntime, sleep, sleep_until},
-    storage::{LogStorage, Scrubber, SnapshotStorage, StorageError},
+    storage::{GroupStorage, LogStorage, Scrubber, SnapshotStorage, StorageError},
     types::{LogId, LogIndex, NodeId, Time},
 };
+
+/// Returns an empty disk for a seed.
+pub(super) type NewDisk = Arc<dyn Fn(u64) -> Arc<dyn Disk> + Send + Sync>;
 
 /// The disk of one machine, with the storages of its node.
 ///
@@ -31,6 +34,13 @@ use raft_actor::{
 pub trait Disk: Send + Sync + 'static {
     /// Opens the storages of this node, like a process that starts.
     fn open(&self, node: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError>;
+
+    /// Opens the storage of all groups of a sharded node. The default implementation returns `None`, and each
+    /// replica then gets a disk of its own.
+    fn open_groups(&self, node: NodeId, runtime: &SharedRuntime) -> Option<Arc<dyn GroupStorage>> {
+        let _ = (node, runtime);
+        None
+    }
 
     /// Simulates a power failure or a killed process. `chance` determines how much of the unflushed data
     /// survives. Storages that were opened before this call must not change the disk any more.
@@ -228,24 +238,6 @@ impl LogStorage for GradualLog {
     }
 }
 
-/// Fills these disks for a while. Returns `None` if none of them supports this.
-pub(super) async fn fill(
-    disks: Vec<Arc<dyn Disk>>,
-    chance: u64,
-    lasts: Duration,
-    runtime: &SharedRuntime,
-    monitor: &Monitor,
-) -> Option<()> {
-    let fill =
-        |(number, disk): &(u32, &Arc<dyn Disk>)| disk.inject(DiskFault::NoSpace, chance.rotate_left(*number));
-    let full: Vec<(u32, &Arc<dyn Disk>)> = (0..).step_by(7).zip(&disks).filter(fill).collect();
-    full.first()?;
-    monitor.note(coverage::ALL_DISKS_FULL);
-    sleep(&**runtime, lasts).await;
-    full.iter().for_each(|(_, disk)| disk.end_faults());
-    Some(())
-}
-
 /// The speed of a machine's disk.
 #[derive(Clone)]
 pub(super) struct DiskSpeed(Arc<Mutex<Delays>>);
@@ -276,7 +268,7 @@ impl DiskSpeed {
         self.with(|delays| delays.stalled_until = until);
     }
 
-    pub(super) async fn delay(&self, runtime: &SharedRuntime) {
+    async fn delay(&self, runtime: &SharedRuntime) {
         let (max, stalled_until) = self.with(|delays| (delays.usual + delays.extra, delays.stalled_until));
         if stalled_until > runtime.now() {
             sleep_until(&**runtime, stalled_until).await;
@@ -300,6 +292,14 @@ pub(super) struct NodeContext {
 }
 
 impl NodeContext {
+    /// Wraps the storages, so that their calls take time and the monitor sees them.
+    pub(super) fn watch(&self, Storages { log, snapshots }: Storages) -> Storages {
+        Storages {
+            log: Box::new(MonitoredLog { context: self.clone(), log }),
+            snapshots: Box::new(MonitoredSnapshots { context: self.clone(), snapshots }),
+        }
+    }
+
     async fn delay(&self) {
         self.speed.delay(&self.runtime).await;
     }
@@ -311,9 +311,9 @@ impl NodeContext {
     }
 }
 
-pub(super) struct MonitoredLog {
-    pub(super) context: NodeContext,
-    pub(super) log: Box<dyn LogStorage>,
+struct MonitoredLog {
+    context: NodeContext,
+    log: Box<dyn LogStorage>,
 }
 
 #[async_trait]
@@ -365,9 +365,9 @@ impl LogStorage for MonitoredLog {
     }
 }
 
-pub(super) struct MonitoredSnapshots {
-    pub(super) context: NodeContext,
-    pub(super) snapshots: Box<dyn SnapshotStorage>,
+struct MonitoredSnapshots {
+    context: NodeContext,
+    snapshots: Box<dyn SnapshotStorage>,
 }
 
 #[async_trait]

@@ -2,17 +2,17 @@
 
 use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
 
-use futures_util::future::{join, join_all, join3};
+use futures_util::future::{join, join3};
 use tempfile::NamedTempFile;
 
 use super::{
     clients::Sent,
     cluster::{Cluster, World},
-    machine::Machine,
+    host::Host,
     releases::ShardedWorkload,
     server::{Settings, Write},
 };
-use crate::simulation::{BACKUPS_WORK, Chance, coverage, faults::Fault};
+use crate::simulation::{BACKUPS_WORK, Chance, coverage, engine::Setup, faults::Fault};
 use raft_actor::{
     ShardId,
     error::SessionError,
@@ -48,7 +48,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
 
     pub(super) async fn take_backup(&self, pause: Duration) -> Result<Backup, String> {
         let began: Vec<usize> = self.world.histories.lengths();
-        let machine: Arc<Machine<W>> = self.any_machine()?;
+        let machine: Arc<Host<W>> = self.any_machine()?;
         let runtime: SharedRuntime = self.runtime.clone();
         // The pauses of one backup do not grow with the number of shards.
         let pause: Duration = pause * 8 / self.settings.shards.max(8);
@@ -117,11 +117,11 @@ pub(super) async fn restore<'a, W: ShardedWorkload>(
         NamedTempFile::new().expect("the temporary directory accepts a file for the backup");
     fs::write(&file, &backup.file).expect("the temporary directory has room for the backup");
     let (nodes, groups): (u64, u32) = (1 + chance.below(4), 1 + chance.below(4) as u32);
-    let settings: Settings = Settings { nodes, groups, restore: Some(file.path().to_owned()), ..old };
+    let setup = Setup { nodes, is_upgraded: true, ..old.setup };
+    let settings: Settings = Settings { setup, groups, restore: Some(file.path().to_owned()), ..old };
     world.histories.expect_restore(&backup.began, &backup.ended);
 
-    let cluster: Cluster<'a, W> = Cluster::new(world, settings, true);
-    join_all(cluster.machines.all().iter().map(|machine| cluster.boot(machine))).await;
+    let cluster = Cluster::start(world, settings).await;
     join(cluster.disturb_restore(&mut chance), cluster.mark_shards()).await;
     cluster.retry_old_writes(sent).await;
     let end = async {

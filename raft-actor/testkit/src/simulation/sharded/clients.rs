@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use super::{
     cluster::Cluster,
     histories::Histories,
-    machine::{Machine, Machines},
+    host::Host,
     observed::{Observed, Tagged, TaggedOutput},
     releases::{ShardedWorkload, version_of},
     routing::check_operation,
@@ -20,7 +20,9 @@ use super::{
 };
 use crate::{
     invariants::ensure,
-    simulation::{ANSWERS, Call, Chance, Command, EXACTLY_ONCE, Operation, Outcome, Output, coverage},
+    simulation::{
+        ANSWERS, Call, Chance, Command, EXACTLY_ONCE, Operation, Outcome, Output, coverage, engine::Engine,
+    },
 };
 use raft_actor::{
     BatchStateMachine, ClientConfig, ClientError, Consistency, NodeId, ShardClient, ShardId, WriteError,
@@ -42,7 +44,7 @@ pub(super) type Sent = BTreeMap<(ShardId, SessionId, u64), u64>;
 
 /// A connection to one of the running nodes.
 struct Remote<W: ShardedWorkload> {
-    machines: Machines<W>,
+    engine: Arc<Engine<Arc<Host<W>>>>,
     number: u64,
     shard: ShardId,
     sent: Arc<Mutex<Sent>>,
@@ -51,7 +53,7 @@ struct Remote<W: ShardedWorkload> {
 #[async_trait]
 impl<W: ShardedWorkload> Connection<Current<W>> for Remote<W> {
     fn node(&self) -> NodeId {
-        self.machines.pick(self.number).map(|machine| machine.id).unwrap_or_default()
+        self.engine.pick_running(self.number).map(|machine| machine.id).unwrap_or_default()
     }
 
     async fn write(&self, write: Write<W>) -> Written<W> {
@@ -61,7 +63,7 @@ impl<W: ShardedWorkload> Connection<Current<W>> for Remote<W> {
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert((self.shard, *session, *sequence), *tag);
         }
-        let machine: Arc<Machine<W>> = self.machines.pick(self.number).ok_or(WriteError::Stopped)?;
+        let machine: Arc<Host<W>> = self.engine.pick_running(self.number).ok_or(WriteError::Stopped)?;
         let written: Written<W> = machine.write(self.shard, write).await;
         // The client would hide the loss of a session by opening another one.
         let is_lost: bool = matches!(written, Ok(SessionOutput::Refused(SessionError::SessionExpired)));
@@ -111,7 +113,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
 
     fn connect(&self, client: u64, sent: &Arc<Mutex<Sent>>) -> ShardClient<Current<W>> {
         let remote = |shard: ShardId, number: u64| -> Arc<dyn Connection<Current<W>>> {
-            Arc::new(Remote { machines: self.machines.clone(), number, shard, sent: sent.clone() })
+            Arc::new(Remote { engine: self.engine.clone(), number, shard, sent: sent.clone() })
         };
         let connect = |shard: ShardId| (client..client + CONNECTIONS).map(|it| remote(shard, it)).collect();
         let config: ClientConfig = ClientConfig::default().with_deadline(Duration::from_secs(20));
@@ -164,7 +166,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         shard: ShardId,
         tagged: Tagged<Command<W>>,
     ) -> Result<TaggedOutput<Output<W>>, ClientError> {
-        let machine: Arc<Machine<W>> =
+        let machine: Arc<Host<W>> =
             self.any_machine().map_err(|_| ClientError::Refused(WriteError::Stopped))?;
         match self.answered("a write", machine.write(shard, SessionCommand::WithoutSession(tagged))).await {
             Ok(SessionOutput::Output(output)) => Ok(output),

@@ -1,39 +1,20 @@
-//! A sharded cluster: starts, stops and watches its machines.
+//! A sharded cluster, and its faults.
 
-use std::{
-    cell::Cell,
-    sync::{Arc, Mutex, Weak},
-    time::Duration,
-};
+use std::{cell::Cell, ops::Deref, sync::Arc, time::Duration};
 
-use tokio::sync::OwnedMutexGuard;
+use futures_util::future::join_all;
 
-use super::{
-    disks::Disks,
-    histories::Histories,
-    machine::{Machine, Machines, State},
-    releases::ShardedWorkload,
-    server::{self, Server, Settings},
-};
+use super::{disks::Disks, histories::Histories, host::Host, releases::ShardedWorkload, server::Settings};
 use crate::{
-    network::Network,
     simulation::{
-        ANSWERS, CONVERGES, Chance, SNAPSHOTS_WORK, STAYS_UP, Simulation, coverage, faults::Target,
-        monitor::Monitor, network_faults::NetworkFaults, run::ANSWER_TIMEOUT, storage::DiskSpeed,
+        CONVERGES, PlannedFault, Simulation,
+        engine::{ANSWER_TIMEOUT, Engine, Launch, Setup},
+        faults::Fault,
+        monitor::Monitor,
     },
-    simulator::{SimNode, SimRuntime},
+    simulator::SimRuntime,
 };
-use raft_actor::{
-    Groups, NodeId, StartError,
-    runtime::{Affinity, BoxFuture, Runtime, SharedRuntime, sleep, timeout},
-    shards::ShardMap,
-};
-
-/// The time limit for one attempt of the operator.
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How often a machine checks its groups for errors.
-const WATCH_EVERY: Duration = Duration::from_millis(500);
+use raft_actor::{NodeId, runtime::timeout, shards::ShardMap};
 
 /// What all clusters of a run share.
 pub(super) struct World<'a, W: ShardedWorkload> {
@@ -47,52 +28,56 @@ pub(super) struct World<'a, W: ShardedWorkload> {
 pub(super) struct Cluster<'a, W: ShardedWorkload> {
     pub(super) world: &'a World<'a, W>,
     pub(super) settings: Settings,
-    /// The runtime of the clients, the operator and the network.
-    pub(super) runtime: SharedRuntime,
-    pub(super) network: Network,
-    pub(super) machines: Machines<W>,
+    pub(super) engine: Arc<Engine<Arc<Host<W>>>>,
     /// Its holder may change members and lose disks. So no two such changes can combine to lose a quorum.
     pub(super) members_lock: tokio::sync::Mutex<()>,
     /// Whether the clients and the operator begin no more work.
     pub(super) is_ending: Cell<bool>,
-    last_id: Cell<u64>,
-    disk_time: Duration,
 }
 
-/// A machine that no other fault can use.
-pub(super) struct Reserved<W: ShardedWorkload> {
-    pub(super) machine: Arc<Machine<W>>,
-    _guard: OwnedMutexGuard<()>,
+impl<W: ShardedWorkload> Deref for Cluster<'_, W> {
+    type Target = Arc<Engine<Arc<Host<W>>>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.engine
+    }
 }
 
 impl<'a, W: ShardedWorkload> Cluster<'a, W> {
-    /// Creates the machines without starting their nodes.
-    pub(super) fn new(world: &'a World<'a, W>, settings: Settings, is_upgraded: bool) -> Cluster<'a, W> {
-        let runtime: SharedRuntime = Arc::new(world.simulator.node("clients and network"));
-        let cluster: Cluster<'a, W> = Cluster {
-            world,
-            network: Network::new(runtime.clone(), runtime.random()),
-            runtime,
-            machines: Machines::new(),
-            members_lock: tokio::sync::Mutex::new(()),
-            is_ending: Cell::new(false),
-            last_id: Cell::new(settings.nodes),
-            disk_time: Chance::stream(world.seed, "disk time", 0).millis(0, 6),
-            settings,
+    /// Creates the machines, and starts their nodes.
+    pub(super) async fn start(world: &'a World<'a, W>, settings: Settings) -> Cluster<'a, W> {
+        let (launched, disks) = (settings.clone(), settings.setup.disks.clone());
+        let launch: Launch<Arc<Host<W>>> =
+            Box::new(move |engine, index| Box::pin(Host::start(launched.clone(), engine, index)));
+        let setup = Setup {
+            disks: Arc::new(move |seed| Arc::new(Disks::new(disks.clone(), seed))),
+            ..settings.setup.clone()
         };
-        for id in 1..=cluster.settings.nodes {
-            cluster.add_machine(NodeId(id), false, is_upgraded);
-        }
-        cluster.network_faults().reset();
+        let engine = Engine::new(world.simulator, world.seed, world.monitor.clone(), setup, launch);
+        let cluster =
+            Cluster { world, settings, engine, members_lock: Default::default(), is_ending: false.into() };
+        cluster.boot_all().await;
         cluster
     }
 
-    pub(super) fn network_faults(&self) -> NetworkFaults<'_> {
-        NetworkFaults { network: &self.network, runtime: &*self.runtime }
-    }
-
-    pub(super) async fn sleep(&self, duration: Duration) {
-        sleep(&*self.runtime, duration).await;
+    /// Carries out each fault at its time, and returns when all have ended.
+    pub(super) async fn cause_faults(&self, plan: &[PlannedFault]) {
+        let carry_out = async |planned: &PlannedFault| {
+            self.sleep_until(planned.at).await;
+            let done = match planned.fault.clone() {
+                Fault::Upgrade { back_for: Some(_), .. } if !self.can_downgrade() => None,
+                Fault::LostDisk { target, same_id } => self.lose_disk(target, same_id).await,
+                Fault::Join => self.add_node().await,
+                Fault::Leave { target } => self.remove_node(target).await,
+                Fault::Exchange { target } => self.exchange_node(target).await,
+                Fault::Demote { target, lasts } => self.demote(target, lasts).await,
+                fault => self.inject(fault).await,
+            };
+            self.count(planned.kind, done);
+        };
+        join_all(plan.iter().map(|planned| Box::pin(carry_out(planned)))).await;
+        self.network.heal();
+        self.reset_network();
     }
 
     /// Returns `None` if `future` returns it, or takes longer than `limit`.
@@ -102,14 +87,6 @@ impl<'a, W: ShardedWorkload> Cluster<'a, W> {
         future: impl Future<Output = Option<T>>,
     ) -> Option<T> {
         timeout(&*self.runtime, limit, future).await.flatten()
-    }
-
-    /// Waits for a call that must end in spite of all faults.
-    pub(super) async fn answered<T>(&self, what: &str, call: impl Future<Output = T>) -> T {
-        match timeout(&*self.runtime, ANSWER_TIMEOUT, call).await {
-            Some(answer) => answer,
-            None => self.fail(ANSWERS, format!("{what} gets no answer")).await,
-        }
     }
 
     /// Repeats an attempt that must succeed once the faults are over. An attempt returns why it has failed.
@@ -128,140 +105,30 @@ impl<'a, W: ShardedWorkload> Cluster<'a, W> {
         if let Some(value) = timeout(&*self.runtime, limit, attempts).await {
             return value;
         }
-        let states: String = self.describe().await;
+        let states: String = self.states().await;
         self.fail(CONVERGES, format!("{what} does not succeed in {limit:?}: {last}{states}")).await
-    }
-
-    /// Ends the run.
-    pub(super) async fn fail<T>(&self, invariant: &'static str, what: String) -> T {
-        self.world.monitor.fail(invariant, what);
-        std::future::pending().await
     }
 
     /// Reads the map through a random node.
     pub(super) async fn map(&self) -> Result<ShardMap, String> {
-        let machine: Arc<Machine<W>> = self.any_machine()?;
+        let machine: Arc<Host<W>> = self.any_machine()?;
         let read = machine.call(|_, server| async move { server.map().await });
         let map = self.within(Duration::from_secs(2), read).await.ok_or("no node returns the map")?;
         map.map_err(|error| format!("node {} can't read the map: {error}", machine.id))
     }
 
-    pub(super) fn any_machine(&self) -> Result<Arc<Machine<W>>, String> {
-        Ok(self.machines.pick(self.runtime.random()).ok_or("no node runs")?)
+    pub(super) fn any_machine(&self) -> Result<Arc<Host<W>>, String> {
+        Ok(self.pick_running(self.runtime.random()).ok_or("no node runs")?)
     }
 
-    pub(super) fn new_id(&self) -> NodeId {
-        self.last_id.set(self.last_id.get() + 1);
-        NodeId(self.last_id.get())
-    }
-
-    /// Adds a machine with empty disks. It replaces a machine with the same id.
-    pub(super) fn add_machine(&self, id: NodeId, joins: bool, is_upgraded: bool) -> Arc<Machine<W>> {
-        let tasks: SimNode = self.world.simulator.node(&format!("machine {id}"));
-        let speed: DiskSpeed = DiskSpeed::new(self.disk_time);
-        let disks: Disks =
-            Disks::new(id, Arc::new(tasks.clone()), self.world.simulation.disks.clone(), speed);
-        let state: State<W> =
-            State { process: None, is_upgraded, was_upgraded: is_upgraded, may_fail: false };
-        let machine: Arc<Machine<W>> = Arc::new(Machine {
-            id,
-            tasks,
-            disks,
-            joins,
-            reservation: Arc::default(),
-            state: Mutex::new(state),
-        });
-        self.machines.lock().insert(id, machine.clone());
-        machine
-    }
-
-    /// Selects a running machine for a fault, and records the choice for the fault's description.
-    pub(super) fn select(&self, target: Target) -> Option<Arc<Machine<W>>> {
-        let machine: Arc<Machine<W>> = self.machines.pick(target)?;
-        self.world.monitor.selected(target, Some(machine.id));
-        Some(machine)
-    }
-
-    /// The same for a fault that needs the machine for itself.
-    pub(super) fn reserve(&self, target: Target) -> Option<Reserved<W>> {
-        let machine: Arc<Machine<W>> =
-            self.machines.pick_if(target, |it| it.reservation.try_lock().is_ok())?;
-        self.world.monitor.selected(target, Some(machine.id));
-        Some(Reserved { _guard: machine.reservation.clone().try_lock_owned().ok()?, machine })
-    }
-
-    /// Starts the node of a machine that is down.
-    pub(super) async fn boot(&self, machine: &Arc<Machine<W>>) {
-        let id: NodeId = machine.id;
-        let members: Vec<NodeId> =
-            if machine.joins { vec![id] } else { (1..=self.settings.nodes).map(NodeId).collect() };
-        let addresses = members.into_iter().map(|node| (node, Network::address(node)));
-        let groups: Groups = Groups::new(id, addresses, self.network.transport(id), machine.tasks.clone());
-        let (shared, disks, settings): (Groups, Disks, Settings) =
-            (groups.clone(), machine.disks.clone(), self.settings.clone());
-        let is_upgraded: bool = machine.state().is_upgraded;
-        machine.state().was_upgraded |= is_upgraded;
-        let start: BoxFuture<'static, Result<Arc<dyn Server<W>>, StartError>> = match is_upgraded {
-            true => Box::pin(server::start::<W, W::Current>(shared, disks, settings, machine.joins)),
-            false => Box::pin(server::start::<W, W::Previous>(shared, disks, settings, machine.joins)),
-        };
-        let server: Arc<dyn Server<W>> = match self.answered("a start", machine.spawn(start)).await {
-            Some(Ok(server)) => server,
-            // A service manager starts the process again.
-            Some(Err(StartError::Storage(error))) if error.is_no_space() => {
-                self.crash(machine, 0);
-                self.sleep(Duration::from_secs(1)).await;
-                return Box::pin(self.boot(machine)).await;
-            }
-            Some(Err(error)) => self.fail(STAYS_UP, format!("node {id} does not start: {error}")).await,
-            None => self.fail(STAYS_UP, format!("node {id} panics during its start")).await,
-        };
-        self.network.attach(id, groups.inbox());
-        machine.state().process = Some((groups.clone(), server));
-        self.world.monitor.note(coverage::STARTS);
-        let watch = watch(Arc::downgrade(machine), groups, self.world.monitor.clone());
-        machine.tasks.spawn("watch", Affinity::Any, Box::pin(async move { watch.await.unwrap_or(()) }));
-    }
-
-    /// Cuts the power of a machine. `torn` decides how much of the unflushed data survives.
-    pub(super) fn crash(&self, machine: &Machine<W>, torn: u64) {
-        self.network.detach(machine.id);
-        // Cut the power of the disks first, so that destructors cannot write to them.
-        machine.disks.all().iter().for_each(|disk| disk.cut_power(torn));
-        machine.tasks.crash();
-        machine.state().process = None;
-    }
-
-    pub(super) async fn shut_down(&self, machine: &Machine<W>) {
-        self.answered("a shutdown", machine.call(|groups, _| async move { groups.shutdown().await })).await;
-        self.crash(machine, 0);
+    pub(super) fn host(&self, id: NodeId) -> Option<Arc<Host<W>>> {
+        self.running().into_iter().find(|host| host.id == id)
     }
 }
 
 impl<W: ShardedWorkload> Drop for Cluster<'_, W> {
     fn drop(&mut self) {
-        self.machines.all().iter().for_each(|machine| self.crash(machine, 0));
-    }
-}
-
-/// Fails the run if a group stops, or can't take a snapshot, although its disk works.
-async fn watch<W: ShardedWorkload>(
-    machine: Weak<Machine<W>>,
-    groups: Groups,
-    monitor: Arc<Monitor>,
-) -> Option<()> {
-    let tasks: SimNode = machine.upgrade()?.tasks.clone();
-    loop {
-        sleep(&tasks, WATCH_EVERY).await;
-        for (group, status) in groups.status().await {
-            if machine.upgrade()?.state().may_fail {
-                break;
-            }
-            for (invariant, error) in [(STAYS_UP, status.failure), (SNAPSHOTS_WORK, status.snapshot_error)] {
-                if let Some(error) = error {
-                    monitor.fail(invariant, format!("group {group} on node {}: {error}", status.id));
-                }
-            }
-        }
+        self.ids().into_values().for_each(|index| self.crash(index, 0));
+        self.monitor.end_groups();
     }
 }

@@ -1,6 +1,6 @@
 //! Checks a cluster without faults: all moves end, all shards accept writes, and all replicas agree.
 
-use std::{collections::BTreeMap, fmt::Write, time::Duration};
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 
@@ -36,7 +36,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         for query in queries {
             let shard: ShardId = self.shard_of(query);
             let members = &map.groups[&map.shards[shard.0 as usize].group].members;
-            for machine in members.iter().filter_map(|id| self.machines.get(*id)) {
+            for machine in members.iter().filter_map(|id| self.host(*id)) {
                 let attempt = async || {
                     machine
                         .read(shard, Consistency::Local, query.clone())
@@ -62,7 +62,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
             return Err(format!("shards or groups are still changing: {map:?}"));
         }
         let mut replicas: Vec<(GroupId, Status)> = Vec::new();
-        for machine in self.machines.all() {
+        for machine in self.running() {
             let statuses: BTreeMap<GroupId, Status> = machine.statuses().await;
             let assigned = map.groups.iter().filter(|(_, group)| group.members.contains(&machine.id));
             if !statuses.keys().eq([&MAP_GROUP].into_iter().chain(assigned.map(|(id, _)| id))) {
@@ -82,29 +82,5 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
             }
         }
         Ok(map)
-    }
-
-    /// Describes all replicas, one per line.
-    pub(super) async fn describe(&self) -> String {
-        let mut text: String = String::new();
-        for machine in self.machines.all() {
-            let statuses: Option<BTreeMap<GroupId, Status>> =
-                self.within(Duration::from_secs(10), async { Some(machine.statuses().await) }).await;
-            for (group, status) in statuses.unwrap_or_default() {
-                let Status { id, role, term, leader, last_log_id, commit_index, applied_index, .. } = &status;
-                let _ = write!(
-                    text,
-                    "\n  node {id} in group {group}: {role} of term {term}, leader {leader:?}, \
-                     log to {last_log_id}, commit {commit_index}, applied {applied_index}, voters {:?}, \
-                     learners {:?}",
-                    status.membership.voters(),
-                    status.membership.learners(),
-                );
-                let errors =
-                    [status.failure, status.replication_error, status.snapshot_error, status.refusal];
-                errors.into_iter().flatten().for_each(|error| text += &format!("; {error}"));
-            }
-        }
-        text
     }
 }

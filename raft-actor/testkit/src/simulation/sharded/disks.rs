@@ -1,102 +1,100 @@
-//! The storage of one machine: a disk for each group, and one speed for all of them.
+//! The storage of one machine: one disk for all groups if it can hold several, or else a disk for each.
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use async_trait::async_trait;
-
-use crate::simulation::{Disk, storage::DiskSpeed};
-use raft_actor::{
-    GroupId, LogId, LogIndex, NodeId,
-    entry::{Entries, LogState, LogWrite},
-    runtime::SharedRuntime,
-    storage::{GroupStorage, LogStorage, Scrubber, StorageError, Storages},
+use crate::simulation::{
+    Disk, DiskFault,
+    storage::{NewDisk, NodeContext},
 };
-
-pub(super) type NewDisk = Arc<dyn Fn(u64) -> Arc<dyn Disk> + Send + Sync>;
+use raft_actor::{
+    GroupId, NodeId,
+    runtime::SharedRuntime,
+    storage::{GroupStorage, StorageError, Storages},
+};
 
 #[derive(Clone)]
 pub(super) struct Disks {
-    node: NodeId,
-    runtime: SharedRuntime,
+    whole: Arc<dyn Disk>,
     new_disk: NewDisk,
-    pub(super) speed: DiskSpeed,
-    disks: Arc<Mutex<BTreeMap<GroupId, Arc<dyn Disk>>>>,
+    /// Empty if `whole` holds the groups.
+    separate: Arc<Mutex<BTreeMap<GroupId, Arc<dyn Disk>>>>,
 }
 
 impl Disks {
-    pub(super) fn new(node: NodeId, runtime: SharedRuntime, new_disk: NewDisk, speed: DiskSpeed) -> Disks {
-        Disks { node, runtime, new_disk, speed, disks: Arc::default() }
+    pub(super) fn new(new_disk: NewDisk, seed: u64) -> Disks {
+        Disks { whole: new_disk(seed), new_disk, separate: Arc::default() }
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<dyn Disk>> {
-        self.lock().values().cloned().collect()
+    fn separate(&self) -> MutexGuard<'_, BTreeMap<GroupId, Arc<dyn Disk>>> {
+        self.separate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Arc<dyn Disk>>> {
-        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
+    fn all(&self) -> Vec<Arc<dyn Disk>> {
+        let separate: Vec<_> = self.separate().values().cloned().collect();
+        if separate.is_empty() { vec![self.whole.clone()] } else { separate }
     }
 }
 
-impl GroupStorage for Disks {
+impl Disk for Disks {
+    fn open(&self, node: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
+        self.whole.open(node, runtime)
+    }
+
+    fn open_groups(&self, node: NodeId, runtime: &SharedRuntime) -> Option<Arc<dyn GroupStorage>> {
+        let separate = Separate { disks: self.clone(), node, runtime: runtime.clone() };
+        self.whole.open_groups(node, runtime).or(Some(Arc::new(separate)))
+    }
+
+    fn cut_power(&self, chance: u64) {
+        self.all().iter().for_each(|disk| disk.cut_power(chance));
+    }
+
+    /// Breaks the disk of one group, or those of all groups. Space is always short for all.
+    fn inject(&self, fault: DiskFault, chance: u64) -> bool {
+        let all = self.all();
+        match all.get(chance as usize % (all.len() + 1)) {
+            Some(one) if fault != DiskFault::NoSpace => one.inject(fault, chance),
+            _ => all.iter().filter(|disk| disk.inject(fault, chance)).count() > 0,
+        }
+    }
+
+    fn end_faults(&self) {
+        self.all().iter().for_each(|disk| disk.end_faults());
+    }
+}
+
+struct Separate {
+    disks: Disks,
+    node: NodeId,
+    runtime: SharedRuntime,
+}
+
+impl GroupStorage for Separate {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
-        let disk: Arc<dyn Disk> =
-            self.lock().entry(group).or_insert_with(|| (self.new_disk)(self.runtime.random())).clone();
-        let Storages { log, snapshots } = disk.open(self.node, &self.runtime)?;
-        let log: SlowLog = SlowLog { log, speed: self.speed.clone(), runtime: self.runtime.clone() };
-        Ok(Storages { log: Box::new(log), snapshots })
+        let new = || (self.disks.new_disk)(self.runtime.random());
+        let disk = self.disks.separate().entry(group).or_insert_with(new).clone();
+        disk.open(self.node, &self.runtime)
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
-        self.lock().remove(&group);
+        self.disks.separate().remove(&group);
         Ok(())
     }
 }
 
-struct SlowLog {
-    log: Box<dyn LogStorage>,
-    speed: DiskSpeed,
-    runtime: SharedRuntime,
-}
+/// Reports the calls of each group to the monitor of that group.
+pub(super) struct MonitoredGroups(pub(super) Arc<dyn GroupStorage>, pub(super) NodeContext);
 
-#[async_trait]
-impl LogStorage for SlowLog {
-    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
-        self.log.scrubber()
+impl GroupStorage for MonitoredGroups {
+    fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
+        let context = NodeContext { monitor: self.1.monitor.of_group(group), ..self.1.clone() };
+        Ok(context.watch(self.0.open(group)?))
     }
 
-    async fn recover(&mut self) -> Result<LogState, StorageError> {
-        self.speed.delay(&self.runtime).await;
-        self.log.recover().await
-    }
-
-    async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
-        self.speed.delay(&self.runtime).await;
-        self.log.write(writes).await
-    }
-
-    async fn read(
-        &mut self,
-        first: LogIndex,
-        last: LogIndex,
-        bytes_max: u64,
-    ) -> Result<Entries, StorageError> {
-        self.speed.delay(&self.runtime).await;
-        self.log.read(first, last, bytes_max).await
-    }
-
-    async fn record_applied(&mut self, last: LogId) {
-        self.log.record_applied(last).await;
-    }
-
-    async fn last_applied(&mut self) -> LogId {
-        self.log.last_applied().await
-    }
-
-    async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
-        self.speed.delay(&self.runtime).await;
-        self.log.purge(through).await
+    fn remove(&self, group: GroupId) -> Result<(), StorageError> {
+        self.0.remove(group)
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     invariants::{STATE_MACHINE_SAFETY, Violation, ensure},
     simulation::{
         ACKNOWLEDGED_IS_KEPT, BACKUPS_WORK, Command, EXACTLY_ONCE, LINEARIZABLE, Output, SAME_STATE,
-        coverage, monitor::Monitor,
+        monitor::Monitor,
     },
 };
 use raft_actor::{
@@ -197,7 +197,6 @@ impl<W: ShardedWorkload> Histories<W> {
         }
         let output: Option<Output<W>> = self.apply(&mut history.reference, next)?;
         let digest: Option<u64> = digest_of(&mut history.reference)?;
-        self.monitor.note(coverage::COMMITTED);
         history.entries.push(Applied {
             at,
             tag: next.tag,

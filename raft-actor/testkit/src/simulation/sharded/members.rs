@@ -2,25 +2,18 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{
-    cluster::{ATTEMPT_TIMEOUT, Cluster, Reserved},
-    machine::Machine,
-    releases::ShardedWorkload,
-};
+use super::{cluster::Cluster, host::Host, releases::ShardedWorkload};
 use crate::{
     network::Network,
-    simulation::{coverage, faults::Target},
+    simulation::{
+        engine::{ATTEMPT_TIMEOUT, Reserved, VOTERS_MIN},
+        faults::Target,
+    },
 };
 use raft_actor::{
     GroupId, Membership, MembershipChange, NodeId, Status,
     shards::{MAP_GROUP, ShardMap},
 };
-
-/// Groups keep this number of voters. With fewer, no disk may be lost.
-pub(super) const VOTERS_MIN: usize = 3;
-
-/// How many nodes the cluster can have in addition to its initial ones.
-const SPARE_MACHINES: u64 = 2;
 
 /// The member lists that contain a node. That of the map comes first.
 type Roles = BTreeMap<GroupId, Membership>;
@@ -28,8 +21,9 @@ type Roles = BTreeMap<GroupId, Membership>;
 impl<W: ShardedWorkload> Cluster<'_, W> {
     /// Returns the status of a replica that knows the latest members. Returns `None` if the group has left.
     async fn current_status(&self, group: GroupId) -> Result<Option<Status>, String> {
-        let runs_group = |machine: &Machine<W>| machine.replicas().contains_key(&group);
-        let Some(machine) = self.machines.pick_if(self.runtime.random(), runs_group) else {
+        let mut hosts = self.running();
+        hosts.retain(|host| host.groups.nodes().contains_key(&group));
+        let Some(machine) = hosts.get(self.runtime.random() as usize % hosts.len().max(1)) else {
             let has_left: bool = self.map().await?.former_groups.contains(&group);
             return if has_left { Ok(None) } else { Err(format!("no node runs group {group}")) };
         };
@@ -61,8 +55,8 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
             let Some(status) = self.current_status(group).await?.filter(|it| !is_done(&it.membership)) else {
                 return Ok(());
             };
-            let leader: Arc<Machine<W>> =
-                status.leader.and_then(|id| self.machines.get(id)).ok_or("the group has no leader")?;
+            let leader: Arc<Host<W>> =
+                status.leader.and_then(|id| self.host(id)).ok_or("the group has no leader")?;
             let change: MembershipChange = change.clone();
             let call = leader.call_replica(group, |it| async move { it.change_membership(change).await });
             match self.within(ATTEMPT_TIMEOUT, call).await.ok_or("the leader does not respond")? {
@@ -71,7 +65,6 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
             }
         };
         self.repeat(&format!("{change:?} in group {group}"), attempt).await;
-        self.world.monitor.note(coverage::MEMBERSHIP_CHANGES);
     }
 
     pub(super) async fn add_member(&self, group: GroupId, id: NodeId, is_voter: bool) {
@@ -84,8 +77,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
 
     /// Removes a member. If the group would have too few voters, another node takes its place first.
     pub(super) async fn remove_member(&self, group: GroupId, members: &Membership, id: NodeId) {
-        let others: Vec<NodeId> =
-            self.machines.ids().into_iter().filter(|it| !members.is_voter(*it)).collect();
+        let others: Vec<NodeId> = self.ids().into_keys().filter(|it| !members.is_voter(*it)).collect();
         if members.is_voter(id) && members.voters().len() <= VOTERS_MIN {
             let Some(other) = others.get(self.runtime.random() as usize % others.len().max(1)) else {
                 return;
@@ -109,17 +101,20 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         all
     }
 
-    /// Reserves a machine, and returns its groups. The caller holds the lock for the members.
-    async fn reserve_member(&self, target: Target) -> Option<(Reserved<W>, Roles)> {
+    /// Reserves a machine, and returns its node and groups. The caller holds the lock for the members.
+    async fn reserve_member(&self, target: Target) -> Option<(Reserved<Arc<Host<W>>>, NodeId, Roles)> {
         let mut roles: Roles = self.all_members().await;
-        let reserved: Reserved<W> = self.reserve(target)?;
-        roles.retain(|_, members| members.contains(reserved.machine.id));
-        Some((reserved, roles))
+        let reserved = self.reserve(target)?;
+        let id = self.machine(reserved.index).id?;
+        roles.retain(|_, members| members.contains(id));
+        Some((reserved, id, roles))
     }
 
     /// Starts a node with the current release and an empty disk.
-    async fn boot_empty(&self, id: NodeId) {
-        self.boot(&self.add_machine(id, true, true)).await;
+    async fn boot_empty(&self, index: usize, id: NodeId) {
+        self.monitor.forget(id);
+        self.wipe(index, Some(id));
+        self.boot_until_up(index).await;
     }
 
     async fn take_roles(&self, new: NodeId, old: NodeId, roles: &Roles) {
@@ -134,23 +129,22 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         }
     }
 
-    fn retire(&self, machine: &Machine<W>) {
-        self.crash(machine, 0);
-        self.machines.lock().remove(&machine.id);
+    fn retire(&self, index: usize) {
+        self.crash(index, 0);
+        self.wipe(index, None);
     }
 
     /// Destroys a machine, and gives its roles to an empty one.
     pub(super) async fn lose_disk(&self, target: Target, same_id: bool) -> Option<()> {
         let _lock = self.members_lock.lock().await;
-        let (reserved, roles): (Reserved<W>, Roles) = self.reserve_member(target).await?;
-        let old: NodeId = reserved.machine.id;
+        let (reserved, old, roles) = self.reserve_member(target).await?;
         if roles.values().any(|members| members.is_voter(old) && members.voters().len() < VOTERS_MIN) {
             return None;
         }
-        self.retire(&reserved.machine);
+        self.retire(reserved.index);
         if !same_id {
             let new: NodeId = self.new_id();
-            self.boot_empty(new).await;
+            self.boot_empty(reserved.index, new).await;
             self.take_roles(new, old, &roles).await;
             self.give_up_roles(old, &roles).await;
             return Some(());
@@ -158,11 +152,11 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         // Only incarnations let the groups tell the empty node from its predecessor.
         let starts_early: bool = roles.values().all(|members| members.incarnation(old) != 0);
         if starts_early {
-            self.boot_empty(old).await;
+            self.boot_empty(reserved.index, old).await;
         }
         self.give_up_roles(old, &roles).await;
         if !starts_early {
-            self.boot_empty(old).await;
+            self.boot_empty(reserved.index, old).await;
         }
         self.take_roles(old, old, &roles).await;
         Some(())
@@ -170,42 +164,37 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
 
     pub(super) async fn add_node(&self) -> Option<()> {
         let _lock = self.members_lock.lock().await;
-        if self.machines.ids().len() as u64 >= self.settings.nodes + SPARE_MACHINES {
-            return None;
-        }
-        let id: NodeId = self.new_id();
-        self.boot_empty(id).await;
+        let id = self.boot_new_node().await?;
         self.add_member(MAP_GROUP, id, false).await;
         Some(())
     }
 
     pub(super) async fn remove_node(&self, target: Target) -> Option<()> {
         let _lock = self.members_lock.lock().await;
-        if self.machines.ids().len() <= VOTERS_MIN {
+        if self.ids().len() <= VOTERS_MIN {
             return None;
         }
-        let (reserved, roles): (Reserved<W>, Roles) = self.reserve_member(target).await?;
+        let (reserved, old, roles) = self.reserve_member(target).await?;
         for (group, members) in roles.iter().rev() {
-            self.remove_member(*group, members, reserved.machine.id).await;
+            self.remove_member(*group, members, old).await;
         }
-        self.retire(&reserved.machine);
+        self.retire(reserved.index);
         Some(())
     }
 
     pub(super) async fn exchange_node(&self, target: Target) -> Option<()> {
         let _lock = self.members_lock.lock().await;
-        let (reserved, roles): (Reserved<W>, Roles) = self.reserve_member(target).await?;
-        let new: NodeId = self.new_id();
-        self.boot_empty(new).await;
-        self.take_roles(new, reserved.machine.id, &roles).await;
-        self.give_up_roles(reserved.machine.id, &roles).await;
-        self.retire(&reserved.machine);
+        let (reserved, old, roles) = self.reserve_member(target).await?;
+        let new = self.boot_new_node().await?;
+        self.take_roles(new, old, &roles).await;
+        self.give_up_roles(old, &roles).await;
+        self.retire(reserved.index);
         Some(())
     }
 
     pub(super) async fn demote(&self, target: Target, lasts: Duration) -> Option<()> {
         let _lock = self.members_lock.lock().await;
-        let (id, group): (NodeId, GroupId) = self.select_replica(target).map(|(it, group)| (it.id, group))?;
+        let (id, group) = self.pick_replica(target).map(|replica| (replica.id(), replica.group()))?;
         self.members_of(group).await.filter(|it| it.is_voter(id) && it.voters().len() > VOTERS_MIN)?;
         self.change_members(group, MembershipChange::new().demote(id), |it| !it.is_voter(id)).await;
         self.sleep(lasts).await;

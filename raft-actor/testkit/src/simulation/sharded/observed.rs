@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     invariants::{Violation, ensure},
-    simulation::{ENCODABLE, Output, SNAPSHOTS_WORK, VERSIONS, run::panic_message},
+    simulation::{ENCODABLE, Output, SNAPSHOTS_WORK, VERSIONS, seeds::panic_message},
 };
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, Position, Queries, ShardId, Sharded,

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{cluster::Cluster, machine::Machine, members::VOTERS_MIN, releases::ShardedWorkload};
-use crate::simulation::{Chance, coverage};
+use super::{cluster::Cluster, host::Host, releases::ShardedWorkload};
+use crate::simulation::{Chance, coverage, engine::VOTERS_MIN};
 use raft_actor::{
     GroupId, Membership, NodeId, ShardId,
     shards::{GroupState, MapChange, ShardMap},
@@ -14,7 +14,7 @@ const SPARE_GROUPS: usize = 2;
 
 impl<W: ShardedWorkload> Cluster<'_, W> {
     async fn change_map(&self, change: MapChange) -> Result<(), String> {
-        let machine: Arc<Machine<W>> = self.any_machine()?;
+        let machine: Arc<Host<W>> = self.any_machine()?;
         let call = machine.call(|_, server| async move { server.change(change).await });
         let result = self.within(Duration::from_secs(1), call).await.ok_or("the node does not respond")?;
         result.map_err(|error| error.to_string())
@@ -56,7 +56,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
     async fn add_group(&self, map: &ShardMap, chance: &mut Chance) {
         let last: Option<&GroupId> = map.groups.keys().chain(&map.former_groups).max();
         let group: GroupId = GroupId(last.map_or(1, |last| last.0 + 1));
-        let mut nodes: Vec<NodeId> = self.machines.ids();
+        let mut nodes: Vec<NodeId> = Vec::from_iter(self.ids().into_keys());
         while nodes.len() > VOTERS_MIN {
             nodes.remove(chance.below(nodes.len() as u64) as usize);
         }
@@ -76,7 +76,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
     /// Adds a random node to a group, or removes it if it is a member.
     async fn move_replica(&self, group: GroupId, chance: &mut Chance) -> Option<()> {
         let members: Membership = self.members_of(group).await?;
-        let id: NodeId = *chance.pick(&self.machines.ids());
+        let id: NodeId = *chance.pick(&Vec::from_iter(self.ids().into_keys()));
         match members.contains(id) {
             true => self.remove_member(group, &members, id).await,
             false => self.add_member(group, id, !chance.once_in(3)).await,

@@ -1,13 +1,8 @@
 //! One run: a sharded cluster from its first start to the final checks, and the restore of its backup.
 
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    rc::Rc,
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::future::{join_all, join3, join5};
+use futures_util::future::{join3, join5};
 
 use super::{
     ShardedSimulation,
@@ -22,15 +17,10 @@ use crate::{
     invariants::{Violation, ensure},
     simulation::{
         Call, Chance, Failure, FaultKind, Operation, PlannedFault, Report, Simulation, VERSIONS, WORKLOAD,
-        coverage, monitor::Monitor, run::conclude, workload::stream_seed,
+        coverage, monitor::Monitor, seeds::run_seed,
     },
-    simulator::SimRuntime,
 };
-use raft_actor::{
-    BatchStateMachine, Config,
-    runtime::{Runtime, sleep},
-    shards::ShardMap,
-};
+use raft_actor::{BatchStateMachine, runtime::sleep, shards::ShardMap};
 
 /// The maximum number of queries that compare the replicas after the run.
 const QUERIES_MAX: usize = 30;
@@ -42,39 +32,27 @@ pub(super) fn run<W: ShardedWorkload>(
     only: Option<&[usize]>,
 ) -> Result<Report, Failure> {
     let simulation: &Simulation<W> = &sharded.simulation;
-    let has_previous: bool = simulation.workload.previous_machine().is_some();
-    let is_possible = |kind: FaultKind| match kind {
-        FaultKind::BitFlip | FaultKind::LostDatabase | FaultKind::OldCopy | FaultKind::Misbehaviour => false,
-        FaultKind::Upgrade => has_previous,
-        _ => true,
-    };
-    let mut plan: Vec<PlannedFault> =
-        simulation.faults.plan(&mut Chance::stream(seed, "faults", 0), simulation.duration, is_possible);
-    plan.retain(|planned| only.is_none_or(|only| only.contains(&planned.number)));
-
+    let lacking = [FaultKind::BitFlip, FaultKind::LostDatabase, FaultKind::OldCopy, FaultKind::Misbehaviour];
+    let plan = simulation.plan(seed, only, |kind| !lacking.contains(&kind));
     let monitor: Arc<Monitor> = Arc::default();
-    let histories: Rc<Histories<W>> = Histories::install(monitor.clone(), sharded.shards);
-    let simulator: SimRuntime = SimRuntime::new(stream_seed(seed, "scheduling", 0));
-    let world: World<'_, W> =
-        World { simulation, simulator: &simulator, seed, monitor: &monitor, histories: &histories };
-    let outcome: std::thread::Result<Result<(), Violation>> = catch_unwind(AssertUnwindSafe(|| {
-        let work = Box::pin(simulate(&world, settings(sharded, seed), &plan, has_previous));
-        simulator.run_until(monitor.until_violation(work))
-    }));
-    conclude(seed, &simulator, &monitor, plan, outcome)
+    let histories = Histories::install(monitor.clone(), sharded.shards);
+    run_seed(plan, seed, &monitor, async |simulator, plan| {
+        let world = World { simulation, simulator, seed, monitor: &monitor, histories: &histories };
+        simulate(&world, settings(sharded, seed), plan).await
+    })
 }
 
 fn settings<W: ShardedWorkload>(sharded: &ShardedSimulation<W>, seed: u64) -> Settings {
     let simulation: &Simulation<W> = &sharded.simulation;
     let mut chance: Chance = Chance::stream(seed, "cluster", 0);
-    let nodes: u64 = *chance.pick(&simulation.sizes);
-    let mut config: Config = simulation.config_of(&mut chance);
+    let mut setup = simulation.setup(&mut chance);
+    let config = &mut setup.config;
     if simulation.config.is_none() && !chance.once_in(4) {
         // With these limits, a shard moves in several parts, and snapshots catch it in every stage.
         config.command_bytes_max = 128 + 2 * largest_request(simulation, &mut chance) + chance.below(500);
         (config.snapshot_entries, config.trailing_entries) = (10 + chance.below(40), chance.below(10));
     }
-    Settings { config, nodes, groups: sharded.groups, shards: sharded.shards, restore: None }
+    Settings { setup, groups: sharded.groups, shards: sharded.shards, restore: None }
 }
 
 /// Estimates the size of the workload's largest request, in bytes.
@@ -93,21 +71,19 @@ async fn simulate<'a, W: ShardedWorkload>(
     world: &'a World<'a, W>,
     settings: Settings,
     plan: &[PlannedFault],
-    has_previous: bool,
 ) -> Result<(), Violation> {
+    let has_previous = !settings.setup.is_upgraded;
     ensure(!has_previous || !is_current::<W, W::Previous>(), VERSIONS, || {
         "`Default` creates the shards, so the two releases need different types; combine them with `Release`"
             .to_owned()
     })?;
-    let cluster: Cluster<'a, W> = Cluster::new(world, settings.clone(), !has_previous);
-    join_all(cluster.machines.all().iter().map(|machine| cluster.boot(machine))).await;
+    let cluster = Cluster::start(world, settings.clone()).await;
     cluster.mark_shards().await;
 
     let chance = |name: &str| Chance::stream(world.seed, name, 0);
     let faults = async {
-        let rest: Duration =
-            world.simulation.duration.saturating_sub(Duration::from_nanos(world.simulator.now().0));
-        join3(cluster.cause_faults(plan), cluster.upgrade(chance("upgrade")), cluster.sleep(rest)).await;
+        let rest = cluster.sleep_until(world.simulation.duration);
+        join3(cluster.cause_faults(plan), cluster.upgrade(chance("upgrade")), rest).await;
         cluster.is_ending.set(true);
     };
     let (clients, backup, ..): (_, Option<Backup>, (), (), ()) = join5(

@@ -5,18 +5,18 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use async_trait::async_trait;
 
 use super::{
-    disks::Disks,
+    disks::MonitoredGroups,
     histories::Histories,
     observed::{Observed, Tagged, TaggedOutput},
     releases::{ShardedWorkload, convert_answer, convert_command, convert_output, convert_query, version_of},
 };
 use crate::{
     invariants::Violation,
-    simulation::{Command, ENCODABLE, Output},
+    simulation::{Command, ENCODABLE, Output, engine::Setup},
 };
 use raft_actor::{
-    BatchStateMachine, ClusterId, Config, Consistency, Groups, ReadError, ShardId, Sharded, ShardedNode,
-    StartError, WriteError,
+    BatchStateMachine, ClusterId, Consistency, Groups, ReadError, ShardId, Sharded, ShardedNode, StartError,
+    WriteError,
     runtime::{SharedRuntime, sleep},
     sessions::{SessionCommand, SessionOutput},
     shards::{MapChange, MapError, ShardMap, ShardedBackup, ShardedNodeBuilder},
@@ -30,8 +30,7 @@ pub(super) type Seen<W> = (usize, <W as crate::Workload>::Answer);
 /// The settings that all nodes of a cluster share.
 #[derive(Clone)]
 pub(super) struct Settings {
-    pub(super) config: Config,
-    pub(super) nodes: u64,
+    pub(super) setup: Setup,
     pub(super) groups: u32,
     pub(super) shards: u32,
     pub(super) restore: Option<PathBuf>,
@@ -49,13 +48,13 @@ pub(super) trait Server<W: ShardedWorkload>: Send + Sync {
 
 /// Starts a node with the release `S`.
 pub(super) async fn start<W: ShardedWorkload, S: Sharded>(
-    groups: Groups,
-    disks: Disks,
+    groups: &Groups,
+    storage: MonitoredGroups,
     settings: Settings,
     joins: bool,
 ) -> Result<Arc<dyn Server<W>>, StartError> {
-    let builder: ShardedNodeBuilder<Observed<W, S>> = ShardedNode::builder(&groups, disks)
-        .config(settings.config)
+    let builder: ShardedNodeBuilder<Observed<W, S>> = ShardedNode::builder(groups, storage)
+        .config(settings.setup.config)
         .initial_groups(settings.groups)
         .joins(joins);
     let builder: ShardedNodeBuilder<Observed<W, S>> = match settings.restore {

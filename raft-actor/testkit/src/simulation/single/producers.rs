@@ -4,12 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::{
-    clients::connections,
-    coverage,
-    run::{ANSWER_TIMEOUT, Run},
-    workload::{Chance, Command, Output, Workload},
-};
+use super::{clients::connections, run::Run};
+use crate::simulation::{Chance, Command, EXACTLY_ONCE, Output, Workload, coverage, engine::ANSWER_TIMEOUT};
 use raft_actor::{
     client::{Client, ClientConfig, Producer},
     error::ClientError,
@@ -88,7 +84,7 @@ impl<W: Workload> SimulatedProducer<W> {
                 Err(ClientError::Refused(_)) => None,
                 Err(error @ (ClientError::AnswerGone | ClientError::Forgotten)) => {
                     let what = format!("the output of write {sequence} is gone: {error}");
-                    self.run.monitor.fail(super::EXACTLY_ONCE, what);
+                    self.run.monitor.fail(EXACTLY_ONCE, what);
                     return Err(Crashed);
                 }
                 Err(_) => return Err(Crashed),
@@ -99,7 +95,7 @@ impl<W: Workload> SimulatedProducer<W> {
                 self.rows.get_mut(&sequence).and_then(|(_, earlier)| earlier.replace(output.clone()));
             if earlier.as_ref().is_some_and(|earlier| *earlier != output) {
                 let what = format!("write {sequence} returned {earlier:?}, and then {output}");
-                self.run.monitor.fail(super::EXACTLY_ONCE, what);
+                self.run.monitor.fail(EXACTLY_ONCE, what);
             }
         }
         Ok(last)
@@ -134,7 +130,7 @@ impl<W: Workload> SimulatedProducer<W> {
             let opened = Client::open_named_with(runtime, connections, self.number.to_string(), config).await;
             if self.has_written && opened.as_ref().is_ok_and(|process| !process.is_resumed()) {
                 let what = format!("the cluster has forgotten the writes of client {}", self.number);
-                self.run.monitor.fail(super::EXACTLY_ONCE, what);
+                self.run.monitor.fail(EXACTLY_ONCE, what);
             }
             self.process = opened.ok();
         }

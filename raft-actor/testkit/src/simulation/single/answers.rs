@@ -8,12 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{
-    ACKNOWLEDGED_IS_KEPT, EXACTLY_ONCE, LINEARIZABLE,
     clients::{NAMED, ObservedCall, Position},
     deadlines::fire_if_due,
-    workload::{Command, Operation, Outcome, Output, Workload},
 };
-use crate::invariants::{Violation, ensure};
+use crate::{
+    invariants::{Violation, ensure},
+    simulation::{
+        ACKNOWLEDGED_IS_KEPT, Command, EXACTLY_ONCE, LINEARIZABLE, Operation, Outcome, Output, Workload,
+    },
+};
 use raft_actor::{
     entry::{Entry, Payload},
     sessions::{SessionCommand, Sessions},

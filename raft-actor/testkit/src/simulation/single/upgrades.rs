@@ -2,8 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{VERSIONS, faults::Target, run::Run, workload::Workload};
-use crate::database::MemoryDatabase;
+use super::run::Run;
+use crate::{
+    database::MemoryDatabase,
+    simulation::{VERSIONS, Workload, faults::Target},
+};
 use raft_actor::runtime::timeout;
 
 /// The maximum time between the last restart of an upgrade and the moment when the new version is in force.
@@ -40,30 +43,6 @@ impl<W: Workload> Run<W> {
         Some(())
     }
 
-    /// Restarts a node with the new release. If `back_for` is set, the node first runs the previous one for
-    /// this long.
-    pub(super) async fn change_release(
-        self: &Arc<Self>,
-        target: Target,
-        down: Duration,
-        back_for: Option<Duration>,
-    ) -> Option<()> {
-        let reserved = self.reserve(target)?;
-        if let Some(lasts) = back_for {
-            self.restart(reserved.index, down, false).await;
-            self.sleep(lasts).await;
-        }
-        self.restart(reserved.index, down, true).await;
-        Some(())
-    }
-
-    async fn restart(self: &Arc<Self>, index: usize, down: Duration, is_upgraded: bool) {
-        self.shut_down(index).await;
-        self.on_machine(index, |machine| machine.is_upgraded = is_upgraded);
-        self.sleep(down).await;
-        self.boot_until_up(index).await;
-    }
-
     /// Upgrades the remaining nodes, one after the other. Checks that the new version is in force soon after
     /// the last restart.
     pub(super) async fn complete_upgrade(self: &Arc<Self>) {
@@ -71,7 +50,7 @@ impl<W: Workload> Run<W> {
         for index in self.ids().into_values() {
             if !self.on_machine(index, |machine| machine.is_upgraded) {
                 self.converge().await;
-                self.restart(index, Duration::ZERO, true).await;
+                self.restart_with(index, Duration::ZERO, true).await;
             }
         }
         let in_force = async {

@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use bytes::Bytes;
 
-use super::storage::NodeContext;
+use crate::simulation::{DEADLINES, VERSIONS, storage::NodeContext};
 use raft_actor::{
     entry::SnapshotView,
     state_machine::{Position, StateMachine, StateMachineError},
@@ -67,14 +67,14 @@ impl<M: StateMachine> StateMachine for WithDeadline<M> {
                  command of version {since}",
                 at.id, at.version
             );
-            monitor.fail(super::VERSIONS, what);
+            monitor.fail(VERSIONS, what);
         }
         if let Some(Deadline { due, .. }) = self.pending.filter(|deadline| deadline.due <= at.time) {
             let what = format!(
                 "node {node} has applied {} at the time {}, but not the deadline {due}",
                 at.id, at.time
             );
-            monitor.fail(super::DEADLINES, what);
+            monitor.fail(DEADLINES, what);
         }
         let delay = Duration::from_millis(at.id.index.0 * 37 % DELAY_MAX_MS);
         self.pending.get_or_insert(Deadline { set_at: at.id.index, due: at.time.after(delay) });

@@ -7,12 +7,10 @@ use std::{
 
 use async_trait::async_trait;
 
-use super::{
-    coverage,
-    monitor::MonitoredStateMachine,
-    producers::SimulatedProducer,
-    run::{ANSWER_TIMEOUT, Run},
-    workload::{Call, Chance, Command, Operation, Outcome, Output, Workload},
+use super::{producers::SimulatedProducer, run::Run, state_machine::MonitoredStateMachine};
+use crate::simulation::{
+    ANSWERS, Call, Chance, Command, ENCODABLE, EXACTLY_ONCE, Operation, Outcome, Output, Workload, coverage,
+    engine::ANSWER_TIMEOUT,
 };
 use raft_actor::{
     client::{Client, ClientConfig, Connection, WriteAnswer},
@@ -144,7 +142,7 @@ impl<W: Workload> SimulatedClient<W> {
         if let Operation::Write(command) = &operation
             && let Err(error) = check_command::<W::Machine>(command)
         {
-            return self.run.monitor.fail(super::ENCODABLE, format!("{command:?}: {error}"));
+            return self.run.monitor.fail(ENCODABLE, format!("{command:?}: {error}"));
         }
         let (began, before) = (self.run.runtime.now(), self.run.monitor.committed());
         let result = match &operation {
@@ -196,13 +194,11 @@ impl<W: Workload> SimulatedClient<W> {
                     "a write without a session on node {} returns the answer of a session",
                     node.id()
                 );
-                self.run.monitor.fail(super::ANSWERS, what);
+                self.run.monitor.fail(ANSWERS, what);
                 return None;
             }
             None => {
-                self.run
-                    .monitor
-                    .fail(super::ANSWERS, format!("a write on node {} gets no answer", node.id()));
+                self.run.monitor.fail(ANSWERS, format!("a write on node {} gets no answer", node.id()));
                 return None;
             }
         };
@@ -223,7 +219,7 @@ impl<W: Workload> SimulatedClient<W> {
             Err(ClientError::Unknown | ClientError::Forgotten) => Outcome::Unknown,
             Err(ClientError::SessionExpired) => {
                 let what = format!("session {id} has expired, but nothing has ended it");
-                self.run.monitor.fail(super::EXACTLY_ONCE, what);
+                self.run.monitor.fail(EXACTLY_ONCE, what);
                 return None;
             }
             Err(_) => Outcome::Failed,
@@ -252,7 +248,7 @@ impl<W: Workload> SimulatedClient<W> {
             Some(Ok((applied, answer))) => Some((Outcome::Read(answer), Position::Read(applied))),
             Some(Err(_)) => Some((Outcome::Failed, Position::Read(LogIndex(0)))),
             None => {
-                self.run.monitor.fail(super::ANSWERS, format!("a read on node {} gets no answer", node.id()));
+                self.run.monitor.fail(ANSWERS, format!("a read on node {} gets no answer", node.id()));
                 None
             }
         }

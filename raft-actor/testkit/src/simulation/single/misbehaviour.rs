@@ -35,11 +35,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    faults::Target,
-    monitor::MonitoredStateMachine,
     run::{Run, SimulatedNode},
-    workload::{Chance, Workload},
+    state_machine::MonitoredStateMachine,
 };
+use crate::simulation::{Chance, Workload, faults::Target};
 use raft_actor::{
     entry::{Entry, Payload, SnapshotMeta},
     message::{
@@ -62,7 +61,7 @@ const FAR: u64 = 1_000_000_000;
 
 /// The messages of a misbehaving member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BadMessages {
+pub(in crate::simulation) enum BadMessages {
     FarTerms,
     UndecodableCommands,
     ImpossibleEntries,
@@ -71,7 +70,7 @@ pub(super) enum BadMessages {
 }
 
 impl BadMessages {
-    pub(super) const ALL: [BadMessages; 5] = [
+    pub(in crate::simulation) const ALL: [BadMessages; 5] = [
         BadMessages::FarTerms,
         BadMessages::UndecodableCommands,
         BadMessages::ImpossibleEntries,
@@ -80,7 +79,7 @@ impl BadMessages {
     ];
 
     /// Returns a human-readable name.
-    pub(super) fn name(self) -> &'static str {
+    pub(in crate::simulation) fn name(self) -> &'static str {
         match self {
             BadMessages::FarTerms => "terms far ahead",
             BadMessages::UndecodableCommands => "commands that cannot be decoded",
@@ -92,11 +91,6 @@ impl BadMessages {
 }
 
 impl<W: Workload> Run<W> {
-    /// Returns whether nodes may stop now because of messages from a misbehaving member.
-    pub(super) fn has_bad_messages(&self) -> bool {
-        self.runtime.now().0 < self.bad_messages_until.load(Ordering::Relaxed)
-    }
-
     /// Makes a member misbehave. If `is_silent` is true, its correct messages are lost during this time.
     pub(super) async fn misbehave(
         self: &Arc<Self>,

@@ -1,4 +1,4 @@
-//! Carries out the planned faults, and changes the members of the cluster.
+//! Changes the members of the cluster, and carries out the faults that need an operator.
 
 use std::{
     future::Future,
@@ -6,136 +6,43 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    coverage,
-    faults::{Fault, PlannedFault, Target, crashed_together},
-    run::{ANSWER_TIMEOUT, Run, SimulatedNode},
-    storage::{DiskFault, fill},
-    workload::Workload,
+use super::run::{Run, SimulatedNode};
+use crate::{
+    network::Network,
+    simulation::{
+        CONVERGES, DiskFault, PlannedFault, Workload, coverage,
+        engine::{ANSWER_TIMEOUT, ATTEMPT_TIMEOUT, Reserved, VOTERS_MIN},
+        faults::{Fault, Target},
+    },
 };
-use crate::{database::MemoryDatabase, network::Network, simulator::WORK_TIME};
 use raft_actor::{
     membership::{ChangeError, MembershipChange},
-    runtime::{Runtime, timeout},
+    runtime::timeout,
     status::Status,
     types::{LogId, NodeId, Role},
 };
-
-/// Removals and demotions keep at least this number of voters. With fewer voters, no disk may be lost.
-const VOTERS_MIN: usize = 3;
-
-/// The time limit for one attempt to change the members.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// For how long a membership change with an unknown outcome may still take effect. This is longer than a
 /// node's `request_timeout` on a slow clock, and longer than any pause.
 const CHANGE_PENDING_MAX: Duration = Duration::from_secs(30);
 
-/// A machine that a fault uses. While this value exists, no other fault can use the machine.
-pub(super) struct Reserved<W: Workload> {
-    pub(super) run: Arc<Run<W>>,
-    pub(super) index: usize,
-}
-
-impl<W: Workload> Drop for Reserved<W> {
-    fn drop(&mut self) {
-        self.run.on_machine(self.index, |machine| machine.is_reserved = false);
-    }
-}
-
 impl<W: Workload> Run<W> {
-    /// Reserves the machine of a running node.
-    pub(super) fn reserve(self: &Arc<Self>, target: Target) -> Option<Reserved<W>> {
-        let mut machines = self.machines();
-        let free: Vec<usize> = (0..machines.len())
-            .filter(|index| machines[*index].node.is_some() && !machines[*index].is_reserved)
-            .collect();
-        let index = *free.get((target % free.len().max(1) as u64) as usize)?;
-        machines[index].is_reserved = true;
-        self.monitor.selected(target, machines[index].id);
-        Some(Reserved { run: self.clone(), index })
-    }
-
-    /// Selects a running node for a fault, and returns its id.
-    pub(super) fn pick_id(&self, target: Target) -> Option<NodeId> {
-        self.pick_node(target).map(|node| node.id())
-    }
-
-    /// Selects a running node for a fault, and records the choice for the fault's description.
-    pub(super) fn pick_node(&self, target: Target) -> Option<SimulatedNode<W>> {
-        let node = self.pick_running(target)?;
-        self.monitor.selected(target, Some(node.id()));
-        Some(node)
-    }
-
     /// Carries out a fault and ends it. Skips the fault if it is impossible at the moment.
     pub(super) async fn carry_out(self: Arc<Self>, planned: PlannedFault) {
-        let name = match self.inject(planned.fault).await {
-            Some(()) => planned.kind.name(),
-            None => coverage::SKIPPED,
-        };
-        self.monitor.note(name);
+        self.count(planned.kind, self.inject(planned.fault).await);
         self.faults_in_progress.fetch_sub(1, Ordering::Relaxed);
     }
 
     async fn inject(self: &Arc<Self>, fault: Fault) -> Option<()> {
         match fault {
-            Fault::Crash { target, torn, down, again_after } => {
-                self.crash_one(target, torn, down, again_after).await
-            }
-            Fault::CrashMany { count, torn, down } => self.crash_many(count, torn, down).await,
-            Fault::Restart { target, down } => {
-                let reserved = self.reserve(target)?;
-                self.shut_down(reserved.index).await;
-                self.sleep(down).await;
-                self.boot_until_up(reserved.index).await;
-                Some(())
-            }
-            Fault::Pause { target, lasts } => self.pause(target, lasts).await,
-            Fault::Clock { target, rate_percent, jump, lasts } => {
-                self.change_clock(target, rate_percent, jump, lasts).await
-            }
-            Fault::SlowDisk { .. }
-            | Fault::StalledDisk { .. }
-            | Fault::SlowMachine { .. }
-            | Fault::BrokenDisk { .. } => self.inject_disk_fault(fault).await,
-            Fault::FullDisks { chance, lasts } => self.fill_disks(chance, lasts).await,
             Fault::BitFlip { target, chance } => self.flip_bits(target, chance).await,
             Fault::LostDatabase { target, age, down } => self.lose_database(target, age, down).await,
-            Fault::Upgrade { target, down, back_for } => self.change_release(target, down, back_for).await,
             Fault::OldCopy { target, after, down } => self.restore_old_copy(target, after, down).await,
             Fault::Misbehaviour { target, messages, is_silent, lasts } => {
                 self.misbehave(target, messages, is_silent, lasts).await
             }
-            Fault::Partition { .. }
-            | Fault::Cut { .. }
-            | Fault::UnreliableNetwork { .. }
-            | Fault::TornLinks { .. }
-            | Fault::SlowLink { .. } => {
-                let ids: Vec<NodeId> = self.ids().into_keys().collect();
-                self.network_faults().inject(fault, ids, |target| self.pick_id(target)).await
-            }
-            Fault::Transfer { target, to } => {
-                let node = self.pick_node(target)?;
-                let to = to.and_then(|to| self.pick_id(to));
-                if timeout(&*self.runtime, ANSWER_TIMEOUT, node.transfer_leadership(to)).await.is_none() {
-                    self.monitor.fail(
-                        super::ANSWERS,
-                        format!("a leadership transfer on node {} does not complete", node.id()),
-                    );
-                }
-                Some(())
-            }
             Fault::StartElection { target } => {
                 self.pick_node(target)?.start_election();
-                Some(())
-            }
-            Fault::Snapshot { target } => {
-                let node = self.pick_node(target)?;
-                if timeout(&*self.runtime, ANSWER_TIMEOUT, node.snapshot()).await.is_none() {
-                    self.monitor
-                        .fail(super::ANSWERS, format!("a snapshot on node {} does not complete", node.id()));
-                }
                 Some(())
             }
             Fault::LostDisk { .. }
@@ -144,137 +51,8 @@ impl<W: Workload> Run<W> {
             | Fault::Exchange { .. }
             | Fault::Demote { .. }
             | Fault::Priority { .. } => self.inject_membership_change(fault).await,
+            fault => self.engine.inject(fault).await,
         }
-    }
-
-    async fn fill_disks(&self, chance: u64, lasts: Duration) -> Option<()> {
-        let disks = self.machines().iter().filter(|it| it.id.is_some()).map(|it| it.disk.clone()).collect();
-        fill(disks, chance, lasts, &self.runtime, &self.monitor).await
-    }
-
-    /// Suspends a process. It does nothing, and does not read from its connections.
-    async fn pause(self: &Arc<Self>, target: Target, lasts: Duration) -> Option<()> {
-        let reserved = self.reserve(target)?;
-        let (id, sim_node) =
-            self.on_machine(reserved.index, |machine| (machine.id, machine.sim_node.clone()));
-        let id = id?;
-        self.network.freeze(id);
-        sim_node.pause();
-        self.sleep(lasts).await;
-        sim_node.resume();
-        self.network.thaw(id);
-        Some(())
-    }
-
-    async fn change_clock(
-        self: &Arc<Self>,
-        target: Target,
-        rate_percent: u64,
-        jump: Duration,
-        lasts: Duration,
-    ) -> Option<()> {
-        let reserved = self.reserve(target)?;
-        let sim_node = self.on_machine(reserved.index, |machine| machine.sim_node.clone());
-        let (rate_percent, jump) = self.limit_drift(rate_percent, jump);
-        self.monitor.clock_changed();
-        sim_node.set_clock(rate_percent, jump);
-        self.sleep(lasts).await;
-        sim_node.set_clock(100, Duration::ZERO);
-        Some(())
-    }
-
-    /// If lease reads are on, limits the clock error to the drift that leases allow.
-    fn limit_drift(&self, rate_percent: u64, jump: Duration) -> (u64, Duration) {
-        if !self.config.lease_reads {
-            return (rate_percent, jump);
-        }
-        let drift = self.config.clock_drift_percent_max / 2;
-        (rate_percent.clamp(100 - drift, 100 + drift), Duration::ZERO)
-    }
-
-    async fn crash_one(
-        self: &Arc<Self>,
-        target: Target,
-        torn: u64,
-        down: Duration,
-        again_after: Option<Duration>,
-    ) -> Option<()> {
-        let reserved = self.reserve(target)?;
-        self.crash(reserved.index, torn);
-        self.sleep(down).await;
-        if let Some(after) = again_after {
-            // The power fails again while the node starts, or soon after.
-            let _ = timeout(&*self.runtime, after, self.boot(reserved.index)).await;
-            self.crash(reserved.index, torn.rotate_left(17));
-        }
-        self.boot_until_up(reserved.index).await;
-        Some(())
-    }
-
-    async fn crash_many(self: &Arc<Self>, count: u64, torn: u64, down: Duration) -> Option<()> {
-        let most = self.machines().len() as u64;
-        let reserved: Vec<Reserved<W>> =
-            crashed_together(count.min(most), torn).filter_map(|target| self.reserve(target)).collect();
-        for (reserved, torn) in reserved.iter().zip(torn..) {
-            self.crash(reserved.index, torn);
-        }
-        self.sleep(down).await;
-        for reserved in &reserved {
-            self.boot_until_up(reserved.index).await;
-        }
-        (!reserved.is_empty()).then_some(())
-    }
-
-    async fn inject_disk_fault(self: &Arc<Self>, fault: Fault) -> Option<()> {
-        match fault {
-            Fault::SlowDisk { target, by, lasts } => {
-                let reserved = self.reserve(target)?;
-                let speed = self.on_machine(reserved.index, |machine| machine.speed.clone());
-                drop(reserved);
-                speed.slow(by);
-                self.sleep(lasts).await;
-                speed.slow(Duration::ZERO);
-            }
-            Fault::StalledDisk { target, lasts } => {
-                let reserved = self.reserve(target)?;
-                let (speed, sim_node) = self
-                    .on_machine(reserved.index, |machine| (machine.speed.clone(), machine.sim_node.clone()));
-                speed.stall(sim_node.now().after(lasts));
-                self.sleep(lasts).await;
-            }
-            Fault::SlowMachine { target, by, lasts } => {
-                let reserved = self.reserve(target)?;
-                let sim_node = self.on_machine(reserved.index, |machine| machine.sim_node.clone());
-                drop(reserved);
-                sim_node.set_work_time(Duration::ZERO..=by);
-                self.sleep(lasts).await;
-                sim_node.set_work_time(WORK_TIME);
-            }
-            Fault::BrokenDisk { target, kind, chance, lasts } => {
-                let reserved = self.reserve(target)?;
-                let (disk, node) = self.on_machine(reserved.index, |machine| {
-                    machine.may_fail = true;
-                    (machine.disk.clone(), machine.node.clone())
-                });
-                let is_supported = disk.inject(kind, chance);
-                if let Some(node) = node
-                    && timeout(&*self.runtime, lasts, node.stopped()).await.flatten().is_some()
-                {
-                    self.monitor.note(coverage::DISK_FAILURES);
-                    if kind == DiskFault::Full {
-                        self.monitor.note(coverage::FULL_DISKS);
-                    }
-                }
-                disk.end_faults();
-                // Restart the process, whether it has stopped or not.
-                self.crash(reserved.index, chance);
-                self.on_machine(reserved.index, |machine| machine.may_fail = false);
-                self.boot_until_up(reserved.index).await;
-                return is_supported.then_some(());
-            }
-            _ => {}
-        }
-        Some(())
     }
 
     /// Replaces a node's disk with an old copy of itself.
@@ -318,7 +96,7 @@ impl<W: Workload> Run<W> {
         let id = self.on_machine(reserved.index, |machine| machine.id)?;
         let others: Vec<NodeId> = self.ids().into_keys().filter(|other| *other != id).collect();
         let links: Vec<_> = others.iter().flat_map(|other| [(id, *other), (*other, id)]).collect();
-        self.network_faults().cut_for(&links, Duration::from_secs(5)).await;
+        self.cut_for(&links, Duration::from_secs(5)).await;
         self.shut_down(reserved.index).await;
         let disk = self.on_machine(reserved.index, |machine| machine.disk.clone());
         if !disk.inject(DiskFault::BitFlips, chance) {
@@ -401,36 +179,7 @@ impl<W: Workload> Run<W> {
             self.sleep(Duration::from_millis(200)).await;
         }
         let what = format!("{what} does not succeed. Last result: {last:?}{}", self.states().await);
-        self.monitor.fail(super::CONVERGES, what);
-    }
-
-    /// Describes the status of all nodes.
-    pub(super) async fn states(&self) -> String {
-        let mut states = String::new();
-        for (id, index) in self.ids() {
-            let node = self.on_machine(index, |machine| machine.node.clone());
-            let status = match node {
-                Some(node) => timeout(&*self.runtime, ATTEMPT_TIMEOUT, node.status()).await,
-                None => None,
-            };
-            states += &match status {
-                None => format!("\n  node {id} is not running"),
-                Some(status) => format!(
-                    "\n  node {id}: {} of term {}, leader {:?}, log {} to {}, commit {}, voters {:?}, \
-                     outgoing {:?}, learners {:?}",
-                    status.role,
-                    status.term,
-                    status.leader,
-                    status.first_index,
-                    status.last_log_id,
-                    status.commit_index,
-                    status.membership.voters(),
-                    status.membership.outgoing(),
-                    status.membership.learners(),
-                ),
-            };
-        }
-        states
+        self.monitor.fail(CONVERGES, what);
     }
 
     pub(super) async fn inject_membership_change(self: &Arc<Self>, fault: Fault) -> Option<()> {
@@ -489,23 +238,6 @@ impl<W: Workload> Run<W> {
         self.try_change(node.add_voter(id, Network::address(id))).await.map(|_| ())
     }
 
-    /// Starts a node with an empty disk on a free machine. The node is not a member yet.
-    async fn boot_new_node(self: &Arc<Self>) -> Option<NodeId> {
-        let index = {
-            let mut machines = self.machines();
-            let index = machines.iter().position(|machine| machine.id.is_none() && !machine.is_reserved)?;
-            machines[index].is_reserved = true;
-            machines[index].id = Some(self.new_id());
-            machines[index].is_upgraded = true;
-            index
-        };
-        let reserved = Reserved { run: self.clone(), index };
-        let id = self.on_machine(index, |machine| machine.id)?;
-        self.boot_until_up(index).await;
-        drop(reserved);
-        Some(id)
-    }
-
     /// Replaces a voter with a new node. Both take place in the same change, which needs a joint
     /// configuration.
     async fn exchange(self: &Arc<Self>, target: Target) -> Option<()> {
@@ -540,22 +272,20 @@ impl<W: Workload> Run<W> {
         // Wait until the other nodes no longer rely on this node.
         self.sleep(Duration::from_secs(1)).await;
         let index = *self.ids().get(&id)?;
-        let is_free = self.on_machine(index, |machine| !std::mem::replace(&mut machine.is_reserved, true));
-        if !is_free {
-            return None;
-        }
-        let reserved = Reserved { run: self.clone(), index };
+        let reserved = self.reserve_at(index)?;
         self.shut_down(index).await;
-        let disk = self.new_disk();
-        self.on_machine(reserved.index, |machine| {
-            (machine.id, machine.disk, machine.database) = (None, disk, MemoryDatabase::new());
-        });
+        self.wipe(reserved.index, None);
         Some(())
     }
 
     /// Replaces a node whose disk is lost: removes it from the cluster, and adds a new node with an empty
     /// disk. If the old node is still running (`is_running`), it is stopped after its removal.
-    async fn replace(self: &Arc<Self>, reserved: &Reserved<W>, same_id: bool, is_running: bool) {
+    async fn replace(
+        self: &Arc<Self>,
+        reserved: &Reserved<SimulatedNode<W>>,
+        same_id: bool,
+        is_running: bool,
+    ) {
         let index = reserved.index;
         let Some(old) = self.on_machine(index, |machine| machine.id) else { return };
         self.change_until_done(
@@ -570,11 +300,7 @@ impl<W: Workload> Run<W> {
         if same_id {
             self.monitor.forget(old);
         }
-        let disk = self.new_disk();
-        self.on_machine(index, |machine| {
-            (machine.id, machine.disk, machine.may_fail) = (Some(new), disk, false);
-            (machine.database, machine.is_upgraded) = (MemoryDatabase::new(), true);
-        });
+        self.wipe(index, Some(new));
         self.boot_until_up(index).await;
         self.change_until_done("the addition of a member", |node| async move {
             node.add_voter(new, Network::address(new)).await
@@ -613,7 +339,7 @@ impl<W: Workload> Run<W> {
         if timeout(&*self.runtime, ANSWER_TIMEOUT, converged).await.is_none() {
             let what =
                 format!("no agreement {ANSWER_TIMEOUT:?} after the last fault: {}", self.states().await);
-            self.monitor.fail(super::CONVERGES, what);
+            self.monitor.fail(CONVERGES, what);
         }
     }
 

@@ -2,22 +2,14 @@
 
 use std::time::Duration;
 
-use super::faults::{Fault, Target};
-use crate::network::Network;
-use raft_actor::{
-    runtime::{Runtime, sleep},
-    types::NodeId,
-};
+use super::{Engine, Process};
+use crate::simulation::faults::Fault;
+use raft_actor::types::NodeId;
 
-pub(super) struct NetworkFaults<'a> {
-    pub(super) network: &'a Network,
-    pub(super) runtime: &'a dyn Runtime,
-}
-
-impl NetworkFaults<'_> {
+impl<P: Process> Engine<P> {
     /// Sets the network to normal: no lost, duplicated or reordered messages, no broken connections, and
     /// short delays.
-    pub(super) fn reset(&self) {
+    pub(in crate::simulation) fn reset_network(&self) {
         self.network.loss(0.0);
         self.network.duplicate(0.0);
         self.network.reorder(0.0);
@@ -25,13 +17,8 @@ impl NetworkFaults<'_> {
         self.network.delay(Duration::from_micros(100)..=Duration::from_millis(2));
     }
 
-    /// Carries out a fault and ends it. `pick` selects one of the nodes `ids`.
-    pub(super) async fn inject(
-        &self,
-        fault: Fault,
-        ids: Vec<NodeId>,
-        pick: impl Fn(Target) -> Option<NodeId>,
-    ) -> Option<()> {
+    pub(super) async fn inject_network_fault(&self, fault: Fault) -> Option<()> {
+        let ids: Vec<NodeId> = self.ids().into_keys().collect();
         match fault {
             Fault::Partition { sides, lasts } => {
                 let is_left = |id: NodeId| sides >> (id.0 % 64) & 1 == 1;
@@ -40,7 +27,7 @@ impl NetworkFaults<'_> {
                 self.cut_for(&cut, lasts).await?;
             }
             Fault::Cut { one, other, both, everyone, lasts } => {
-                let (one, other) = (pick(one)?, pick(other)?);
+                let (one, other) = (self.pick_id(one)?, self.pick_id(other)?);
                 let others = if everyone { ids } else { vec![other] };
                 let mut cut: Vec<_> = others.iter().map(|other| (one, *other)).collect();
                 if both {
@@ -54,31 +41,35 @@ impl NetworkFaults<'_> {
                 self.network.duplicate(duplicate as f64 / 100.0);
                 self.network.reorder(reorder as f64 / 100.0);
                 self.network.delay(Duration::ZERO..=delay);
-                sleep(self.runtime, lasts).await;
-                self.reset();
+                self.sleep(lasts).await;
+                self.reset_network();
             }
             Fault::TornLinks { percent, lasts } => {
                 self.network.tear(percent as f64 / 100.0);
-                sleep(self.runtime, lasts).await;
+                self.sleep(lasts).await;
                 self.network.tear(0.0);
             }
             Fault::SlowLink { one, other, by, lasts } => {
-                let (one, other) = (pick(one)?, pick(other)?);
+                let (one, other) = (self.pick_id(one)?, self.pick_id(other)?);
                 self.network.slow(one, other, by);
-                sleep(self.runtime, lasts).await;
+                self.sleep(lasts).await;
                 self.network.slow(one, other, Duration::ZERO);
             }
-            _ => {}
+            _ => return None,
         }
         Some(())
     }
 
-    pub(super) async fn cut_for(&self, cut: &[(NodeId, NodeId)], lasts: Duration) -> Option<()> {
+    pub(in crate::simulation) async fn cut_for(
+        &self,
+        cut: &[(NodeId, NodeId)],
+        lasts: Duration,
+    ) -> Option<()> {
         if cut.is_empty() {
             return None;
         }
         cut.iter().for_each(|(from, to)| self.network.cut(*from, *to));
-        sleep(self.runtime, lasts).await;
+        self.sleep(lasts).await;
         cut.iter().for_each(|(from, to)| self.network.repair(*from, *to));
         Some(())
     }
