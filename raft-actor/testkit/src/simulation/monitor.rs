@@ -61,6 +61,8 @@ struct State {
     clocks_differ: bool,
     /// The newest version of the application that was in force on any node.
     version: u32,
+    /// The newest version that each node could apply in any of its builds. All groups share this.
+    builds: Arc<Mutex<BTreeMap<NodeId, u32>>>,
     coverage: Coverage,
     hash: u64,
     /// The current step has not changed the node's log up to this index.
@@ -87,8 +89,6 @@ struct NodeState {
     /// The last entry of the newest durable snapshot. After a restart, the node continues from there, even if
     /// its log does not contain this entry.
     snapshot: LogId,
-    /// The newest version of the application that the node could apply in any of its builds.
-    version: u32,
     /// Whether the node waits for a snapshot, because it has lost its state.
     lacks_state: bool,
     /// The disk was replaced by an old copy, so the state that the next restart finds is not predictable.
@@ -121,8 +121,19 @@ impl Monitor {
 
     /// Returns the monitor of one group of a sharded cluster.
     pub(super) fn of_group(&self, group: GroupId) -> Arc<Monitor> {
-        let new = || Monitor { state: Mutex::default(), group: Some(group), verdict: self.verdict.clone() };
-        self.lock().groups.entry(group).or_insert_with(|| Arc::new(new())).clone()
+        let State { groups, builds, .. } = &mut *self.lock();
+        let new = || {
+            let state = Mutex::new(State { builds: builds.clone(), ..State::default() });
+            Arc::new(Monitor { state, group: Some(group), verdict: self.verdict.clone() })
+        };
+        groups.entry(group).or_insert_with(new).clone()
+    }
+
+    /// Records that a node starts with a build for this version.
+    pub(super) fn build_started(&self, node: NodeId, version: u32) {
+        let state = self.lock();
+        let mut builds = state.builds.lock().unwrap_or_else(PoisonError::into_inner);
+        builds.entry(node).and_modify(|newest| *newest = version.max(*newest)).or_insert(version);
     }
 
     /// Records that a sharded cluster has ended. Keeps the counts and the hashes of its groups.
@@ -466,7 +477,8 @@ impl State {
             return Ok(());
         }
         self.version = version;
-        let could_apply = |id: &NodeId| self.nodes.get(id).is_some_and(|node| node.version >= version);
+        let builds = self.builds.lock().unwrap_or_else(PoisonError::into_inner);
+        let could_apply = |id: &NodeId| builds.get(id) >= Some(&version);
         let old = membership.nodes().find(|id| !membership.is_witness(*id) && !could_apply(id));
         ensure(old.is_none(), VERSIONS, || {
             let old = old.unwrap_or_default();
@@ -589,7 +601,6 @@ impl State {
         let id = raft.id();
         let known = self.nodes.entry(id).or_default();
         known.written = Kept::by(raft);
-        known.version = known.version.max(raft.version());
         known.lacks_state = raft.has_lost_state();
         let applied = raft.applied_index();
         known.applied = known.written.id_at(applied).unwrap_or_default();

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::{
     disks::MonitoredGroups,
-    releases::ShardedWorkload,
+    releases::{ShardedWorkload, version_of},
     server::{self, Seen, Server, Settings, Write, Written},
 };
 use crate::{
@@ -88,6 +88,8 @@ impl<W: ShardedWorkload> Host<W> {
             Groups::new(id, addresses, engine.network.transport(id), tasks.clone()).observed_by(observer);
         let storage = disk.open_groups(id, &context.runtime).expect("a sharded machine has `Disks`");
         let storage = MonitoredGroups(storage, context);
+        let version = if is_upgraded { version_of::<W::Current>() } else { version_of::<W::Previous>() };
+        engine.monitor.build_started(id, version);
         let server = match is_upgraded {
             true => server::start::<W, W::Current>(&groups, storage, settings, joins).await?,
             false => server::start::<W, W::Previous>(&groups, storage, settings, joins).await?,

@@ -211,6 +211,7 @@ async fn start<W: Workload>(
     let storages = context.watch(disk.open(id, &runtime)?);
     let previous = simulation.workload.previous_machine().filter(|_| !is_upgraded);
     let machine = previous.unwrap_or_else(|| simulation.workload.machine());
+    engine.monitor.build_started(id, StateMachine::version(&machine));
     let database = simulation.has_databases.then_some(database);
     let builder = Node::builder(id, MonitoredStateMachine::<W>::new(machine, database, context));
     let members = (1..=nodes).map(|number| (NodeId(number), Network::address(NodeId(number))));
