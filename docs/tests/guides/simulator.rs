@@ -1,11 +1,12 @@
 //! A state machine with a bug, and the simulation that finds it.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use raft_actor::{Position, Queries, Sharded, SnapshotView, StateMachine, StateMachineError};
 use raft_actor_testkit::{
     Chance, Coverage, FaultKind, Faults, Operation, Simulation, Workload, simulation::coverage,
 };
+use raft_storage_file::simulation::SimulatedStorage;
 
 #[derive(Default)]
 struct Bank {
@@ -119,6 +120,7 @@ impl Sharded for Bank {
 #[should_panic(expected = "a snapshot omits data")]
 fn the_sharded_simulation_finds_the_missing_field() {
     // ANCHOR: sharded
-    Simulation::new(Customers).sharded().shards(4).check(1..=3);
+    let simulation = Simulation::new(Customers).disks(|seed| Arc::new(SimulatedStorage::new(seed)));
+    simulation.sharded().shards(4).check(1..=3);
     // ANCHOR_END: sharded
 }
