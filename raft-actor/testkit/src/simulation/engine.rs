@@ -310,8 +310,8 @@ fn describe(status: Status) -> String {
     let Status { role, term, leader, first_index, last_log_id, commit_index, applied_index, .. } = &status;
     let members = &status.membership;
     let text = format!(
-        "{role} of term {term}, leader {leader:?}, log {first_index} to {last_log_id}, commit {commit_index}, \
-         applied {applied_index}, voters {:?}, outgoing {:?}, learners {:?}",
+        "{role} of term {term}, leader {leader:?}, log {first_index} to {last_log_id}, \
+         commit {commit_index}, applied {applied_index}, voters {:?}, outgoing {:?}, learners {:?}",
         members.voters(),
         members.outgoing(),
         members.learners(),
