@@ -30,10 +30,11 @@
 //! ```
 
 mod check;
-mod definitions;
+mod definition;
 mod file;
 mod ports;
 mod sources;
+mod table;
 mod trace_file;
 mod values;
 
@@ -58,17 +59,15 @@ use raft_actor::{
 use raft_actor_protocol::Address;
 
 pub use self::{
-    definitions::{DEFINITIONS, Definition},
+    definition::Definition,
     sources::{Sources, command_with_settings, reference},
+    table::DEFINITIONS,
     values::{SettingsError, Values},
 };
 use crate::{
     FrameLimits, HttpTransport, LogWriter, RequestGuard, Tls, Tokens,
     run::{EXIT_REFUSED, Listen},
 };
-
-/// More threads would only compete for the processors, and the operating system may refuse to start them.
-const HTTP_WORKERS_MAX: usize = 256;
 
 /// The settings that every program has. [`DEFINITIONS`] describes each of them.
 #[derive(Clone, Debug)]
@@ -164,42 +163,9 @@ impl Settings {
     /// Converts the values of all [`DEFINITIONS`]. The settings are valid only if [`Values::finish`] returns
     /// no error.
     pub fn read(values: &mut Values) -> Settings {
-        let join = values.flag("join");
-        if join {
-            // A node that joins a cluster gets the members from the log of the cluster.
-            values.allow_empty("members");
-        }
-        let (certs, tokens) = (values.path("certs"), values.path("tokens"));
-        let data: Option<PathBuf> = values.path("data");
-        let before: usize = values.problems.len();
-        // An existing cluster may run on one machine, where a wildcard address reaches the peers.
-        let is_new: bool = !data.as_deref().is_some_and(check::has_log);
-        let members: BTreeMap<NodeId, String> = values.addresses("members", is_new);
-        // If a member could not be read, the checks below would only report that it is missing.
-        let members: BTreeMap<NodeId, String> =
-            if values.problems.len() == before { members } else { BTreeMap::new() };
-        let mut settings = Settings {
-            join,
-            cluster_id: ClusterId(values.number("cluster_id", 0)),
-            node_id: NodeId(values.number("node_id", 1)),
-            data: data.unwrap_or_default(),
-            address: values.address("address"),
-            peer_address: Some(values.address("peer_address")).filter(|address| !address.is_empty()),
-            restore: values.path("restore"),
-            members,
-            witness: values.flag("witness"),
-            witnesses: values.nodes("witnesses"),
-            priorities: values.priorities("priorities"),
-            client_addresses: values.addresses("client_addresses", false),
-            tls: None,
-            tokens: None,
-            insecure: values.flag("insecure"),
-            http_workers: http_workers(values),
-            body_bytes_max: values.size("body_bytes_max", 1),
-            trace: values.path("trace"),
-            raft: raft(values),
-        };
-        let Settings { node_id, members, .. } = &settings;
+        let mut settings = table::read_node(values);
+        settings.raft = raft(values);
+        let Settings { node_id, members, join, .. } = &settings;
         if !join && !members.is_empty() && node_id.0 > 0 && !members.contains_key(node_id) {
             values.report(format!("members: this node ({node_id}) is missing"));
         }
@@ -208,14 +174,6 @@ impl Settings {
             values.report(
                 "peer_address: `address` already uses this port; choose another one, or remove the setting",
             );
-        }
-        if let Some(certs) = certs {
-            let loaded = Tls::load(certs, settings.cluster_id, settings.node_id);
-            settings.tls = loaded.map_err(|error| values.report(format!("certs: {error}"))).ok();
-        }
-        if let Some(tokens) = tokens {
-            let loaded = Tokens::load(tokens);
-            settings.tokens = loaded.map_err(|error| values.report(format!("tokens: {error}"))).ok();
         }
         settings
     }
@@ -400,48 +358,9 @@ fn command_with_version() -> clap::Command {
         .arg(version.help("Print the version of the framework, and exit"))
 }
 
-fn http_workers(values: &mut Values) -> usize {
-    let workers = usize::try_from(values.number("http_workers", 1)).unwrap_or(usize::MAX);
-    if workers > HTTP_WORKERS_MAX {
-        values.report(format!("http_workers must be at most {HTTP_WORKERS_MAX}"));
-    }
-    workers
-}
-
 fn raft(values: &mut Values) -> Config {
     let before = values.problems.len();
-    let mut raft = Config::default();
-    raft.heartbeat_interval = values.duration("heartbeat_interval_ms");
-    raft.election_timeout_min = values.duration("election_timeout_min_ms");
-    raft.election_timeout_max = values.duration("election_timeout_max_ms");
-    raft.request_timeout = values.duration("request_timeout_ms");
-    raft.shutdown_timeout = values.duration("shutdown_timeout_ms");
-    raft.drain_period = values.duration("drain_period_ms");
-    raft.idle_timeout = values.duration("idle_timeout_ms");
-    raft.promotion_lag_max = values.number("promotion_lag_max", 0);
-    raft.lease_reads = values.flag("lease_reads");
-    raft.clock_drift_percent_max = values.number("clock_drift_percent_max", 0);
-    raft.forward_writes = values.flag("forward_writes");
-    raft.version_max = u32::try_from(values.number("version_max", 0)).unwrap_or_else(|_| {
-        values.report(format!("version_max must be at most {}", u32::MAX));
-        0
-    });
-    raft.append_entries_max = values.number("append_entries_max", 0);
-    raft.append_bytes_max = values.number("append_bytes_max", 0);
-    raft.inflight_max = values.number("inflight_max", 0);
-    raft.inflight_bytes_max = values.number("inflight_bytes_max", 0);
-    raft.log_cache_bytes_max = values.number("log_cache_bytes_max", 0);
-    raft.command_bytes_max = values.number("command_bytes_max", 0);
-    raft.pending_writes_max = values.number("pending_writes_max", 0);
-    raft.pending_write_bytes_max = values.number("pending_write_bytes_max", 0);
-    raft.pending_reads_max = values.number("pending_reads_max", 0);
-    raft.snapshot_entries = values.number("snapshot_entries", 0);
-    raft.snapshot_bytes = values.number("snapshot_bytes", 0);
-    raft.trailing_entries = values.number("trailing_entries", 0);
-    raft.snapshot_chunk_bytes = values.number("snapshot_chunk_bytes", 0);
-    raft.snapshot_bytes_per_second = values.number("snapshot_bytes_per_second", 0);
-    raft.scrub_bytes_per_second = values.number("scrub_bytes_per_second", 0);
-    raft.digest_interval = values.duration("digest_interval_ms");
+    let raft = table::read_config(values);
     if values.problems.len() == before && raft.idle_timeout.is_zero() {
         values.report("idle_timeout_ms must be more than zero");
     }

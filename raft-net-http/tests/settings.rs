@@ -74,6 +74,32 @@ fn a_node_can_start_with_environment_variables_only() {
 }
 
 #[test]
+fn apply_inline_is_a_flag_a_variable_and_a_key() {
+    let command = settings::command_with_settings(clap::Command::new("node"), DEFINITIONS);
+    let flags =
+        Sources::from_matches(&command.get_matches_from(["node", "--apply-inline"]), DEFINITIONS).flags;
+    for settings in [
+        load(SMALLEST, &[], &[("apply_inline", &flags["apply_inline"])]),
+        load(SMALLEST, &[("RAFT_APPLY_INLINE", "on")], &[]),
+        load(&format!("{SMALLEST}apply_inline = true"), &[], &[]),
+    ] {
+        assert!(settings.expect("the settings are valid").raft.apply_inline);
+    }
+}
+
+#[test]
+fn a_program_keeps_its_setting_if_the_framework_adds_one_with_that_name() {
+    let definitions = [DEFINITIONS, &[Definition::new("apply_inline", "never", "When to apply.")]].concat();
+    let command = settings::command_with_settings(clap::Command::new("node"), &definitions);
+    let arguments = ["node", "--node-id=1", "--data=d", "--join", "--apply-inline", "always"];
+    let mut values =
+        Sources::from_matches(&command.get_matches_from(arguments), &definitions).read(&definitions).unwrap();
+    assert_eq!(Settings::read(&mut values).raft, Config::default());
+    assert_eq!((values.text("apply_inline").as_str(), values.finish()), ("always", Ok(())));
+    assert_eq!(settings::reference(&definitions).matches("apply_inline = ").count(), 1);
+}
+
+#[test]
 fn all_problems_are_reported_at_once() {
     let file = r#"
         node_id = 0

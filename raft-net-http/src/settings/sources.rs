@@ -15,7 +15,7 @@ use config::{Value, ValueKind};
 use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
-use super::{Definition, SettingsError, Values, file, values::is_unset};
+use super::{Definition, SettingsError, Values, definition::in_effect, file, values::is_unset};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -70,7 +70,7 @@ impl Sources {
         let values = self.merge(definitions);
         let values = values.map_err(|sentence| SettingsError { problems: vec![sentence] })?;
         let mut text = String::new();
-        for definition in definitions {
+        for definition in in_effect(definitions) {
             let name: &str = definition.name;
             // Writing to a string cannot fail.
             let _ = match values.get(name).filter(|value| !is_unset(value)) {
@@ -143,7 +143,7 @@ pub fn command_with_settings(command: Command, definitions: &[Definition]) -> Co
         .help("Configuration file (TOML)");
     // If an option is given twice, the last value is used.
     let command = command.arg(file).args_override_self(true);
-    definitions.iter().fold(command, |command, setting| {
+    in_effect(definitions).fold(command, |command, setting| {
         let flag = Arg::new(setting.name).long(setting.name.replace('_', "-")).help(setting.about);
         // Otherwise, the error for `-1` would not name the setting.
         let flag: Arg = flag.allow_negative_numbers(true);
@@ -197,7 +197,7 @@ pub fn reference(definitions: &[Definition]) -> String {
         # option of the command line (--node-id). Options override variables, and both override this file.\n\
         # An empty value counts as not set. Times and sizes can have a unit, as in \"1.5s\" or \"64MiB\".\n"
         .to_owned();
-    for definition in definitions {
+    for definition in in_effect(definitions) {
         text.push('\n');
         for line in definition.about.lines() {
             let _ = writeln!(text, "# {line}");

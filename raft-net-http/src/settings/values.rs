@@ -77,6 +77,11 @@ impl Values {
         if self.problems.is_empty() { Ok(()) } else { Err(SettingsError { problems: self.problems }) }
     }
 
+    /// Returns whether the program defines a setting of its own with the name of one of the framework's.
+    pub(super) fn is_redefined(&self, name: &str) -> bool {
+        self.definitions.iter().filter(|definition| definition.name == name).count() > 1
+    }
+
     /// Removes the value of a setting if it is empty, so that a required setting can be missing.
     pub(super) fn allow_empty(&mut self, name: &str) {
         if self.values.get(name).is_some_and(|value| items(value).is_ok_and(|items| items.is_empty())) {

@@ -1,0 +1,43 @@
+//! Describes a setting, whether of the framework or of a program.
+
+/// The definition of one setting.
+#[derive(Clone, Copy, Debug)]
+pub struct Definition {
+    /// Name in the configuration file. For `node_id`, the environment variable is `RAFT_NODE_ID`, and the
+    /// option is `--node-id`.
+    pub name: &'static str,
+    /// Default value, or empty if there is none.
+    pub default: &'static str,
+    /// Example for the reference file, if there is no default.
+    pub example: &'static str,
+    /// Whether a node needs this setting to start.
+    pub required: bool,
+    /// Help text.
+    pub about: &'static str,
+}
+
+impl Definition {
+    /// Defines a setting with a default.
+    pub const fn new(name: &'static str, default: &'static str, about: &'static str) -> Definition {
+        Definition { name, default, example: "", required: false, about }
+    }
+
+    /// Defines a setting that every node needs.
+    pub const fn required(name: &'static str, example: &'static str, about: &'static str) -> Definition {
+        Definition { name, default: "", example, required: true, about }
+    }
+
+    /// Defines a setting that can be missing.
+    pub const fn optional(name: &'static str, example: &'static str, about: &'static str) -> Definition {
+        Definition { name, default: "", example, required: false, about }
+    }
+}
+
+/// Omits each definition whose name a later one has, too. A program may have defined a setting before the
+/// framework added one with that name.
+pub(super) fn in_effect(definitions: &[Definition]) -> impl Iterator<Item = &Definition> {
+    let is_last = |(index, it): &(usize, &Definition)| {
+        definitions[index + 1..].iter().all(|later| later.name != it.name)
+    };
+    definitions.iter().enumerate().filter(is_last).map(|(_, definition)| definition)
+}

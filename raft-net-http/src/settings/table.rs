@@ -1,0 +1,225 @@
+//! The table of all settings. The flags, the variables, the keys of the file and the help texts come from it.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    path::{Path, PathBuf},
+};
+
+use raft_actor::{
+    config::Config,
+    types::{ClusterId, NodeId},
+};
+
+use super::{Definition, Settings, Values, check::has_log};
+use crate::{Tls, Tokens};
+
+/// More threads would only compete for the processors, and the operating system may refuse to start them.
+const HTTP_WORKERS_MAX: usize = 256;
+
+/// Each row is `constructor(name, default or example) => field: value, help;`, with a constructor of
+/// [`Definition`]. A row of `Settings` can use the fields of earlier rows.
+///
+/// A new field of `Settings` would break programs that build this struct, so add new settings to `Config`.
+macro_rules! table {
+    (
+        |$values:ident, $name:ident|
+        [Settings] $($new:ident($key:expr, $sample:expr) => $field:ident: $value:expr, $help:expr;)*
+        [Config] $(new($raft_key:expr, $default:expr) => $raft_field:ident: $raft:expr, $raft_help:expr;)*
+    ) => {
+        /// The definitions of the settings that every program has, in the order of the reference file.
+        pub const DEFINITIONS: &[Definition] = &[
+            $(Definition::$new($key, $sample, $help),)*
+            $(Definition::new($raft_key, $default, $raft_help),)*
+        ];
+
+        /// Reads the rows of `Settings`, and leaves the defaults in its field `raft`.
+        pub(super) fn read_node($values: &mut Values) -> Settings {
+            $(let $name = $key; let $field = $value;)*
+            Settings { $($field,)* raft: Config::default() }
+        }
+
+        /// Reads the rows of `Config`.
+        pub(super) fn read_config($values: &mut Values) -> Config {
+            let mut config = Config::default();
+            $(let $name = $raft_key; if !$values.is_redefined($name) { config.$raft_field = $raft; })*
+            config
+        }
+    };
+}
+
+table! {
+    |values, name|
+
+    [Settings]
+    new("cluster_id", "1") => cluster_id: ClusterId(values.number(name, 0)),
+        "Id of the cluster, a number. Use the same id on all nodes of the cluster. Nodes with another\n\
+         cluster id are rejected.";
+    required("node_id", "1") => node_id: NodeId(values.number(name, 1)),
+        "Id of this node, a number from 1. It must be unique in the cluster, and must never change.";
+    required("data", "data/node1") => data: values.path(name).unwrap_or_default(),
+        "Data directory of this node. The node creates it if it is missing. Each node needs its own\n\
+         directory.";
+    new("address", "127.0.0.1:7001") => address: values.address(name),
+        "Address on which the node listens for clients, as host:port.";
+    optional("peer_address", "127.0.0.1:8001")
+        => peer_address: Some(values.address(name)).filter(|address| !address.is_empty()),
+        "Address on which the node listens for other nodes, as host:port. By default, the node\n\
+         uses `address` for both clients and nodes.";
+    new("join", "false") => join: values.flag(name),
+        "Join an existing cluster. The node waits until you add it with `raftctl member add`, and `members`\n\
+         is not needed. Turn it on for all nodes once the cluster is healthy. Then a node that loses its\n\
+         data never forms a second cluster.";
+    required("members", r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#)
+        => members: read_members(values, name, join, &data),
+        "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\
+         other nodes connect to these addresses. After the first start, the list only supplies addresses.\n\
+         In an environment variable or an option, separate the members with commas or spaces.";
+    optional("restore", "orders.backup") => restore: values.path(name),
+        "Backup from `raftctl backup save`. If the data directory is empty, the node starts a new cluster\n\
+         with the data of this file. Use the same file, and a new `cluster_id`, on all initial members.\n\
+         After that, this setting has no effect, so you can leave it on. A sharded node needs the file\n\
+         until `raftctl health` succeeds.";
+    new("witness", "false") => witness: values.flag(name),
+        "Run as a witness, which votes and keeps the log, but has no state machine. Also list the node in\n\
+         `witnesses`, or add it with `raftctl member add --witness`.";
+    optional("witnesses", r#"["3"]"#) => witnesses: values.nodes(name),
+        "Ids of the initial members that are witnesses. Use the same list on all initial members.";
+    optional("priorities", r#"["1=5", "2=0"]"#) => priorities: values.priorities(name),
+        "Election priorities of the initial members, as id=priority. Use the same list on all initial\n\
+         members. A priority is a number from 0 to 255, and 1 by default. The cluster prefers a leader\n\
+         with a high priority. A node with priority 0 never becomes the leader.";
+    optional("client_addresses", r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#)
+        => client_addresses: values.addresses(name, false),
+        "Addresses for clients, as id=host:port. Set this if clients and nodes use different addresses.\n\
+         If a client uses a host name that is not in this setting, in `members` or in `address`, its\n\
+         requests are rejected with status 403. IP addresses and localhost always work.";
+    optional("certs", "certs/node-1")
+        => tls: load(values, name, |directory| Tls::load(directory, cluster_id, node_id)),
+        "Folder with the certificates of this node, from `raftctl certs new`. The node then encrypts all\n\
+         connections, and accepts only nodes and clients with a certificate.";
+    optional("tokens", "tokens") => tokens: load(values, name, Tokens::load),
+        "File with a line from `raftctl token new` for each token. Callers with one of these tokens need no\n\
+         certificate. Without certificates, every caller then needs a token.";
+    new("insecure", "false") => insecure: values.flag(name),
+        "Without certificates, a node can only listen on an address of its own machine, such as 127.0.0.1.\n\
+         This setting allows every address. Everyone who can reach the node can then read and change all\n\
+         data, and remove nodes. With `tokens`, clients need a token, but others can still pretend to be a\n\
+         node.";
+    new("http_workers", "1") => http_workers: bounded(values, name, 1, HTTP_WORKERS_MAX),
+        "Number of threads that serve HTTP, 1 to 256. Raft uses another thread.";
+    new("body_bytes_max", "2097152") => body_bytes_max: values.size(name, 1),
+        "Maximum size of a request body, in bytes. Larger requests are rejected.";
+    optional("trace", "node1.trace") => trace: values.path(name),
+        "File to which the node writes a trace: one line of JSON for each step of its Raft core. The file\n\
+         grows without limit. By default, there is no trace.";
+
+    [Config]
+    new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
+        "Time between heartbeats of a busy leader, in milliseconds. An idle leader sends a heartbeat every\n\
+         election_timeout_min_ms / 3.";
+    new("election_timeout_min_ms", "300") => election_timeout_min: values.duration(name),
+        "Shortest time without a leader before a node starts an election, in milliseconds. At least three\n\
+         heartbeat intervals.";
+    new("election_timeout_max_ms", "600") => election_timeout_max: values.duration(name),
+        "Longest time without a leader before a node starts an election, in milliseconds. Each node waits\n\
+         for a random time between the minimum and the maximum.";
+    new("request_timeout_ms", "5000") => request_timeout: values.duration(name),
+        "Timeout for writes and reads, in milliseconds. At least election_timeout_max_ms.";
+    new("shutdown_timeout_ms", "10000") => shutdown_timeout: values.duration(name),
+        "Timeout for the shutdown of the node, in milliseconds. If the disk or the state machine needs\n\
+         longer, the process exits with code 75. After the node has stopped, the remaining responses and\n\
+         streams get the same time, rounded down to whole seconds, but at least 2 seconds.";
+    new("drain_period_ms", "0") => drain_period: values.duration(name),
+        "How long the node keeps serving after SIGINT or SIGTERM while /readyz fails, in milliseconds. Set\n\
+         it to more than your load balancer needs to take the node out of service.";
+    new("idle_timeout_ms", "620000") => idle_timeout: values.duration(name),
+        "How long the node keeps an idle client connection open, in milliseconds. Set it to more than the\n\
+         idle timeout of your proxy. Otherwise, a request can cross the close, and fail.\n\
+         A new connection must begin its first request within 5 seconds.";
+    new("lease_reads", "false") => lease_reads: values.flag(name),
+        "Let the leader answer lease reads without contacting the other nodes. This is safe only if the\n\
+         clocks of all nodes run at nearly the same speed. Use the same value, and the same\n\
+         election_timeout_min_ms, on every node.";
+    new("clock_drift_percent_max", "10") => clock_drift_percent_max: values.number(name, 0),
+        "How much faster the clock of one node may run than the clock of another, in percent. The leader\n\
+         shortens its lease by this percentage.";
+    new("forward_writes", "true") => forward_writes: values.flag(name),
+        "Forward writes from followers to the leader.";
+    new("version_max", "0") => version_max: bounded(values, name, 0, u32::MAX),
+        "The newest version of the application's commands that this node allows. While one node has a\n\
+         limit, the whole cluster keeps to it, and you can return to the previous program. 0 means no\n\
+         limit.";
+    new("apply_inline", "false") => apply_inline: values.flag(name),
+        "Apply commands and run reads on the thread that sends heartbeats. This is faster if each of them\n\
+         takes far less than a millisecond. Otherwise, the leader can lose its leadership.";
+    new("append_entries_max", "4096") => append_entries_max: values.number(name, 0),
+        "Maximum number of entries in one AppendEntries message. At least 1.";
+    new("append_bytes_max", "1048576") => append_bytes_max: values.number(name, 0),
+        "Maximum size of the entries in one AppendEntries message, in bytes. A larger entry is sent in a\n\
+         message of its own.";
+    new("inflight_max", "256") => inflight_max: values.number(name, 0),
+        "Maximum number of unacknowledged AppendEntries messages per follower. Also the maximum number of\n\
+         batches that wait to be applied. At least 1.";
+    new("inflight_bytes_max", "16777216") => inflight_bytes_max: values.number(name, 0),
+        "Maximum size of the unacknowledged entries per follower, in bytes. Also the maximum size of the\n\
+         entries that wait to be applied. At least append_bytes_max.";
+    new("log_cache_bytes_max", "8388608") => log_cache_bytes_max: values.number(name, 0),
+        "Maximum size of the recent log entries in memory, in bytes.";
+    new("command_bytes_max", "2097152") => command_bytes_max: values.number(name, 0),
+        "Maximum size of one command in the log, in bytes. At least 1. Above 60 MiB, all nodes need the\n\
+         same value, as long as a log contains such a command. A shared log stores none above 768 MiB.";
+    new("promotion_lag_max", "1000") => promotion_lag_max: values.number(name, 0),
+        "A learner becomes a voter only if it is at most this many entries behind.";
+    new("pending_writes_max", "65536") => pending_writes_max: values.number(name, 0),
+        "Maximum number of writes in progress on this node. Further writes are rejected.";
+    new("pending_write_bytes_max", "67108864") => pending_write_bytes_max: values.number(name, 0),
+        "Maximum size of the writes in progress on this node, in bytes. At least command_bytes_max.";
+    new("pending_reads_max", "65536") => pending_reads_max: values.number(name, 0),
+        "Maximum number of reads in progress on this node. Further reads are rejected.";
+    new("snapshot_entries", "100000") => snapshot_entries: values.number(name, 0),
+        "Take a snapshot after this many log entries. At least 1.";
+    new("snapshot_bytes", "268435456") => snapshot_bytes: values.number(name, 0),
+        "Take a snapshot after this many bytes of log entries. At least 1.";
+    new("trailing_entries", "10000") => trailing_entries: values.number(name, 0),
+        "Number of entries to keep in the log after a snapshot, for followers that are slightly behind. \
+         `snapshot_bytes` also limits their size.";
+    new("snapshot_chunk_bytes", "1048576") => snapshot_chunk_bytes: values.number(name, 0),
+        "Maximum size of the snapshot data in each message, in bytes. At least 1.";
+    new("snapshot_bytes_per_second", "0") => snapshot_bytes_per_second: values.number(name, 0),
+        "Maximum speed at which this node sends snapshots, in bytes per second. 0 means no limit.";
+    new("scrub_bytes_per_second", "4194304") => scrub_bytes_per_second: values.number(name, 0),
+        "Maximum speed at which this node reads its files to find damage, in bytes per second. 0 turns the\n\
+         scrub off.";
+    new("digest_interval_ms", "300000") => digest_interval: values.duration(name),
+        "Time between two comparisons of the replicas' states. Use the same value on every node. 0 leaves\n\
+         only `raftctl compare`.";
+}
+
+fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTreeMap<NodeId, String> {
+    if join {
+        // A node that joins a cluster gets the members from the log of the cluster.
+        values.allow_empty(name);
+    }
+    let before = values.problems.len();
+    // An existing cluster may run on one machine, where a wildcard address reaches the peers.
+    let members = values.addresses(name, !has_log(data));
+    // If a member could not be read, the later checks would only report that it is missing.
+    if values.problems.len() == before { members } else { BTreeMap::new() }
+}
+
+/// Returns what `open` loads from the path in a setting, if it has one.
+fn load<T, E: Display>(
+    values: &mut Values,
+    name: &str,
+    open: impl FnOnce(PathBuf) -> Result<T, E>,
+) -> Option<T> {
+    open(values.path(name)?).map_err(|error| values.report(format!("{name}: {error}"))).ok()
+}
+
+fn bounded<T: TryFrom<u64> + Ord + Display>(values: &mut Values, name: &str, least: u64, most: T) -> T {
+    T::try_from(values.number(name, least)).ok().filter(|number| *number <= most).unwrap_or_else(|| {
+        values.report(format!("{name} must be at most {most}"));
+        most
+    })
+}
