@@ -29,7 +29,7 @@ use raftctl::{
 
 use crate::{
     client::{self, Get},
-    first_release, logs,
+    compat, logs,
     settings::{Settings, definitions},
     sharded,
 };
@@ -58,7 +58,7 @@ pub fn run(
             return if refused { ExitCode::from(EXIT_REFUSED) } else { ExitCode::SUCCESS };
         }
     };
-    if let Some(code) = first_release::commands::run(&matches) {
+    if let Some(code) = compat::commands::run(&matches) {
         return code;
     }
     match matches.subcommand() {
@@ -80,12 +80,12 @@ pub fn run(
 }
 
 fn with_settings(command: Command) -> Command {
-    first_release::commands::with_setting_aliases(command_with_settings(command, &definitions()))
+    compat::commands::with_setting_aliases(command_with_settings(command, &definitions()))
 }
 
 /// All commands, including hidden aliases.
 pub fn command_line() -> Command {
-    first_release::commands::with_aliases(current_commands())
+    compat::commands::with_aliases(current_commands())
 }
 
 fn current_commands() -> Command {
@@ -180,14 +180,13 @@ pub(crate) fn with_nodes(command: Command) -> Command {
                 .help("Folder with your certificate, such as certs/client, if the nodes have certificates"),
         )
         .arg(switch("json", "Print JSON"));
-    first_release::commands::with_client_aliases(command)
+    compat::commands::with_client_aliases(command)
 }
 
 /// Returns the sources of the settings, and warns about deprecated names.
 fn sources(flags: &ArgMatches) -> Sources {
-    let sources =
-        Sources::from_matches(flags, &[definitions(), first_release::settings::definitions()].concat());
-    first_release::settings::warn(&sources);
+    let sources = Sources::from_matches(flags, &[definitions(), compat::settings::definitions()].concat());
+    compat::settings::warn(&sources);
     sources
 }
 
@@ -224,7 +223,7 @@ fn print_config(flags: &ArgMatches) -> ExitCode {
     if flags.get_flag("reference") {
         return say(settings::reference(&definitions()));
     }
-    match first_release::settings::describe(&sources(flags), &definitions()) {
+    match compat::settings::describe(&sources(flags), &definitions()) {
         Ok(text) => say(text),
         Err(error) => refuse(error),
     }
@@ -235,7 +234,7 @@ fn run_cluster(flags: &ArgMatches, arguments: &[&str]) -> ExitCode {
     let run = std::env::current_exe().map_err(|error| Failure::Refused(error.to_string()));
     let run = run.and_then(|program| {
         let command = [program.into()].into_iter().chain(arguments.iter().map(OsString::from));
-        dev::run(&first_release::commands::apply_base_port(Plan::new(flags, command.collect()), flags))
+        dev::run(&compat::commands::apply_base_port(Plan::new(flags, command.collect()), flags))
     });
     run.map_or_else(refuse, |()| ExitCode::SUCCESS)
 }
@@ -277,7 +276,7 @@ pub(crate) fn client_for(nodes: Vec<String>, flags: &ArgMatches) -> Result<HttpC
     for node in &nodes {
         Address::parse_endpoint(node).map_err(|error| format!("--node: {error}"))?;
     }
-    let client = HttpClient::new(nodes, first_release::commands::timeout(flags).unwrap_or(TIMEOUT));
+    let client = HttpClient::new(nodes, compat::commands::timeout(flags).unwrap_or(TIMEOUT));
     match flags.get_one::<PathBuf>("certs").filter(|folder| !folder.to_str().is_some_and(is_blank)) {
         Some(folder) => {
             Ok(client.with_certificates(&parse_path(folder).map_err(|error| format!("--certs: {error}"))?)?)

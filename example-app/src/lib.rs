@@ -3,7 +3,7 @@
 pub mod api;
 pub mod client;
 pub mod commands;
-mod first_release;
+mod compat;
 pub mod logs;
 pub mod settings;
 pub mod sharded;

@@ -9,7 +9,7 @@ use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sour
 use raft_storage_file::{FileLog, Identity};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
-use crate::first_release;
+use crate::compat;
 
 /// The directories inside the data directory of a node.
 pub(crate) const LOG_DIRECTORY: &str = "raft";
@@ -67,7 +67,7 @@ pub fn definitions() -> Vec<Definition> {
 impl Settings {
     /// Reads and checks all settings.
     pub fn read(sources: &Sources) -> Result<Settings, SettingsError> {
-        let mut values = first_release::settings::read(sources, &definitions())?;
+        let mut values = compat::settings::read(sources, &definitions())?;
         let settings = Settings {
             node: settings::Settings::read(&mut values),
             quota_backend_bytes: values.number("quota_backend_bytes", 1),

@@ -20,7 +20,6 @@ use actix_web::{
 use raft_actor::{
     Consistency, Encoding, Groups, ReadError, WriteError,
     client::Connection,
-    error::SessionError,
     node::Node,
     sessions::{SessionLimits, SessionOutput, Sessions},
     state_machine::{BatchStateMachine, Queries, check_command},
@@ -28,7 +27,7 @@ use raft_actor::{
 };
 use raft_actor_protocol::{
     ApiError,
-    error::{Done, ErrorKind},
+    error::ErrorKind,
     requests::{
         CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, OpenSession, OpenedSession, QUERY_PATH,
         SESSION_PATH, WRITE_PATH,
@@ -48,7 +47,7 @@ pub use self::{
     shards::ShardApi,
 };
 pub use crate::common::failure::Failure;
-use crate::{Endpoint, RequestGuard, nodes::Nodes};
+use crate::{Endpoint, RequestGuard, compat, nodes::Nodes};
 
 /// The routes for clients; see the [module](self).
 pub struct Api<S: BatchStateMachine> {
@@ -274,12 +273,8 @@ fn consistency(request: &HttpRequest) -> Result<Consistency, Failure> {
 fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Failure> {
     match output {
         SessionOutput::Output(output) => Ok(output),
-        // The Rust client tracks its own attempts. In release 9cbe1214, it recognizes these errors only with
-        // `no`, and would otherwise never replace an expired session.
-        SessionOutput::Refused(error @ (SessionError::SessionExpired | SessionError::Forgotten))
-            if matches!(Format::of(request), Ok(Format::Postcard)) =>
-        {
-            Err(ApiError { done: Done::No, ..error.into() }.into())
+        SessionOutput::Refused(error) if matches!(Format::of(request), Ok(Format::Postcard)) => {
+            Err(compat::refusal_for_rust_client(error).into())
         }
         other => Err(unexpected(other)),
     }

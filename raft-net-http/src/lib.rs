@@ -28,6 +28,7 @@
 pub mod api;
 mod auth;
 mod common;
+mod compat;
 mod nodes;
 mod peer;
 mod server;

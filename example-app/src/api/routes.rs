@@ -6,7 +6,7 @@ use raft_actor_admin::metrics::AppMetrics;
 use raft_net_http::guard::for_viewers;
 
 use super::{Api, Keys, error::ApiError, keys, leases, maintenance, members, session, status, watch};
-use crate::first_release;
+use crate::compat;
 
 /// The path prefixes of the routes that etcd has, too. etcd 3.5 has only the first two, and old clients use
 /// the last one.
@@ -74,7 +74,7 @@ pub fn routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut 
                 config.service(api.guard.operator_route(route));
             }
         }
-        first_release::routes::add(config, &api);
+        compat::routes::add(config, &api);
         config
             .app_data(api)
             .service(resource("/version").get(status::version))

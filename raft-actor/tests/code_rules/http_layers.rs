@@ -8,7 +8,7 @@ type Layers = &'static [&'static [&'static str]];
 
 #[rustfmt::skip]
 const SERVER: Layers = &[
-    &["common", "nodes", "wire"],
+    &["common", "compat", "nodes", "wire"],
     &["auth"],
     &["peer"],
     &["server"],
@@ -17,7 +17,7 @@ const SERVER: Layers = &[
 ];
 
 const ADMIN: Layers = &[
-    &["answer"],
+    &["answer", "compat"],
     &["state"],
     &["rpc"],
     &["survey"],

@@ -2,6 +2,7 @@
 
 mod answer;
 mod client_addresses;
+mod compat;
 mod overview;
 mod responder;
 mod routes;

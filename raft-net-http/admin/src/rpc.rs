@@ -38,7 +38,7 @@ pub(crate) enum Question {
     /// The answer contains the new [`Members`](raft_actor_protocol::status::Members).
     ChangeMembers(Box<MembersChange>),
     /// The answer contains the status of each group that the node runs. A second answer contains its
-    /// [`Evidence`](raft_actor::status::Evidence). Release 9cbe1214 neither sends nor reads that one.
+    /// [`Evidence`](raft_actor::status::Evidence). Release 0.1.1 neither sends nor reads that one.
     Groups,
     /// A question about one of several groups.
     About(GroupId, Box<Question>),

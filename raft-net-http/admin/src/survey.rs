@@ -19,6 +19,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
+    compat,
     rpc::{self, Question},
     state::shared::Shared,
 };
@@ -288,13 +289,10 @@ impl Shared {
         let mut answers = opened.map_err(|error| error.to_string())?;
         let mut statuses: BTreeMap<GroupId, NodeStatus> =
             rpc::parse(node, answers.next().await).map_err(|error| error.message)?;
-        // Release 9cbe1214 sends all its groups, and no evidence.
-        statuses.retain(|id, _| group.is_none_or(|group| group == *id));
-        let mut evidence = Evidence::default();
-        match answers.next().await {
-            None => evidence.groups.extend(statuses.iter().map(|(id, status)| (*id, status.into()))),
-            answer => evidence = rpc::parse(node, answer).map_err(|error| error.message)?,
-        }
+        let evidence = match answers.next().await {
+            None => compat::evidence_of(&mut statuses, group),
+            answer => rpc::parse(node, answer).map_err(|error| error.message)?,
+        };
         Ok((statuses, evidence))
     }
 }

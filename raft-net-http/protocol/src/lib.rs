@@ -13,6 +13,7 @@
 mod auth;
 pub mod changes;
 pub mod cluster;
+mod compat;
 mod describe;
 pub mod error;
 pub mod events;

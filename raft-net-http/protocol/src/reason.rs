@@ -1,8 +1,4 @@
 //! The machine-readable reasons of errors. Clients use them instead of the text of a message.
-//!
-//! A response names its reason in the field `reason`. Nodes of release 9cbe1214 do not send it, and types
-//! such as [`ApiError`] can't get another field. So each reason also has a fixed phrase, with which its
-//! message begins. Clients of that release search these messages, so their wording must stay.
 
 use raft_actor::types::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -31,36 +27,6 @@ pub enum Reason {
     SnapshotBusy,
     /// The application could not take a snapshot, write it, or read it back.
     SnapshotFailed,
-}
-
-const PHRASES: [(Reason, &str); 7] = [
-    (Reason::GroupRequired, "this program has several Raft groups"),
-    (Reason::ShardRequired, "each session belongs to one shard"),
-    (Reason::GroupNotFound, "none of the nodes that respond runs group"),
-    (Reason::ReplicaNotStarted, "does not run this group"),
-    (Reason::SnapshotUnsupported, "this node takes no snapshots"),
-    (Reason::SnapshotBusy, "no snapshot can be taken now"),
-    (Reason::SnapshotFailed, "the application's snapshot code has failed"),
-];
-
-impl Reason {
-    /// Returns the reason of a message from a node, such as one in [`ApiError`],
-    /// [`NodeReport`](crate::cluster::NodeReport) or [`SnapshotsTaken`](crate::changes::SnapshotsTaken).
-    pub fn of(message: &str) -> Option<Reason> {
-        // Only the beginning counts, after an optional "node 3". The rest can quote a user's text.
-        let after_node = message.strip_prefix("node ").and_then(|rest| rest.split_once(' '));
-        let message = after_node.map_or(message, |(_, rest)| rest);
-        PHRASES.iter().find(|(_, phrase)| message.starts_with(phrase)).map(|(reason, _)| *reason)
-    }
-
-    fn phrase(self) -> &'static str {
-        PHRASES.iter().find(|(reason, _)| *reason == self).expect("each reason has a phrase").1
-    }
-
-    /// Returns a message for which [`Reason::of`] returns this reason, however the node has worded it.
-    pub(crate) fn mark(self, message: String) -> String {
-        if Reason::of(&message) == Some(self) { message } else { format!("{}: {message}", self.phrase()) }
-    }
 }
 
 impl ApiError {
@@ -131,6 +97,11 @@ mod tests {
             ("replica_not_started", replica_not_started(NodeId(12)), "node 12 does not run this group"),
             ("snapshot_unsupported", SnapshotError::Unsupported.to_string(), "this node takes no snapshots"),
             ("snapshot_busy", SnapshotError::Busy.to_string(), "no snapshot can be taken now"),
+            (
+                "snapshot_failed",
+                SnapshotError::Failed { reason: "a panic".to_owned() }.to_string(),
+                "the application's snapshot code has failed",
+            ),
         ] {
             assert!(message.starts_with(released), "{message}");
             assert_eq!(json!(Reason::of(released)), name);

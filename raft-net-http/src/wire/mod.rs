@@ -221,7 +221,7 @@ mod kind {
     pub(super) const IDENTITY_MISMATCH: u8 = 19;
     /// Reserved for future messages that let idle groups stop their heartbeats. This version skips them.
     pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=22;
-    /// Release 9cbe1214 skips this kind.
+    /// Release 0.1.1 skips this kind.
     pub(super) const COMMAND_CHECK: u8 = 23;
     pub(super) const SHARD_REQUEST: u8 = 24;
     pub(super) const SHARD_REPLY: u8 = 25;
@@ -253,7 +253,7 @@ mod result {
     pub(super) const UNKNOWN: u8 = 5;
     pub(super) const STOPPED: u8 = 6;
     pub(super) const NOT_YET: u8 = 7;
-    /// Only for commands in MessagePack, which release 9cbe1214 never sends.
+    /// Only for commands in MessagePack, which release 0.1.1 never sends.
     pub(super) const REJECTED: u8 = 8;
 }
 

@@ -1,5 +1,4 @@
-//! Requests the state of a cluster together with its health. A node of release 9cbe1214 sends no health
-//! report, and its verdict trusts outdated evidence. So the client judges the statuses of such a response.
+//! Requests the state of a cluster together with its health.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +6,7 @@ use raft_actor::types::{GroupId, NodeId};
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::Operator;
-use crate::{ClientError, Cluster, HealthReport, Reason, groups::Overview};
+use crate::{ClientError, Cluster, HealthReport, Reason, compat, groups::Overview};
 
 /// A response with the additional field `health`. `serde(flatten)` can't read maps with numbers as keys.
 struct WithHealth<T>(T, Option<HealthReport>);
@@ -30,7 +29,7 @@ impl Operator {
     /// The same as [`Operator::cluster`].
     pub fn cluster_health(&self) -> Result<(Cluster, HealthReport), ClientError> {
         let WithHealth(mut cluster, health) = self.get_from_member("/raft/v1/cluster", only_group)?;
-        let health = health.unwrap_or_else(|| cluster.judge(&cluster.evidence()));
+        let health = health.unwrap_or_else(|| compat::judge_cluster(&mut cluster));
         Ok((cluster, health))
     }
 
@@ -43,19 +42,7 @@ impl Operator {
     pub fn groups_health(&self) -> Result<Option<(Overview, HealthReport)>, ClientError> {
         let response = self.get_from_member("/raft/v1/groups", all_groups)?;
         Ok(response.map(|WithHealth(mut overview, health)| {
-            // Only the node knows whether it has the shard map, and which groups of the map are missing.
-            let lacks_groups = overview.group_count > overview.groups.len()
-                || !overview.is_healthy && overview.groups.values().all(|group| group.is_healthy);
-            let health = health.unwrap_or_else(|| {
-                let evidence = overview.evidence();
-                if !lacks_groups {
-                    return overview.judge(&evidence);
-                }
-                let mut health = HealthReport::default();
-                health.groups = overview.clone().judge(&evidence).groups;
-                health.summary.headline.clone_from(&overview.summary);
-                health
-            });
+            let health = health.unwrap_or_else(|| compat::judge_groups(&mut overview));
             (overview, health)
         }))
     }

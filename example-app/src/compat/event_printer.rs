@@ -161,7 +161,7 @@ mod tests {
             (EventKind::DiskRecovered, "disk_answers", "has a disk that answers again"),
             (EventKind::Stopped { failure }, "ended", "has stopped for good: disk\\nfull"),
         ] {
-            let change = crate::first_release::json::change(&event);
+            let change = crate::compat::json::change(&event);
             assert!(change == name || change.get(name).is_some(), "{change}");
             let event = json!({ "change": { "time": 90_123_004, "node": 1, "change": change } });
             assert_eq!(line(&event), format!("01:02:03.004  node 1  {description}"));

@@ -1,0 +1,37 @@
+//! Stores a [`Reason`] in the text of a message, for what old releases can't carry as a value.
+//!
+//! Nodes of 0.1.1 do not send the field `reason`, and its clients search the messages. Released types such as
+//! `ApiError` and `ClientError` can't get another field. So each reason has a fixed phrase, with which its
+//! message begins. `reason.rs` and `Outcome::of` write the phrase, and only [`Reason::of`] reads it.
+
+use crate::reason::Reason;
+
+const PHRASES: [(Reason, &str); 7] = [
+    (Reason::GroupRequired, "this program has several Raft groups"),
+    (Reason::ShardRequired, "each session belongs to one shard"),
+    (Reason::GroupNotFound, "none of the nodes that respond runs group"),
+    (Reason::ReplicaNotStarted, "does not run this group"),
+    (Reason::SnapshotUnsupported, "this node takes no snapshots"),
+    (Reason::SnapshotBusy, "no snapshot can be taken now"),
+    (Reason::SnapshotFailed, "the application's snapshot code has failed"),
+];
+
+impl Reason {
+    /// Returns the reason of a message from a node, such as one in [`ApiError`](crate::ApiError),
+    /// [`NodeReport`](crate::cluster::NodeReport) or [`SnapshotsTaken`](crate::changes::SnapshotsTaken).
+    pub fn of(message: &str) -> Option<Reason> {
+        // Only the beginning counts, after an optional "node 3". The rest can quote a user's text.
+        let after_node = message.strip_prefix("node ").and_then(|rest| rest.split_once(' '));
+        let message = after_node.map_or(message, |(_, rest)| rest);
+        PHRASES.iter().find(|(_, phrase)| message.starts_with(phrase)).map(|(reason, _)| *reason)
+    }
+
+    pub(crate) fn phrase(self) -> &'static str {
+        PHRASES.iter().find(|(reason, _)| *reason == self).expect("each reason has a phrase").1
+    }
+
+    /// Returns a message for which [`Reason::of`] returns this reason, however the node has worded it.
+    pub(crate) fn mark(self, message: String) -> String {
+        if Reason::of(&message) == Some(self) { message } else { format!("{}: {message}", self.phrase()) }
+    }
+}
