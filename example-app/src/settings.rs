@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use raft_actor::backup::BackupReader;
+use raft_actor::{backup::BackupReader, storage::StorageError};
 use raft_actor_client::normalize_log_filter;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
-use raft_storage_file::{FileLog, Identity};
+use raft_storage_file::{FileLog, Identity, Options};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 use crate::compat;
@@ -92,9 +92,19 @@ impl Settings {
             false => (self.node.check_one_group(FileLog::is_new(self.log_directory())), self.log_directory()),
         };
         let mut problems: Vec<String> = checked.err().map(|error| error.problems).unwrap_or_default();
-        let identity: Identity = Identity { cluster_id: self.node.cluster_id, node_id: self.node.node_id };
-        problems.extend(identity.check_folder(log).err().map(|error| format!("data: {error}")));
+        problems.extend(self.identity().check_folder(log).err().map(|error| format!("data: {error}")));
         if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
+    }
+
+    /// Returns the owner of the data directory.
+    pub fn identity(&self) -> Identity {
+        Identity { cluster_id: self.node.cluster_id, node_id: self.node.node_id }
+    }
+
+    /// Opens the log, with files of `segment_bytes`.
+    pub fn open_log(&self) -> Result<FileLog, StorageError> {
+        let options = Options::default().with_segment_bytes(self.segment_bytes);
+        FileLog::open_with(self.log_directory(), self.identity(), options)
     }
 
     /// Returns the directory of the log, inside the data directory.

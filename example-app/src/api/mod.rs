@@ -31,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-use actix_web::{HttpResponse, rt};
+use actix_web::{HttpResponse, rt, web};
 use raft_actor::{
     error::ReadError,
     message::IdentityMismatch,
@@ -40,7 +40,8 @@ use raft_actor::{
     status::Status,
     types::{ClusterId, NodeId},
 };
-use raft_net_http::RequestGuard;
+use raft_actor_admin::Admin;
+use raft_net_http::{RequestGuard, Settings};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -72,7 +73,7 @@ pub struct Api<S: BatchStateMachine> {
     pub(crate) cluster_id: ClusterId,
     client_addresses: BTreeMap<NodeId, String>,
     /// Asks the members for their client addresses.
-    discovery: std::sync::OnceLock<raft_actor_admin::Admin>,
+    discovery: std::sync::OnceLock<Admin>,
     summary: fn(&S) -> Summary,
     /// The scheme in the URLs of the members: `http` or `https`.
     scheme: &'static str,
@@ -106,6 +107,18 @@ impl<S: BatchStateMachine> Api<S> {
             leader,
             was_rejected: AtomicBool::new(false),
         }
+    }
+
+    /// Does the same as [`Api::new`], and applies the settings of the node.
+    pub fn for_node(
+        node: &Node<S>,
+        admin: &Admin,
+        settings: &Settings,
+        summary: fn(&S) -> Summary,
+    ) -> web::Data<Api<S>> {
+        let api = Api::new(node.clone(), settings.cluster_id, settings.client_addresses.clone(), summary);
+        api.discover_client_addresses(admin, settings);
+        web::Data::new(api.with_tls(settings.tls.is_some()).with_guard(settings.admin_guard()))
     }
 
     /// Sets whether the nodes use TLS.

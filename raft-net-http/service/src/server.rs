@@ -13,6 +13,21 @@ use raft_actor::{BatchStateMachine, Sharded};
 use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
+    /// Replaces the client API, `/raft/v1/write`, `/raft/v1/query` and `/raft/v1/session`, with your own
+    /// protocol. Use this if your handlers check commands, so that no client can submit one past them.
+    /// [`connect`](crate::connect), `raftctl write` and `raftctl query` then no longer work.
+    ///
+    /// Unlike those of [`Service::serve`], these routes can have paths under `/raft/`. There, a `GET` request
+    /// needs only the role `viewer`, so use no wildcard that matches such a path.
+    #[must_use = "only the returned handle serves these routes"]
+    pub fn with_client_api(
+        mut self,
+        routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
+    ) -> Service<S, M> {
+        self.server = self.server.with_own_api(with_handle(self.clone(), routes));
+        self
+    }
+
     /// Serves your actix-web routes, the other nodes, the client API, the admin routes, the metrics and the
     /// dashboard. Until you call this, the other nodes can't reach this one, so it has no quorum.
     ///

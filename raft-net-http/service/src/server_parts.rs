@@ -59,12 +59,18 @@ pub(crate) struct ServerParts {
     pub(crate) endpoint: Endpoint,
     /// The routes of the client API.
     pub(crate) api: Routes,
+    /// The application's replacement for `api`.
+    pub(crate) own_api: Option<Routes>,
     pub(crate) admin: Admin,
 }
 
 impl ServerParts {
     pub(crate) fn with_api(&self, api: Routes) -> Arc<ServerParts> {
         Arc::new(ServerParts { api, ..self.clone() })
+    }
+
+    pub(crate) fn with_own_api(&self, own_api: Routes) -> Arc<ServerParts> {
+        Arc::new(ServerParts { own_api: Some(own_api), ..self.clone() })
     }
 
     /// Serves the routes of the framework, and then those of the application.
@@ -75,9 +81,12 @@ impl ServerParts {
     }
 
     fn mount(&self, app: &mut web::ServiceConfig, routes: &dyn Fn(&mut web::ServiceConfig)) {
-        app.configure(&*self.api)
-            .app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max))
-            .configure(self.admin.routes())
+        match &self.own_api {
+            // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.
+            Some(own_api) => app.configure(self.admin.routes()).configure(&**own_api),
+            None => app.configure(&*self.api).configure(self.admin.routes()),
+        };
+        app.app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max))
             // The guard requires a lower role for these paths. A route of the application with a wildcard
             // must not receive them.
             .service(web::scope("/raft").default_service(web::to(HttpResponse::NotFound)))

@@ -36,7 +36,8 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         let api = routes_of(Api::without_queries(&node, &endpoint), &settings);
         let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
         let nodes = Nodes::Single((&node).into());
-        Service { node, state, server: Arc::new(ServerParts { nodes, settings, endpoint, api, admin }) }
+        let server = ServerParts { nodes, settings, endpoint, api, own_api: None, admin };
+        Service { node, state, server: Arc::new(server) }
     }
 
     /// Makes [`Service::serve`] respond to the [`Queries`] of remote clients and of `raftctl query`. Without
@@ -135,6 +136,11 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Returns the node, for its status, events, membership changes and backups.
     pub fn node(&self) -> &Node<Sessions<M>> {
         &self.node
+    }
+
+    /// Returns the admin routes, which also find the [client addresses](Admin::client_addresses) of members.
+    pub fn admin(&self) -> &Admin {
+        &self.server.admin
     }
 
     /// Returns the settings of the node.

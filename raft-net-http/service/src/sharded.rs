@@ -39,7 +39,8 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         let api: ShardApi<M> = ShardApi::new(&node, &endpoint).with_guard(settings.admin_guard());
         let admin: Admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
         let api: Routes = Arc::new(move |app| api.routes()(app));
-        let server = ServerParts { nodes: Nodes::Sharded(groups.clone()), settings, endpoint, api, admin };
+        let nodes = Nodes::Sharded(groups.clone());
+        let server = ServerParts { nodes, settings, endpoint, api, own_api: None, admin };
         ShardedService { node, groups, server: Arc::new(server), state: PhantomData }
     }
 

@@ -3,6 +3,7 @@
 use std::{fs, sync::Arc};
 
 use raft_service::{
+    Service,
     actix_web::{self, rt},
     raft_actor::{
         ClusterId, NodeId,
@@ -13,10 +14,11 @@ use raft_service::{
         certificates::{self, Certificates},
         tokens,
     },
+    web,
 };
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use crate::support::{FRAMEWORKS, Framework, Single, connect, eventually, exchange};
+use crate::support::{Counters, FRAMEWORKS, Framework, Single, connect, eventually, exchange};
 
 const JSON: &str = "content-type: application/json";
 
@@ -134,6 +136,24 @@ async fn the_routes_of_the_application_need_the_token_of_a_client() {
             let response = node.send(request, token, "");
             assert!([404, 405].contains(&response.status), "{framework:?} {request}: {response:?}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_own_client_api_replaces_that_of_the_framework_but_no_admin_route() {
+    let node = Single::start(&[]).await;
+    let raft = node.raft.clone().with_client_api(|app| {
+        for path in ["/raft/own", "/livez"] {
+            let own = async |raft: Service<Counters>| format!("{raft:?}");
+            app.route(path, web::get().to(own));
+        }
+    });
+    tokio::spawn(Framework::Actix.serve(raft));
+    assert_eq!(node.send("GET /raft/own", &[], "").body, "Service(1)");
+    assert_ne!(node.send("GET /livez", &[], "").body, "Service(1)");
+    assert_eq!(node.send("POST /add", &[], "a").status, 200);
+    for request in ["POST /raft/v1/write", "POST /raft/v1/query", "POST /raft/v1/session"] {
+        assert_eq!(node.send(request, &[], "{}").status, 404, "{request}");
     }
 }
 
