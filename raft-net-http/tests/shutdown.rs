@@ -5,26 +5,16 @@ use std::{net::TcpListener, time::Duration};
 use actix_web::{App, HttpServer, dev::ServerHandle, rt};
 use raft_actor::{
     node::{Node, ShutdownOutcome},
-    state_machine::{Position, StateMachine},
     types::NodeId,
 };
 use raft_actor_testkit::memory::MemoryLog;
 use raft_net_http::{Endpoint, HttpTransport, run};
 use tokio::time::timeout;
 
-use crate::support::{CLUSTER, PATIENCE};
-
-struct Sum(u64);
-
-impl StateMachine for Sum {
-    type Command = u64;
-    type Output = u64;
-
-    fn apply(&mut self, _: Position, number: u64) -> u64 {
-        self.0 += number;
-        self.0
-    }
-}
+use crate::{
+    groups::Sum,
+    support::{CLUSTER, PATIENCE},
+};
 
 /// Starts a node and its server, both with default settings.
 async fn start(

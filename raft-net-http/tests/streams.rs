@@ -13,6 +13,7 @@ use actix_web::{HttpRequest, HttpResponse, body::SizedStream, rt, web};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use raft_actor_client::{CallerRole, tokens::create};
+use raft_harness::http::read_until;
 use raft_net_http::{RequestGuard, Tokens};
 use tokio_tungstenite::tungstenite::{self, Message, WebSocket, client::IntoClientRequest};
 
@@ -79,16 +80,6 @@ fn open(server: &Server, request: &str, token: &str, headers: &str) -> TcpStream
         format!("{request} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n{headers}\r\n");
     stream.write_all(head.as_bytes()).unwrap();
     stream
-}
-
-fn read_until(stream: &mut TcpStream, end: &str) -> String {
-    let mut text = String::new();
-    while !text.ends_with(end) {
-        let mut byte = [0];
-        stream.read_exact(&mut byte).unwrap_or_else(|error| panic!("{error} after {text:?}"));
-        text.push(byte[0].into());
-    }
-    text
 }
 
 /// Returns what arrives until the server closes the connection.

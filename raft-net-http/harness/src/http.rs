@@ -57,3 +57,14 @@ impl Connection {
         self.0.read_exact(&mut body).map(|()| body)
     }
 }
+
+/// Reads until the received text ends with `end`.
+pub fn read_until(stream: &mut impl Read, end: &str) -> String {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).unwrap_or_else(|error| panic!("{error} after {text:?}"));
+        text.push(byte[0].into());
+    }
+    text
+}

@@ -24,7 +24,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         mut self,
         routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
     ) -> Service<S, M> {
-        self.server = self.server.with_own_api(with_handle(self.clone(), routes));
+        Arc::make_mut(&mut self.server).own_api = Some(with_handle(self.clone(), routes));
         self
     }
 

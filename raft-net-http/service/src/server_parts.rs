@@ -65,14 +65,6 @@ pub(crate) struct ServerParts {
 }
 
 impl ServerParts {
-    pub(crate) fn with_api(&self, api: Routes) -> Arc<ServerParts> {
-        Arc::new(ServerParts { api, ..self.clone() })
-    }
-
-    pub(crate) fn with_own_api(&self, own_api: Routes) -> Arc<ServerParts> {
-        Arc::new(ServerParts { own_api: Some(own_api), ..self.clone() })
-    }
-
     /// Serves the routes of the framework, and then those of the application.
     pub(crate) fn serve(self: Arc<Self>, routes: Routes) -> BoxFuture<'static, ExitCode> {
         let parts = self.clone();

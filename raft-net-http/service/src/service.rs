@@ -43,12 +43,13 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Makes [`Service::serve`] respond to the [`Queries`] of remote clients and of `raftctl query`. Without
     /// this, they can only write.
     #[must_use = "only the returned handle serves queries"]
-    pub fn with_queries(self) -> Service<S, M>
+    pub fn with_queries(mut self) -> Service<S, M>
     where
         M: Queries,
     {
         let api = routes_of(Api::new(&self.node, &self.server.endpoint), self.settings());
-        Service { server: self.server.with_api(api), ..self }
+        Arc::make_mut(&mut self.server).api = api;
+        self
     }
 
     /// Adds a source of alarms for `raftctl`, the metrics and the dashboard. See [`Admin::with_alarms`].

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use raft_harness::http::read_until;
 use raft_service::{
     Error, Position, Queries, Service, Session, Settings, StateMachine, StrictJson,
     axum::{self, Router, extract::State, routing},
@@ -209,15 +210,4 @@ pub(crate) fn receive(mut stream: impl Read) -> Response {
     let text = String::from_utf8(bytes).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{ended:?}: {text:?}"));
     Response { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() }
-}
-
-/// Reads until the received text ends with `end`.
-pub(crate) fn read_until(stream: &mut impl Read, end: &str) -> String {
-    let mut text = String::new();
-    while !text.ends_with(end) {
-        let mut byte = [0];
-        stream.read_exact(&mut byte).unwrap_or_else(|error| panic!("{error} after {text:?}"));
-        text.push(byte[0].into());
-    }
-    text
 }
