@@ -58,8 +58,8 @@ pub struct Settings {
 
 /// Returns the definitions of all settings, in the order of the reference file.
 pub fn definitions() -> Vec<Definition> {
-    let about = "Let `serve-sharded` apply commands and run reads on the threads that send heartbeats. `serve`\n\
-                 always does so.";
+    let about = "Let `serve-sharded` apply commands and run reads on the threads that send heartbeats.\n\
+                 `serve` always does so.";
     let describe = |it: Definition| if it.name == "apply_inline" { Definition { about, ..it } } else { it };
     [DEFINITIONS, OWN_DEFINITIONS].concat().into_iter().map(describe).collect()
 }
