@@ -10,7 +10,11 @@ use std::{
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Sharded};
 
-use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
+use crate::{
+    server_parts::{Routes, ServerParts},
+    service::Service,
+    sharded::ShardedService,
+};
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Replaces the client API, `/raft/v1/write`, `/raft/v1/query` and `/raft/v1/session`, with your own
@@ -24,7 +28,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         mut self,
         routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
     ) -> Service<S, M> {
-        Arc::make_mut(&mut self.server).own_api = Some(with_handle(self.clone(), routes));
+        ServerParts::make_mut(&mut self.server).own_api = Some(with_handle(self.clone(), routes));
         self
     }
 

@@ -65,6 +65,10 @@ pub(crate) struct ServerParts {
 }
 
 impl ServerParts {
+    pub(crate) fn make_mut(parts: &mut Arc<ServerParts>) -> &mut ServerParts {
+        Arc::make_mut(parts)
+    }
+
     /// Serves the routes of the framework, and then those of the application.
     pub(crate) fn serve(self: Arc<Self>, routes: Routes) -> BoxFuture<'static, ExitCode> {
         let parts = self.clone();

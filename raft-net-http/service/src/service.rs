@@ -48,7 +48,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         M: Queries,
     {
         let api = routes_of(Api::new(&self.node, &self.server.endpoint), self.settings());
-        Arc::make_mut(&mut self.server).api = api;
+        ServerParts::make_mut(&mut self.server).api = api;
         self
     }
 
