@@ -253,20 +253,7 @@ fn every_picture_has_a_title_and_a_description_and_is_shown() {
 }
 
 /// Where the files are that the architecture page names.
-const SOURCES: [&str; 12] = [
-    "",
-    "raft-actor/src",
-    "raft-actor/testkit/src",
-    "raft-storage-file/src",
-    "raft-net-http/src",
-    "raft-net-http/protocol/src",
-    "raft-net-http/client/src",
-    "raft-net-http/admin/src",
-    "raft-net-http/ctl/src",
-    "raft-net-http/service/src",
-    "raft-net-http/harness/src",
-    "example-app/src",
-];
+const SOURCES: [&str; 4] = ["", "raft-actor/src", "raft-storage-file/src", "raft-net-http"];
 
 #[test]
 fn every_name_on_the_architecture_page_and_in_the_glossary_exists_in_the_source() {
