@@ -281,14 +281,17 @@ impl<M: StateMachine> BatchStateMachine for M {
         Ok(())
     }
 
+    #[doc(hidden)]
     fn decode_first_layout(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
         <M as StateMachine>::decode_first_layout(bytes)
     }
 
+    #[doc(hidden)]
     fn encode_first_layout_output(at: Position, output: &Self::Output) -> Option<Bytes> {
         <M as StateMachine>::encode_first_layout_output(at, output)
     }
 
+    #[doc(hidden)]
     fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
         <M as StateMachine>::convert_first_layout_output(output)
     }
