@@ -14,12 +14,12 @@ use raft_net_http::{Endpoint, run};
 use raft_storage_file::FileSnapshots;
 
 pub(crate) async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
-    let (log, directory, identity) =
-        (settings.open_log()?, settings.snapshots_directory(), settings.identity());
+    let builder =
+        settings.node.configure(Node::witness(settings.node.node_id))?.storage(settings.open_log()?);
+    let builder =
+        builder.snapshots(FileSnapshots::open(settings.snapshots_directory(), settings.identity())?);
     let settings = &settings.node;
-    let builder = settings.configure(Node::witness(settings.node_id))?.storage(log);
-    let builder = builder.transport(settings.transport().with_sharding(false));
-    let node = builder.snapshots(FileSnapshots::open(directory, identity)?).start().await?;
+    let node = builder.transport(settings.transport().with_sharding(false)).start().await?;
 
     let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
     let admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());

@@ -89,14 +89,25 @@ fn apply_inline_is_a_flag_a_variable_and_a_key() {
 
 #[test]
 fn a_program_keeps_its_setting_if_the_framework_adds_one_with_that_name() {
-    let definitions = [DEFINITIONS, &[Definition::new("apply_inline", "never", "When to apply.")]].concat();
-    let command = settings::command_with_settings(clap::Command::new("node"), &definitions);
-    let arguments = ["node", "--node-id=1", "--data=d", "--join", "--apply-inline", "always"];
-    let mut values =
-        Sources::from_matches(&command.get_matches_from(arguments), &definitions).read(&definitions).unwrap();
-    assert_eq!(Settings::read(&mut values).raft, Config::default());
-    assert_eq!((values.text("apply_inline").as_str(), values.finish()), ("always", Ok(())));
-    assert_eq!(settings::reference(&definitions).matches("apply_inline = ").count(), 1);
+    let own = [Definition::new("apply_inline", "never", "When to apply.")];
+    for definitions in [[DEFINITIONS, &own].concat(), [&own, DEFINITIONS].concat()] {
+        for (flags, expected) in [(&["--apply-inline", "always"][..], "always"), (&[], "never")] {
+            let command = settings::command_with_settings(clap::Command::new("node"), &definitions);
+            let matches =
+                command.get_matches_from([&["node", "--node-id=1", "--data=d", "--join"], flags].concat());
+            let mut values = Sources::from_matches(&matches, &definitions).read(&definitions).unwrap();
+            assert_eq!(Settings::read(&mut values).raft, Config::default());
+            assert_eq!((values.text("apply_inline").as_str(), values.finish()), (expected, Ok(())));
+        }
+        assert_eq!(settings::reference(&definitions).matches("apply_inline = ").count(), 1);
+    }
+}
+
+#[test]
+fn a_program_changes_a_default_by_repeating_its_definition() {
+    let definitions = [DEFINITIONS, &[Definition::new("snapshot_entries", "7", "Entries.")]].concat();
+    let mut values = Sources::default().read(&definitions).unwrap();
+    assert_eq!(Settings::read(&mut values).raft.snapshot_entries, 7);
 }
 
 #[test]

@@ -65,6 +65,7 @@ pub(crate) struct ServerParts {
 }
 
 impl ServerParts {
+    /// Keeps the code that clones the parts out of the application's crate.
     pub(crate) fn make_mut(parts: &mut Arc<ServerParts>) -> &mut ServerParts {
         Arc::make_mut(parts)
     }

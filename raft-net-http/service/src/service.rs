@@ -41,7 +41,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     }
 
     /// Makes [`Service::serve`] respond to the [`Queries`] of remote clients and of `raftctl query`. Without
-    /// this, they can only write.
+    /// this, they can only write. It has no effect together with [`Service::with_client_api`].
     #[must_use = "only the returned handle serves queries"]
     pub fn with_queries(mut self) -> Service<S, M>
     where

@@ -32,12 +32,3 @@ impl Definition {
         Definition { name, default: "", example, required: false, about }
     }
 }
-
-/// Omits each definition whose name a later one has, too. A program may have defined a setting before the
-/// framework added one with that name.
-pub(super) fn in_effect(definitions: &[Definition]) -> impl Iterator<Item = &Definition> {
-    let is_last = |(index, it): &(usize, &Definition)| {
-        definitions[index + 1..].iter().all(|later| later.name != it.name)
-    };
-    definitions.iter().enumerate().filter(is_last).map(|(_, definition)| definition)
-}

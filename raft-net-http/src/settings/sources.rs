@@ -15,7 +15,7 @@ use config::{Value, ValueKind};
 use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
-use super::{Definition, SettingsError, Values, definition::in_effect, file, values::is_unset};
+use super::{Definition, SettingsError, Values, file, table::in_effect, values::is_unset};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -101,7 +101,7 @@ impl Sources {
     /// Returns the value of each setting from the highest source that sets it. A blank value sets nothing.
     fn merge(&self, definitions: &[Definition]) -> Result<HashMap<String, Value>, String> {
         let default = |definition: &Definition| (definition.name.to_owned(), definition.default.into());
-        let mut values: HashMap<String, Value> = definitions.iter().map(default).collect();
+        let mut values: HashMap<String, Value> = in_effect(definitions).map(default).collect();
         let path: Option<&PathBuf> = self.file.as_ref().filter(|path| !path.to_str().is_some_and(is_blank));
         let file: HashMap<String, Value> = path.map(|path| file::read(path)).transpose()?.unwrap_or_default();
         let flags = self.flags.iter().map(|(name, text)| (name.clone(), text_from("flag", text)));

@@ -17,6 +17,20 @@ use crate::{Tls, Tokens};
 /// More threads would only compete for the processors, and the operating system may refuse to start them.
 const HTTP_WORKERS_MAX: usize = 256;
 
+/// The settings that are newer than a release. A program may have one of its own with such a name.
+const ADDED: [&str; 3] = ["apply_inline", "drain_period_ms", "idle_timeout_ms"];
+
+fn is_taken(definitions: &[Definition], name: &str) -> bool {
+    ADDED.contains(&name) && definitions.iter().filter(|it| it.name == name).count() > 1
+}
+
+/// Omits the rows of this table whose names the program has taken.
+pub(super) fn in_effect(definitions: &[Definition]) -> impl Iterator<Item = &Definition> {
+    let is_ours =
+        |it: &Definition| DEFINITIONS.iter().any(|row| (row.name, row.about) == (it.name, it.about));
+    definitions.iter().filter(move |it| !(is_taken(definitions, it.name) && is_ours(it)))
+}
+
 /// Each row is `constructor(name, default or example) => field: value, help;`, with a constructor of
 /// [`Definition`]. A row of `Settings` can use the fields of earlier rows.
 ///
@@ -42,7 +56,10 @@ macro_rules! table {
         /// Reads the rows of `Config`.
         pub(super) fn read_config($values: &mut Values) -> Config {
             let mut config = Config::default();
-            $(let $name = $raft_key; if !$values.is_redefined($name) { config.$raft_field = $raft; })*
+            $(
+                let $name = $raft_key;
+                if !is_taken($values.definitions(), $name) { config.$raft_field = $raft; }
+            )*
             config
         }
     };

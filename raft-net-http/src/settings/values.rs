@@ -77,9 +77,8 @@ impl Values {
         if self.problems.is_empty() { Ok(()) } else { Err(SettingsError { problems: self.problems }) }
     }
 
-    /// Returns whether the program defines a setting of its own with the name of one of the framework's.
-    pub(super) fn is_redefined(&self, name: &str) -> bool {
-        self.definitions.iter().filter(|definition| definition.name == name).count() > 1
+    pub(super) fn definitions(&self) -> &[Definition] {
+        &self.definitions
     }
 
     /// Removes the value of a setting if it is empty, so that a required setting can be missing.
