@@ -1,4 +1,4 @@
-//! Code that serves only the data, the nodes and the programs of old releases. Each module has the name and
+//! Code that exists for the data, the nodes and the contracts of old releases. Each module has the name and
 //! the import rules of the module that it serves.
 //!
 //! | Module | What it does | Callers |

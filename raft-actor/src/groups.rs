@@ -112,6 +112,7 @@ impl Groups {
 
     /// Gives each group that starts the [`Observer`] that `observer` returns for it, if any. This includes
     /// the groups that a sharded node starts. Call it before you clone the groups.
+    #[doc(hidden)]
     pub fn observed_by<O: Observer>(
         self,
         observer: impl Fn(GroupId) -> Option<O> + Send + Sync + 'static,

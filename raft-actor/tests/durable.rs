@@ -11,24 +11,23 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use raft_actor::{
     config::Config,
-    entry::{SnapshotMeta, SnapshotView},
+    entry::SnapshotMeta,
     error::{ReadError, StartError},
     membership::{ChangeError, MembershipChange},
     node::{Consistency, Node, recovery::ClusterRecovery},
     runtime::{SharedRuntime, sleep},
     sessions::{SessionCommand, SessionLimits, SessionOutput, Sessions},
     state_machine::{Batch, BatchStateMachine, Records, StateMachineError},
-    storage::{SnapshotStorage, StorageError},
+    storage::StorageError,
     types::{LogIndex, NodeId},
 };
 use raft_actor_testkit::{
     DurableMachine, MemoryDatabase, MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime,
 };
 
-use crate::support::{Sum, simulate, simulate_on_one_machine};
+use crate::support::{HookedSnapshots, SnapshotHooks, Sum, simulate, simulate_on_one_machine};
 
 type DurableSum = Sessions<DurableMachine<Sum>>;
 
@@ -206,61 +205,26 @@ fn a_node_stops_if_its_state_machine_does_not_store_the_records() {
 /// Snapshot storage whose disk can be full, and that can stall when a received snapshot should become one of
 /// its own.
 struct FaultySnapshots {
-    snapshots: MemorySnapshots,
     is_full: Arc<AtomicBool>,
     refused: Arc<AtomicU64>,
     stalls: bool,
 }
 
 #[async_trait]
-impl SnapshotStorage for FaultySnapshots {
-    async fn recover(&self) -> Result<Option<SnapshotMeta>, StorageError> {
-        self.snapshots.recover().await
-    }
-
-    async fn write(&self, snapshot: SnapshotMeta, view: SnapshotView) -> Result<SnapshotMeta, StorageError> {
+impl SnapshotHooks for FaultySnapshots {
+    async fn before_write(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
         if self.is_full.load(Ordering::Relaxed) && !snapshot.without_state {
             self.refused.fetch_add(1, Ordering::Relaxed);
             let source = io::ErrorKind::StorageFull.into();
             return Err(StorageError::Io { operation: "write", path: "memory".into(), source });
         }
-        self.snapshots.write(snapshot, view).await
+        Ok(())
     }
 
-    async fn read_chunk(&self, id: u64, offset: u64, bytes_max: u64) -> Result<Option<Bytes>, StorageError> {
-        self.snapshots.read_chunk(id, offset, bytes_max).await
-    }
-
-    async fn receive_chunk(
-        &self,
-        snapshot: &SnapshotMeta,
-        offset: u64,
-        data: Bytes,
-    ) -> Result<u64, StorageError> {
-        self.snapshots.receive_chunk(snapshot, offset, data).await
-    }
-
-    async fn finish_receive(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.snapshots.finish_receive(snapshot).await
-    }
-
-    async fn adopt_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
+    async fn before_adopt(&self) {
         if self.stalls {
             std::future::pending::<()>().await;
         }
-        self.snapshots.adopt_received(snapshot).await
-    }
-
-    async fn discard_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.snapshots.discard_received(snapshot).await
-    }
-
-    async fn open(&self, id: u64) -> Result<Box<dyn io::Read + Send>, StorageError> {
-        self.snapshots.open(id).await
-    }
-
-    async fn retain(&self, ids: &[u64]) -> Result<(), StorageError> {
-        self.snapshots.retain(ids).await
     }
 }
 
@@ -274,16 +238,11 @@ async fn start_member(
 ) -> (Node<DurableSum>, SimNode) {
     let sim_node = simulator.node(&format!("machine {id}"));
     let machine = DurableMachine::new(Sum::default(), Some(disk.database.clone()));
-    let snapshots = FaultySnapshots {
-        snapshots: disk.snapshots.clone(),
-        is_full: disk.is_full.clone(),
-        refused: disk.refused.clone(),
-        stalls,
-    };
+    let faults = FaultySnapshots { is_full: disk.is_full.clone(), refused: disk.refused.clone(), stalls };
     let node = Node::builder(id, Sessions::new(machine))
         .members([1, 2, 3].map(|id| (NodeId(id), Network::address(NodeId(id)))))
         .storage(disk.log.clone())
-        .snapshots(snapshots)
+        .snapshots(HookedSnapshots(disk.snapshots.clone(), faults))
         .transport(network.transport(id))
         .runtime(sim_node.clone())
         .config(config())

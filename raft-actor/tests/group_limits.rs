@@ -8,7 +8,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures_util::future::join_all;
 use raft_actor::{
     Config, GroupId, Groups, Node, NodeId, Position, Queries, ShardId, Sharded, ShardedNode, SnapshotView,
@@ -17,13 +16,13 @@ use raft_actor::{
     message::{Envelope, Message},
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, Timer, sleep, timeout},
     shards::{MapChange, MapError},
-    storage::{Findings, Scrubber, SnapshotStorage, StorageError},
+    storage::{Findings, Scrubber, StorageError},
     transport::Inbox,
     types::Time,
 };
 use raft_actor_testkit::{MemoryGroupStorage, MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime};
 
-use crate::support::simulate;
+use crate::support::{HookedSnapshots, SnapshotHooks, simulate};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SNAPSHOT_BYTES: usize = 100_000;
@@ -162,53 +161,20 @@ impl Scrubber for Files {
 }
 
 struct Snapshots {
-    inner: MemorySnapshots,
     disk: Disk,
     machine: SimNode,
     files: Files,
 }
 
 #[async_trait]
-impl SnapshotStorage for Snapshots {
-    async fn recover(&self) -> Result<Option<SnapshotMeta>, StorageError> {
-        self.inner.recover().await
-    }
-
-    async fn write(&self, snapshot: SnapshotMeta, view: SnapshotView) -> Result<SnapshotMeta, StorageError> {
+impl SnapshotHooks for Snapshots {
+    async fn before_write(&self, _: &SnapshotMeta) -> Result<(), StorageError> {
         match self.disk {
             Disk::Takes(seconds) => sleep(&self.machine, SECOND * seconds).await,
             Disk::Fails => return Err(StorageError::Refused("the disk is broken".to_owned())),
             Disk::Panics => panic!("a bug in the storage"),
         }
-        self.inner.write(snapshot, view).await
-    }
-
-    async fn read_chunk(&self, id: u64, offset: u64, bytes_max: u64) -> Result<Option<Bytes>, StorageError> {
-        self.inner.read_chunk(id, offset, bytes_max).await
-    }
-
-    async fn receive_chunk(&self, of: &SnapshotMeta, offset: u64, data: Bytes) -> Result<u64, StorageError> {
-        self.inner.receive_chunk(of, offset, data).await
-    }
-
-    async fn finish_receive(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.inner.finish_receive(snapshot).await
-    }
-
-    async fn adopt_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.inner.adopt_received(snapshot).await
-    }
-
-    async fn discard_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.inner.discard_received(snapshot).await
-    }
-
-    async fn open(&self, id: u64) -> Result<Box<dyn io::Read + Send>, StorageError> {
-        self.inner.open(id).await
-    }
-
-    async fn retain(&self, ids: &[u64]) -> Result<(), StorageError> {
-        self.inner.retain(ids).await
+        Ok(())
     }
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
@@ -250,7 +216,7 @@ impl Process {
         let mut nodes = Vec::new();
         for (group, &disk) in (1..).map(GroupId).zip(disks) {
             let (machine, files) = (self.machine.clone(), self.files.clone());
-            let snapshots = Snapshots { inner: MemorySnapshots::new(), disk, machine, files };
+            let snapshots = HookedSnapshots(MemorySnapshots::new(), Snapshots { disk, machine, files });
             let builder = self.groups.node(group, Counter(0, self.gauges.clone()));
             let is_member = self.groups.addresses().contains_key(&self.groups.id());
             let builder = if is_member { builder } else { builder.join() }.config(self.config.clone());

@@ -2,7 +2,6 @@
 //! Disks and leaders are slow in these tests.
 
 use std::{
-    io,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -11,21 +10,20 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use raft_actor::{
     config::Config,
-    entry::{Entry, Payload, SnapshotMeta, SnapshotView},
+    entry::{Entry, Payload, SnapshotMeta},
     error::WriteError,
     message::{AppendEntries, Envelope, Message, ReadId, ReadIndexReply},
     node::Node,
     runtime::{Affinity, SharedRuntime, sleep},
-    storage::{SnapshotStorage, StorageError},
+    storage::StorageError,
     transport::Inbox,
     types::{GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
 use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime};
 
-use crate::support::{HookedLog, Sum, simulate};
+use crate::support::{HookedLog, HookedSnapshots, SnapshotHooks, Sum, simulate};
 
 fn envelope(from: NodeId, to: NodeId, message: Message) -> Envelope {
     Envelope { group: GroupId(0), from, to, identity: SenderIdentity::default(), message }
@@ -60,54 +58,10 @@ async fn pass(gate: Gate) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// An in-memory snapshot storage whose writes wait for a gate.
-struct GatedSnapshots {
-    inner: MemorySnapshots,
-    gate: Gate,
-}
-
 #[async_trait]
-impl SnapshotStorage for GatedSnapshots {
-    async fn recover(&self) -> Result<Option<SnapshotMeta>, StorageError> {
-        self.inner.recover().await
-    }
-
-    async fn write(&self, snapshot: SnapshotMeta, view: SnapshotView) -> Result<SnapshotMeta, StorageError> {
-        self.gate.pass().await;
-        self.inner.write(snapshot, view).await
-    }
-
-    async fn read_chunk(&self, id: u64, offset: u64, bytes_max: u64) -> Result<Option<Bytes>, StorageError> {
-        self.inner.read_chunk(id, offset, bytes_max).await
-    }
-
-    async fn receive_chunk(
-        &self,
-        snapshot: &SnapshotMeta,
-        offset: u64,
-        data: Bytes,
-    ) -> Result<u64, StorageError> {
-        self.inner.receive_chunk(snapshot, offset, data).await
-    }
-
-    async fn finish_receive(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.inner.finish_receive(snapshot).await
-    }
-
-    async fn adopt_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.inner.adopt_received(snapshot).await
-    }
-
-    async fn discard_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.inner.discard_received(snapshot).await
-    }
-
-    async fn open(&self, id: u64) -> Result<Box<dyn io::Read + Send>, StorageError> {
-        self.inner.open(id).await
-    }
-
-    async fn retain(&self, ids: &[u64]) -> Result<(), StorageError> {
-        self.inner.retain(ids).await
+impl SnapshotHooks for Gate {
+    async fn before_write(&self, _: &SnapshotMeta) -> Result<(), StorageError> {
+        pass(self.clone()).await
     }
 }
 
@@ -155,7 +109,7 @@ impl TestNode {
         Node::builder(NodeId(1), Sum::default())
             .members((1..=members).map(|number| (NodeId(number), Network::address(NodeId(number)))))
             .storage(HookedLog { log: self.log.clone(), before_write: move || pass(gate.clone()) })
-            .snapshots(GatedSnapshots { inner: self.snapshots.clone(), gate: self.snapshot_gate.clone() })
+            .snapshots(HookedSnapshots(self.snapshots.clone(), self.snapshot_gate.clone()))
             .transport(self.network.transport(NodeId(1)))
             .runtime(Arc::new(machine))
             .config(config)

@@ -1,18 +1,19 @@
-//! State machines, clusters and a log that several test modules use.
+//! State machines, clusters and storages that several test modules use.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use raft_actor::{
     config::Config,
-    entry::{Entries, LogState, LogWrite, SnapshotView},
+    entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
     node::Node,
     runtime::SharedRuntime,
     state_machine::{BatchStateMachine, Position, StateMachine, StateMachineError},
-    storage::{LogStorage, StorageError},
+    storage::{LogStorage, Scrubber, SnapshotStorage, StorageError},
     types::{LogId, LogIndex, NodeId},
 };
-use raft_actor_testkit::{Cluster, MemoryLog, SimNode, SimRuntime};
+use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, SimNode, SimRuntime};
 
 /// Runs a test in the simulator.
 pub(crate) fn simulate<T>(seed: u64, test: impl AsyncFnOnce(Arc<SimRuntime>) -> T) -> T {
@@ -203,5 +204,64 @@ where
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.log.purge(through).await
+    }
+}
+
+/// Delays the calls of a snapshot storage, or makes them fail.
+#[async_trait]
+pub(crate) trait SnapshotHooks: Send + Sync + 'static {
+    async fn before_write(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError>;
+
+    async fn before_adopt(&self) {}
+
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        None
+    }
+}
+
+pub(crate) struct HookedSnapshots<H>(pub(crate) MemorySnapshots, pub(crate) H);
+
+#[async_trait]
+impl<H: SnapshotHooks> SnapshotStorage for HookedSnapshots<H> {
+    async fn recover(&self) -> Result<Option<SnapshotMeta>, StorageError> {
+        self.0.recover().await
+    }
+
+    async fn write(&self, snapshot: SnapshotMeta, view: SnapshotView) -> Result<SnapshotMeta, StorageError> {
+        self.1.before_write(&snapshot).await?;
+        self.0.write(snapshot, view).await
+    }
+
+    async fn read_chunk(&self, id: u64, offset: u64, bytes_max: u64) -> Result<Option<Bytes>, StorageError> {
+        self.0.read_chunk(id, offset, bytes_max).await
+    }
+
+    async fn receive_chunk(&self, of: &SnapshotMeta, offset: u64, data: Bytes) -> Result<u64, StorageError> {
+        self.0.receive_chunk(of, offset, data).await
+    }
+
+    async fn finish_receive(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
+        self.0.finish_receive(snapshot).await
+    }
+
+    async fn adopt_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
+        self.1.before_adopt().await;
+        self.0.adopt_received(snapshot).await
+    }
+
+    async fn discard_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
+        self.0.discard_received(snapshot).await
+    }
+
+    async fn open(&self, id: u64) -> Result<Box<dyn io::Read + Send>, StorageError> {
+        self.0.open(id).await
+    }
+
+    async fn retain(&self, ids: &[u64]) -> Result<(), StorageError> {
+        self.0.retain(ids).await
+    }
+
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        self.1.scrubber()
     }
 }

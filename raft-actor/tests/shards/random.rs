@@ -1,10 +1,13 @@
 //! Clients read and write while shards move, groups come and go, and machines, disks and the network fail.
-//! Meanwhile, the operator takes backups, and upgrades the bank to a release with other formats. The groups
-//! of a node share one log.
+//! Meanwhile, the operator takes backups, and upgrades the bank to a release with other formats. On most
+//! nodes, the groups share one log. On the others, each has a disk that can fail alone.
 
 use std::{env, sync::Arc, time::Duration};
 
-use raft_actor_testkit::{FaultKind, Faults, Simulation, seeds, simulation::coverage};
+use raft_actor_testkit::{
+    FaultKind, Faults, Simulation, seeds,
+    simulation::{MemoryDisk, coverage},
+};
 use raft_storage_file::simulation::SimulatedStorage;
 
 use super::accounts::Customers;
@@ -13,7 +16,10 @@ use crate::replay::assert_replays;
 fn simulation() -> Simulation<Customers> {
     let faults = Faults::default().with(FaultKind::LostDisk, 6).every(Duration::from_millis(1500));
     let simulation = Simulation::new(Customers { upgrades: true }).faults(faults).clients(6);
-    simulation.disks(|seed| Arc::new(SimulatedStorage::new(seed)))
+    simulation.disks(|seed| match (seed >> 8) % 4 {
+        0 => Arc::new(MemoryDisk::new().with_incarnation(seed | 1)),
+        _ => Arc::new(SimulatedStorage::new(seed)),
+    })
 }
 
 /// `TEST_FIRST_SEED` repeats a seed, or divides the seeds among several processes.

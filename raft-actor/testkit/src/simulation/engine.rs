@@ -32,7 +32,7 @@ use crate::{
 };
 use raft_actor::{
     Config, NodeId, StartError, Status,
-    node::AnyNode,
+    node::{AnyNode, ShutdownOutcome},
     runtime::{Affinity, BoxFuture, Runtime, SharedRuntime, sleep, timeout},
     transport::Inbox,
 };
@@ -51,11 +51,15 @@ const SPARE_MACHINES: u64 = 2;
 
 /// The running node of a machine.
 pub(super) trait Process: Clone + Send + Sync + 'static {
+    /// Whether the process has several groups. It then outlives a failed one, and clients keep sending
+    /// requests while it shuts down.
+    const IS_SHARDED: bool;
+
     fn id(&self) -> NodeId;
     fn inbox(&self) -> Arc<dyn Inbox>;
     /// Returns the replica of each group that the process runs.
     fn replicas(&self) -> Vec<Arc<dyn AnyNode>>;
-    fn shutdown(&self) -> impl Future<Output = ()> + Send;
+    fn shutdown(&self) -> impl Future<Output = ShutdownOutcome> + Send;
     /// Waits until the process has ended, or one of its groups has failed. Returns the reason of a failure.
     fn stopped(&self) -> impl Future<Output = Option<String>> + Send;
 }
@@ -329,7 +333,7 @@ impl<P: Process> Engine<P> {
         }
     }
 
-    /// Starts the node whose disk is in this machine. Returns `None` if the start panics or is interrupted.
+    /// Starts the node whose disk is in this machine. Returns `None` if the start panics.
     async fn boot(self: &Arc<Self>, index: usize) -> Option<Result<(), StartError>> {
         let (sim_node, generation) = self.on_machine(index, |machine| {
             machine.generation += 1;
@@ -377,28 +381,33 @@ impl<P: Process> Engine<P> {
     /// Starts a node, and tries again while its disk is full. Returns false if the node refuses to start, and
     /// may do so.
     pub(super) async fn boot_until_up(self: &Arc<Self>, index: usize) -> bool {
-        let Some(id) = self.machine(index).id else { return true };
-        let full_until = self.runtime.now().after(ANSWER_TIMEOUT);
-        loop {
-            match self.answered(&format!("the start of node {id}"), self.boot(index)).await {
-                Some(Ok(())) => return true,
-                // A service manager starts the process again.
-                Some(Err(StartError::Storage(error)))
-                    if error.is_no_space() && self.runtime.now() < full_until =>
-                {
-                    self.crash(index, 0);
-                    self.sleep(Duration::from_secs(1)).await;
+        let attempts = async {
+            loop {
+                match self.boot_checked(index).await {
+                    // A service manager starts the process again.
+                    Err(StartError::Storage(error)) if error.is_no_space() => self.crash(index, 0),
+                    started => return started.is_ok(),
                 }
-                Some(Err(_)) if self.machine(index).may_fail => {
-                    self.monitor.note(coverage::DISK_FAILURES);
-                    return false;
-                }
-                Some(Err(error)) => {
-                    return self.fail(STAYS_UP, format!("node {id} does not start: {error}")).await;
-                }
-                None => return self.fail(STAYS_UP, format!("node {id} panics during its start")).await,
+                self.sleep(Duration::from_secs(1)).await;
             }
+        };
+        self.answered(&format!("the start of machine {}", index + 1), attempts).await
+    }
+
+    /// Starts a node once. Fails the run if it does not start, unless its disk is full or broken.
+    async fn boot_checked(self: &Arc<Self>, index: usize) -> Result<(), StartError> {
+        let Machine { id, may_fail, .. } = self.machine(index);
+        let id = id.unwrap_or_default();
+        let Some(started) = self.boot(index).await else {
+            return self.fail(STAYS_UP, format!("node {id} panics during its start")).await;
+        };
+        match &started {
+            Ok(()) => {}
+            Err(StartError::Storage(error)) if error.is_no_space() => {}
+            Err(_) if may_fail => self.monitor.note(coverage::DISK_FAILURES),
+            Err(error) => return self.fail(STAYS_UP, format!("node {id} does not start: {error}")).await,
         }
+        started
     }
 
     /// Starts a node with an empty disk on a free machine. The node is not a member yet.
@@ -435,7 +444,16 @@ impl<P: Process> Engine<P> {
     /// Shuts a node down cleanly.
     pub(super) async fn shut_down(&self, index: usize) {
         let Some(node) = self.take_node(index) else { return };
-        self.answered(&format!("the shutdown of node {}", node.id()), node.shutdown()).await;
+        if P::IS_SHARDED {
+            self.on_machine(index, |machine| machine.node = Some(node.clone()));
+        }
+        let what = format!("the shutdown of node {}", node.id());
+        if let ShutdownOutcome::Failed { reason } = self.answered(&what, node.shutdown()).await
+            && self.bad_messages_until.load(Ordering::Relaxed) == 0
+        {
+            self.monitor.fail(STAYS_UP, format!("{what} fails: {reason}"));
+        }
+        self.take_node(index);
         self.end_process(index, 0);
     }
 

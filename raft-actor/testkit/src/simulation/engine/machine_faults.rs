@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Engine, Process, Reserved};
+use super::{Engine, Machine, Process, Reserved};
 use crate::{
     simulation::{
         DiskFault, coverage,
@@ -31,10 +31,23 @@ impl<P: Process> Engine<P> {
             Fault::Clock { target, rate_percent, jump, lasts } => {
                 self.change_clock(target, rate_percent, jump, lasts).await
             }
-            Fault::SlowDisk { .. }
-            | Fault::StalledDisk { .. }
-            | Fault::SlowMachine { .. }
-            | Fault::BrokenDisk { .. } => self.inject_disk_fault(fault).await,
+            Fault::SlowDisk { target, by, lasts } => {
+                let speed = self.machine(self.reserve(target)?.index).speed;
+                self.slow_down(lasts, || speed.slow(by), || speed.slow(Duration::ZERO)).await
+            }
+            Fault::StalledDisk { target, lasts } => {
+                let reserved = self.reserve(target)?;
+                let Machine { speed, sim_node, .. } = self.machine(reserved.index);
+                self.slow_down(lasts, || speed.stall(sim_node.now().after(lasts)), || ()).await
+            }
+            Fault::SlowMachine { target, by, lasts } => {
+                let node = self.machine(self.reserve(target)?.index).sim_node;
+                let begin = || node.set_work_time(Duration::ZERO..=by);
+                self.slow_down(lasts, begin, || node.set_work_time(WORK_TIME)).await
+            }
+            Fault::BrokenDisk { target, kind, chance, lasts } => {
+                self.break_disk(target, kind, chance, lasts).await
+            }
             Fault::FullDisks { chance, lasts } => self.fill_disks(chance, lasts).await,
             Fault::Transfer { target, to } => {
                 let node = self.pick_replica(target)?;
@@ -134,7 +147,7 @@ impl<P: Process> Engine<P> {
         self.sleep(down).await;
         if let Some(after) = again_after {
             // The power fails again while the node starts, or soon after.
-            let _ = timeout(&*self.runtime, after, self.boot(reserved.index)).await;
+            let _ = timeout(&*self.runtime, after, self.boot_checked(reserved.index)).await;
             self.crash(reserved.index, torn.rotate_left(17));
         }
         self.boot_until_up(reserved.index).await;
@@ -155,55 +168,38 @@ impl<P: Process> Engine<P> {
         (!reserved.is_empty()).then_some(())
     }
 
-    async fn inject_disk_fault(self: &Arc<Self>, fault: Fault) -> Option<()> {
-        match fault {
-            Fault::SlowDisk { target, by, lasts } => {
-                let reserved = self.reserve(target)?;
-                let speed = self.on_machine(reserved.index, |machine| machine.speed.clone());
-                drop(reserved);
-                speed.slow(by);
-                self.sleep(lasts).await;
-                speed.slow(Duration::ZERO);
-            }
-            Fault::StalledDisk { target, lasts } => {
-                let reserved = self.reserve(target)?;
-                let (speed, sim_node) = self
-                    .on_machine(reserved.index, |machine| (machine.speed.clone(), machine.sim_node.clone()));
-                speed.stall(sim_node.now().after(lasts));
-                self.sleep(lasts).await;
-            }
-            Fault::SlowMachine { target, by, lasts } => {
-                let reserved = self.reserve(target)?;
-                let sim_node = self.on_machine(reserved.index, |machine| machine.sim_node.clone());
-                drop(reserved);
-                sim_node.set_work_time(Duration::ZERO..=by);
-                self.sleep(lasts).await;
-                sim_node.set_work_time(WORK_TIME);
-            }
-            Fault::BrokenDisk { target, kind, chance, lasts } => {
-                let reserved = self.reserve(target)?;
-                let (disk, node) = self.on_machine(reserved.index, |machine| {
-                    machine.may_fail = true;
-                    (machine.disk.clone(), machine.node.clone())
-                });
-                let is_supported = disk.inject(kind, chance);
-                if let Some(node) = node
-                    && timeout(&*self.runtime, lasts, node.stopped()).await.flatten().is_some()
-                {
-                    self.monitor.note(coverage::DISK_FAILURES);
-                    if kind == DiskFault::Full {
-                        self.monitor.note(coverage::FULL_DISKS);
-                    }
-                }
-                disk.end_faults();
-                // Restart the process, whether it has stopped or not.
-                self.crash(reserved.index, chance);
-                self.on_machine(reserved.index, |machine| machine.may_fail = false);
-                self.boot_until_up(reserved.index).await;
-                return is_supported.then_some(());
-            }
-            _ => {}
-        }
+    async fn slow_down(&self, lasts: Duration, begin: impl FnOnce(), end: impl FnOnce()) -> Option<()> {
+        begin();
+        self.sleep(lasts).await;
+        end();
         Some(())
+    }
+
+    async fn break_disk(
+        self: &Arc<Self>,
+        target: Target,
+        kind: DiskFault,
+        chance: u64,
+        lasts: Duration,
+    ) -> Option<()> {
+        let reserved = self.reserve(target)?;
+        let Machine { disk, node, .. } = self.machine(reserved.index);
+        self.on_machine(reserved.index, |machine| machine.may_fail = true);
+        let is_supported = disk.inject(kind, chance);
+        if timeout(&*self.runtime, lasts, node?.stopped()).await.flatten().is_some() {
+            self.monitor.note(coverage::DISK_FAILURES);
+            if kind == DiskFault::Full {
+                self.monitor.note(coverage::FULL_DISKS);
+            }
+            if P::IS_SHARDED {
+                self.sleep(lasts.min(Duration::from_secs(5))).await;
+            }
+        }
+        disk.end_faults();
+        // Restart the process, whether it has stopped or not.
+        self.crash(reserved.index, chance);
+        self.on_machine(reserved.index, |machine| machine.may_fail = false);
+        self.boot_until_up(reserved.index).await;
+        is_supported.then_some(())
     }
 }

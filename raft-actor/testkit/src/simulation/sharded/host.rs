@@ -19,7 +19,7 @@ use crate::{
 };
 use raft_actor::{
     Consistency, GroupId, Groups, NodeId, ReadError, ShardId, StartError, Status, WriteError,
-    node::AnyNode,
+    node::{AnyNode, ShutdownOutcome},
     runtime::{Affinity, Runtime, timeout},
     shards::MAP_GROUP,
     transport::Inbox,
@@ -37,6 +37,8 @@ pub(super) struct Host<W: ShardedWorkload> {
 }
 
 impl<W: ShardedWorkload> Process for Arc<Host<W>> {
+    const IS_SHARDED: bool = true;
+
     fn id(&self) -> NodeId {
         self.id
     }
@@ -49,8 +51,9 @@ impl<W: ShardedWorkload> Process for Arc<Host<W>> {
         self.groups.nodes().into_values().collect()
     }
 
-    async fn shutdown(&self) {
-        self.call(|groups, _| async move { groups.shutdown().await }).await;
+    async fn shutdown(&self) -> ShutdownOutcome {
+        let outcome = self.call(|groups, _| async move { groups.shutdown().await }).await;
+        outcome.unwrap_or_else(|| ShutdownOutcome::Failed { reason: "it panics".to_owned() })
     }
 
     async fn stopped(&self) -> Option<String> {

@@ -29,7 +29,7 @@ use crate::{
 };
 use raft_actor::{
     error::StartError,
-    node::{AnyNode, Node},
+    node::{AnyNode, Node, ShutdownOutcome},
     runtime::{Affinity, timeout},
     state_machine::{BatchStateMachine, StateMachine},
     status::Status,
@@ -227,6 +227,8 @@ async fn start<W: Workload>(
 }
 
 impl<S: BatchStateMachine> Process for Node<S> {
+    const IS_SHARDED: bool = false;
+
     fn id(&self) -> NodeId {
         Node::id(self)
     }
@@ -239,8 +241,8 @@ impl<S: BatchStateMachine> Process for Node<S> {
         vec![self.into()]
     }
 
-    async fn shutdown(&self) {
-        Node::shutdown(self).await;
+    async fn shutdown(&self) -> ShutdownOutcome {
+        Node::shutdown(self).await
     }
 
     async fn stopped(&self) -> Option<String> {
