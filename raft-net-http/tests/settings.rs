@@ -101,6 +101,11 @@ fn a_program_keeps_its_setting_if_the_framework_adds_one_with_that_name() {
         }
         assert_eq!(settings::reference(&definitions).matches("apply_inline = ").count(), 1);
     }
+    let definitions = [DEFINITIONS, &[Definition::required("idle_timeout_ms", "30", "Its own.")]].concat();
+    let mut values = Sources::default().read(&definitions).unwrap();
+    Settings::read(&mut values);
+    values.text("idle_timeout_ms");
+    assert!(values.finish().unwrap_err().to_string().contains("idle_timeout_ms is not set"));
 }
 
 #[test]
@@ -108,6 +113,11 @@ fn a_program_changes_a_default_by_repeating_its_definition() {
     let definitions = [DEFINITIONS, &[Definition::new("snapshot_entries", "7", "Entries.")]].concat();
     let mut values = Sources::default().read(&definitions).unwrap();
     assert_eq!(Settings::read(&mut values).raft.snapshot_entries, 7);
+    assert_eq!(settings::reference(&definitions).matches("snapshot_entries = ").count(), 1);
+
+    let row = *DEFINITIONS.iter().find(|row| row.name == "apply_inline").unwrap();
+    let definitions = [DEFINITIONS, &[Definition { default: "true", ..row }]].concat();
+    assert!(Settings::read(&mut Sources::default().read(&definitions).unwrap()).raft.apply_inline);
 }
 
 #[test]

@@ -15,7 +15,11 @@ use config::{Value, ValueKind};
 use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
-use super::{Definition, SettingsError, Values, file, table::in_effect, values::is_unset};
+use super::{
+    Definition, SettingsError, Values, file,
+    table::{in_effect, is_taken},
+    values::is_unset,
+};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +62,8 @@ impl Sources {
     pub fn read(&self, definitions: &[Definition]) -> Result<Values, SettingsError> {
         let values = self.merge(definitions);
         let values = values.map_err(|sentence| SettingsError { problems: vec![sentence] })?;
-        Ok(Values::new(values, definitions))
+        let taken = definitions.iter().map(|it| it.name).filter(|name| is_taken(definitions, name)).collect();
+        Ok(Values::new(values, &Vec::from_iter(in_effect(definitions).copied()), taken))
     }
 
     /// Returns all values as a TOML file, with the source of each value. Does not check them.

@@ -20,15 +20,23 @@ const HTTP_WORKERS_MAX: usize = 256;
 /// The settings that are newer than a release. A program may have one of its own with such a name.
 const ADDED: [&str; 3] = ["apply_inline", "drain_period_ms", "idle_timeout_ms"];
 
-fn is_taken(definitions: &[Definition], name: &str) -> bool {
-    ADDED.contains(&name) && definitions.iter().filter(|it| it.name == name).count() > 1
+/// Returns whether this is a row of the table, perhaps with another default.
+fn is_ours(definition: &Definition) -> bool {
+    DEFINITIONS.iter().any(|row| (row.name, row.about) == (definition.name, definition.about))
 }
 
-/// Omits the rows of this table whose names the program has taken.
+pub(super) fn is_taken(definitions: &[Definition], name: &str) -> bool {
+    let has = |ours: bool| definitions.iter().any(|it| it.name == name && is_ours(it) == ours);
+    ADDED.contains(&name) && has(true) && has(false)
+}
+
+/// Returns one definition for each name: that of the program if it has taken the name, or else the last one.
 pub(super) fn in_effect(definitions: &[Definition]) -> impl Iterator<Item = &Definition> {
-    let is_ours =
-        |it: &Definition| DEFINITIONS.iter().any(|row| (row.name, row.about) == (it.name, it.about));
-    definitions.iter().filter(move |it| !(is_taken(definitions, it.name) && is_ours(it)))
+    let counts = |it: &Definition| !(is_taken(definitions, it.name) && is_ours(it));
+    let is_last = move |(index, it): &(usize, &Definition)| {
+        counts(it) && !definitions[index + 1..].iter().any(|later| later.name == it.name && counts(later))
+    };
+    definitions.iter().enumerate().filter(is_last).map(|(_, definition)| definition)
 }
 
 /// Each row is `constructor(name, default or example) => field: value, help;`, with a constructor of
@@ -58,7 +66,7 @@ macro_rules! table {
             let mut config = Config::default();
             $(
                 let $name = $raft_key;
-                if !is_taken($values.definitions(), $name) { config.$raft_field = $raft; }
+                if !$values.taken.contains(&$name) { config.$raft_field = $raft; }
             )*
             config
         }

@@ -46,18 +46,24 @@ pub struct Values {
     /// The values that were not read yet.
     values: HashMap<String, Value>,
     definitions: Vec<Definition>,
+    /// The names of the framework's settings that the program uses for its own.
+    pub(super) taken: Vec<&'static str>,
     has_certificates: bool,
     pub(super) problems: Vec<String>,
 }
 
 impl Values {
-    pub(super) fn new(values: HashMap<String, Value>, definitions: &[Definition]) -> Values {
+    pub(super) fn new(
+        values: HashMap<String, Value>,
+        definitions: &[Definition],
+        taken: Vec<&'static str>,
+    ) -> Values {
         let is_unknown = |name: &&String| !definitions.iter().any(|definition| definition.name == **name);
         let mut problems: Vec<String> =
             values.keys().filter(is_unknown).map(|name| unknown(name, definitions)).collect();
         problems.sort();
         let has_certificates: bool = values.get("certs").is_some_and(|certs| !is_unset(certs));
-        Values { values, definitions: definitions.to_vec(), has_certificates, problems }
+        Values { values, definitions: definitions.to_vec(), taken, has_certificates, problems }
     }
 
     /// Adds a problem.
@@ -75,10 +81,6 @@ impl Values {
         let unread: Vec<&str> = names.filter(|name| self.values.contains_key(*name)).collect();
         assert!(unread.is_empty(), "the program defines these settings, but does not read them: {unread:?}");
         if self.problems.is_empty() { Ok(()) } else { Err(SettingsError { problems: self.problems }) }
-    }
-
-    pub(super) fn definitions(&self) -> &[Definition] {
-        &self.definitions
     }
 
     /// Removes the value of a setting if it is empty, so that a required setting can be missing.

@@ -381,17 +381,19 @@ impl<P: Process> Engine<P> {
     /// Starts a node, and tries again while its disk is full. Returns false if the node refuses to start, and
     /// may do so.
     pub(super) async fn boot_until_up(self: &Arc<Self>, index: usize) -> bool {
-        let attempts = async {
-            loop {
-                match self.boot_checked(index).await {
-                    // A service manager starts the process again.
-                    Err(StartError::Storage(error)) if error.is_no_space() => self.crash(index, 0),
-                    started => return started.is_ok(),
+        let (what, limit) =
+            (format!("the start of machine {}", index + 1), self.runtime.now().after(ANSWER_TIMEOUT));
+        loop {
+            match self.answered(&what, self.boot_checked(index)).await {
+                Err(StartError::Storage(error)) if error.is_no_space() && self.runtime.now() > limit => {
+                    return self.fail(STAYS_UP, format!("{what} keeps failing: {error}")).await;
                 }
-                self.sleep(Duration::from_secs(1)).await;
+                // A service manager starts the process again.
+                Err(StartError::Storage(error)) if error.is_no_space() => self.crash(index, 0),
+                started => return started.is_ok(),
             }
-        };
-        self.answered(&format!("the start of machine {}", index + 1), attempts).await
+            self.sleep(Duration::from_secs(1)).await;
+        }
     }
 
     /// Starts a node once. Fails the run if it does not start, unless its disk is full or broken.
