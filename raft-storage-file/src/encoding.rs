@@ -28,30 +28,9 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
 
 /// Returns the checksum of several parts, as if they were one.
 pub(crate) fn crc32c_of<const PARTS: usize>(parts: [&[u8]; PARTS]) -> u32 {
-    let mut checksum = Checksum::default();
-    parts.into_iter().for_each(|part| checksum.add(part));
-    checksum.value()
-}
-
-/// Computes a checksum step by step.
-#[derive(Clone, Debug)]
-pub(crate) struct Checksum(Digest);
-
-impl Default for Checksum {
-    fn default() -> Checksum {
-        Checksum(Digest::new(CrcAlgorithm::Crc32Iscsi))
-    }
-}
-
-impl Checksum {
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
-    }
-
-    /// Returns the checksum of everything that was added.
-    pub(crate) fn value(&self) -> u32 {
-        self.0.finalize() as u32
-    }
+    let mut checksum = Digest::new(CrcAlgorithm::Crc32Iscsi);
+    parts.into_iter().for_each(|part| checksum.update(part));
+    checksum.finalize() as u32
 }
 
 #[cfg(test)]

@@ -13,3 +13,4 @@ pub(crate) mod read;
 pub(crate) mod recovery;
 pub(crate) mod segment;
 pub(crate) mod store;
+pub(crate) mod thread;

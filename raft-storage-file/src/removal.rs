@@ -1,17 +1,22 @@
-//! Deletes the directory of a group.
+//! Deletes files and directories that may be gone already.
 
 use std::{fs, io, path::Path};
 
 use raft_actor::storage::StorageError;
 
-use crate::{error::io_error, layout::is_foreign};
+use crate::{disk::Disk, error::io_error, layout::is_foreign};
+
+/// Deletes a file, if it exists.
+pub(crate) fn remove_file(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+    unless_missing(disk.remove(path)).map_err(io_error("remove", path))
+}
 
 /// Deletes a directory, if it exists.
 pub(crate) fn remove_folder(folder: &Path) -> Result<(), StorageError> {
     unless_missing(remove_own(folder)).map_err(io_error("delete", folder))
 }
 
-fn unless_missing(removed: io::Result<()>) -> io::Result<()> {
+pub(crate) fn unless_missing(removed: io::Result<()>) -> io::Result<()> {
     removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 

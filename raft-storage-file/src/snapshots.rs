@@ -34,6 +34,7 @@ use crate::{
     disk::{Disk, RealDisk},
     error::{io_error, space_error},
     identity::Identity,
+    removal::remove_file,
 };
 
 /// The snapshots of one node, in a separate directory. Don't use the directory of the log.
@@ -315,7 +316,7 @@ impl Folder {
     ) -> Result<T, StorageError> {
         if result.as_ref().is_err_and(StorageError::is_no_space) {
             *self.receiving.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            self.remove(&self.part_path(snapshot.id))?;
+            remove_file(&*self.disk, &self.part_path(snapshot.id))?;
         }
         result
     }
@@ -379,16 +380,8 @@ impl Folder {
         let mut names = self.names()?;
         names.pop();
         for (_, _, name) in names.into_iter().filter(|(_, id, _)| !ids.contains(id)) {
-            self.remove(&self.path.join(name))?;
+            remove_file(&*self.disk, &self.path.join(name))?;
         }
         Ok(())
-    }
-
-    /// Deletes a snapshot, unless a concurrent call has done so.
-    fn remove(&self, path: &Path) -> Result<(), StorageError> {
-        match self.disk.remove(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(io_error("remove", path)),
-        }
     }
 }

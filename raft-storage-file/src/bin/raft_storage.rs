@@ -10,11 +10,7 @@ use std::{
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use raft_actor::{
-    node::recovery::RecoveryError,
-    storage::StorageError,
-    types::{LogIndex, NodeId},
-};
+use raft_actor::types::{LogIndex, NodeId};
 use raft_storage_file::{
     convert::{Direction, convert},
     disk::{Disk, RealDisk},
@@ -48,10 +44,14 @@ fn main() -> ExitCode {
     match done {
         Ok(code) => ExitCode::from(code),
         // The reader of the output has closed it, for example `head`. This is not an error.
-        Err(Failed::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-        Err(Failed::Output(error)) => report_error(&error),
-        Err(Failed::Storage(error)) => report_error(&error),
-        Err(Failed::Recovery(error)) => report_error(&error),
+        Err(error) if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::BrokenPipe) => {
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            // If this message cannot be written either, the exit code still shows the error.
+            let _ = writeln!(io::stderr(), "raft-storage: {error}");
+            ExitCode::from(UNKNOWN)
+        }
     }
 }
 
@@ -67,89 +67,51 @@ fn warn_about_other_owner(flags: &ArgMatches) {
     }
 }
 
-fn report_error(error: &dyn std::error::Error) -> ExitCode {
-    // If this message cannot be written either, the exit code still shows the error.
-    let _ = writeln!(io::stderr(), "raft-storage: {error}");
-    ExitCode::from(UNKNOWN)
+type Failed = Box<dyn std::error::Error>;
+
+/// Creates a subcommand. Each one takes a directory.
+fn subcommand(name: &'static str, about: &'static str) -> Command {
+    let directory =
+        Arg::new("directory").required(true).value_parser(value_parser!(PathBuf)).value_name("DIR");
+    Command::new(name)
+        .about(about)
+        .arg(directory.help("Data directory of the node, or only its log or its snapshots"))
 }
 
-/// The reason why a command has failed.
-enum Failed {
-    Storage(StorageError),
-    Recovery(RecoveryError),
-    Output(io::Error),
-}
-
-impl From<StorageError> for Failed {
-    fn from(error: StorageError) -> Failed {
-        Failed::Storage(error)
-    }
-}
-
-impl From<RecoveryError> for Failed {
-    fn from(error: RecoveryError) -> Failed {
-        Failed::Recovery(error)
-    }
-}
-
-impl From<io::Error> for Failed {
-    fn from(error: io::Error) -> Failed {
-        Failed::Output(error)
-    }
-}
-
-/// Adds the argument that names the directory.
-fn with_folder(command: Command) -> Command {
-    command.arg(
-        Arg::new("directory")
-            .required(true)
-            .value_parser(value_parser!(PathBuf))
-            .value_name("DIR")
-            .help("Data directory of the node, or only its log or its snapshots"),
-    )
+fn switch(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
 pub(crate) fn command_line() -> Command {
-    let yes = || {
-        let yes = Arg::new("yes").long("yes").action(ArgAction::SetTrue);
-        yes.help("Make the changes. Without this option, the command only shows what it would do")
-    };
-    let json = || {
-        let json = Arg::new("json").long("json").action(ArgAction::SetTrue);
-        json.help("Print JSON, one value per line")
-    };
+    let yes =
+        || switch("yes", "Make the changes. Without this option, the command only shows what it would do");
+    let json = || switch("json", "Print JSON, one value per line");
     Command::new("raft-storage")
         .about("Check and repair the data directory of a stopped node")
         .after_help("Only commands with an option that begins with `--yes` change anything")
         .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
         .arg_required_else_help(true)
+        .subcommand(subcommand("list", "Show the owner, the term, and each file of a directory").arg(json()))
         .subcommand(
-            with_folder(Command::new("list").about("Show the owner, the term, and each file of a directory"))
-                .arg(json()),
-        )
-        .subcommand(
-            with_folder(Command::new("verify").about("Check every file of a directory"))
+            subcommand("verify", "Check every file of a directory")
                 .after_help("Exit codes: 0 valid, 1 unfinished last write, 2 damaged, 3 could not check")
                 .arg(json()),
         )
         .subcommand(
-            with_folder(Command::new("dump").about("Print every frame and entry of the log"))
+            subcommand("dump", "Print every frame and entry of the log")
                 .after_help("Exit codes: 0 valid, 2 damaged, 3 could not read")
                 .arg(json()),
         )
         .subcommand(
-            with_folder(
-                Command::new("repair")
-                    .about("Keep the valid part of a damaged directory. The leader sends the rest"),
-            )
-            .after_help("If entries may be lost, the node does not vote until its log is complete again")
-            .arg(yes()),
+            subcommand("repair", "Keep the valid part of a damaged directory. The leader sends the rest")
+                .after_help("If entries may be lost, the node does not vote until its log is complete again")
+                .arg(yes()),
         )
         .subcommand(
-            with_folder(
-                Command::new("skip-command")
-                    .about("Replace a command that no version of the application can apply with a no-op"),
+            subcommand(
+                "skip-command",
+                "Replace a command that no version of the application can apply with a no-op",
             )
             .after_help(
                 "Stop all nodes, run this on each of them, and only then start them. A node that applies the \
@@ -165,11 +127,8 @@ pub(crate) fn command_line() -> Command {
             .arg(yes()),
         )
         .subcommand(
-            with_folder(
-                Command::new("set-aside")
-                    .about("Rename a damaged directory, so that a new node can start in its place"),
-            )
-            .arg(yes()),
+            subcommand("set-aside", "Rename a damaged directory, so that a new node can start in its place")
+                .arg(yes()),
         )
         .subcommand(recover_command())
         .subcommand(convert_command().arg(yes()))
@@ -178,19 +137,20 @@ pub(crate) fn command_line() -> Command {
 fn convert_command() -> Command {
     let about: &str = "Move the groups of a sharded node into one shared log, or give each a log of its own";
     let to: Arg = Arg::new("to").long("to").required(true).value_parser(["shared", "separate"]);
-    with_folder(Command::new("convert").about(about))
+    subcommand("convert", about)
         .mut_arg("directory", |directory| directory.help("Data directory of the node"))
         .after_help("You can interrupt this command and run it again. The node also starts in between")
-        .arg(to.help("`shared` is faster. Release 0.1.1 and `FileGroupStorage` need `separate`"))
+        .arg(to.help("`shared` is faster. Programs built with release 0.1.1 need `separate`"))
 }
 
 fn recover_command() -> Command {
-    let command = with_folder(Command::new("recover").about(
+    let command = subcommand(
+        "recover",
         "Rebuild the cluster from one node if the majority of its nodes is lost forever. Acknowledged writes \
          can be lost",
-    ));
-    let consent = Arg::new(CONSENT).long(CONSENT).action(ArgAction::SetTrue);
-    command.arg(consent.help("Make the changes. Without this option, the command only shows the directory"))
+    );
+    command
+        .arg(switch(CONSENT, "Make the changes. Without this option, the command only shows the directory"))
 }
 
 fn folder(flags: &ArgMatches) -> &Path {

@@ -15,25 +15,29 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
-    thread::{self, JoinHandle},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite},
-    runtime::{Affinity, SharedRuntime, sleep_until, use_batch_scheduling},
+    runtime::{Affinity, SharedRuntime, sleep_until},
     storage::{LogStorage, Scrubber, StorageError},
     types::{LogId, LogIndex, Time},
 };
 use tokio::sync::oneshot;
 
 use self::log_scrub::LogScrubber;
-use super::{applied::AppliedFile, hard_state::has_term, recovery::LockedLog, store::Store};
+use super::{
+    applied::AppliedFile,
+    hard_state::has_term,
+    recovery::LockedLog,
+    store::{Store, refuse},
+    thread::{Thread, ended},
+};
 use crate::{
     Options,
     disk::{Disk, RealDisk},
-    error::io_error,
     identity::Identity,
     identity::{Contents, Meta},
     layout::Layout,
@@ -201,9 +205,7 @@ impl LogStorage for FileLog {
         let Some(applied) = self.applied.clone() else { return };
         match &self.mode {
             // The next write does not wait for a response from the thread.
-            Mode::Thread(thread) => {
-                let _ = thread.work.as_ref().map(|work| work.send(Box::new(move |_| applied.write(last))));
-            }
+            Mode::Thread(thread) => _ = thread.work.send(Box::new(move |_| applied.write(last))),
             Mode::Simulated(_) => applied.write(last),
         }
     }
@@ -215,10 +217,10 @@ impl LogStorage for FileLog {
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
         let link = match &self.mode {
-            Mode::Thread(thread) => Link::Thread(Arc::downgrade(thread.work.as_ref()?)),
-            Mode::Simulated(log) => Link::Simulated(Arc::downgrade(&log.timed)),
+            Mode::Thread(thread) => WeakLog::Thread(Arc::downgrade(&thread.work)),
+            Mode::Simulated(log) => WeakLog::Simulated(Arc::downgrade(&log.timed)),
         };
-        Some(Box::new(LogScrubber::new(WeakLog(link))))
+        Some(Box::new(LogScrubber::new(link)))
     }
 }
 
@@ -231,9 +233,7 @@ pub(crate) trait StoreAccess: Send + 'static {
     ) -> Result<Option<T>, StorageError>;
 }
 
-struct WeakLog(Link);
-
-enum Link {
+enum WeakLog {
     Thread(Weak<Sender<Work>>),
     Simulated(Weak<Mutex<TimedLog>>),
 }
@@ -243,9 +243,9 @@ impl StoreAccess for WeakLog {
         &self,
         work: impl FnOnce(&mut Store) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<Option<T>, StorageError> {
-        let result = match &self.0 {
-            Link::Simulated(timed) => timed.upgrade().map(|timed| lock(&timed).log.with_store(work)),
-            Link::Thread(sender) => {
+        let result = match self {
+            WeakLog::Simulated(timed) => timed.upgrade().map(|timed| lock(&timed).log.with_store(work)),
+            WeakLog::Thread(sender) => {
                 let (reply, result) = channel();
                 let work: Work = Box::new(move |log| drop(reply.send(log.with_store(work))));
                 sender.upgrade().and_then(|sender| sender.send(work).ok()).and_then(|()| result.recv().ok())
@@ -293,8 +293,9 @@ impl OpenLog {
             }
             state => {
                 self.state = state;
-                let sentence = "`recover` was called twice; call it once, before all other methods";
-                self.with_store(|_| Err(StorageError::Contract(sentence.to_owned())))
+                self.with_store(|_| {
+                    refuse("`recover` was called twice; call it once, before all other methods")
+                })
             }
         }
     }
@@ -307,10 +308,7 @@ impl OpenLog {
         let result = match &mut self.state {
             State::Recovered(store) => work(store),
             State::Failed(first) => return Err(StorageError::Poisoned { first: first.clone() }),
-            State::Locked(_) => {
-                let sentence = "the log was used before `recover`; call that first";
-                return Err(StorageError::Contract(sentence.to_owned()));
-            }
+            State::Locked(_) => return refuse("the log was used before `recover`; call that first"),
         };
         match &result {
             // The call broke a rule. This was detected before anything was changed.
@@ -346,8 +344,9 @@ type Work = Box<dyn FnOnce(&mut OpenLog) + Send>;
 #[derive(Debug)]
 struct LogThread {
     /// `None` once the thread should end.
-    work: Option<Arc<Sender<Work>>>,
-    thread: Option<JoinHandle<()>>,
+    work: Arc<Sender<Work>>,
+    // Fields are dropped in this order. The thread ends when its sender is gone.
+    _thread: Thread,
 }
 
 impl LogThread {
@@ -359,11 +358,9 @@ impl LogThread {
     ) -> Result<LogThread, StorageError> {
         let log = OpenLog::open(disk, folder, identity, options)?;
         let (work, received) = channel();
-        let thread = thread::Builder::new()
-            .name(format!("raft-log-{}", identity.node_id))
-            .spawn(move || work_until_closed(log, &received))
-            .map_err(io_error("start the thread for", folder))?;
-        Ok(LogThread { work: Some(Arc::new(work)), thread: Some(thread) })
+        let name = format!("raft-log-{}", identity.node_id);
+        let _thread = Thread::spawn(&name, folder, move || work_until_closed(log, &received))?;
+        Ok(LogThread { work: Arc::new(work), _thread })
     }
 
     /// Runs `work` on the thread, and waits for its result.
@@ -371,27 +368,15 @@ impl LogThread {
         &self,
         work: impl FnOnce(&mut OpenLog) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StorageError> {
-        let ended = || StorageError::Poisoned { first: "the thread of the log has ended".to_owned() };
         let (reply, result) = oneshot::channel();
         // If the caller has stopped waiting, the work is still done.
         let work: Work = Box::new(move |log| drop(reply.send(work(log))));
-        self.work.as_ref().ok_or_else(ended)?.send(work).map_err(|_| ended())?;
+        self.work.send(work).map_err(|_| ended())?;
         result.await.map_err(|_| ended())?
     }
 }
 
-impl Drop for LogThread {
-    fn drop(&mut self) {
-        self.work = None;
-        if let Some(thread) = self.thread.take() {
-            // If the thread has panicked, its callers have already received an error.
-            let _ = thread.join();
-        }
-    }
-}
-
 fn work_until_closed(mut log: OpenLog, received: &Receiver<Work>) {
-    use_batch_scheduling();
     loop {
         let work = match log.needs_mark() {
             true => received.recv_timeout(log.idle_mark_after),

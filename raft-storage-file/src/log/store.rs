@@ -510,6 +510,6 @@ fn check_entries(mut last: LogId, term: Term, entries: &Entries) -> Result<LogId
     Ok(last)
 }
 
-fn refuse<T>(sentence: String) -> Result<T, StorageError> {
-    Err(StorageError::Contract(sentence))
+pub(crate) fn refuse<T>(sentence: impl Into<String>) -> Result<T, StorageError> {
+    Err(StorageError::Contract(sentence.into()))
 }

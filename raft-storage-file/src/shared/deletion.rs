@@ -1,6 +1,6 @@
 //! Lets the records of a group go after its directory was deleted.
 
-use std::{io::ErrorKind, path::PathBuf};
+use std::path::PathBuf;
 
 use raft_actor::{
     storage::StorageError,
@@ -12,7 +12,7 @@ use super::{
     record::{Key, Record, State},
     store::{RETIRED, SharedStore},
 };
-use crate::{error::io_error, identity::Meta, layout::Layout};
+use crate::{error::io_error, identity::Meta, layout::Layout, removal::unless_missing};
 
 impl SharedStore {
     /// Returns whether a replica is certainly gone: its directory is, or has another META. An empty directory
@@ -81,9 +81,8 @@ impl SharedStore {
     fn flush_deletion(&self, group: GroupId) -> Result<(), StorageError> {
         let folders: [PathBuf; 3] =
             [self.layout.log(group), self.layout.group(group), self.layout.folder().to_owned()];
-        folders.iter().try_for_each(|folder| match self.disk().sync_folder(folder) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            flushed => flushed.map_err(io_error("flush directory", folder)),
+        folders.iter().try_for_each(|it| {
+            unless_missing(self.disk().sync_folder(it)).map_err(io_error("flush directory", it))
         })
     }
 }

@@ -19,8 +19,11 @@ use super::{
 use crate::{
     disk::Disk,
     log::{
-        applied::AppliedFile, frame::BODY_BYTES_MAX, frame_index::FrameIndex, live_files::check_in_place,
-        store::WriteGroup,
+        applied::AppliedFile,
+        frame::BODY_BYTES_MAX,
+        frame_index::FrameIndex,
+        live_files::check_in_place,
+        store::{WriteGroup, refuse},
     },
 };
 
@@ -123,10 +126,6 @@ impl GroupLog {
         }
         self.keep_failure(written)
     }
-}
-
-fn refuse<T>(sentence: impl Into<String>) -> Result<T, StorageError> {
-    Err(StorageError::Contract(sentence.into()))
 }
 
 #[async_trait]

@@ -7,12 +7,10 @@ mod simulated;
 
 use std::{
     io,
-    path::Path,
     sync::{
         Arc, Weak,
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
-    thread::{self, JoinHandle},
     time::Duration,
 };
 
@@ -21,9 +19,10 @@ use tokio::sync::oneshot;
 
 use self::simulated::SimulatedWriter;
 use super::{record::Record, store::SharedStore};
-use crate::{
-    error::io_error,
-    log::{file_log::StoreAccess, store::Store},
+use crate::log::{
+    file_log::StoreAccess,
+    store::Store,
+    thread::{Thread, ended},
 };
 
 /// A frame takes no further records once it has this size.
@@ -61,9 +60,9 @@ type Reading = Box<dyn FnOnce() + Send>;
 pub(super) struct SharedLog {
     // Fields are dropped in this order. Each thread ends when its sender is gone.
     reads: Option<Sender<Reading>>,
-    _reader: Joined,
+    _reader: Option<Thread>,
     messages: Arc<Queue>,
-    _writer: Joined,
+    _writer: Option<Thread>,
     _closed: Sender<()>,
 }
 
@@ -81,15 +80,6 @@ impl Queue {
     }
 }
 
-struct Joined(Option<JoinHandle<()>>);
-
-impl Drop for Joined {
-    fn drop(&mut self) {
-        // If the thread has panicked, its callers have already received an error.
-        let _ = self.0.take().map(JoinHandle::join);
-    }
-}
-
 impl SharedLog {
     /// Starts the threads, or a task of `simulator`. `closed` is dropped when the directory is free again.
     pub(super) fn start(
@@ -103,21 +93,15 @@ impl SharedLog {
         if let Some(runtime) = simulator {
             let simulated = Some(SimulatedWriter::start(writer, received, runtime));
             let messages = Arc::new(Queue { sender, simulated });
-            return Ok(SharedLog {
-                reads: None,
-                _reader: Joined(None),
-                messages,
-                _writer: Joined(None),
-                _closed,
-            });
+            return Ok(SharedLog { reads: None, _reader: None, messages, _writer: None, _closed });
         }
         let (reads, readings) = channel::<Reading>();
-        let reader: JoinHandle<()> =
-            spawn("raft-log-read", &folder, move || readings.iter().for_each(|read| read()))?;
-        let writer: JoinHandle<()> = spawn("raft-log-shared", &folder, move || writer.run(&received))?;
-        let (_reader, _writer): (Joined, Joined) = (Joined(Some(reader)), Joined(Some(writer)));
+        let read_all = move || readings.iter().for_each(|read| read());
+        // After an error below, the sender must be dropped before its thread is joined.
+        let (_reader, reads) = (Some(Thread::spawn("raft-log-read", &folder, read_all)?), Some(reads));
+        let _writer = Some(Thread::spawn("raft-log-shared", &folder, move || writer.run(&received))?);
         let messages = Arc::new(Queue { sender, simulated: None });
-        Ok(SharedLog { reads: Some(reads), _reader, messages, _writer, _closed })
+        Ok(SharedLog { reads, _reader, messages, _writer, _closed })
     }
 
     /// Starts to write the records. The future completes when they are flushed.
@@ -156,22 +140,6 @@ impl SharedLog {
     pub(super) fn link(&self) -> Link {
         Link(Arc::downgrade(&self.messages))
     }
-}
-
-fn spawn(
-    name: &str,
-    folder: &Path,
-    run: impl FnOnce() + Send + 'static,
-) -> Result<JoinHandle<()>, StorageError> {
-    let run = move || {
-        raft_actor::runtime::use_batch_scheduling();
-        run();
-    };
-    thread::Builder::new().name(name.to_owned()).spawn(run).map_err(io_error("start the thread for", folder))
-}
-
-fn ended() -> StorageError {
-    StorageError::Poisoned { first: "the thread of the log has ended".to_owned() }
 }
 
 /// Access to the shared log that does not keep it open.

@@ -18,6 +18,7 @@ use super::{Folder, name_of};
 use crate::{
     error::{SCRUB_ADVICE, io_error, scrub_warning},
     log::live_files::check_in_place,
+    removal::remove_file,
 };
 
 /// What the storage knows about its files.
@@ -45,7 +46,7 @@ impl Folder {
         condition.newest = Some(snapshot.clone());
         let own = self.path.join(name_of(snapshot));
         for path in std::mem::take(&mut condition.damaged).keys().filter(|path| **path != own) {
-            self.remove(path)?;
+            remove_file(&*self.disk, path)?;
             self.disk.sync_folder(&self.path).map_err(io_error("flush directory", &self.path))?;
         }
         Ok(())

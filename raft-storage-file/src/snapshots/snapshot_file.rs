@@ -3,6 +3,7 @@
 //! Each chunk has its own checksum, so an interrupted transfer can continue after the last complete chunk.
 
 use std::{
+    collections::VecDeque,
     io::{self, Read, Write},
     path::{Path, PathBuf},
     sync::Arc,
@@ -209,27 +210,24 @@ impl SnapshotFile {
 pub(crate) struct SnapshotReader {
     file: SnapshotFile,
     next: u64,
-    data: Vec<u8>,
-    taken: usize,
+    /// The unread part of the current chunk.
+    data: VecDeque<u8>,
 }
 
 impl SnapshotReader {
     pub(crate) fn new(file: SnapshotFile) -> SnapshotReader {
-        SnapshotReader { file, next: 0, data: Vec::new(), taken: 0 }
+        SnapshotReader { file, next: 0, data: VecDeque::new() }
     }
 }
 
 impl Read for SnapshotReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.taken == self.data.len() && self.next < self.file.footer.chunks {
+        if self.data.is_empty() && self.next < self.file.footer.chunks {
             let chunk = self.file.chunk(self.next);
-            (self.data, _) = chunk.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            (self.next, self.taken) = (self.next + 1, 0);
+            self.data = chunk.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?.0.into();
+            self.next += 1;
         }
-        let count = buffer.len().min(self.data.len() - self.taken);
-        buffer[..count].copy_from_slice(&self.data[self.taken..self.taken + count]);
-        self.taken += count;
-        Ok(count)
+        self.data.read(buffer)
     }
 }
 

@@ -6,9 +6,10 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
-    fmt, io,
+    fmt,
+    future::poll_fn,
+    io,
     path::{Path, PathBuf},
-    pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Wake, Waker},
 };
@@ -171,7 +172,7 @@ impl SimulatedDisk {
 
     /// Makes the sector at `offset` unreadable until it is written again.
     pub fn lose_sector(&self, path: &Path, offset: u64) {
-        self.with_file(path, |file| file.lose_sector(offset as usize));
+        self.with_file(path, |file| _ = file.unreadable.insert(offset as usize / SECTOR_BYTES));
     }
 
     /// Changes a file on the medium itself, even while flushes are in progress.
@@ -300,15 +301,19 @@ impl Disk for SimulatedDisk {
 
     fn settled(&self) -> Option<BoxFuture<'static, ()>> {
         let is_flushing = self.state().before_flush.is_some();
-        is_flushing.then(|| Box::pin(Settled(self.clone())) as BoxFuture<'static, ()>)
+        let disk = is_flushing.then(|| self.clone())?;
+        Some(Box::pin(poll_fn(move |task| {
+            let mut state = disk.state();
+            state.flushes.poll(task).map(|()| state.before_flush = None)
+        })))
     }
 }
 
 impl State {
     fn begin_flush(&mut self) {
-        if self.flushes.begin() && self.before_flush.is_none() {
-            self.before_flush = Some(self.image.clone());
-        }
+        let Some(takes) = &self.flushes.takes else { return };
+        self.flushes.in_progress.push(takes());
+        self.before_flush.get_or_insert_with(|| self.image.clone());
     }
 
     /// Returns an error if there is no space for this file size.
@@ -382,7 +387,7 @@ impl DiskFile for SimulatedFile {
     fn set_size(&self, bytes: u64) -> io::Result<()> {
         let mut state = self.disk.call(|calls| calls.changes += 1)?;
         state.check_room(self.file, bytes)?;
-        state.image.file_mut(self.file).set_size(bytes as usize);
+        set_length(&mut state.image.file_mut(self.file).seen, bytes as usize);
         Ok(())
     }
 }
@@ -519,10 +524,6 @@ fn set_length(bytes: &mut Vec<u8>, length: usize) {
 }
 
 impl Content {
-    fn set_size(&mut self, bytes: usize) {
-        set_length(&mut self.seen, bytes);
-    }
-
     /// Returns whether a power failure would leave the file unchanged. Images share such files instead of
     /// copying them.
     fn is_settled(&self) -> bool {
@@ -586,10 +587,6 @@ impl Content {
             }
         }
     }
-
-    fn lose_sector(&mut self, offset: usize) {
-        self.unreadable.insert(offset / SECTOR_BYTES);
-    }
 }
 
 /// Returns a future that determines how long a flush takes.
@@ -615,13 +612,6 @@ impl Wake for Waiting {
 }
 
 impl Flushes {
-    /// Starts a flush. Returns false if flushes take no time.
-    fn begin(&mut self) -> bool {
-        let Some(takes) = &self.takes else { return false };
-        self.in_progress.push(takes());
-        true
-    }
-
     fn poll(&mut self, task: &Context<'_>) -> Poll<()> {
         self.waiting.0.lock().unwrap_or_else(PoisonError::into_inner).push(task.waker().clone());
         let waker = Waker::from(self.waiting.clone());
@@ -632,21 +622,5 @@ impl Flushes {
             return Poll::Ready(());
         }
         Poll::Pending
-    }
-}
-
-/// Waits until no flush is in progress.
-struct Settled(SimulatedDisk);
-
-impl Future for Settled {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.0.state();
-        let polled = state.flushes.poll(task);
-        if polled.is_ready() {
-            state.before_flush = None;
-        }
-        polled
     }
 }

@@ -3,7 +3,7 @@
 //! Each group is copied first. Then one rename of its META decides which copy counts, and the other one is
 //! deleted. So the node can start after a crash at any point, and a second call completes the work.
 
-use std::{io, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use raft_actor::{
     entry::{Entries, LogState, LogWrite},
@@ -18,13 +18,13 @@ use super::{
 use crate::{
     Options,
     disk::Disk,
-    error::io_error,
     identity::{Contents, Meta},
     layout::{GroupLayout, Layout, is_foreign},
     log::{
         recovery::{LockedLog, create},
         store::{LogFolder, Store},
     },
+    removal::remove_file,
     shared::{
         member::{Member, groups_in},
         record::{State, records},
@@ -178,13 +178,6 @@ fn remove_log(disk: &dyn Disk, layout: &Layout) -> Result<(), StorageError> {
     let segments = names.iter().filter(|name| !is_foreign(name) && !name.contains(".damaged-"));
     let mut paths = segments.map(|name| layout.log().join(name)).chain([layout.hard_state()]);
     paths.try_for_each(|path| remove_file(disk, &path))
-}
-
-fn remove_file(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
-    match disk.remove(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(io_error("remove", path)),
-    }
 }
 
 /// Empties the shared log, unless a group whose directory is unreadable still needs it.

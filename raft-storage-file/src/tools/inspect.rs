@@ -253,30 +253,21 @@ fn for_each_piece(segment: &Segment, end: u64, each: &mut dyn FnMut(Piece)) -> R
     let mut bad: Option<(u64, String)> = None;
     let mut zeros = 0;
     while offset < end {
+        let mut step = BLOCK_BYTES;
         let found = find_frame(segment, offset, end);
-        let step = match &found {
-            Found::Frame(header, _) => header.extent(),
-            Found::Zeros | Found::Damage(_) | Found::UnknownFormat(_) => BLOCK_BYTES,
-        };
+        zeros = if matches!(found, Ok(None)) { zeros + BLOCK_BYTES } else { 0 };
         match found {
-            Found::Frame(header, entries) => {
+            Ok(Some((header, entries))) => {
                 if let Some((start, what)) = bad.take() {
                     each(Piece::Damage(start, offset - start, what));
                 }
+                step = header.extent();
                 each(Piece::Frame(offset, header, entries));
             }
-            Found::UnknownFormat(detail) => return Err(segment.unknown_format(offset, &detail)),
-            Found::Damage(what) => {
-                bad.get_or_insert((offset, what));
-            }
-            Found::Zeros => {
-                bad.get_or_insert((offset, "zeros".to_owned()));
-                zeros += BLOCK_BYTES;
-                offset += step;
-                continue;
-            }
+            Ok(None) => _ = bad.get_or_insert((offset, "zeros".to_owned())),
+            Err(EntryError::Damaged(what)) => _ = bad.get_or_insert((offset, what)),
+            Err(EntryError::UnknownFormat(detail)) => return Err(segment.unknown_format(offset, &detail)),
         }
-        zeros = 0;
         offset += step;
     }
     if let Some((start, what)) = bad
@@ -287,40 +278,26 @@ fn for_each_piece(segment: &Segment, end: u64, each: &mut dyn FnMut(Piece)) -> R
     Ok(())
 }
 
-enum Found {
-    Frame(FrameHeader, Vec<Entry>),
-    Zeros,
-    Damage(String),
-    UnknownFormat(String),
-}
-
-fn find_frame(segment: &Segment, offset: u64, end: u64) -> Found {
-    let mut frame = match segment.read(offset, BLOCK_BYTES) {
-        Ok(block) => block,
-        Err(source) => return Found::Damage(unreadable(&source)),
-    };
+/// Reads the frame at `offset`. Returns `None` if the block there has only zeros.
+fn find_frame(
+    segment: &Segment,
+    offset: u64,
+    end: u64,
+) -> Result<Option<(FrameHeader, Vec<Entry>)>, EntryError> {
+    let read = |offset, bytes| segment.read(offset, bytes).map_err(|source| unreadable(&source));
+    let mut frame = read(offset, BLOCK_BYTES)?;
     let Some(header) = FrameHeader::decode(&frame[..HEADER_BYTES], segment.position(offset)) else {
-        return if is_zero(&frame) {
-            Found::Zeros
-        } else if let Some(detail) = FrameHeader::unknown_format(&frame, segment.position(offset)) {
-            Found::UnknownFormat(detail)
-        } else {
-            Found::Damage("there is no valid frame".to_owned())
+        return match FrameHeader::unknown_format(&frame, segment.position(offset)) {
+            _ if is_zero(&frame) => Ok(None),
+            Some(detail) => Err(EntryError::UnknownFormat(detail)),
+            None => Err(EntryError::Damaged("there is no valid frame".to_owned())),
         };
     };
-    let extent = header.extent();
-    if offset + extent > end || header.kind == Kind::Seal {
-        return Found::Damage("the frame does not fit into the segment".to_owned());
+    if offset + header.extent() > end || header.kind == Kind::Seal {
+        return Err(EntryError::Damaged("the frame does not fit into the segment".to_owned()));
     }
-    match segment.read(offset + BLOCK_BYTES, extent - BLOCK_BYTES) {
-        Ok(rest) => frame.extend(rest),
-        Err(source) => return Found::Damage(unreadable(&source)),
-    }
-    match decode_entries(&header, frame) {
-        Ok(entries) => Found::Frame(header, entries),
-        Err(EntryError::Damaged(what)) => Found::Damage(what),
-        Err(EntryError::UnknownFormat(detail)) => Found::UnknownFormat(detail),
-    }
+    frame.extend(read(offset + BLOCK_BYTES, header.extent() - BLOCK_BYTES)?);
+    decode_entries(&header, frame).map(|entries| Some((header, entries)))
 }
 
 /// Returns the seal, if there is one, and the offset where the frames end.
@@ -418,14 +395,10 @@ fn dump_record(path: &Path, offset: u64, record: &record::Record, each: &mut dyn
 fn record_of(path: &Path, offset: u64, entry: &Entry) -> Record {
     let (kind, payload) = match &entry.payload {
         Payload::Noop => ("no-op", String::new()),
-        Payload::Command(command) => ("command", hex(command)),
+        Payload::Command(command) => ("command", command.iter().map(|byte| format!("{byte:02x}")).collect()),
         Payload::Membership(membership) => ("membership", format!("{membership:?}")),
     };
     Record::Entry { file: path.to_owned(), offset, index: entry.id.index, term: entry.id.term, kind, payload }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The state of a data directory.
