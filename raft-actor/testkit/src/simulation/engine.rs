@@ -129,6 +129,8 @@ pub(super) struct Engine<P> {
     pub(super) config: Config,
     /// Until this time, in nanoseconds, nodes may stop because of messages from a misbehaving member.
     pub(super) bad_messages_until: AtomicU64,
+    /// Until this time, in nanoseconds, a slow disk or state machine explains a shutdown that times out.
+    slow_until: AtomicU64,
     /// The number of faults that run as tasks of their own.
     pub(super) faults_in_progress: AtomicU64,
     machines: Mutex<Vec<Machine<P>>>,
@@ -155,6 +157,7 @@ impl<P: Process> Engine<P> {
             runtime,
             config: setup.config,
             bad_messages_until: AtomicU64::new(0),
+            slow_until: AtomicU64::new(0),
             faults_in_progress: AtomicU64::new(0),
             machines: Mutex::new(Vec::new()),
             launch,
@@ -450,7 +453,18 @@ impl<P: Process> Engine<P> {
             self.on_machine(index, |machine| machine.node = Some(node.clone()));
         }
         let what = format!("the shutdown of node {}", node.id());
-        if let ShutdownOutcome::Failed { reason } = self.answered(&what, node.shutdown()).await
+        let began = self.runtime.now();
+        let failure = match self.answered(&what, node.shutdown()).await {
+            ShutdownOutcome::Failed { reason } => Some(reason),
+            ShutdownOutcome::TimedOut { reason } => {
+                // A timeout below the default can be too short even without a fault.
+                let is_short = self.config.shutdown_timeout < Config::default().shutdown_timeout;
+                let is_slow = began.0 < self.slow_until.load(Ordering::Relaxed);
+                (!is_short && !is_slow && !self.machine(index).may_fail).then_some(reason)
+            }
+            _ => None,
+        };
+        if let Some(reason) = failure
             && self.bad_messages_until.load(Ordering::Relaxed) == 0
         {
             self.monitor.fail(STAYS_UP, format!("{what} fails: {reason}"));

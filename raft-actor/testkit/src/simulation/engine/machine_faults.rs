@@ -1,6 +1,9 @@
 //! Carries out the faults of machines, disks and processes.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use super::{Engine, Machine, Process, Reserved};
 use crate::{
@@ -169,6 +172,9 @@ impl<P: Process> Engine<P> {
     }
 
     async fn slow_down(&self, lasts: Duration, begin: impl FnOnce(), end: impl FnOnce()) -> Option<()> {
+        // A call that begins during the fault can end after it.
+        let until = self.runtime.now().after(lasts).after(self.config.shutdown_timeout);
+        self.slow_until.fetch_max(until.0, Ordering::Relaxed);
         begin();
         self.sleep(lasts).await;
         end();
