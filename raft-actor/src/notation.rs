@@ -51,10 +51,6 @@ pub fn show_members(membership: &Membership) -> String {
     shown
 }
 
-fn granted(is_granted: bool) -> &'static str {
-    if is_granted { "granted" } else { "denied" }
-}
-
 /// Describes a message, with its sender and its receiver.
 pub fn show_mail(from: NodeId, to: NodeId, message: &Message) -> String {
     let said = match message {
@@ -65,7 +61,7 @@ pub fn show_mail(from: NodeId, to: NodeId, message: &Message) -> String {
         }
         Message::RequestVoteReply(reply) => {
             let name = if reply.pre_vote { "PreVoteReply" } else { "RequestVoteReply" };
-            format!("{name} {}", granted(reply.vote_granted))
+            format!("{name} {}", if reply.vote_granted { "granted" } else { "denied" })
         }
         Message::AppendEntries(append) => {
             let entries = show_entries(&append.entries);
@@ -112,10 +108,6 @@ fn show_round(round: u64) -> String {
     if round == 0 { String::new() } else { format!(" round={round}") }
 }
 
-fn show_leader(leader: Option<NodeId>) -> String {
-    leader.map_or("no leader".to_owned(), |leader| format!("leader n{leader}"))
-}
-
 fn show_write(write: &LogWrite) -> String {
     let mut shown = format!("writes #{}", write.sequence);
     if let Some(held) = write.hard_state {
@@ -151,7 +143,8 @@ pub fn show_effect(node: NodeId, effect: &Effect) -> String {
         Effect::Apply(entries) => format!("applies {}", show_entries(entries)),
         Effect::Proposed { first, count } => format!("accepts {count} from {first}"),
         Effect::ProposalRefused { leader, commands } => {
-            format!("rejects {}, {}", commands.len(), show_leader(*leader))
+            let leader = leader.map_or("no leader".to_owned(), |leader| format!("leader n{leader}"));
+            format!("rejects {}, {leader}", commands.len())
         }
         Effect::ReadReady { ids, read_index } => format!("read {} is ready at {read_index}", show_reads(ids)),
         Effect::ReadFailed { ids } => format!("read {} failed", show_reads(ids)),
@@ -191,8 +184,6 @@ pub fn show_effect(node: NodeId, effect: &Effect) -> String {
             let peers: Vec<String> = peers.keys().map(|peer| format!("n{peer}")).collect();
             format!("talks to {}", peers.join(","))
         }
-        #[allow(unreachable_patterns, reason = "a new effect may have no notation yet")]
-        other => format!("{other:?}"),
     }
 }
 
@@ -236,7 +227,6 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::SnapshotLacksSpace => "has no space for a snapshot".to_owned(),
         Input::SnapshotNotStored { .. } => "has no space for the leader's snapshot".to_owned(),
         Input::FullSnapshotFailed => "cannot write a snapshot for a peer".to_owned(),
-        #[allow(unreachable_patterns, reason = "a new input may have no notation yet")]
         other => format!("{other:?}"),
     })
 }

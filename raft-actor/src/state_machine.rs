@@ -52,13 +52,7 @@ impl Position {
     /// Creates a position at the time 0, with version 1. Nodes do this themselves, so you only need it in
     /// tests.
     pub fn new(id: LogId) -> Position {
-        Position {
-            id,
-            time: ClusterTime(0),
-            version: 1,
-            layout: Layout::Second,
-            encoding: Encoding::Postcard,
-        }
+        Position { id, version: 1, ..Position::default() }
     }
 
     /// Sets the time.

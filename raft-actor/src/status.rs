@@ -131,6 +131,9 @@ pub struct Status {
     /// Set if another node rejects the messages of this node. Contains the reason, and what to do about it.
     /// The node keeps running, but can't take part in the cluster.
     pub refusal: Option<String>,
+    /// Whether the reason for `refusal` is that the cluster knows this node with another data directory.
+    #[serde(default)]
+    pub is_disk_replaced: bool,
     /// Set if this node can't decode a command or restore a snapshot that the leader has sent. Contains the
     /// reason, and what to do about it. The node keeps running with the data that it has.
     #[serde(default)]

@@ -187,57 +187,40 @@ impl Observer for Trace {
     }
 }
 
-fn input_in_short(input: Input) -> Input {
-    match input {
-        Input::Receive { from, identity, message } => {
-            Input::Receive { from, identity, message: message_in_short(message) }
-        }
-        Input::Propose { commands } => Input::Propose { commands: commands_in_short(&commands) },
-        Input::LogRead { reader, entries } => Input::LogRead { reader, entries: entries_in_short(&entries) },
-        other => other,
+fn input_in_short(mut input: Input) -> Input {
+    match &mut input {
+        Input::Receive { message, .. } => shorten_message(message),
+        Input::Propose { commands } => commands.fill(Bytes::new()),
+        Input::LogRead { entries, .. } => shorten_entries(entries),
+        _ => {}
     }
+    input
 }
 
-fn effect_in_short(effect: Effect) -> Effect {
-    match effect {
-        Effect::Send { to, message } => Effect::Send { to, message: message_in_short(message) },
-        Effect::Write(mut write) => {
-            write.entries = entries_in_short(&write.entries);
-            Effect::Write(write)
-        }
-        Effect::Apply(entries) => Effect::Apply(entries_in_short(&entries)),
-        Effect::ProposalRefused { leader, commands } => {
-            Effect::ProposalRefused { leader, commands: commands_in_short(&commands) }
-        }
-        Effect::StoreSnapshotChunk { snapshot, offset, .. } => {
-            Effect::StoreSnapshotChunk { snapshot, offset, data: Bytes::new() }
-        }
-        other => other,
+fn effect_in_short(mut effect: Effect) -> Effect {
+    match &mut effect {
+        Effect::Send { message, .. } => shorten_message(message),
+        Effect::Write(write) => shorten_entries(&mut write.entries),
+        Effect::Apply(entries) => shorten_entries(entries),
+        Effect::ProposalRefused { commands, .. } => commands.fill(Bytes::new()),
+        Effect::StoreSnapshotChunk { data, .. } => data.clear(),
+        _ => {}
     }
+    effect
 }
 
-fn message_in_short(message: Message) -> Message {
+fn shorten_message(message: &mut Message) {
     match message {
-        Message::AppendEntries(mut append) => {
-            append.entries = entries_in_short(&append.entries);
-            Message::AppendEntries(append)
-        }
-        Message::InstallSnapshot(mut install) => {
-            install.data = Bytes::new();
-            Message::InstallSnapshot(install)
-        }
-        other => other,
+        Message::AppendEntries(append) => shorten_entries(&mut append.entries),
+        Message::InstallSnapshot(install) => install.data.clear(),
+        _ => {}
     }
 }
 
-fn commands_in_short(commands: &[Bytes]) -> Vec<Bytes> {
-    vec![Bytes::new(); commands.len()]
-}
-
-fn entries_in_short(entries: &Entries) -> Entries {
+fn shorten_entries(entries: &mut Entries) {
     let in_short = |entry: &Entry| match &entry.payload {
         Payload::Command(_) => Entry::new(entry.id, Payload::Command(Bytes::new())),
         _ => entry.clone(),
     };
-    entries.iter().map(in_short).collect::<Vec<_>>().into()
+    *entries = entries.iter().map(in_short).collect::<Vec<_>>().into();
 }

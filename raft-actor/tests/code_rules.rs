@@ -63,7 +63,7 @@ const LAYERS: &[Layer] = &[
         imports: &[DATA],
         reason: "a user can replace the implementation of one trait alone",
     },
-    Layer { modules: CORE, imports: &[DATA], reason: "the core is a pure function of its inputs" },
+    Layer { modules: CORE, imports: &[DATA], reason: "the core is a deterministic state machine" },
     Layer {
         modules: TOOLS,
         imports: &[DATA, CORE, TOOLS],
@@ -112,7 +112,7 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
     (
         &["raft-actor/src/core/"],
         &["async", "std::io", "std::net", "std::sync", "std::thread", "tokio", "tracing", "fastrand"],
-        "the core is a pure function of its inputs",
+        "the core is a deterministic state machine",
     ),
     (
         &[

@@ -34,7 +34,6 @@ use std::{
 use actix_web::{HttpResponse, rt, web};
 use raft_actor::{
     error::ReadError,
-    message::IdentityMismatch,
     node::{Consistency, Node},
     state_machine::BatchStateMachine,
     status::Status,
@@ -159,11 +158,10 @@ impl<S: BatchStateMachine> Api<S> {
 
     /// Returns an error if the other nodes reject this node, so that no request can succeed.
     async fn check_rejected(&self) -> Result<(), ApiError> {
-        let Status { id, leader, refusal, .. } = self.node.status().await;
+        let Status { leader, refusal, is_disk_replaced, .. } = self.node.status().await;
         // A node with a leader works, even if some other node rejects it. But if its disk was replaced, the
         // leader rejects it, too.
-        let replaced_disk = IdentityMismatch::ReplacedDisk { node: id }.to_string();
-        let reason = refusal.filter(|reason| leader.is_none() || reason.contains(&replaced_disk));
+        let reason = refusal.filter(|_| leader.is_none() || is_disk_replaced);
         self.was_rejected.store(reason.is_some(), Ordering::Relaxed);
         reason.map_or(Ok(()), |reason| {
             Err(ApiError::unavailable(format!("etcdserver: the other nodes reject this one: {reason}")))

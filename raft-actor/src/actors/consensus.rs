@@ -425,6 +425,7 @@ impl Consensus {
             stalled_peers: self.peers.stalled.among(&status),
             unreachable: self.peers.unreachable(),
             refusal: self.peers.rejections.refusal(&self.raft),
+            is_disk_replaced: self.peers.rejections.is_disk_replaced(self.raft.id()),
             addresses: self.peers.addresses(&self.raft),
             replication_error: self.unusable.error(&self.raft),
             storage_warning: self.reports.storage.text(),

@@ -13,7 +13,7 @@ use crate::{
     types::{ClusterTime, HardState, LogId, LogIndex},
 };
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Log {
     terms: TermMap,
     /// The membership that applies if the log contains none, and the log ID of its entry.
@@ -46,11 +46,8 @@ impl Log {
             memberships: state.memberships,
             cache,
             unwritten: last.index.next(),
-            truncate_from: None,
-            writes: VecDeque::new(),
-            sequence: 0,
-            flushed_sequence: 0,
             flushed: last.index,
+            ..Log::default()
         }
     }
 

@@ -41,7 +41,7 @@ const CHUNKS_PER_SECOND_MIN: u64 = 10;
 /// The longest time without progress before the leader asks the peer how much of a snapshot it has.
 const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     match_index: LogIndex,
     next_index: LogIndex,
@@ -89,29 +89,7 @@ pub(super) struct Progress {
 impl Progress {
     /// Raft Figure 2: a new leader first tries the index after its own last entry.
     pub(super) fn new(next_index: LogIndex, first_round: u64) -> Progress {
-        Progress {
-            match_index: LogIndex(0),
-            next_index,
-            state: PeerState::Probe,
-            probe_sent: false,
-            inflight: VecDeque::new(),
-            inflight_bytes: 0,
-            answered_in: None,
-            sent_commit: LogIndex(0),
-            round_sent: 0,
-            round_answered: 0,
-            first_round,
-            incarnation: 0,
-            is_disputed: false,
-            is_fenced: false,
-            readiness: Readiness::default(),
-            last_reply: None,
-            is_disconnected: false,
-            is_catching_up: false,
-            needs_snapshot: false,
-            snapshot: None,
-            retention: None,
-        }
+        Progress { next_index, state: PeerState::Probe, first_round, ..Progress::default() }
     }
 
     pub(super) fn match_index(&self) -> LogIndex {

@@ -541,9 +541,6 @@ impl Raft {
         Status {
             id: self.id,
             incarnation: self.identity.incarnation,
-            is_stopping: false,
-            stalled_peers: Default::default(),
-            unreachable: Default::default(),
             election_timeout: Some(self.config.election_timeout_max),
             role: self.role(),
             term: self.term(),
@@ -565,17 +562,12 @@ impl Raft {
             transfer: leadership.and_then(|leadership| leadership.transfer.as_ref()).map(|it| it.to),
             election_in: leadership.is_none().then(|| self.elections.deadline.since(now)),
             disk_stalled_for: self.disk_stalled_for(now),
-            refusal: None,
-            replication_error: None,
             apply_stalled_for: self.apply_stalled_for(now),
-            storage_warning: None,
             snapshot_error: self.snapshots.failure.as_ref().and_then(|failure| failure.reason.clone()),
             is_log_full: self.is_log_full(),
             snapshot_lacks_space: self.snapshot_lacks_space(),
             needs_snapshots: self.needs_snapshots(),
-            digests: Vec::new(),
-            addresses: BTreeMap::new(),
-            failure: None,
+            ..Status::default()
         }
     }
 }

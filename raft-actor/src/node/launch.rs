@@ -59,6 +59,7 @@ const TO_CONSENSUS_MAX: usize = 8192;
 const FIRST_TERM: HardState = HardState { term: Term(1), voted_for: None, fence: None };
 
 /// What a [`NodeBuilder`](super::NodeBuilder) collects besides the state machine.
+#[derive(Default)]
 pub(super) struct Parts {
     pub(super) id: NodeId,
     pub(super) group: GroupId,
@@ -82,25 +83,7 @@ pub(super) struct Parts {
 
 impl Parts {
     pub(super) fn new(id: NodeId) -> Box<Parts> {
-        Box::new(Parts {
-            id,
-            group: GroupId(0),
-            members: Vec::new(),
-            priorities: Vec::new(),
-            witnesses: Vec::new(),
-            joins: false,
-            joins_if_empty: false,
-            cluster_version: None,
-            config: Config::default(),
-            storage: None,
-            snapshots: None,
-            transport: None,
-            runtime: None,
-            observers: Vec::new(),
-            groups: None,
-            backup: None,
-            first_state: None,
-        })
+        Box::new(Parts { id, ..Parts::default() })
     }
 
     /// The future is boxed, because an application would otherwise compile it again.

@@ -39,19 +39,7 @@ impl<M> Addr<M> {
 
     /// Sends a message if there is room in the mailbox. Use this for new requests.
     pub fn try_send(&self, message: M) -> Result<(), SendError<M>> {
-        let reader = {
-            let mut queue = self.lock();
-            if queue.closed {
-                return Err(SendError::Closed(message));
-            }
-            if queue.messages.len() >= queue.capacity {
-                return Err(SendError::Full(message));
-            }
-            queue.messages.push_back(message);
-            queue.reader.take()
-        };
-        wake(reader);
-        Ok(())
+        self.push(message, true)
     }
 
     /// Sends a message even if the mailbox is full. Use this for replies that the receiver waits for, and for
@@ -64,15 +52,23 @@ impl<M> Addr<M> {
 
     /// Like [`Addr::send`], but returns the message if the actor has stopped.
     pub fn send_or_return(&self, message: M) -> Result<(), M> {
+        self.push(message, false).map_err(|(SendError::Full(message) | SendError::Closed(message))| message)
+    }
+
+    #[inline(always)]
+    fn push(&self, message: M, is_bounded: bool) -> Result<(), SendError<M>> {
         let reader = {
             let mut queue = self.lock();
             if queue.closed {
-                return Err(message);
+                return Err(SendError::Closed(message));
+            }
+            if is_bounded && queue.messages.len() >= queue.capacity {
+                return Err(SendError::Full(message));
             }
             queue.messages.push_back(message);
             queue.reader.take()
         };
-        wake(reader);
+        reader.into_iter().for_each(Waker::wake);
         Ok(())
     }
 
@@ -161,12 +157,6 @@ fn take_all<M>(mut queue: MutexGuard<'_, Queue<M>>, batch: &mut Vec<M>) {
     } else {
         let room = BATCH_MAX.saturating_sub(batch.len()).min(waiting);
         batch.extend(queue.messages.drain(..room));
-    }
-}
-
-fn wake(reader: Option<Waker>) {
-    if let Some(reader) = reader {
-        reader.wake();
     }
 }
 

@@ -75,7 +75,7 @@ impl Usage {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Session {
     pub(crate) limits: SessionLimits,
     pub(crate) owner: Option<Owner>,
@@ -500,15 +500,7 @@ impl SessionTable {
 
 impl Session {
     pub(crate) fn new(at: Position, limits: SessionLimits) -> Session {
-        let mut session = Session {
-            limits,
-            owner: None,
-            last_use: LogIndex(0),
-            expires: ClusterTime(0),
-            forgotten_below: 0,
-            answers: Answers::new(),
-            answer_bytes: 0,
-        };
+        let mut session = Session { limits, ..Session::default() };
         session.use_now(at);
         session
     }

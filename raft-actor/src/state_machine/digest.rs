@@ -56,9 +56,9 @@ impl Digest {
         F: FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
     {
         Digest(Box::new(move || {
-            let mut checksum = Checksum(crc_fast::Digest::new(CrcAlgorithm::Crc64Nvme));
+            let mut checksum = crc_fast::Digest::new(CrcAlgorithm::Crc64Nvme);
             write(&mut checksum)?;
-            Ok(DigestValue { schema: build_of::<F>(), hash: checksum.0.finalize() })
+            Ok(DigestValue { schema: build_of::<F>(), hash: checksum.finalize() })
         }))
     }
 
@@ -97,17 +97,4 @@ impl fmt::Debug for Digest {
 /// Identifies the build. The type tells two releases apart that a test runs in one executable.
 pub(crate) fn build_of<T: ?Sized>() -> u64 {
     hash_of_bytes(executable_id(), type_name::<T>().as_bytes())
-}
-
-struct Checksum(crc_fast::Digest);
-
-impl io::Write for Checksum {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

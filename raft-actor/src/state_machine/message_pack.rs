@@ -9,9 +9,10 @@ mod fields;
 mod items;
 mod tokens;
 
-use std::fmt::Display;
-
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, Error as _, value::Error},
+};
 
 use self::{decoder::Decoder, encoder::Encoder, items::Ignorable};
 
@@ -32,30 +33,8 @@ const REQUEST_DEPTH_MAX: usize = 256;
 /// Limits the work that [`encode_request`] spends on finding default values.
 const TRIALS_MAX: usize = 32;
 
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct Error(Box<str>);
-
-impl Error {
-    fn new(message: impl Display) -> Error {
-        Error(message.to_string().into())
-    }
-
-    fn too_deep(limit: usize) -> Error {
-        Error::new(format_args!("the value is nested more than {limit} levels deep"))
-    }
-}
-
-impl serde::ser::Error for Error {
-    fn custom<T: Display>(message: T) -> Error {
-        Error::new(message)
-    }
-}
-
-impl serde::de::Error for Error {
-    fn custom<T: Display>(message: T) -> Error {
-        Error::new(message)
-    }
+fn too_deep(limit: usize) -> Error {
+    Error::custom(format_args!("the value is nested more than {limit} levels deep"))
 }
 
 /// Returns whether any version of this format has written `bytes`.
@@ -108,11 +87,11 @@ pub(super) fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> R
 
 fn check_request(read: Read<'_>, value: Value<'_>, round_trip: RoundTrip) -> Result<(), Error> {
     let defaults: Vec<&str> = match read.may_ignore && !read.rest.is_empty() {
-        true => Vec::deserialize(&mut Decoder::new(read.rest, 1))?,
+        true => Vec::deserialize(&mut Decoder::new(read.rest, 1, false))?,
         false => Vec::new(),
     };
     if defaults.len() > TRIALS_MAX {
-        return Err(Error::new("the request lists too many fields with default values"));
+        return Err(Error::custom("the request lists too many fields with default values"));
     }
     read.check_complete(value, round_trip, &|name, value| value.next_is_empty() && defaults.contains(&name))
 }
@@ -131,7 +110,7 @@ pub(super) fn decode_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Res
 
 fn check_restored(read: Read<'_>, value: Value<'_>, round_trip: RoundTrip) -> Result<(), Error> {
     if !read.rest.is_empty() {
-        return Err(Error::new(format_args!("{} unexpected bytes follow the state", read.rest.len())));
+        return Err(Error::custom(format_args!("{} unexpected bytes follow the state", read.rest.len())));
     }
     read.check_complete(value, round_trip, &|_, value| value.next_has_no_data())
 }
@@ -158,14 +137,14 @@ fn check_round_trip(round_trip: RoundTrip, bytes: &[u8], expected: &[u8]) -> Res
     if items::are_equal(expected, &round_trip(bytes)?) {
         return Ok(());
     }
-    Err(Error::new(
+    Err(Error::custom(
         "the value would come back as another one; check `deserialize_with`, `skip_deserializing`, and the \
          order of `untagged` variants",
     ))
 }
 
 fn without_mark(bytes: &[u8]) -> Result<&[u8], Error> {
-    let unknown = || Error::new("the value has an unknown version of the encoding; upgrade raft-actor");
+    let unknown = || Error::custom("the value has an unknown version of the encoding; upgrade raft-actor");
     bytes.strip_suffix(&MARK).ok_or_else(unknown)
 }
 
@@ -198,7 +177,7 @@ fn read_with<'a>(
     decode: &mut dyn FnMut(&mut Decoder<'a>) -> Result<(), Error>,
 ) -> Result<Read<'a>, Error> {
     let mut attempt = |is_flat: bool| {
-        let mut decoder: Decoder<'_> = Decoder::new(bytes, depth_max).flattening_options(is_flat);
+        let mut decoder: Decoder<'_> = Decoder::new(bytes, depth_max, is_flat);
         let read = decode(&mut decoder).map(|()| {
             let (bytes, rest) = bytes.split_at(bytes.len() - decoder.rest().len());
             Read { bytes, rest, may_ignore: decoder.may_ignore }
@@ -214,7 +193,7 @@ fn read_with<'a>(
 /// Fails unless the value has as many `Some`s around nulls as its bytes.
 fn check_somes(somes: u64, value: Value<'_>) -> Result<(), Error> {
     if somes > 0 && value(Encoder::new(DEPTH_MAX))?.somes != somes {
-        return Err(Error::new(
+        return Err(Error::custom(
             "a value such as `Some(None)` would come back as another one; if a field has \
              `deserialize_with`, give it a matching `serialize_with`",
         ));

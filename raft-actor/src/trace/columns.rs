@@ -62,13 +62,13 @@ impl TextFormat {
             lines.push(name(format!("starts term={}{vote} last={}", state.term, state.last_log_id)));
         }
         lines.extend(record.inputs.iter().filter_map(|input| show_input(*node, input)).map(name));
-        let mut effects: Vec<String> = Vec::new();
+
         for effect in &record.effects {
             let shown = show_effect(*node, effect);
             let is_message = matches!(effect, Effect::Send { .. });
-            effects.push(if is_message { shown } else { name(shown) });
+            lines.push(if is_message { shown } else { name(shown) });
         }
-        lines.append(&mut effects);
+
         if let Some((id, members)) = &state.membership {
             lines.push(name(format!("members={} of {id}", show_members(members))));
         }

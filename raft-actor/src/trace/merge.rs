@@ -37,13 +37,6 @@ struct Source<R> {
 }
 
 impl<R: BufRead> Source<R> {
-    /// Reads the next step, unless it has already been read.
-    fn fill(&mut self) {
-        if self.ahead.is_none() {
-            self.ahead = self.read();
-        }
-    }
-
     fn read(&mut self) -> Option<Result<Record, TraceError>> {
         let mut cut = None;
         loop {
@@ -98,7 +91,9 @@ impl<R: BufRead> Iterator for Merge<R> {
     type Item = Result<Record, TraceError>;
 
     fn next(&mut self) -> Option<Result<Record, TraceError>> {
-        self.sources.iter_mut().for_each(Source::fill);
+        for source in self.sources.iter_mut().filter(|source| source.ahead.is_none()) {
+            source.ahead = source.read();
+        }
         let of = |(place, source): (usize, &Source<R>)| Some((source.time()?, place));
         let (_, place) = self.sources.iter().enumerate().filter_map(of).min()?;
         let next = self.sources[place].ahead.take();

@@ -64,7 +64,7 @@ impl Clients {
             timeout: config.request_timeout,
             forwards: config.forward_writes,
             screening: Screening::new(machine_type, config.election_timeout_min, run),
-            writes: Writes::new(),
+            writes: Writes::default(),
             write_permits,
             forwarding: Forwarding::new(run),
             reads: Reads::new(run),

@@ -103,6 +103,7 @@ fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
 }
 
 /// Clones refer to the same read, and the first answer counts.
+#[derive(Clone)]
 pub(crate) struct Read {
     pub(crate) consistency: Consistency,
     /// `Reads::request` sets this.
@@ -128,12 +129,6 @@ impl Read {
     /// Releases the permit, then answers the read.
     pub(crate) fn answer(self, state: Result<&dyn Any, ReadError>) {
         self.call.answer(state);
-    }
-}
-
-impl Clone for Read {
-    fn clone(&self) -> Read {
-        Read { call: self.call.clone(), ..*self }
     }
 }
 

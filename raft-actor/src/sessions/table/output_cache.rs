@@ -16,7 +16,7 @@ impl SessionTable {
         let Some(own) = self.change(write.session, |session| session.cache(write, answer)) else { return };
         let (own_bytes, own_writes) = (own.answer_bytes, own.older_writes());
         let bytes = |table: &SessionTable| table.usage.output_bytes - own_bytes;
-        self.shrink_others(write.session, bytes, budget, Session::drop_outputs);
+        self.shrink_others(write.session, bytes, budget, |session| session.delete_outputs(u64::MAX, 0));
         let writes = |table: &SessionTable| table.usage.older_writes - own_writes;
         self.shrink_others(write.session, writes, budget / ANSWER_OVERHEAD, Session::forget_older_writes);
     }
@@ -57,10 +57,6 @@ impl Session {
         };
         changed.extend(self.keep(write, answer));
         changed
-    }
-
-    fn drop_outputs(&mut self) -> Vec<u64> {
-        self.delete_outputs(u64::MAX, 0)
     }
 
     /// Returns how many writes [`Session::forget_older_writes`] would forget.

@@ -1,20 +1,11 @@
 //! Hashes a serde value. The result is the same on every platform, and ignores the order of maps and
 //! sequences. Nodes compare it across releases, so it must never change. It does not resist attackers.
 
-use std::fmt;
-
-use serde::{Serialize, Serializer, ser};
-
-/// The error of a `Serialize` implementation.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct Error(String);
-
-impl ser::Error for Error {
-    fn custom<T: fmt::Display>(message: T) -> Error {
-        Error(message.to_string())
-    }
-}
+use serde::{
+    Serialize, Serializer,
+    de::value::Error,
+    ser::{self, Error as _},
+};
 
 pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
     Hasher { depth: 0 }.nested(value)
@@ -71,7 +62,7 @@ struct Hasher {
 impl Hasher {
     fn nested<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
         if self.depth >= DEPTH_MAX {
-            return Err(Error(format!("the state is nested more than {DEPTH_MAX} levels deep")));
+            return Err(Error::custom(format!("the state is nested more than {DEPTH_MAX} levels deep")));
         }
         value.serialize(Hasher { depth: self.depth + 1 })
     }

@@ -5,7 +5,7 @@ use std::iter;
 use serde::{
     Deserialize, Deserializer,
     de::{
-        DeserializeSeed, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
+        DeserializeSeed, EnumAccess, Error as _, MapAccess, SeqAccess, VariantAccess, Visitor,
         value::{BorrowedStrDeserializer, MapDeserializer},
     },
 };
@@ -13,6 +13,7 @@ use serde::{
 use super::{
     Error,
     tokens::{Token, Tokens},
+    too_deep,
 };
 
 /// serde_json's `RawValue` asks for a newtype with this name, but writes and expects a map.
@@ -26,20 +27,16 @@ pub(super) struct Decoder<'de> {
     pub(super) somes: u64,
     /// How many `Some`s of the next token the type has received.
     opened: u8,
+    /// Presents `Some(None)` as a plain null.
     is_flat: bool,
     depth: usize,
     depth_max: usize,
 }
 
 impl<'de> Decoder<'de> {
-    pub(super) fn new(bytes: &'de [u8], depth_max: usize) -> Decoder<'de> {
+    pub(super) fn new(bytes: &'de [u8], depth_max: usize, is_flat: bool) -> Decoder<'de> {
         let tokens: Tokens<'de> = Tokens(bytes);
-        Decoder { tokens, may_ignore: false, somes: 0, opened: 0, is_flat: false, depth: 0, depth_max }
-    }
-
-    /// Presents `Some(None)` as a plain null.
-    pub(super) fn flattening_options(self, is_flat: bool) -> Decoder<'de> {
-        Decoder { is_flat, ..self }
+        Decoder { tokens, may_ignore: false, somes: 0, opened: 0, is_flat, depth: 0, depth_max }
     }
 
     pub(super) fn rest(&self) -> &'de [u8] {
@@ -52,7 +49,7 @@ impl<'de> Decoder<'de> {
 
     fn deeper<T>(&mut self, read: impl FnOnce(&mut Decoder<'de>) -> Result<T, Error>) -> Result<T, Error> {
         if self.depth == self.depth_max {
-            return Err(Error::too_deep(self.depth_max));
+            return Err(too_deep(self.depth_max));
         }
         self.depth += 1;
         let value: Result<T, Error> = read(self);
@@ -165,7 +162,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         match self.tokens.next()? {
             Token::Str(variant) => visitor.visit_enum(UnitVariant(variant)),
             Token::Map(1) => self.deeper(|decoder| visitor.visit_enum(decoder)),
-            _ => Err(Error::new(format_args!("expected a variant of the enum {name}"))),
+            _ => Err(Error::custom(format_args!("expected a variant of the enum {name}"))),
         }
     }
 }
@@ -223,11 +220,11 @@ impl<'de> VariantAccess<'de> for UnitVariant<'de> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, _: S) -> Result<S::Value, Error> {
-        Err(Error::new(format_args!("the variant {} lacks its value", self.0)))
+        Err(Error::custom(format_args!("the variant {} lacks its value", self.0)))
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, Error> {
-        Err(Error::new(format_args!("the variant {} lacks its values", self.0)))
+        Err(Error::custom(format_args!("the variant {} lacks its values", self.0)))
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -249,7 +246,7 @@ impl Items<'_, '_> {
     fn finish(&self) -> Result<(), Error> {
         match self.left {
             0 => Ok(()),
-            left => Err(Error::new(format_args!("a tuple has {left} more fields than in this build"))),
+            left => Err(Error::custom(format_args!("a tuple has {left} more fields than in this build"))),
         }
     }
 }

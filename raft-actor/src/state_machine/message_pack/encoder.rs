@@ -7,14 +7,19 @@ use std::{
 };
 
 use rmp::{Marker, encode as write};
-use serde::{Serialize, Serializer, ser};
+use serde::{
+    Serialize, Serializer,
+    ser::{self, Error as _},
+};
 
 use super::{
     Error,
     items::hash,
     tokens::{I128, SOME_NULL, Token, Tokens, U128},
+    too_deep,
 };
 
+#[derive(Default)]
 pub(super) struct Encoder {
     pub(super) bytes: Vec<u8>,
     /// The number of `Some`s around nulls.
@@ -29,14 +34,7 @@ pub(super) struct Encoder {
 
 impl Encoder {
     pub(super) fn new(depth_max: usize) -> Encoder {
-        Encoder {
-            bytes: Vec::with_capacity(256),
-            somes: 0,
-            empty_fields: None,
-            data_keys: None,
-            depth: 0,
-            depth_max,
-        }
+        Encoder { bytes: Vec::with_capacity(256), depth_max, ..Encoder::default() }
     }
 
     pub(super) fn noting_empty_fields(self) -> Encoder {
@@ -55,7 +53,7 @@ impl Encoder {
     fn nested<T: Serialize + ?Sized>(&mut self, levels: usize, value: &T) -> Result<(), Error> {
         self.depth += levels;
         if self.depth > self.depth_max {
-            return Err(Error::too_deep(self.depth_max));
+            return Err(too_deep(self.depth_max));
         }
         value.serialize(&mut *self)?;
         self.depth -= levels;
@@ -70,7 +68,7 @@ impl Encoder {
 
     /// Replaces the null at `start`, which has `inner` `Some`s around it, by one with another `Some`.
     fn some_null(&mut self, start: usize, inner: u8) -> Result<(), Error> {
-        let count: u8 = inner.checked_add(1).ok_or_else(|| Error::too_deep(u8::MAX.into()))?;
+        let count: u8 = inner.checked_add(1).ok_or_else(|| too_deep(u8::MAX.into()))?;
         self.somes += 1;
         self.bytes.truncate(start);
         self.extension(SOME_NULL, &[count])
@@ -107,11 +105,11 @@ impl Encoder {
 }
 
 fn length(length: usize) -> Result<u32, Error> {
-    u32::try_from(length).map_err(|_| Error::new("a string or collection is longer than 4,294,967,295"))
+    u32::try_from(length).map_err(|_| Error::custom("a string or collection is longer than 4,294,967,295"))
 }
 
 fn written<T, E: std::error::Error>(result: Result<T, E>) -> Result<(), Error> {
-    result.map(drop).map_err(Error::new)
+    result.map(drop).map_err(Error::custom)
 }
 
 macro_rules! widen {
@@ -324,7 +322,9 @@ impl Items<'_> {
             None => self.encoder.bytes[start + 1..start + 5].copy_from_slice(&length(count)?.to_be_bytes()),
             Some(announced) if announced == count => {}
             Some(announced) => {
-                return Err(Error::new(format_args!("`serialize` announces {announced} items, not {count}")));
+                return Err(Error::custom(format_args!(
+                    "`serialize` announces {announced} items, not {count}"
+                )));
             }
         }
         Ok(())

@@ -10,6 +10,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
+use serde::de::Error as _;
+
 use super::{
     DEPTH_MAX, Error, RoundTrip, Value, check_round_trip,
     encoder::Encoder,
@@ -64,11 +66,11 @@ pub(super) fn check_complete(
         let changed: Vec<u8> = [before, NONSENSE, tokens.0].concat();
         if let Ok(Ok(())) = catch_unwind(AssertUnwindSafe(|| check_round_trip(round_trip, &changed, &again)))
         {
-            return Err(Error::new(format_args!("this build does not have the field {name:.80?}")));
+            return Err(Error::custom(format_args!("this build does not have the field {name:.80?}")));
         }
     }
     moved.map_or(Ok(()), |name| {
-        Err(Error::new(format_args!(
+        Err(Error::custom(format_args!(
             "{name:.80?} is a field in one build, and a key of a flattened map in the other; if this build \
              has the field, go back to the previous one, and give the field another name"
         )))

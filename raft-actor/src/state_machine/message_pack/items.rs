@@ -9,6 +9,7 @@ use std::{
 use super::{
     DEPTH_MAX, Error,
     tokens::{Token, Tokens},
+    too_deep,
 };
 
 /// Decides from the name and the value of a field whether a build may ignore it.
@@ -29,7 +30,7 @@ pub(super) fn are_equal(first: &[u8], second: &[u8]) -> bool {
 /// Skips the next value, and returns its hash.
 pub(super) fn take_value(tokens: &mut Tokens<'_>, depth: usize) -> Result<u64, Error> {
     if depth > DEPTH_MAX {
-        return Err(Error::too_deep(DEPTH_MAX));
+        return Err(too_deep(DEPTH_MAX));
     }
     let (is_flattened, token): (bool, Token<'_>) = (tokens.next_is_flattened_key(), tokens.next()?);
     let mut sum: u64 = 0;
@@ -90,7 +91,7 @@ impl Walk<'_> {
         visit: &mut impl FnMut(Place<'a>, Item<'a>),
     ) -> Result<(), Error> {
         if depth > DEPTH_MAX {
-            return Err(Error::too_deep(DEPTH_MAX));
+            return Err(too_deep(DEPTH_MAX));
         }
         visit(place, Item::Value(*tokens));
         match tokens.next()? {

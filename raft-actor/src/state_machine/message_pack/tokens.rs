@@ -1,6 +1,7 @@
 //! Splits MessagePack into its values and the headers of its arrays and maps.
 
 use rmp::Marker;
+use serde::de::Error as _;
 
 use super::Error;
 
@@ -96,12 +97,12 @@ impl<'a> Tokens<'a> {
             (Marker::FixExt1, SOME_NULL) => Token::SomeNull(self.array::<1>()?[0]),
             (Marker::FixExt16, U128) => Token::U128(u128::from_be_bytes(self.array()?)),
             (Marker::FixExt16, I128) => Token::I128(i128::from_be_bytes(self.array()?)),
-            _ => return Err(Error::new("the value contains an unknown extension of MessagePack")),
+            _ => return Err(Error::custom("the value contains an unknown extension of MessagePack")),
         })
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], Error> {
-        self.0.split_off(..length).ok_or_else(|| Error::new("the value ends too early"))
+        self.0.split_off(..length).ok_or_else(|| Error::custom("the value ends too early"))
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
@@ -121,5 +122,5 @@ impl<'a> Tokens<'a> {
 }
 
 fn text(bytes: &[u8]) -> Result<Token<'_>, Error> {
-    str::from_utf8(bytes).map(Token::Str).map_err(Error::new)
+    str::from_utf8(bytes).map(Token::Str).map_err(Error::custom)
 }

@@ -28,6 +28,7 @@ const QUEUE_MAX: usize = 256;
 /// How many runs of each other node are remembered, to detect duplicates of their messages.
 const RUNS_MAX: usize = 16;
 
+#[derive(Default)]
 pub(crate) struct Forwarding {
     /// The ID of the next message. The upper 32 bits identify this run of the node, the lower 32 bits are a
     /// counter.
@@ -64,14 +65,7 @@ pub(crate) enum ChangeClient {
 impl Forwarding {
     /// `run` distinguishes the messages of this run from those of the node's other runs.
     pub(crate) fn new(run: u32) -> Forwarding {
-        Forwarding {
-            next_id: u64::from(run) << 32,
-            waiting: Vec::new(),
-            forwarded: BTreeMap::new(),
-            changes: BTreeMap::new(),
-            expected: BTreeMap::new(),
-            leader_heard: Time(0),
-        }
+        Forwarding { next_id: u64::from(run) << 32, ..Forwarding::default() }
     }
 
     fn next_id(&mut self) -> u64 {

@@ -161,11 +161,7 @@ impl Screening {
         }
         for (objection, write) in check.objections.iter().zip(self.held.drain(..check.objections.len())) {
             match objection {
-                Some(reason) => write.waiter.answer(Err(self
-                    .machine_type
-                    .encoding
-                    .of(&write.command)
-                    .rejection(reason.clone()))),
+                Some(reason) => reject(self.machine_type, write, reason),
                 None => writes.push(write),
             }
         }
@@ -182,15 +178,10 @@ impl Screening {
         let mut held: Vec<NewWrite> = std::mem::take(&mut self.held).into();
         writes.extend(held.extract_if(.., is_postcard));
         self.held = held.into();
-        self.expire(now);
-    }
-
-    fn expire(&mut self, now: Time) {
         while let Some(write) = self.held.pop_front_if(|write| write.deadline <= now) {
-            let reason: String = "too few members confirm that they can decode the command; upgrade all \
-                                  members, then retry"
-                .to_owned();
-            write.waiter.answer(Err(self.machine_type.encoding.of(&write.command).rejection(reason)));
+            let reason = "too few members confirm that they can decode the command; upgrade all members, \
+                then retry";
+            reject(self.machine_type, write, reason);
         }
     }
 
@@ -231,4 +222,8 @@ impl Screening {
             }
         }
     }
+}
+
+fn reject(machine_type: &MachineType, write: NewWrite, reason: &str) {
+    write.waiter.answer(Err(machine_type.encoding.of(&write.command).rejection(reason.to_owned())));
 }

@@ -29,27 +29,17 @@ impl NewWrite {
     }
 }
 
-/// A [`NewWrite`] while the core has its command.
-struct Unanswered {
-    since: u32,
-    waiter: Waiter,
-    deadline: Time,
-}
-
 /// The writes that this node has proposed as the leader.
+#[derive(Default)]
 pub(crate) struct Writes {
     /// The clients whose commands were passed to the core, but not accepted or rejected yet. The core does
-    /// this in the same step.
-    unanswered: Vec<Unanswered>,
+    /// this in the same step. Their `command` is empty meanwhile.
+    unanswered: Vec<NewWrite>,
     /// The clients whose writes are in the log, in the order of the log.
     in_log: VecDeque<EntryWaiter>,
 }
 
 impl Writes {
-    pub(crate) fn new() -> Writes {
-        Writes { unanswered: Vec::new(), in_log: VecDeque::new() }
-    }
-
     /// Returns whether no write is in progress.
     pub(crate) fn is_empty(&self) -> bool {
         self.in_log.is_empty()
@@ -62,11 +52,8 @@ impl Writes {
 
     /// Takes these writes, and returns their commands for the core.
     pub(crate) fn propose(&mut self, writes: &mut Vec<NewWrite>) -> Vec<Bytes> {
-        let mut commands = Vec::with_capacity(writes.len());
-        for NewWrite { command, since, waiter, deadline } in writes.drain(..) {
-            commands.push(command);
-            self.unanswered.push(Unanswered { since, waiter, deadline });
-        }
+        let commands = writes.iter_mut().map(|write| std::mem::take(&mut write.command)).collect();
+        self.unanswered.append(writes);
         commands
     }
 
@@ -74,7 +61,7 @@ impl Writes {
     pub(crate) fn accepted(&mut self, first: LogId) {
         let ids = (first.index.0..).map(|index| LogId::new(first.term, LogIndex(index)));
         let waiters = ids.zip(self.unanswered.drain(..));
-        self.in_log.extend(waiters.map(|(id, Unanswered { waiter, deadline, .. })| EntryWaiter {
+        self.in_log.extend(waiters.map(|(id, NewWrite { waiter, deadline, .. })| EntryWaiter {
             id,
             waiter,
             deadline,
@@ -84,12 +71,7 @@ impl Writes {
     /// Called when the core has rejected the proposed writes. Returns them with their commands.
     pub(crate) fn rejected(&mut self, commands: Vec<Bytes>) -> impl Iterator<Item = NewWrite> {
         let writes = commands.into_iter().zip(self.unanswered.drain(..));
-        writes.map(|(command, Unanswered { since, waiter, deadline })| NewWrite {
-            command,
-            since,
-            waiter,
-            deadline,
-        })
+        writes.map(|(command, write)| NewWrite { command, ..write })
     }
 
     /// Removes and returns the waiters of all entries up to `last`.
@@ -120,7 +102,7 @@ mod tests {
     /// Returns two batches of three writes. The first begins at index 5 in term 2, the second at index 8 in
     /// term 3.
     fn two_batches() -> (Writes, Permits) {
-        let (mut writes, permits) = (Writes::new(), Permits::new(10, 0));
+        let (mut writes, permits) = (Writes::default(), Permits::new(10, 0));
         for first in [LogId::new(Term(2), LogIndex(5)), LogId::new(Term(3), LogIndex(8))] {
             let new = (0..3).map(|_| {
                 let permit = permits.try_acquire(0).expect("six of ten permits are free");

@@ -103,6 +103,10 @@ impl Rejections {
         raft.has_yielded() || (self.received.is_some() && !raft.has_history())
     }
 
+    pub(crate) fn is_disk_replaced(&self, node: NodeId) -> bool {
+        self.received.as_ref().is_some_and(|it| it.reason == IdentityMismatch::ReplacedDisk { node })
+    }
+
     /// Returns why this node cannot take part in the cluster, and what to do about it.
     pub(crate) fn refusal(&self, raft: &Raft) -> Option<String> {
         let reason: Option<String> = self.received.as_ref().map(|received| received.reason.to_string());
