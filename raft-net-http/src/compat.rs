@@ -1,4 +1,5 @@
-//! Serves the clients of 0.1.1. Only `api::output_of` calls this module.
+//! Serves the clients of 0.1.1, and recognizes an error that released types carry only as text. The callers
+//! are `api::output_of`, `auth::tls` and `exit::code_for_refusal`.
 //!
 //! Two traces of 0.1.0 are part of the protocol, and stay with it: the entry kind `FIRST_LAYOUT_MEMBERSHIP`
 //! in `wire`, and `HandshakeError::FirstRelease`.
@@ -13,4 +14,11 @@ pub(crate) fn refusal_for_rust_client(error: SessionError) -> ApiError {
         SessionError::SessionExpired | SessionError::Forgotten => ApiError { done: Done::No, ..error.into() },
         _ => error.into(),
     }
+}
+
+/// `CredentialError` and `SettingsError` are released with text only, and can't gain a kind or a source.
+pub(crate) const NOT_VALID_YET: &str = "the certificate is not valid yet";
+
+pub(crate) fn is_not_valid_yet(reason: &str) -> bool {
+    reason.contains(NOT_VALID_YET)
 }

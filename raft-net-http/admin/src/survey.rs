@@ -9,12 +9,12 @@ use raft_actor::{
     types::{ClusterTime, GroupId, LogId, NodeId},
 };
 use raft_actor_protocol::{
-    ApiError, Cluster, HealthReport, NodeStatus,
+    Cluster, HealthReport, NodeStatus,
     groups::{Overview, Statuses},
     status::Members,
     summary::Summary,
 };
-use raft_net_http::handshake::HandshakeError;
+
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -177,11 +177,7 @@ impl Survey {
 
     /// Only a node with a leader rejects a stranger, so the cluster works without the node that has asked.
     fn removal_of(&self, asked: NodeId) -> Option<Summary> {
-        let refusal = HandshakeError::NotAMember { node: asked }.to_string();
-        let refuses = |node: &NodeId| match self.statuses.get(node) {
-            Some(Err(error)) => error.contains(&refusal),
-            _ => false,
-        };
+        let refuses = |node: &NodeId| matches!(self.statuses.get(node), Some(Err(error)) if compat::is_not_a_member(error, asked));
         let members = self.addresses.iter().filter(|(node, _)| refuses(node));
         let members = Vec::from_iter(members.map(|(node, address)| format!("node {node} at {address}")));
         // A node that waits to be added is rejected, too.
@@ -213,22 +209,6 @@ impl Shared {
             }
             sleep(SETTLE_PAUSE).await;
         }
-    }
-
-    /// Asks all known nodes for the status of their groups. If these groups have further members, asks them
-    /// too.
-    pub(crate) async fn overview(&self) -> Overview {
-        self.survey(None).await.overview().state
-    }
-
-    /// Returns the state of a group, whichever nodes run it.
-    pub(crate) async fn find(&self, group: GroupId) -> Result<Cluster, ApiError> {
-        Ok(self
-            .survey(Some(group))
-            .await
-            .cluster(None)
-            .ok_or_else(|| ApiError::group_not_found(group))?
-            .state)
     }
 
     async fn ask_all(&self, only: Option<GroupId>) -> Survey {

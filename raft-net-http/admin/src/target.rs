@@ -61,7 +61,9 @@ impl Target {
     /// Returns the status of a member that can carry out requests for the group. Prefers this node.
     pub(crate) async fn member(&self) -> Result<NodeStatus, ApiError> {
         let Some(group) = self.remote_group().await else { return Ok(self.local()?.status().await) };
-        let statuses = self.shared.find(group).await?.nodes.into_values().filter_map(|node| node.status);
+        let found = self.shared.survey(Some(group)).await.cluster(None);
+        let cluster = found.ok_or_else(|| ApiError::group_not_found(group))?.state;
+        let statuses = cluster.nodes.into_values().filter_map(|node| node.status);
         let running = statuses.filter(|status| status.failure.is_none());
         running.max_by_key(|status| (status.term, status.leader == Some(status.id))).ok_or_else(|| {
             let message = format!("group {group} has failed on all nodes that respond; see their logs");

@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeMap,
     error::Error,
+    iter::successors,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -246,10 +247,6 @@ enum Http {
 }
 
 impl Http {
-    fn is_encrypted(&self) -> bool {
-        !matches!(self, Http::Plain(_))
-    }
-
     async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, legacy::Error> {
         match self {
             Http::Plain(http) => http.request(request).await,
@@ -345,7 +342,7 @@ impl RemoteNode {
             Failure::Answer(ApiError::new(ErrorKind::Invalid, message))
         })?;
         let http = &self.shared.http;
-        let url = url(&self.address, http.is_encrypted(), path).map_err(not_sent)?;
+        let url = url(&self.address, !matches!(http, Http::Plain(_)), path).map_err(not_sent)?;
         let request = Request::post(url).header(CONTENT_TYPE, content_type(encoding)).body(Full::from(body));
         let mut request = request.map_err(|error| not_sent(error.to_string()))?;
         headers.add_to(request.headers_mut());
@@ -389,7 +386,9 @@ impl RemoteNode {
         match cause {
             _ if error.is_connect() => {
                 self.shared.unreachable().insert(self.node.load(Ordering::Relaxed), Instant::now());
-                Failure::NotSent(format!("{}: {}", self.address, cause_of(error)))
+                let root =
+                    successors(Some(error as &dyn Error), |&cause| cause.source()).last().unwrap_or(error);
+                Failure::NotSent(format!("{}: {root}", self.address))
             }
             Some(cause) if cause.is_parse() => Failure::NoHttp,
             _ => Failure::Broken,
@@ -530,15 +529,6 @@ async fn read_answer<T: Serialize + DeserializeOwned>(
     } else {
         Failure::NoNode(status)
     })
-}
-
-/// Returns the innermost cause of an error, for example "Connection refused".
-fn cause_of(error: &dyn Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }
 
 /// Returns the reason if a node has rejected the certificate of this client.

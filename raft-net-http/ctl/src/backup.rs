@@ -28,7 +28,7 @@ use self::{
 };
 use crate::{
     Failure, Printable,
-    flags::{group, switch},
+    flags::{group, parent, switch},
     meter::Meter,
     status::print_json,
 };
@@ -41,10 +41,7 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) fn command() -> Command {
     let file = || Arg::new("file").required(true).value_parser(crate::flags::path());
-    Command::new("backup")
-        .about("Save the state of the cluster in a file, or check such a file")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
+    parent("backup", "Save the state of the cluster in a file, or check such a file")
         .subcommand(
             Command::new("save")
                 .about(

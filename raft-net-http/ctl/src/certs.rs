@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::{
     Failure,
-    flags::{list, path},
+    flags::{list, parent, path},
     status::print_json,
 };
 
@@ -26,20 +26,14 @@ pub(crate) fn command() -> Command {
     let days = Arg::new("days").long("days").value_name("DAYS").default_value("3650");
     let days = days.value_parser(parse_days);
     let folder = Arg::new("folder").value_parser(path()).default_value("certs");
-    Command::new("certs")
-        .about("Create the certificates of a cluster")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(
-            Command::new("new")
-                .about(
-                    "Write a folder with a certificate for each node, and for operators, clients and viewers",
-                )
-                .arg(cluster.required(true).help("Id of the cluster, as in the setting `cluster_id`"))
-                .arg(node.help("Id of a node, and its IP address or host name. Repeat this for each node"))
-                .arg(days.help("How long the certificates are valid. The cluster stops when they expire"))
-                .arg(folder.help("Where to write the folders. If it has an authority, it is used again")),
-        )
+    parent("certs", "Create the certificates of a cluster").subcommand(
+        Command::new("new")
+            .about("Write a folder with a certificate for each node, and for operators, clients and viewers")
+            .arg(cluster.required(true).help("Id of the cluster, as in the setting `cluster_id`"))
+            .arg(node.help("Id of a node, and its IP address or host name. Repeat this for each node"))
+            .arg(days.help("How long the certificates are valid. The cluster stops when they expire"))
+            .arg(folder.help("Where to write the folders. If it has an authority, it is used again")),
+    )
 }
 
 fn parse_days(text: &str) -> Result<u32, String> {

@@ -11,7 +11,7 @@ use crate::{
     Failure, Printable, application, backup, certs, compare, dev,
     flags::{
         CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
-        optional_path, path, switch,
+        optional_path, parent, path, switch,
     },
     leader, members, placement, recover, shards, snapshot, status, tokens, trace, watch,
 };
@@ -57,10 +57,8 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             clap_complete::generate(shell, &mut command_line(), "raftctl", &mut script);
             return Ok(out.write_all(&script)?);
         }
+        "backup" => return backup::run(|| operator(flags, TIMEOUT), flags, json, out),
         _ => {}
-    }
-    if command == "backup" {
-        return backup::run(|| operator(flags, TIMEOUT), flags, json, out);
     }
     let operator = operator(flags, TIMEOUT)?;
     match command {
@@ -106,7 +104,9 @@ fn operator(flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> 
         operator = with_certificates.map_err(|error| Failure::Refused(error.to_string()))?;
     }
     if let Some(file) = optional_path(flags, "token-file", TOKEN_VARIABLE)? {
-        operator = operator.with_token(&tokens::read(&file)?);
+        let token =
+            raft_actor_client::tokens::read(&file).map_err(|error| Failure::Refused(error.to_string()))?;
+        operator = operator.with_token(&token);
     }
     if let Some(group) = group(flags) {
         operator = operator.with_group(group);
@@ -118,15 +118,12 @@ fn operator(flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> 
 pub fn command_line() -> Command {
     let wait = Arg::new("wait").long("wait").value_name("TIME").value_parser(parse_duration);
     let shell = Arg::new("shell").required(true).value_parser(value_parser!(Shell));
-    Command::new("raftctl")
-        .about("Observe and control a cluster of raft-actor nodes")
+    parent("raftctl", "Observe and control a cluster of raft-actor nodes")
         .version(env!("CARGO_PKG_VERSION"))
         .after_help(
             "Exit codes: 0 done, 1 refused, 2 wrong usage, 3 no node responds, 4 outcome unknown or \
              partly done, 10 the cluster is not healthy",
         )
-        .subcommand_required(true)
-        .arg_required_else_help(true)
         .args(connection_options())
         .arg(switch("json", "Print JSON").global(true))
         .subcommand(Command::new("status").about("Show the state of the cluster and of each node"))
@@ -174,31 +171,16 @@ pub fn command_line() -> Command {
 
 /// Returns the options that say how to reach the cluster.
 fn connection_options() -> [Arg; 4] {
-    let node = Arg::new("node")
-        .long("node")
-        .env(NODE_VARIABLE)
-        .hide_env_values(true)
-        .global(true)
-        .value_name("URL")
-        .value_delimiter(',')
-        .default_value(DEFAULT_NODES)
-        .help(
-            "Address of any node, as host:port. Separate several with commas: if one fails, the next is used",
-        );
-    let certs = Arg::new("certs")
-        .long("certs")
-        .env(CERTS_VARIABLE)
-        .hide_env_values(true)
-        .global(true)
-        .value_name("FOLDER")
+    let option = |name: &'static str, variable: &'static str, value: &'static str| {
+        Arg::new(name).long(name).env(variable).hide_env_values(true).global(true).value_name(value)
+    };
+    let node = option("node", NODE_VARIABLE, "URL").value_delimiter(',').default_value(DEFAULT_NODES).help(
+        "Address of any node, as host:port. Separate several with commas: if one fails, the next is used",
+    );
+    let certs = option("certs", CERTS_VARIABLE, "FOLDER")
         .value_parser(any_path())
         .help("Folder with your certificate, such as certs/operator, if the nodes have certificates");
-    let token = Arg::new("token-file")
-        .long("token-file")
-        .env(TOKEN_VARIABLE)
-        .hide_env_values(true)
-        .global(true)
-        .value_name("FILE")
+    let token = option("token-file", TOKEN_VARIABLE, "FILE")
         .value_parser(any_path())
         .help("File with your token, if the nodes have tokens");
     let group = Arg::new("raft-group")
@@ -211,10 +193,7 @@ fn connection_options() -> [Arg; 4] {
 }
 
 fn leader_command() -> Command {
-    Command::new("leader")
-        .about("Choose the leader")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
+    parent("leader", "Choose the leader")
         .subcommand(
             Command::new("move")
                 .about("Transfer leadership to another node")
@@ -227,10 +206,7 @@ fn leader_command() -> Command {
 
 fn member_command() -> Command {
     let address = || Arg::new("address").required(true).help("Address for the other nodes, as host:port");
-    Command::new("member")
-        .about("Change the members of the cluster")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
+    parent("member", "Change the members of the cluster")
         .subcommand(
             Command::new("add")
                 .about("Add a node, and wait until it is a voter. Start this node with the setting `join`")

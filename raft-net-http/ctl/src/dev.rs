@@ -24,6 +24,7 @@ use std::{
 };
 
 use clap::{Arg, ArgMatches, Command};
+use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{child::Child, view::View};
@@ -216,9 +217,7 @@ fn watch(plan: &Plan, mut children: Vec<Child>, mut view: View, signals: &Atomic
 }
 
 fn stop(mut children: Vec<Child>, view: &mut View, signals: &AtomicU32) -> Result<(), Failure> {
-    for child in &mut children {
-        child.ask_to_stop();
-    }
+    children.iter().for_each(|child| child.send(Signal::TERM));
     let until = Instant::now() + STOP_MAX;
     let mut are_all_clean = true;
     for child in &mut children {

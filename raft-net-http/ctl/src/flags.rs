@@ -3,7 +3,7 @@
 use std::{env, ffi::OsString, fmt::Display, ops::RangeInclusive, path::PathBuf};
 
 use clap::{
-    Arg, ArgAction, ArgMatches,
+    Arg, ArgAction, ArgMatches, Command,
     builder::{OsStringValueParser, TypedValueParser, ValueParser},
     error::ErrorKind,
 };
@@ -116,4 +116,9 @@ pub(crate) fn parse_member_address(flags: &ArgMatches, text: &str) -> Result<Str
 
 pub(crate) fn invalid(name: &str, cause: &dyn Display) -> Failure {
     clap::Error::raw(ErrorKind::ValueValidation, format!("{name}: {cause}\n")).into()
+}
+
+/// Creates a command that only groups its subcommands.
+pub(crate) fn parent(name: &'static str, about: &'static str) -> Command {
+    Command::new(name).about(about).subcommand_required(true).arg_required_else_help(true)
 }

@@ -8,13 +8,14 @@ use std::{
 
 use clap::ArgMatches;
 use raft_actor::{
-    membership::{ChangeError, Membership, MembershipChange, MembershipError},
+    membership::{ChangeError, MembershipChange},
     shards::{MAP_GROUP, ShardMap},
+    status::Status,
     types::{GroupId, NodeId, Role},
 };
 use raft_actor_client::{
     ClientError, Cluster, Operator, changes::MembersChange, cluster::Problem, groups::Overview,
-    status::Members,
+    status::NodeStatus,
 };
 
 use crate::{Failure, flags::group, groups::lines};
@@ -127,7 +128,8 @@ pub(crate) fn works(group: &Cluster, node: NodeId) -> bool {
 
 /// Returns why a group would reject one of these consecutive changes.
 pub(crate) fn check_changes(group: &Cluster, changes: &[MembersChange]) -> Result<(), String> {
-    let mut members = membership(&group.members).map_err(|error| error.to_string())?;
+    let status = NodeStatus { members: group.members.clone(), ..NodeStatus::default() };
+    let mut members = Status::from(&status).membership.leave_joint();
     // The command waits for a node that it adds, so this node need not run yet.
     let newcomer = changes.iter().find_map(|change| change.learners.keys().next().copied());
     for change in changes {
@@ -153,19 +155,4 @@ pub(crate) fn check_changes(group: &Cluster, changes: &[MembersChange]) -> Resul
         members = after;
     }
     Ok(())
-}
-
-fn membership(members: &Members) -> Result<Membership, MembershipError> {
-    let address = |node: &NodeId| members.addresses.get(node).cloned().unwrap_or_default();
-    let voters = Membership::new(members.voters.iter().map(|node| (*node, address(node))))?;
-    let mut all = members.learners.iter().fold(voters, |all, node| all.with_learner(*node, address(node)));
-    for node in Vec::from_iter(all.nodes()) {
-        if members.witnesses.contains(&node) {
-            all = all.with_witness(node)?;
-        }
-        if let Some(priority) = members.priorities.get(&node) {
-            all = all.with_priority(node, *priority)?;
-        }
-    }
-    Ok(all)
 }

@@ -95,20 +95,13 @@ impl Progress {
 }
 
 pub(crate) fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> String {
-    let report = cluster.nodes.get(&node);
-    let error = report.and_then(|report| match &report.status {
-        Some(it) => it.failure.as_ref().or(it.refusal.as_ref()).or(it.replication_error.as_ref()),
-        None => report.error.as_ref(),
-    });
-    match (cluster.problem(node), error.cloned()) {
+    match (cluster.problem(node), reported_error(cluster, node)) {
         // A sharded node starts its replica when the map lists it.
-        (Some(Problem::Silent), error)
-            if error.as_deref().and_then(Reason::of) != Some(Reason::ReplicaNotStarted) =>
-        {
+        (Some(Problem::Silent), error) if error.and_then(Reason::of) != Some(Reason::ReplicaNotStarted) => {
             return format!(
                 "waiting for node {node}: {}; it must run with the setting `join`, and the address must be \
                  its `peer_address` if it has one (`raftctl member move {node} ADDRESS` corrects it)",
-                error.as_deref().unwrap_or("it does not respond to the leader")
+                error.unwrap_or("it does not respond to the leader")
             );
         }
         (Some(_), Some(error)) => return format!("waiting for node {node}: {error}"),
@@ -124,4 +117,11 @@ pub(crate) fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> S
         },
         _ => format!("node {node} is catching up"),
     }
+}
+
+/// Returns the error that a node reports, or why it does not respond.
+pub(crate) fn reported_error(cluster: &Cluster, node: NodeId) -> Option<&str> {
+    let report = cluster.nodes.get(&node)?;
+    let Some(status) = &report.status else { return report.error.as_deref() };
+    status.failure.as_deref().or(status.refusal.as_deref()).or(status.replication_error.as_deref())
 }

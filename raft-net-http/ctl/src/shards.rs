@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::{
     Failure,
-    flags::{integer, node_ids, switch},
+    flags::{integer, node_ids, parent, switch},
     status::print_json,
     table::table,
     terminal::replace_line,
@@ -41,10 +41,7 @@ pub(crate) fn command() -> Command {
         .value_name("IDS")
         .value_delimiter(',')
         .help("Nodes that run the group, such as 4,5,6. Default: the voters of group 0");
-    Command::new("shard")
-        .about("Show and move the shards of a sharded application")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
+    parent("shard", "Show and move the shards of a sharded application")
         .subcommand(Command::new("list").about("Show the data groups, and how many shards each one has"))
         .subcommand(
             Command::new("find")

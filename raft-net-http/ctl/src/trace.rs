@@ -11,7 +11,7 @@ use raft_actor::{
     trace::{TextFormat, merge},
 };
 
-use crate::Failure;
+use crate::{Failure, status::print_json};
 
 /// Merges the traces in `files`, ordered by time, and prints one line per event. With `json`, prints the
 /// steps unchanged, as they are in the files.
@@ -30,8 +30,7 @@ pub(crate) fn print<'a>(
     for record in merge(traces) {
         let record = record.map_err(|error: TraceError| Failure::Refused(error.to_string()))?;
         if json {
-            serde_json::to_writer(&mut out, &record).map_err(io::Error::from)?;
-            out.write_all(b"\n")?;
+            print_json(&record, &mut out)?;
         } else {
             out.write_all(columns.show(&record).as_bytes())?;
         }

@@ -1,6 +1,6 @@
 //! The events of a cluster: `GET /raft/v1/events` sends them as server-sent events.
 
-use std::{collections::BTreeSet, fmt, time::Duration};
+use std::{fmt, time::Duration};
 
 use raft_actor::{events::EventKind, membership::Membership, types::NodeId};
 use serde::{Deserialize, Serialize};
@@ -101,20 +101,13 @@ fn words(node: NodeId, change: &EventKind) -> String {
 }
 
 fn members(membership: &Membership) -> String {
-    let named = |name: &str, nodes: &BTreeSet<NodeId>| match nodes.is_empty() {
-        true => String::new(),
-        false => format!("{name} {}", list(&nodes.iter().copied().collect::<Vec<_>>())),
-    };
-    let all = [
-        named("voters", &membership.voters()),
-        named("outgoing", &membership.outgoing()),
-        named("learners", &membership.learners()),
-    ];
-    all.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
+    let all = [membership.voters(), membership.outgoing(), membership.learners()];
+    let named = ["voters", "outgoing", "learners"].iter().zip(&all).filter(|(_, nodes)| !nodes.is_empty());
+    named.map(|(name, nodes)| format!("{name} {}", list(nodes))).collect::<Vec<_>>().join("; ")
 }
 
-fn list(nodes: &[NodeId]) -> String {
-    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    nodes.into_iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a time in milliseconds since 1970 as the time of day in UTC.

@@ -4,9 +4,6 @@ use std::time::{Duration, SystemTime};
 
 use raft_actor::status::{Alarm, Impact};
 
-/// Marks the error for a certificate that only needs a correct clock.
-pub(crate) const NOT_VALID_YET: &str = "the certificate is not valid yet";
-
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// How many days before a certificate expires the node begins to warn.

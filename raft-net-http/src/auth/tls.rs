@@ -28,14 +28,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 use self::names::Names;
 use crate::{
-    auth::{
-        caller::Caller,
-        expiry::{Expiry, NOT_VALID_YET},
-    },
+    auth::{caller::Caller, expiry::Expiry},
     common::{
         log_limit::LogLimit,
         stream::{Connection, CountingStream, unreachable},
     },
+    compat::NOT_VALID_YET,
 };
 
 const LOG_TARGET: &str = "raft_net_http::tls";
@@ -92,10 +90,9 @@ impl Tls {
         let shared = Arc::new(Shared { cluster, node, folder, current, log_limit, turn });
         let watched = Arc::downgrade(&shared);
         let thread = thread::Builder::new().name("certificates".to_owned()).spawn(move || watch(&watched));
-        thread.map_err(|error| CredentialError {
-            file: shared.folder.display().to_string(),
-            reason: format!("cannot start the thread that looks for new certificates: {error}"),
-        })?;
+        let cannot_start =
+            |error| format!("cannot start the thread that looks for new certificates: {error}");
+        thread.map_err(cannot_start).map_err(at(&shared.folder))?;
         Ok(Tls(shared))
     }
 

@@ -91,10 +91,8 @@ impl Tokens {
             Arc::new(Shared { file, known, reloading: Mutex::default(), log_limit: Mutex::default() });
         let watched = Arc::downgrade(&shared);
         let thread = thread::Builder::new().name("tokens".to_owned()).spawn(move || watch(&watched));
-        thread.map_err(|error| CredentialError {
-            file: shared.file.display().to_string(),
-            reason: format!("cannot start the thread that looks for new tokens: {error}"),
-        })?;
+        let cannot_start = |error| format!("cannot start the thread that looks for new tokens: {error}");
+        thread.map_err(cannot_start).map_err(at(&shared.file))?;
         Ok(Tokens(shared))
     }
 
@@ -152,15 +150,13 @@ impl fmt::Debug for Tokens {
 fn read(file: &Path, old: &KnownTokens) -> (KnownTokens, Option<CredentialError>) {
     let (known, error): (KnownTokens, Option<String>) = match fs::read(file) {
         Ok(bytes) => old.updated(&bytes),
-        // This says nothing about the file, and a flood of connections must not revoke all tokens.
-        Err(error) if is_out_of_descriptors(&error) => (old.clone(), Some(error.to_string())),
+        // A flood of connections that uses up all descriptors must not revoke all tokens.
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+            (old.clone(), Some(error.to_string()))
+        }
         Err(error) => (KnownTokens::default(), Some(format!("{error}; no token is valid without this file"))),
     };
     (known, error.map(at(file)))
-}
-
-fn is_out_of_descriptors(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Looks for new tokens until the node no longer uses them.

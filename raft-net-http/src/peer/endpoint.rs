@@ -13,7 +13,6 @@ mod respond;
 
 use std::{
     collections::BTreeMap,
-    fmt,
     net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
@@ -142,19 +141,25 @@ impl Links {
 }
 
 /// Why a link has ended. The other node receives this text.
+#[derive(Debug, thiserror::Error)]
 enum LinkEnd {
+    #[error("node {0} has opened another link")]
     Replaced(NodeId),
+    #[error("{}", HandshakeError::ShuttingDown)]
     ShuttingDown,
+    #[error("the node has closed the link")]
     Closed,
+    #[error(transparent)]
     ConnectionFailed(ProtocolError),
+    #[error(transparent)]
     InvalidFrame(WireError),
     /// A message with the wrong sender or receiver.
-    WrongNode {
-        from: NodeId,
-        to: NodeId,
-    },
+    #[error("received a message from node {from} to node {to}, which does not belong on this link")]
+    WrongNode { from: NodeId, to: NodeId },
+    #[error("received a text message, but links accept binary messages only")]
     TextMessage,
     /// The other node is no longer accepted.
+    #[error(transparent)]
     Rejected(HandshakeError),
 }
 
@@ -167,26 +172,6 @@ impl LinkEnd {
             LinkEnd::InvalidFrame(_) | LinkEnd::TextMessage => CloseCode::Invalid,
             LinkEnd::ConnectionFailed(ProtocolError::Overflow) => CloseCode::Size,
             LinkEnd::ConnectionFailed(_) => CloseCode::Protocol,
-        }
-    }
-}
-
-impl fmt::Display for LinkEnd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LinkEnd::Replaced(node) => write!(f, "node {node} has opened another link"),
-            LinkEnd::ShuttingDown => HandshakeError::ShuttingDown.fmt(f),
-            LinkEnd::Closed => f.write_str("the node has closed the link"),
-            LinkEnd::ConnectionFailed(error) => error.fmt(f),
-            LinkEnd::InvalidFrame(error) => error.fmt(f),
-            LinkEnd::WrongNode { from, to } => write!(
-                f,
-                "received a message from node {from} to node {to}, which does not belong on this link"
-            ),
-            LinkEnd::TextMessage => {
-                f.write_str("received a text message, but links accept binary messages only")
-            }
-            LinkEnd::Rejected(error) => error.fmt(f),
         }
     }
 }

@@ -317,12 +317,6 @@ struct Pings {
     answered: bool,
 }
 
-impl Pings {
-    fn new() -> Pings {
-        Pings { sent: Instant::now(), answered: true }
-    }
-}
-
 #[async_trait]
 impl PeerLink for HttpLink {
     async fn send(&mut self, batch: &mut Vec<Envelope>) -> Result<(), TransportError> {
@@ -335,14 +329,14 @@ impl PeerLink for HttpLink {
                 batch.clear();
                 Ok(())
             }
-            Err(source) => Err(self.unreachable(source)),
+            Err(source) => Err(unreachable(self.peer, &self.address, source.into())),
         }
     }
 
     fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
         let source = ready!(self.poll_answers(task));
         self.broken = true;
-        Poll::Ready(self.unreachable(source))
+        Poll::Ready(unreachable(self.peer, &self.address, source.into()))
     }
 }
 
@@ -364,7 +358,7 @@ impl HttpLink {
             channel,
             tls_version,
             reopen_after: Instant::now(),
-            pings: Pings::new(),
+            pings: Pings { sent: Instant::now(), answered: true },
             socket,
             written,
             buffer: BytesMut::new(),
@@ -455,11 +449,6 @@ impl HttpLink {
             return Err(LinkError::Silent(self.transport.send_timeout));
         }
         Ok(())
-    }
-
-    fn unreachable(&self, source: LinkError) -> TransportError {
-        let address = self.address.clone();
-        TransportError::Unreachable { peer: self.peer, address, source: Box::new(source) }
     }
 }
 

@@ -64,7 +64,7 @@ impl Drain {
                 }
             };
             // Otherwise, the next request on this connection could cross its close.
-            if pending.has_drain_begun() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            if pending.drain.has_begun.load(SeqCst) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
             }
             Ok(response)
@@ -83,10 +83,6 @@ impl Pending {
         let is_counted: bool = !drain.has_ended.load(SeqCst);
         drain.requests.fetch_add(is_counted.into(), SeqCst);
         Pending { drain, is_counted }
-    }
-
-    fn has_drain_begun(&self) -> bool {
-        self.drain.has_begun.load(SeqCst)
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 use raft_actor::{error::StartError, storage::StorageError};
 use tracing::level_filters::LevelFilter;
 
-use crate::{LogWriter, auth::expiry::NOT_VALID_YET};
+use crate::{LogWriter, compat};
 
 const LOG_TARGET: &str = "raft_net_http::run";
 
@@ -47,9 +47,9 @@ pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     }
 }
 
-/// A machine can boot with a wrong clock, and correct it later. The public errors have only text for this.
+/// A machine can boot with a wrong clock, and correct it later.
 pub(crate) fn code_for_refusal(reason: &str) -> u8 {
-    if reason.contains(NOT_VALID_YET) { EXIT_PORT_BUSY } else { EXIT_REFUSED }
+    if compat::is_not_valid_yet(reason) { EXIT_PORT_BUSY } else { EXIT_REFUSED }
 }
 
 pub(super) fn report(message: &str) {

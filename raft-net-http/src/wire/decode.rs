@@ -6,13 +6,14 @@ use raft_actor::{
     error::WriteError,
     membership::Membership,
     message::{
-        AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, CommandCheck, Envelope,
-        ForwardMembershipChange, ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply,
-        IdentityMismatch, InstallSnapshot, InstallSnapshotReply, Message, ReadId, ReadIndex, ReadIndexReply,
-        Readiness, ReplicatedIndex, RequestVote, RequestVoteReply, ShardMessage, TimeoutNow,
+        AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, Envelope, ForwardMembershipChange,
+        ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, InstallSnapshot,
+        InstallSnapshotReply, Message, ReadId, ReadIndex, ReadIndexReply, Readiness, ReplicatedIndex,
+        RequestVote, RequestVoteReply, ShardMessage, TimeoutNow,
     },
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
+use serde::de::DeserializeOwned;
 
 use super::{
     CHECKSUM, ENTRY_HEADER_BYTES, ENVELOPE_HEADER_BYTES, FRAME_HEADER_BYTES, FrameLimits, MAGIC, VERSION,
@@ -196,14 +197,14 @@ impl Reader<'_> {
                 Message::ReadIndex(ReadIndex { term: self.term()?, id: ReadId(self.u64("the read")?) })
             }
             kind::READ_INDEX_REPLY => Message::ReadIndexReply(self.read_index_reply()?),
-            kind::FORWARD_WRITES => Message::ForwardWrites(self.forward_writes(limits)?),
+            kind::FORWARD_WRITES => {
+                let (id, count) = (self.u64("the batch")?, self.count("writes", limits.writes_max, 4)?);
+                let commands = (0..count).map(|_| self.bytes("a command")).collect::<Result<_, _>>()?;
+                Message::ForwardWrites(ForwardWrites { id, commands })
+            }
             kind::FORWARD_WRITES_REPLY => {
-                let id = self.u64("the batch")?;
-                let count = self.count("results", limits.writes_max, 1)?;
-                let mut results = Vec::with_capacity(count);
-                for _ in 0..count {
-                    results.push(self.result()?);
-                }
+                let (id, count) = (self.u64("the batch")?, self.count("results", limits.writes_max, 1)?);
+                let results = (0..count).map(|_| self.result()).collect::<Result<_, _>>()?;
                 Message::ForwardWritesReply(ForwardWritesReply { id, results })
             }
             kind::INSTALL_SNAPSHOT => Message::InstallSnapshot(InstallSnapshot {
@@ -224,22 +225,12 @@ impl Reader<'_> {
             kind::FORWARD_MEMBERSHIP_CHANGE_REPLY => {
                 Message::ForwardMembershipChangeReply(self.forward_change_reply()?)
             }
-            kind::IDENTITY_MISMATCH => Message::IdentityMismatch(self.identity_mismatch()?),
-            kind::COMMAND_CHECK => Message::CommandCheck(self.command_check()?),
+            kind::IDENTITY_MISMATCH => Message::IdentityMismatch(self.postcard("an identity mismatch")?),
+            kind::COMMAND_CHECK => Message::CommandCheck(self.postcard("a check of commands")?),
             kind::SHARD_REQUEST => Message::ShardRequest(self.shard_message()?),
             kind::SHARD_REPLY => Message::ShardReply(self.shard_message()?),
             value => return Err(WireError::Unknown { what: KIND, value, offset }),
         })
-    }
-
-    fn forward_writes(&mut self, limits: &FrameLimits) -> Result<ForwardWrites, WireError> {
-        let id = self.u64("the batch")?;
-        let count = self.count("writes", limits.writes_max, 4)?;
-        let mut commands = Vec::with_capacity(count);
-        for _ in 0..count {
-            commands.push(self.bytes("a command")?);
-        }
-        Ok(ForwardWrites { id, commands })
     }
 
     fn shard_message(&mut self) -> Result<ShardMessage, WireError> {
@@ -276,35 +267,24 @@ impl Reader<'_> {
 
     fn forward_change(&mut self) -> Result<ForwardMembershipChange, WireError> {
         let id = self.u64("the change")?;
-        let change = self.postcard("a membership change", |bytes| postcard::take_from_bytes(bytes))?;
+        let change = self.postcard("a membership change")?;
         Ok(ForwardMembershipChange { id, change })
     }
 
     fn forward_change_reply(&mut self) -> Result<ForwardMembershipChangeReply, WireError> {
         let id = self.u64("the change")?;
-        let result = self.postcard("the result of a change", |bytes| postcard::take_from_bytes(bytes))?;
+        let result = self.postcard("the result of a change")?;
         Ok(ForwardMembershipChangeReply { id, result })
     }
 
-    fn command_check(&mut self) -> Result<CommandCheck, WireError> {
-        self.postcard("a check of commands", |bytes| postcard::take_from_bytes(bytes))
-    }
-
-    fn identity_mismatch(&mut self) -> Result<IdentityMismatch, WireError> {
-        self.postcard("an identity mismatch", |bytes| postcard::take_from_bytes(bytes))
-    }
-
     /// Decodes the next field with `decode`, which must use all of its bytes.
-    fn postcard<T>(
-        &mut self,
-        what: &'static str,
-        decode: impl FnOnce(&[u8]) -> postcard::Result<(T, &[u8])>,
-    ) -> Result<T, WireError> {
+    fn postcard<T: DeserializeOwned>(&mut self, what: &'static str) -> Result<T, WireError> {
         let bytes = self.bytes(what)?;
-        let offset = self.offset - bytes.len();
-        let error = |reason| WireError::Members { what, offset, reason };
-        let (value, rest) = decode(&bytes).map_err(|source| error(source.to_string()))?;
-        if rest.is_empty() { Ok(value) } else { Err(error(format!("{} unexpected bytes", rest.len()))) }
+        decode_exact(&bytes).map_err(|reason| WireError::Members {
+            what,
+            offset: self.offset - bytes.len(),
+            reason,
+        })
     }
 
     fn snapshot(&mut self) -> Result<SnapshotMeta, WireError> {
@@ -405,11 +385,7 @@ impl Reader<'_> {
 
 /// Decodes a membership. Decoding bypasses the checks of the constructor, so this function repeats them.
 fn membership(bytes: &[u8]) -> Result<Membership, String> {
-    let (membership, rest) =
-        postcard::take_from_bytes::<Membership>(bytes).map_err(|error| error.to_string())?;
-    if !rest.is_empty() {
-        return Err(format!("{} unexpected bytes", rest.len()));
-    }
+    let membership: Membership = decode_exact(bytes)?;
     if membership.voters().is_empty() {
         return Err("it has no voters".to_owned());
     }
@@ -417,4 +393,9 @@ fn membership(bytes: &[u8]) -> Result<Membership, String> {
         return Err("node id 0 is reserved".to_owned());
     }
     Ok(membership)
+}
+
+fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
+    if rest.is_empty() { Ok(value) } else { Err(format!("{} unexpected bytes", rest.len())) }
 }

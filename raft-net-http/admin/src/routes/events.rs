@@ -12,17 +12,14 @@ mod words;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     convert::Infallible,
-    pin::Pin,
-    task::{Context, Poll},
     time::Duration,
 };
 
 use actix_web::{
-    HttpResponse,
-    body::{BodySize, MessageBody},
-    rt,
+    HttpResponse, rt,
     web::{self, Bytes},
 };
+use futures_util::stream::{StreamExt, poll_fn};
 use raft_actor::{
     events::{Event, EventKind},
     types::NodeId,
@@ -92,7 +89,7 @@ pub(crate) async fn listen(
         let message = format!("{LISTENERS_MAX} clients already receive events; try again later");
         ApiError::new(ErrorKind::Unavailable, message)
     })?;
-    let (pieces, body) = mpsc::channel(PIECES_MAX);
+    let (pieces, mut body) = mpsc::channel(PIECES_MAX);
     rt::spawn(async move {
         let _permit = permit;
         if !words {
@@ -108,7 +105,8 @@ pub(crate) async fn listen(
     response.content_type("text/event-stream");
     // A proxy must neither store nor delay events.
     response.insert_header(("cache-control", "no-cache")).insert_header(("x-accel-buffering", "no"));
-    Ok(response.body(Body(body)))
+    let body = poll_fn(move |task| body.poll_recv(task));
+    Ok(response.streaming(body.map(|piece: String| Ok::<_, Infallible>(Bytes::from(piece)))))
 }
 
 /// Sends the events of all nodes.
@@ -247,21 +245,6 @@ impl Format<'_> {
 
 fn change_piece(event: &ChangeEvent) -> String {
     format!("event: change\ndata: {}\n\n", json(event))
-}
-
-/// A response body that ends when its senders are dropped.
-struct Body(mpsc::Receiver<String>);
-
-impl MessageBody for Body {
-    type Error = Infallible;
-
-    fn size(&self) -> BodySize {
-        BodySize::Stream
-    }
-
-    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Result<Bytes, Infallible>>> {
-        self.get_mut().0.poll_recv(task).map(|piece| piece.map(|piece| Ok(Bytes::from(piece))))
-    }
 }
 
 #[cfg(test)]

@@ -41,7 +41,11 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
 /// Makes a change through a node of this process, and returns the new members.
 pub(crate) async fn carry_out(node: &Arc<dyn AnyNode>, request: MembersChange) -> Result<Members, ApiError> {
     node.change_membership(MembershipChange::try_from(request)?).await.map_err(change_error)?;
-    Ok(members_after_change(&**node).await)
+    // Wait until this node has applied the change. If it can't confirm that, return what it knows.
+    if node.membership().await.contains(node.id()) {
+        let _ = node.catch_up().await;
+    }
+    Ok(Members::new(&node.status().await))
 }
 
 /// Returns an error if too few voters would work after a change, so that the cluster would stop. The leader
@@ -78,7 +82,7 @@ fn check_voters(judged: Judged<Cluster>, change: &MembersChange) -> Result<(), F
 /// while it is in the group of the shard map.
 async fn check_data_groups(target: &Target, removed: &[NodeId]) -> Result<(), ApiError> {
     target.local()?.node.catch_up().await?;
-    let overview = target.shared.overview().await;
+    let overview = target.shared.survey(None).await.overview().state;
     let Some(groups) = target.shared.process.groups() else { return Ok(()) };
     let map = groups.evidence().await.layout.unwrap_or_default().members;
     if map.is_empty() {
@@ -99,14 +103,4 @@ async fn check_data_groups(target: &Target, removed: &[NodeId]) -> Result<(), Ap
         }
     }
     Ok(())
-}
-
-/// Returns the members after a change. Usually waits until this node has applied the change. If it can't
-/// confirm that it is up to date, returns what it knows.
-async fn members_after_change(node: &dyn AnyNode) -> Members {
-    if node.membership().await.contains(node.id()) {
-        // An error means that the node can't confirm it.
-        let _ = node.catch_up().await;
-    }
-    Members::new(&node.status().await)
 }

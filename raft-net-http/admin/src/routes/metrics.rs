@@ -152,18 +152,14 @@ impl Metric {
 
     /// Returns the type of the metric: `counter`, `gauge` or `histogram`.
     pub fn kind(&self) -> &'static str {
-        match self.read {
-            Read::Counter(_) => "counter",
-            Read::Gauge(_) => "gauge",
-            Read::Histogram(_) => "histogram",
-        }
+        self.kinds().0
     }
 
-    fn kind_for_prometheus(&self) -> MetricType {
+    fn kinds(&self) -> (&'static str, MetricType) {
         match self.read {
-            Read::Counter(_) => MetricType::Counter,
-            Read::Gauge(_) => MetricType::Gauge,
-            Read::Histogram(_) => MetricType::Histogram,
+            Read::Counter(_) => ("counter", MetricType::Counter),
+            Read::Gauge(_) => ("gauge", MetricType::Gauge),
+            Read::Histogram(_) => ("histogram", MetricType::Histogram),
         }
     }
 }
@@ -459,8 +455,7 @@ impl Collector for Reports {
         for metric in METRICS {
             // The encoder adds this suffix itself.
             let name = metric.name.trim_end_matches("_total");
-            let mut encoder =
-                encoder.encode_descriptor(name, metric.help, None, metric.kind_for_prometheus())?;
+            let mut encoder = encoder.encode_descriptor(name, metric.help, None, metric.kinds().1)?;
             let labels = |values: Vec<String>| -> Vec<(&str, String)> {
                 metric.labels.iter().copied().zip(values).collect()
             };

@@ -1,18 +1,15 @@
 //! The state behind the routes.
 
-use std::{
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{SystemTime, UNIX_EPOCH},
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicU64, Ordering},
 };
 
 use actix_web::web::Bytes;
 use raft_net_http::Endpoint;
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{client_address::Reported, process::Process, readiness::Readiness};
+use super::{client_address::Reported, clock, process::Process, readiness::Readiness};
 
 /// The data that all routes share.
 pub(crate) struct Shared {
@@ -43,8 +40,7 @@ impl LastBackup {
     }
 
     pub(crate) fn set_to_now(&self) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.seconds.store(now.as_secs(), Ordering::Relaxed);
+        self.seconds.store(clock::now() / 1000, Ordering::Relaxed);
     }
 
     pub(crate) fn seconds(&self) -> Option<u64> {

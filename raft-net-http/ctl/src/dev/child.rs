@@ -83,12 +83,8 @@ impl Child {
         Ok(())
     }
 
-    pub(super) fn ask_to_stop(&self) {
-        self.send(Signal::TERM);
-    }
-
     /// Sends a signal to the process and its children, for example to a program that `cargo run` has started.
-    fn send(&self, signal: Signal) {
+    pub(super) fn send(&self, signal: Signal) {
         if self.is_running() {
             // An error means that the process has exited.
             let _ = kill_process_group(Pid::from_child(&self.process), signal);

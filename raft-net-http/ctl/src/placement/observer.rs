@@ -17,7 +17,7 @@ use super::layout::{Group, Layout, Replica, name_nodes, owner};
 use crate::{
     Failure, leader,
     preflight::{can_commit, works},
-    progress::{has_caught_up, is_settled, progress},
+    progress::{has_caught_up, is_settled, progress, reported_error},
     shards,
 };
 
@@ -174,15 +174,9 @@ fn group(cluster: Option<&Cluster>, listed: &BTreeSet<NodeId>) -> Group {
 }
 
 fn problem(cluster: &Cluster, node: NodeId) -> String {
-    let cause: Option<&String> = cluster.nodes.get(&node).and_then(|report| match &report.status {
-        Some(status) => {
-            status.failure.as_ref().or(status.refusal.as_ref()).or(status.replication_error.as_ref())
-        }
-        None => report.error.as_ref(),
-    });
     let otherwise: &str = match cluster.problem(node) {
         Some(Problem::DiskStalled) => "its disk does not respond",
         _ => "it does not respond to the leader",
     };
-    format!("waiting for node {node}: {}", cause.map_or(otherwise, String::as_str))
+    format!("waiting for node {node}: {}", reported_error(cluster, node).unwrap_or(otherwise))
 }

@@ -6,7 +6,7 @@ use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
-use raft_actor_protocol::certificates::CredentialError;
+use raft_actor_protocol::certificates::{CredentialError, at};
 
 use crate::common::stream::{Connection, CountingStream};
 
@@ -22,11 +22,8 @@ impl Tls {
     ///
     /// Always.
     pub fn load(folder: impl AsRef<Path>, _: ClusterId, _: NodeId) -> Result<Tls, CredentialError> {
-        Err(CredentialError {
-            file: folder.as_ref().display().to_string(),
-            reason: "this program does not support TLS; build it with the feature `tls` of raft-net-http"
-                .to_owned(),
-        })
+        let reason = "this program does not support TLS; build it with the feature `tls` of raft-net-http";
+        Err(at(folder.as_ref())(reason))
     }
 
     pub(crate) fn reload(&self) -> Result<bool, CredentialError> {

@@ -1,8 +1,8 @@
 //! The event stream of one node.
 
-use std::{future::poll_fn, sync::Arc};
+use std::{future::poll_fn, pin::Pin, sync::Arc};
 
-use actix_web::{App, http::StatusCode, test};
+use actix_web::{App, body::MessageBody, http::StatusCode, test};
 use raft_actor::{
     Config, Node, Position, StateMachine,
     runtime::{ActixRuntime, SharedRuntime},

@@ -58,10 +58,8 @@ pub fn create_for(
     nodes: &BTreeMap<NodeId, Vec<String>>,
 ) -> Result<Vec<PathBuf>, CredentialError> {
     for host in nodes.values().flatten() {
-        ServerName::try_from(host.as_str()).map_err(|_| CredentialError {
-            file: folder.display().to_string(),
-            reason: format!("{host:?} is neither a host name nor an IP address; omit the port"),
-        })?;
+        let advice = |_| format!("{host:?} is neither a host name nor an IP address; omit the port");
+        ServerName::try_from(host.as_str()).map_err(advice).map_err(at(folder))?;
     }
     let authority = Authority::open_or_create(&folder.join("authority"), valid_for)?;
     let mut folders = Vec::new();
