@@ -1,7 +1,7 @@
 //! The tokens of callers without a certificate.
 
 use std::{
-    fmt, fs, io,
+    fmt, fs,
     panic::{RefUnwindSafe, UnwindSafe},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError, Weak},
