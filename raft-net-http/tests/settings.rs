@@ -121,6 +121,15 @@ fn a_program_changes_a_default_by_repeating_its_definition() {
 }
 
 #[test]
+fn the_first_definition_decides_whether_a_setting_is_required() {
+    let definitions =
+        [Definition::required("queue", "jobs", "A name."), Definition::new("queue", "", "A name.")];
+    let mut values = Sources::default().read(&definitions).unwrap();
+    values.text("queue");
+    assert_eq!(values.finish().unwrap_err().problems, ["queue is not set; for example jobs"]);
+}
+
+#[test]
 fn all_problems_are_reported_at_once() {
     let file = r#"
         node_id = 0

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     ffi::OsString,
     fmt::Write,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use clap::{
@@ -15,11 +15,7 @@ use config::{Value, ValueKind};
 use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
-use super::{
-    Definition, SettingsError, Values, file,
-    table::{in_effect, is_taken},
-    values::is_unset,
-};
+use super::{Definition, SettingsError, Values, file, table::in_effect, values::is_unset};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -60,10 +56,7 @@ impl Sources {
     ///
     /// The file is missing, or is not valid TOML.
     pub fn read(&self, definitions: &[Definition]) -> Result<Values, SettingsError> {
-        let values = self.merge(definitions);
-        let values = values.map_err(|sentence| SettingsError { problems: vec![sentence] })?;
-        let taken = definitions.iter().map(|it| it.name).filter(|name| is_taken(definitions, name)).collect();
-        Ok(Values::new(values, &Vec::from_iter(in_effect(definitions).copied()), taken))
+        Ok(Values::new(self.merge(definitions)?, definitions))
     }
 
     /// Returns all values as a TOML file, with the source of each value. Does not check them.
@@ -72,8 +65,7 @@ impl Sources {
     ///
     /// The same as [`Sources::read`].
     pub fn describe(&self, definitions: &[Definition]) -> Result<String, SettingsError> {
-        let values = self.merge(definitions);
-        let values = values.map_err(|sentence| SettingsError { problems: vec![sentence] })?;
+        let values = self.merge(definitions)?;
         let mut text = String::new();
         for definition in in_effect(definitions) {
             let name: &str = definition.name;
@@ -104,11 +96,12 @@ impl Sources {
     }
 
     /// Returns the value of each setting from the highest source that sets it. A blank value sets nothing.
-    fn merge(&self, definitions: &[Definition]) -> Result<HashMap<String, Value>, String> {
+    fn merge(&self, definitions: &[Definition]) -> Result<HashMap<String, Value>, SettingsError> {
         let default = |definition: &Definition| (definition.name.to_owned(), definition.default.into());
         let mut values: HashMap<String, Value> = in_effect(definitions).map(default).collect();
-        let path: Option<&PathBuf> = self.file.as_ref().filter(|path| !path.to_str().is_some_and(is_blank));
-        let file: HashMap<String, Value> = path.map(|path| file::read(path)).transpose()?.unwrap_or_default();
+        let path: Option<&Path> = self.file.as_deref().filter(|path| !path.to_str().is_some_and(is_blank));
+        let read = |path| file::read(path).map_err(|sentence| SettingsError { problems: vec![sentence] });
+        let file: HashMap<String, Value> = path.map(read).transpose()?.unwrap_or_default();
         let flags = self.flags.iter().map(|(name, text)| (name.clone(), text_from("flag", text)));
         for (name, value) in file.into_iter().chain(self.variables(definitions)).chain(flags) {
             // An unknown name stays even without a value, so that it is reported.

@@ -30,13 +30,17 @@ pub(super) fn is_taken(definitions: &[Definition], name: &str) -> bool {
     ADDED.contains(&name) && has(true) && has(false)
 }
 
+/// Omits the rows of this table whose names the program has taken.
+pub(super) fn without_taken(definitions: &[Definition]) -> impl Iterator<Item = &Definition> {
+    definitions.iter().filter(move |it| !(is_taken(definitions, it.name) && is_ours(it)))
+}
+
 /// Returns one definition for each name: that of the program if it has taken the name, or else the last one.
 pub(super) fn in_effect(definitions: &[Definition]) -> impl Iterator<Item = &Definition> {
-    let counts = |it: &Definition| !(is_taken(definitions, it.name) && is_ours(it));
     let is_last = move |(index, it): &(usize, &Definition)| {
-        counts(it) && !definitions[index + 1..].iter().any(|later| later.name == it.name && counts(later))
+        without_taken(definitions).skip(index + 1).all(|later| later.name != it.name)
     };
-    definitions.iter().enumerate().filter(is_last).map(|(_, definition)| definition)
+    without_taken(definitions).enumerate().filter(is_last).map(|(_, definition)| definition)
 }
 
 /// Each row is `constructor(name, default or example) => field: value, help;`, with a constructor of

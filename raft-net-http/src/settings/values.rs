@@ -15,7 +15,7 @@ use raft_actor_protocol::{
     parse_path, parse_size,
 };
 
-use super::Definition;
+use super::{Definition, table};
 use crate::server::exit::{EXIT_REFUSED, code_for_refusal};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -53,17 +53,16 @@ pub struct Values {
 }
 
 impl Values {
-    pub(super) fn new(
-        values: HashMap<String, Value>,
-        definitions: &[Definition],
-        taken: Vec<&'static str>,
-    ) -> Values {
+    pub(super) fn new(values: HashMap<String, Value>, definitions: &[Definition]) -> Values {
         let is_unknown = |name: &&String| !definitions.iter().any(|definition| definition.name == **name);
         let mut problems: Vec<String> =
             values.keys().filter(is_unknown).map(|name| unknown(name, definitions)).collect();
         problems.sort();
         let has_certificates: bool = values.get("certs").is_some_and(|certs| !is_unset(certs));
-        Values { values, definitions: definitions.to_vec(), taken, has_certificates, problems }
+        let taken = definitions.iter().map(|it| it.name).filter(|name| table::is_taken(definitions, name));
+        // Repeated names stay: the first definition decides whether a setting is required.
+        let definitions: Vec<Definition> = table::without_taken(definitions).copied().collect();
+        Values { values, definitions, taken: taken.collect(), has_certificates, problems }
     }
 
     /// Adds a problem.
