@@ -277,7 +277,7 @@ impl Reader<'_> {
         Ok(ForwardMembershipChangeReply { id, result })
     }
 
-    /// Decodes the next field with `decode`, which must use all of its bytes.
+    /// Decodes the next field with Postcard. The value must use all bytes of the field.
     fn postcard<T: DeserializeOwned>(&mut self, what: &'static str) -> Result<T, WireError> {
         let bytes = self.bytes(what)?;
         decode_exact(&bytes).map_err(|reason| WireError::Members {

@@ -343,7 +343,7 @@ type Work = Box<dyn FnOnce(&mut OpenLog) + Send>;
 /// The thread that works with the files, so that callers never wait for the disk.
 #[derive(Debug)]
 struct LogThread {
-    /// `None` once the thread should end.
+    /// The queue of the thread.
     work: Arc<Sender<Work>>,
     // Fields are dropped in this order. The thread ends when its sender is gone.
     _thread: Thread,

@@ -68,7 +68,8 @@ pub const WORKLOAD: &str = "The workload's own check";
 /// Every call gets an answer.
 pub const ANSWERS: &str = "Every call gets an answer";
 /// A node stops or refuses to start only if its disk is broken, or if a misbehaving member has sent it
-/// malformed messages.
+/// malformed messages. A clean shutdown ends within `shutdown_timeout`, unless a fault explains the delay.
+/// If your own `Disk` sleeps, set a longer `shutdown_timeout` with [`Simulation::config`].
 pub const STAYS_UP: &str = "Nodes stay up";
 /// After all faults are healed, the cluster has a leader, and every member serves requests.
 pub const CONVERGES: &str = "The cluster converges";
