@@ -186,12 +186,9 @@ impl Settings {
                 "witness must be true exactly if `witnesses` contains this node ({node_id})"
             ));
         }
-        for (setting, mut named) in [
-            ("witnesses", witnesses.iter().collect::<Vec<_>>()),
-            ("priorities", priorities.keys().collect::<Vec<_>>()),
-        ] {
-            named.retain(|node| !members.is_empty() && !members.contains_key(node));
-            for node in named {
+        let witnesses = witnesses.iter().map(|node| ("witnesses", node));
+        for (setting, node) in witnesses.chain(priorities.keys().map(|node| ("priorities", node))) {
+            if !members.is_empty() && !members.contains_key(node) {
                 values.report(format!("{setting}: node {node} is not one of the members"));
             }
         }

@@ -7,7 +7,6 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    iter::successors,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -386,9 +385,7 @@ impl RemoteNode {
         match cause {
             _ if error.is_connect() => {
                 self.shared.unreachable().insert(self.node.load(Ordering::Relaxed), Instant::now());
-                let root =
-                    successors(Some(error as &dyn Error), |&cause| cause.source()).last().unwrap_or(error);
-                Failure::NotSent(format!("{}: {root}", self.address))
+                Failure::NotSent(format!("{}: {}", self.address, cause_of(error)))
             }
             Some(cause) if cause.is_parse() => Failure::NoHttp,
             _ => Failure::Broken,
@@ -529,6 +526,15 @@ async fn read_answer<T: Serialize + DeserializeOwned>(
     } else {
         Failure::NoNode(status)
     })
+}
+
+/// Returns the innermost cause of an error, for example "Connection refused".
+fn cause_of(error: &dyn Error) -> String {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
 }
 
 /// Returns the reason if a node has rejected the certificate of this client.

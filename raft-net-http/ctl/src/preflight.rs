@@ -10,12 +10,10 @@ use clap::ArgMatches;
 use raft_actor::{
     membership::{ChangeError, MembershipChange},
     shards::{MAP_GROUP, ShardMap},
-    status::Status,
     types::{GroupId, NodeId, Role},
 };
 use raft_actor_client::{
     ClientError, Cluster, Operator, changes::MembersChange, cluster::Problem, groups::Overview,
-    status::NodeStatus,
 };
 
 use crate::{Failure, flags::group, groups::lines};
@@ -128,8 +126,7 @@ pub(crate) fn works(group: &Cluster, node: NodeId) -> bool {
 
 /// Returns why a group would reject one of these consecutive changes.
 pub(crate) fn check_changes(group: &Cluster, changes: &[MembersChange]) -> Result<(), String> {
-    let status = NodeStatus { members: group.members.clone(), ..NodeStatus::default() };
-    let mut members = Status::from(&status).membership.leave_joint();
+    let mut members = group.members.to_membership().map_err(|error| error.to_string())?.leave_joint();
     // The command waits for a node that it adds, so this node need not run yet.
     let newcomer = changes.iter().find_map(|change| change.learners.keys().next().copied());
     for change in changes {

@@ -83,11 +83,10 @@ impl Judged {
     }
 
     fn print_problems(&self, out: &mut dyn Write) -> Result<(), Failure> {
-        Ok(self
-            .health
-            .problems
-            .iter()
-            .try_for_each(|problem| writeln!(out, "{}", printable(&problem.message)))?)
+        for problem in &self.health.problems {
+            writeln!(out, "{}", printable(&problem.message))?;
+        }
+        Ok(())
     }
 }
 

@@ -101,8 +101,12 @@ fn words(node: NodeId, change: &EventKind) -> String {
 }
 
 fn members(membership: &Membership) -> String {
-    let all = [membership.voters(), membership.outgoing(), membership.learners()];
-    let named = ["voters", "outgoing", "learners"].iter().zip(&all).filter(|(_, nodes)| !nodes.is_empty());
+    let all = [
+        ("voters", membership.voters()),
+        ("outgoing", membership.outgoing()),
+        ("learners", membership.learners()),
+    ];
+    let named = all.iter().filter(|(_, nodes)| !nodes.is_empty());
     named.map(|(name, nodes)| format!("{name} {}", list(nodes))).collect::<Vec<_>>().join("; ")
 }
 

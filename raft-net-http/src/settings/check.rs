@@ -55,10 +55,7 @@ impl Settings {
     ///
     /// The error lists every problem.
     pub fn check_sharded(&self, is_new: bool) -> Result<(), SettingsError> {
-        let mut problems: Vec<String> = self.unsupported_by_shards();
-        problems
-            .extend(self.check_start(is_new, Some(true)).err().into_iter().flat_map(|error| error.problems));
-        if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
+        self.check_start(is_new, Some(true))
     }
 
     pub(super) fn unsupported_by_shards(&self) -> Vec<String> {
@@ -76,26 +73,20 @@ impl Settings {
 
     /// `is_sharded` is `None` for an unknown kind of program.
     fn check_start(&self, is_new: bool, is_sharded: Option<bool>) -> Result<(), SettingsError> {
+        // A node with data needs neither the backup nor the initial members.
+        let backup: Option<&Path> = self.restore.as_deref().filter(|_| is_new);
+        let members = if is_new { self.check_members() } else { Ok(()) };
         let results: [(&str, Result<(), String>); 6] = [
             ("address", self.check_exposure(&self.address)),
             ("peer_address", self.peer_address.as_deref().map_or(Ok(()), |it| self.check_exposure(it))),
             ("data", check_data(&self.data)),
             ("trace", self.trace.as_deref().map_or(Ok(()), check_trace)),
-            // A node with data needs neither the backup nor the initial members.
-            (
-                "restore",
-                self.restore
-                    .as_deref()
-                    .filter(|_| is_new)
-                    .map_or(Ok(()), |it| self.check_backup(it, is_sharded)),
-            ),
-            (
-                "members",
-                if is_new { self.check_members().map_err(|error| error.to_string()) } else { Ok(()) },
-            ),
+            ("restore", backup.map_or(Ok(()), |it| self.check_backup(it, is_sharded))),
+            ("members", members.map_err(|error| error.to_string())),
         ];
         let problem = |(name, result): (&str, Result<(), String>)| Some(format!("{name}: {}", result.err()?));
-        let problems: Vec<String> = results.into_iter().filter_map(problem).collect();
+        let mut problems = if is_sharded == Some(true) { self.unsupported_by_shards() } else { Vec::new() };
+        problems.extend(results.into_iter().filter_map(problem));
         if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
     }
 

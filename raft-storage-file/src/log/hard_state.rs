@@ -47,7 +47,7 @@ pub(crate) struct Record {
 /// The open file, and its latest record.
 #[derive(Debug)]
 pub(crate) struct HardStateFile {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     file: Arc<dyn DiskFile>,
     incarnation: u128,
     pub(crate) newest: Record,
@@ -127,10 +127,6 @@ impl HardStateFile {
         self.put(record)?;
         self.newest = record;
         Ok(())
-    }
-
-    pub(crate) fn path(&self) -> &PathBuf {
-        &self.path
     }
 
     pub(crate) fn put(&self, record: Record) -> Result<(), StorageError> {

@@ -385,7 +385,7 @@ pub(crate) struct CheckedLog {
 impl CheckedLog {
     /// Checks that neither HARDSTATE nor the log was replaced with an older copy.
     fn check_hard_state(&self) -> Result<(), StorageError> {
-        let (newest, path) = (self.hard_state.newest, self.hard_state.path());
+        let (newest, path) = (self.hard_state.newest, &self.hard_state.path);
         let Scan { index, last_seq, hard_state_seq, .. } = &self.scan;
         if newest.seq < *hard_state_seq {
             let detail = format!(

@@ -145,7 +145,7 @@ fn read_index(store: &Store) -> Result<Index, StorageError> {
             let record: Record = decode(store, entry)?;
             if record.state.hard_state.term > store.hard_state.newest.hard_state.term {
                 let detail: String = format!("group {} has a higher term; {ADVICE}", record.key.group);
-                return Err(corrupt(store.hard_state.path(), 16, detail));
+                return Err(corrupt(&store.hard_state.path, 16, detail));
             }
             index.push(&record);
             next = next.next();

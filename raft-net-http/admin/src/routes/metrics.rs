@@ -152,14 +152,18 @@ impl Metric {
 
     /// Returns the type of the metric: `counter`, `gauge` or `histogram`.
     pub fn kind(&self) -> &'static str {
-        self.kinds().0
+        match self.read {
+            Read::Counter(_) => "counter",
+            Read::Gauge(_) => "gauge",
+            Read::Histogram(_) => "histogram",
+        }
     }
 
-    fn kinds(&self) -> (&'static str, MetricType) {
+    fn kind_for_prometheus(&self) -> MetricType {
         match self.read {
-            Read::Counter(_) => ("counter", MetricType::Counter),
-            Read::Gauge(_) => ("gauge", MetricType::Gauge),
-            Read::Histogram(_) => ("histogram", MetricType::Histogram),
+            Read::Counter(_) => MetricType::Counter,
+            Read::Gauge(_) => MetricType::Gauge,
+            Read::Histogram(_) => MetricType::Histogram,
         }
     }
 }
@@ -455,7 +459,8 @@ impl Collector for Reports {
         for metric in METRICS {
             // The encoder adds this suffix itself.
             let name = metric.name.trim_end_matches("_total");
-            let mut encoder = encoder.encode_descriptor(name, metric.help, None, metric.kinds().1)?;
+            let mut encoder =
+                encoder.encode_descriptor(name, metric.help, None, metric.kind_for_prometheus())?;
             let labels = |values: Vec<String>| -> Vec<(&str, String)> {
                 metric.labels.iter().copied().zip(values).collect()
             };

@@ -100,13 +100,16 @@ impl Address {
 
     /// Returns whether both addresses are spellings of the same host and port. Does not resolve names.
     pub fn is_same(&self, other: &Address) -> bool {
-        let [zone, other_zone] = [self, other].map(|it| it.host.split_once('%').map(|(_, zone)| zone));
-        let is_same_ip: bool = self.ip().is_some() && (self.ip(), zone) == (other.ip(), other_zone);
+        let is_same_ip: bool = self.ip().is_some() && (self.ip(), self.zone()) == (other.ip(), other.zone());
         self.port == other.port && (is_same_ip || self.host.eq_ignore_ascii_case(&other.host))
     }
 
     fn ip(&self) -> Option<IpAddr> {
         self.host.split('%').next()?.parse().ok().map(|ip: IpAddr| ip.to_canonical())
+    }
+
+    fn zone(&self) -> Option<&str> {
+        self.host.split_once('%').map(|(_, zone)| zone)
     }
 
     /// A URL needs brackets around an IPv6 address. A listener does not.

@@ -18,7 +18,7 @@ impl From<&NodeStatus> for Status {
         status.fence = node.fence;
         status.last_log_id = LogId { term: node.last_term, index: node.last_index };
         (status.commit_index, status.applied_index) = (node.commit_index, node.applied_index);
-        status.membership = membership(&node.members).unwrap_or_default();
+        status.membership = node.members.to_membership().unwrap_or_default();
         status.membership_log_id = node.members.log_id;
         status.peers = node.peers.iter().map(|(id, progress)| (*id, peer(progress))).collect();
         status.disk_stalled_for = node.disk_hangs_for_ms.map(Duration::from_millis);
@@ -29,13 +29,16 @@ impl From<&NodeStatus> for Status {
     }
 }
 
-fn membership(members: &Members) -> Result<Membership, MembershipError> {
-    let address = |node: &NodeId| members.addresses.get(node).cloned().unwrap_or_default();
-    let voters = |nodes: &[NodeId]| Membership::new(nodes.iter().map(|node| (*node, address(node))));
-    let mut all = voters(&members.voters)?.enter_joint(&voters(&members.outgoing).unwrap_or_default());
-    all = members.learners.iter().fold(all, |all, node| all.with_learner(*node, address(node)));
-    all = members.witnesses.iter().try_fold(all, |all, node| all.with_witness(*node))?;
-    members.priorities.iter().try_fold(all, |all, (node, priority)| all.with_priority(*node, *priority))
+impl Members {
+    /// Converts this view back. Fails if it describes no valid membership, such as one without voters.
+    pub fn to_membership(&self) -> Result<Membership, MembershipError> {
+        let address = |node: &NodeId| self.addresses.get(node).cloned().unwrap_or_default();
+        let voters = |nodes: &[NodeId]| Membership::new(nodes.iter().map(|node| (*node, address(node))));
+        let mut all = voters(&self.voters)?.enter_joint(&voters(&self.outgoing).unwrap_or_default());
+        all = self.learners.iter().fold(all, |all, node| all.with_learner(*node, address(node)));
+        all = self.witnesses.iter().try_fold(all, |all, node| all.with_witness(*node))?;
+        self.priorities.iter().try_fold(all, |all, (node, priority)| all.with_priority(*node, *priority))
+    }
 }
 
 fn peer(progress: &PeerProgress) -> PeerStatus {

@@ -61,7 +61,7 @@ impl DamagedLog {
 
     /// Reports that HARDSTATE is older than the log.
     pub(super) fn lost_vote(&self, detail: String) -> StorageError {
-        cannot_repair(corrupt(self.hard_state.path(), 8, detail))
+        cannot_repair(corrupt(&self.hard_state.path, 8, detail))
     }
 
     /// Writes the new segment, which starts after `purged`. `fill` adds its entries.
