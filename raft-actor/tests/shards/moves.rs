@@ -79,17 +79,18 @@ fn only_the_new_group_serves_a_shard_although_the_map_still_names_the_old_one() 
             cluster.change(change).await;
         }
         assert_eq!(cluster.node(1).write(Increment(key)).await, Ok(1));
-        // The move can't finish until the map has lost its majority.
+        // The move can't start until the map has lost its majority.
         RESTORE_FAILS.set(true);
         cluster.node(1).change(move_to(4)).await.unwrap();
         cluster.sleep(1000).await;
         [3, 4, 5].into_iter().for_each(|id| cluster.crash(NodeId(id)));
         RESTORE_FAILS.set(false);
-
+        cluster.sleep(5000).await;
         assert_eq!(cluster.node(1).write(Increment(key)).await, Ok(2));
         // The leader of the new group retries the move in the meantime.
         cluster.sleep(20_000).await;
-        assert_eq!(cluster.node(1).query(Some(key)).await.unwrap().value(key), 2);
+        let shard = cluster.node(1).query(Some(key)).await.unwrap();
+        assert_eq!((shard.value(key), shard.last.0), (2, 3), "generation 3, in group 4, has the write");
         cluster.restart(NodeId(3)).await;
         assert_eq!(cluster.settled().await.shards[0].group, GroupId(4));
     });
