@@ -15,7 +15,7 @@ use config::{Value, ValueKind};
 use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
-use super::{Definition, SettingsError, Values, file, table::in_effect, values::is_unset};
+use super::{Definition, SettingsError, Values, file, table, values::is_unset};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -56,7 +56,9 @@ impl Sources {
     ///
     /// The file is missing, or is not valid TOML.
     pub fn read(&self, definitions: &[Definition]) -> Result<Values, SettingsError> {
-        Ok(Values::new(self.merge(definitions)?, definitions))
+        // Repeated names stay: the first definition decides whether a setting is required.
+        let kept = table::without_taken(definitions).copied().collect();
+        Ok(Values::new(self.merge(definitions)?, definitions, kept))
     }
 
     /// Returns all values as a TOML file, with the source of each value. Does not check them.
@@ -67,7 +69,7 @@ impl Sources {
     pub fn describe(&self, definitions: &[Definition]) -> Result<String, SettingsError> {
         let values = self.merge(definitions)?;
         let mut text = String::new();
-        for definition in in_effect(definitions) {
+        for definition in table::in_effect(definitions) {
             let name: &str = definition.name;
             // Writing to a string cannot fail.
             let _ = match values.get(name).filter(|value| !is_unset(value)) {
@@ -98,7 +100,7 @@ impl Sources {
     /// Returns the value of each setting from the highest source that sets it. A blank value sets nothing.
     fn merge(&self, definitions: &[Definition]) -> Result<HashMap<String, Value>, SettingsError> {
         let default = |definition: &Definition| (definition.name.to_owned(), definition.default.into());
-        let mut values: HashMap<String, Value> = in_effect(definitions).map(default).collect();
+        let mut values: HashMap<String, Value> = table::in_effect(definitions).map(default).collect();
         let path: Option<&Path> = self.file.as_deref().filter(|path| !path.to_str().is_some_and(is_blank));
         let read = |path| file::read(path).map_err(|sentence| SettingsError { problems: vec![sentence] });
         let file: HashMap<String, Value> = path.map(read).transpose()?.unwrap_or_default();
@@ -141,7 +143,7 @@ pub fn command_with_settings(command: Command, definitions: &[Definition]) -> Co
         .help("Configuration file (TOML)");
     // If an option is given twice, the last value is used.
     let command = command.arg(file).args_override_self(true);
-    in_effect(definitions).fold(command, |command, setting| {
+    table::in_effect(definitions).fold(command, |command, setting| {
         let flag = Arg::new(setting.name).long(setting.name.replace('_', "-")).help(setting.about);
         // Otherwise, the error for `-1` would not name the setting.
         let flag: Arg = flag.allow_negative_numbers(true);
@@ -195,7 +197,7 @@ pub fn reference(definitions: &[Definition]) -> String {
         # option of the command line (--node-id). Options override variables, and both override this file.\n\
         # An empty value counts as not set. Times and sizes can have a unit, as in \"1.5s\" or \"64MiB\".\n"
         .to_owned();
-    for definition in in_effect(definitions) {
+    for definition in table::in_effect(definitions) {
         text.push('\n');
         for line in definition.about.lines() {
             let _ = writeln!(text, "# {line}");

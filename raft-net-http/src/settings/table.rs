@@ -70,7 +70,7 @@ macro_rules! table {
             let mut config = Config::default();
             $(
                 let $name = $raft_key;
-                if !$values.taken.contains(&$name) { config.$raft_field = $raft; }
+                if !is_taken(&$values.all, $name) { config.$raft_field = $raft; }
             )*
             config
         }

@@ -15,7 +15,7 @@ use raft_actor_protocol::{
     parse_path, parse_size,
 };
 
-use super::{Definition, table};
+use super::Definition;
 use crate::server::exit::{EXIT_REFUSED, code_for_refusal};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -46,23 +46,20 @@ pub struct Values {
     /// The values that were not read yet.
     values: HashMap<String, Value>,
     definitions: Vec<Definition>,
-    /// The names of the framework's settings that the program uses for its own.
-    pub(super) taken: Vec<&'static str>,
+    /// Also has the framework's definitions whose names the program has taken.
+    pub(super) all: Vec<Definition>,
     has_certificates: bool,
     pub(super) problems: Vec<String>,
 }
 
 impl Values {
-    pub(super) fn new(values: HashMap<String, Value>, definitions: &[Definition]) -> Values {
-        let is_unknown = |name: &&String| !definitions.iter().any(|definition| definition.name == **name);
+    pub(super) fn new(values: HashMap<String, Value>, all: &[Definition], kept: Vec<Definition>) -> Values {
+        let is_unknown = |name: &&String| !all.iter().any(|definition| definition.name == **name);
         let mut problems: Vec<String> =
-            values.keys().filter(is_unknown).map(|name| unknown(name, definitions)).collect();
+            values.keys().filter(is_unknown).map(|name| unknown(name, all)).collect();
         problems.sort();
         let has_certificates: bool = values.get("certs").is_some_and(|certs| !is_unset(certs));
-        let taken = definitions.iter().map(|it| it.name).filter(|name| table::is_taken(definitions, name));
-        // Repeated names stay: the first definition decides whether a setting is required.
-        let definitions: Vec<Definition> = table::without_taken(definitions).copied().collect();
-        Values { values, definitions, taken: taken.collect(), has_certificates, problems }
+        Values { values, definitions: kept, all: all.to_vec(), has_certificates, problems }
     }
 
     /// Adds a problem.
