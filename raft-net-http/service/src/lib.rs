@@ -16,6 +16,8 @@ mod sharded;
 mod sharded_builder;
 mod storage;
 mod strict_json;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod witness;
 
 #[cfg(feature = "axum")]

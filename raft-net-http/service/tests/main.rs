@@ -11,6 +11,7 @@ mod sharded;
 mod sharded_data;
 mod shutdown;
 mod support;
+mod testing;
 mod threads;
 
 use raft_harness::ports;

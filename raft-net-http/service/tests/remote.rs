@@ -1,26 +1,21 @@
 //! The same state machine behind the remote client and in the simulator.
 
 use raft_actor_testkit::{Chance, Operation, Simulation, Workload};
-use raft_service::{Client, ClientConfig, Producer, SerdeMachine, Service, connect, connect_named};
+use raft_service::{
+    Client, ClientConfig, Producer, SerdeMachine, Service, connect, connect_named, testing::Cluster,
+};
 
-use crate::support::{self, Command, Counters, FRAMEWORKS, Framework, Single, add, settings};
+use crate::support::{self, Command, Counters, FRAMEWORKS, Framework, Single, add, patient};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_writes_and_queries_through_each_node_of_a_cluster() {
-    let directory = tempfile::tempdir().unwrap();
-    let addresses = [1, 2, 3].map(|_| crate::ports::reserve().to_string());
-    let members: Vec<String> = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect();
-    let (members, mut services) = (members.join(","), Vec::new());
-    for (index, address) in addresses.iter().enumerate() {
-        let id = (index + 1).to_string();
-        let flags = [("node_id", &*id), ("address", address), ("members", &members)];
-        let builder =
-            Service::builder(Counters::default()).settings(settings(&directory.path().join(&id), &flags));
-        let raft = builder.start().await.unwrap().with_queries();
-        tokio::spawn(FRAMEWORKS[index % 2].serve(raft.clone()));
-        drop(support::connect(address));
-        services.push(raft);
-    }
+    let cluster = Cluster::start(async |settings| {
+        let framework = FRAMEWORKS[settings.node_id.0 as usize % 2];
+        let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
+        tokio::spawn(framework.serve(raft.with_queries()));
+        Ok(())
+    });
+    let addresses = cluster.addresses();
     for (count, address) in (1..).zip(&addresses) {
         let client: Client<Counters> = connect([address], ClientConfig::default()).await.unwrap();
         assert_eq!(client.write(add("a", 1)).await.unwrap(), count);
@@ -30,9 +25,6 @@ async fn a_client_writes_and_queries_through_each_node_of_a_cluster() {
         let producer: Producer<Counters> =
             connect_named(&addresses, "p", ClientConfig::default()).await.unwrap();
         assert_eq!(producer.write_as(1, add("b", 5)).await.unwrap(), 5);
-    }
-    for raft in services {
-        raft.node().shutdown().await;
     }
 }
 

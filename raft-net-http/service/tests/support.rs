@@ -73,6 +73,13 @@ pub(crate) fn settings(data: &Path, flags: &[(&str, &str)]) -> Settings {
     settings
 }
 
+/// Lets requests outlast a busy machine.
+pub(crate) fn patient(mut settings: Settings) -> Settings {
+    let _ = tracing_subscriber::fmt().with_test_writer().try_init();
+    settings.raft.request_timeout = TIMEOUT;
+    settings
+}
+
 /// A single node, which shuts down before its directory is deleted.
 pub(crate) struct Single {
     pub(crate) raft: Service<Counters>,
