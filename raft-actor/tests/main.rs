@@ -42,6 +42,7 @@ mod scripts;
 mod serde_types;
 mod sessions;
 mod shards;
+mod simulated_upgrades;
 mod simulation;
 mod slow_apply;
 mod snapshot_transfers;

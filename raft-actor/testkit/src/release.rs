@@ -91,7 +91,9 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
     fn snapshot(&self) -> Option<SnapshotView> {
         match self {
             Release::Previous(machine) => machine.snapshot(),
-            Release::Current(machine) => machine.snapshot(),
+            Release::Current(machine) => {
+                machine.snapshot().map(|view| checked(view, Current::check_snapshot))
+            }
         }
     }
 
@@ -102,9 +104,13 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         }
     }
 
-    /// The current release must also read the snapshots of the previous one.
+    /// Accepts a snapshot of either release, because a check may demand that a snapshot has all fields of its
+    /// own release. `restore` finds out whether the other release can read it.
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        Current::check_snapshot(reader)
+        let mut bytes = Vec::new();
+        reader.read_to_end(&mut bytes)?;
+        Current::check_snapshot(&mut bytes.as_slice())
+            .or_else(|error| Previous::check_snapshot(&mut bytes.as_slice()).map_err(|_| error))
     }
 
     fn digest(&self) -> Option<Digest> {
@@ -113,4 +119,20 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
             Release::Current(machine) => machine.digest(),
         }
     }
+}
+
+/// Returns a view that fails unless `check` accepts its bytes. Otherwise, a lenient check of the previous
+/// release could hide a broken snapshot of the current one.
+fn checked(
+    view: SnapshotView,
+    check: fn(&mut dyn io::Read) -> Result<(), StateMachineError>,
+) -> SnapshotView {
+    Box::new(move |writer| {
+        let mut bytes = Vec::new();
+        view(&mut bytes)?;
+        check(&mut bytes.as_slice()).map_err(|error| {
+            io::Error::other(format!("the current release cannot read the snapshot back: {error}"))
+        })?;
+        writer.write_all(&bytes)
+    })
 }
