@@ -29,6 +29,8 @@ pub(crate) use encoding::{
 };
 pub(crate) use guard::{guarded, panic_message};
 pub(crate) use machine_type::{CheckSnapshot, MachineType};
+#[doc(hidden)]
+pub use message_pack::command_text;
 pub use records::{RecordChange, Records};
 pub(crate) use records::{position_in, position_record};
 pub use serde_machine::SerdeMachine;

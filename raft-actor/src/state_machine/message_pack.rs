@@ -7,6 +7,7 @@ mod decoder;
 mod encoder;
 mod fields;
 mod items;
+mod text;
 mod tokens;
 
 use serde::{
@@ -14,6 +15,7 @@ use serde::{
     de::{DeserializeOwned, Error as _, value::Error},
 };
 
+pub use self::text::command_text;
 use self::{decoder::Decoder, encoder::Encoder, items::Ignorable};
 
 /// Tells these bytes from those of other encodings. The last byte is the version of the format.

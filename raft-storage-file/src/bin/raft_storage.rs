@@ -10,7 +10,11 @@ use std::{
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use raft_actor::types::{LogIndex, NodeId};
+use raft_actor::{
+    sessions::SessionCommand,
+    state_machine::command_text,
+    types::{LogIndex, NodeId, ShardId},
+};
 use raft_storage_file::{
     convert::{Direction, convert},
     disk::{Disk, RealDisk},
@@ -285,6 +289,26 @@ fn dump_all(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Re
     written.map(|()| code)
 }
 
+/// Returns a MessagePack command as text. The log does not say whether the headers of a session and a shard
+/// come first, so this tries each layout, and returns `None` unless exactly one fits.
+fn readable(entry: &[u8]) -> Option<String> {
+    let in_session = |bytes| match postcard::take_from_bytes(bytes).ok()? {
+        (SessionCommand::WithoutSession(()) | SessionCommand::InSession { .. }, rest) => command_text(rest),
+        _ => None,
+    };
+    // A write is the first variant of a data group's commands.
+    let in_shard = match postcard::take_from_bytes::<(u32, ShardId)>(entry) {
+        Ok(((0, shard), rest)) => in_session(rest).map(|text| format!("for shard {shard}: {text}")),
+        _ => None,
+    };
+    let mut texts = [command_text(entry), in_session(entry), in_shard].into_iter().flatten();
+    texts.next().filter(|_| texts.next().is_none())
+}
+
+fn from_hex(text: &str) -> Vec<u8> {
+    (0..text.len()).step_by(2).filter_map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
+}
+
 fn print_record(record: &Record, out: &mut dyn Write) -> io::Result<()> {
     match record {
         Record::Frame { file, offset, number, kind, first_index, entries, .. } => {
@@ -292,7 +316,8 @@ fn print_record(record: &Record, out: &mut dyn Write) -> io::Result<()> {
             writeln!(out, "{name} {offset}: frame {number}, {kind}, {entries} entries from {first_index} on")
         }
         Record::Entry { index, term, kind, payload, .. } => {
-            writeln!(out, "  {index}@{term} {kind} {payload}")
+            let text = (*kind == "command").then(|| readable(&from_hex(payload))).flatten();
+            writeln!(out, "  {index}@{term} {kind} {}", text.as_ref().unwrap_or(payload))
         }
         Record::Group { group, hard_state, purged, last, .. } => {
             writeln!(out, " group {group}, term {}, entries after {purged} up to {last}", hard_state.term)
@@ -409,7 +434,8 @@ fn skip_one(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Re
     let begin: String = skipped.command.iter().take(32).map(|byte| format!("{byte:02x}")).collect();
     let more = if skipped.command.len() > 32 { "..." } else { "" };
     let (id, bytes) = (skipped.id, skipped.command.len());
-    writeln!(out, "the command at {id} has {bytes} bytes: {begin}{more}")?;
+    let text = readable(&skipped.command).unwrap_or_else(|| format!("{begin}{more}"));
+    writeln!(out, "the command at {id} has {bytes} bytes: {text}")?;
     match really {
         true => writeln!(out, "it is now a no-op")?,
         false => writeln!(out, "it would become a no-op; nothing was changed; add `--yes` to do it")?,
