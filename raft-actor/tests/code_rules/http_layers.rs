@@ -21,7 +21,7 @@ const ADMIN: Layers = &[
     &["state"],
     &["rpc"],
     &["survey"],
-    &["overview", "target"],
+    &["divergence", "overview", "target"],
     &["routes"],
     &["responder"],
     &["lib"],

@@ -3,6 +3,7 @@
 mod answer;
 mod client_addresses;
 mod compat;
+mod divergence;
 mod overview;
 mod responder;
 mod routes;
@@ -11,14 +12,15 @@ mod state;
 mod survey;
 mod target;
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
-use actix_web::{Resource, web};
+use actix_web::{Resource, rt, web};
 use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine, status::Alarm};
 use raft_net_http::{Endpoint, Nodes, RequestGuard};
 use tokio::sync::Semaphore;
 
 use self::{
+    divergence::log_divergences,
     responder::responder,
     routes::{
         backup::{self, BACKUPS_MAX},
@@ -70,6 +72,7 @@ impl Admin {
             last_backup: LastBackup::default(),
             client_addresses: Default::default(),
             last_overview: Default::default(),
+            comparing: Once::new(),
         };
         Admin { shared: web::Data::new(shared), guard: RequestGuard::local() }
     }
@@ -101,6 +104,7 @@ impl Admin {
         let Admin { shared, guard } = self.clone();
         move |config| {
             shared.process.record_histories();
+            shared.comparing.call_once(|| drop(rt::spawn(log_divergences(shared.clone().into_inner()))));
             let public = |path: &str| web::resource(path).app_data(shared.clone());
             let guarded =
                 |path: &str, resource: fn(Resource) -> Resource| resource(public(path)).wrap(guard.clone());

@@ -11,7 +11,7 @@ use std::{
 
 use raft_actor::{
     shards::{MapChange, ShardMap},
-    types::{GroupId, NodeId},
+    types::{GroupId, NodeId, ShardId},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -139,6 +139,15 @@ impl Operator {
         self.repeat(|| self.http.get(SHARDS_PATH))
     }
 
+    /// Asks a node for the shard of a command, without applying the command.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`] except [`ClientError::Unknown`].
+    pub fn shard_of(&self, command: &Value) -> Result<ShardId, ClientError> {
+        self.repeat(|| self.http.read(FIND_SHARD_PATH, command))
+    }
+
     /// Changes the shard map. The shards move after this method has returned.
     ///
     /// # Errors
@@ -196,7 +205,7 @@ impl Operator {
         let opened = match open(&http) {
             // In a sharded application, the session must belong to the shard of the command.
             Err(error) if error.reason() == Some(Reason::ShardRequired) => {
-                http.headers.shard = Some(self.repeat(|| self.http.read(FIND_SHARD_PATH, command))?);
+                http.headers.shard = Some(self.shard_of(command)?);
                 open(&http)
             }
             opened => opened,

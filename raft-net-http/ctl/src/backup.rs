@@ -30,7 +30,7 @@ use crate::{
     Failure, Printable,
     flags::{group, parent, switch},
     meter::Meter,
-    status::print_json,
+    status::{divergences, print_json},
 };
 
 /// How much to write between two flushes. If a node uses the same disk, a large flush would delay its writes.
@@ -104,6 +104,13 @@ fn run_save(
     // The backup matters more than the count, so it is saved even if the statuses are unavailable.
     let logs: Option<Logs> = stale.then(|| Logs::of(operator, group(flags)).ok()).flatten();
     let mut saved: Saved = save(operator, stale, destination, file, json)?;
+    // The backup is saved, so neither a failed request nor a closed standard error is a failure.
+    for divergence in divergences(operator).unwrap_or_default() {
+        let _ = writeln!(
+            Printable::new(io::stderr()),
+            "warning: replicas have diverged, so this backup may have a wrong state. {divergence}"
+        );
+    }
     if let Some(logs) = logs {
         saved.missing = match saved.shards {
             Some(_) => Missing::of_shards(&logs),

@@ -1,7 +1,7 @@
 //! `raftctl shard`: shows and changes the shard map of a sharded application.
 
 use std::{
-    io::Write,
+    io::{self, Write},
     thread,
     time::{Duration, Instant},
 };
@@ -45,8 +45,12 @@ pub(crate) fn command() -> Command {
         .subcommand(Command::new("list").about("Show the data groups, and how many shards each one has"))
         .subcommand(
             Command::new("find")
-                .about("Show the shard and the group of a routing key")
-                .arg(Arg::new("key").required(true).help("Routing key, as the application defines it")),
+                .about("Show the shard and the group of a routing key or a command")
+                .arg(Arg::new("key").required(true).help("Routing key, if the application's keys are text"))
+                .arg(switch(
+                    "command",
+                    "Read the argument as a command in JSON. This works for binary keys, too",
+                )),
         )
         .subcommand(
             change("join", "Start a new group, and move shards to it")
@@ -72,10 +76,7 @@ pub(crate) fn run(
     let number = |name| flags.get_one::<u32>(name).copied().unwrap_or_default();
     let change = match command {
         "list" => return list(&operator.shard_map()?, json, out),
-        "find" => {
-            let key = flags.get_one::<String>("key").map_or("", String::as_str);
-            return find(&operator.shard_map()?, key, json, out);
-        }
+        "find" => return find(operator, flags, json, out),
         "join" => {
             let members = node_ids(flags, "members")?.into_iter().collect();
             MapChange::Join { group: GroupId(number("id")), members }
@@ -153,8 +154,22 @@ fn list(map: &ShardMap, json: bool, out: &mut dyn Write) -> Result<(), Failure> 
     }
 }
 
-fn find(map: &ShardMap, key: &str, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
-    let shard = shard_of(key.as_bytes(), map.shard_count());
+fn find(operator: &Operator, flags: &ArgMatches, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
+    let key = flags.get_one::<String>("key").map_or("", String::as_str);
+    let map = operator.shard_map()?;
+    let (subject, shard) = if flags.get_flag("command") {
+        let command = serde_json::from_str(key)
+            .map_err(|error| Failure::Refused(format!("the command is not valid JSON: {error}")))?;
+        ("The command".to_owned(), operator.shard_of(&command)?)
+    } else {
+        // Only the application knows the bytes of its keys. The result counts even if nobody reads this.
+        let _ = writeln!(
+            io::stderr(),
+            "note: this hashes the key as text; for a binary key, such as a UUID or a number, pass a command \
+             with `--command`"
+        );
+        (format!("The routing key {key}"), shard_of(key.as_bytes(), map.shard_count()))
+    };
     let placement = map.shards.get(shard.0 as usize);
     let placement = placement.ok_or_else(|| Failure::Refused("the cluster has no shards".to_owned()))?;
     let (group, moving_to) = (placement.group, placement.moving_to);
@@ -162,7 +177,7 @@ fn find(map: &ShardMap, key: &str, json: bool, out: &mut dyn Write) -> Result<()
         return print_json(&json!({ "shard": shard, "group": group, "moving_to": moving_to }), out);
     }
     let moving = moving_to.map(|to| format!(" It is moving to group {to}.")).unwrap_or_default();
-    Ok(writeln!(out, "The routing key {key} belongs to shard {shard}, in group {group}.{moving}")?)
+    Ok(writeln!(out, "{subject} belongs to shard {shard}, in group {group}.{moving}")?)
 }
 
 #[cfg(test)]

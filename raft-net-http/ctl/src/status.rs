@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use raft_actor::types::NodeId;
+use raft_actor::{status::Cause, types::NodeId};
 use raft_actor_client::{
     ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, printable, summary::Summary,
     words,
@@ -88,6 +88,12 @@ impl Judged {
         }
         Ok(())
     }
+}
+
+/// Describes each group whose replicas had different digests in their last comparison.
+pub(crate) fn divergences(operator: &Operator) -> Result<Vec<String>, ClientError> {
+    let problems = Judged::of(operator)?.health.problems.into_iter();
+    Ok(problems.filter(|it| it.name == Cause::Diverged.name()).map(|it| it.message).collect())
 }
 
 pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Result<(), Failure> {

@@ -6,6 +6,7 @@ mod backup_destinations;
 mod clients;
 mod commands;
 mod dev;
+mod diverged_backups;
 mod errors;
 mod forms;
 mod groups;
@@ -15,6 +16,7 @@ mod mistakes;
 mod outcomes;
 mod output;
 mod servers;
+mod shard_find;
 mod versions;
 
 use raft_harness::{any_program::raftctl as run, in_process as support, mock, ports};

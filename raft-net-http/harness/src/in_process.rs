@@ -154,11 +154,7 @@ impl Nodes {
     /// and group 3 on node 3. Also returns node 1.
     pub fn start_sharded() -> (Nodes, ShardedNode<Queue>) {
         let mut nodes = Nodes::listen(3, 0, None);
-        let [first, ..] = [1, 2, 3].map(|id| {
-            nodes.run_process(id);
-            let builder = ShardedNode::<Queue>::builder(&nodes.groups[&id], MemoryGroupStorage::new());
-            System::new().block_on(builder.shards(12).config(config()).start()).expect("the node can start")
-        });
+        let [first, ..] = [1, 2, 3].map(|id| nodes.run_sharded::<Queue>(id));
         for (group, node) in [(2, 1), (3, 3)] {
             change_map(&first, &MapChange::Join { group: GroupId(group), members: [NodeId(node)].into() });
         }
@@ -166,6 +162,17 @@ impl Nodes {
         wait_until(PATIENCE, "balanced shards", is_settled);
         nodes.wait_for_groups(|overview| overview.is_healthy && overview.group_count == 4);
         (nodes, first)
+    }
+
+    pub fn groups(&self, id: usize) -> &Groups {
+        &self.groups[&id]
+    }
+
+    /// Starts a process of a sharded cluster with 12 shards.
+    pub fn run_sharded<S: Sharded>(&mut self, id: usize) -> ShardedNode<S> {
+        self.run_process(id);
+        let builder = ShardedNode::<S>::builder(&self.groups[&id], MemoryGroupStorage::new());
+        System::new().block_on(builder.shards(12).config(config()).start()).expect("the node can start")
     }
 
     /// Starts a group in a process. If `members` is empty, the node waits to be added.

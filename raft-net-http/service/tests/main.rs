@@ -1,6 +1,7 @@
 //! Tests of services in this process. The package `docs` runs programs that call `Service::start`.
 
 mod axum_bodies;
+mod divergence;
 mod frameworks;
 mod handle;
 mod migration;

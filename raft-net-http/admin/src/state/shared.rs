@@ -1,7 +1,7 @@
 //! The state behind the routes.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, Mutex, MutexGuard, Once, PoisonError,
     atomic::{AtomicU64, Ordering},
 };
 
@@ -24,6 +24,8 @@ pub(crate) struct Shared {
     pub(crate) client_addresses: tokio::sync::Mutex<Reported>,
     /// The JSON of the dashboard's latest overview, and when its survey ended.
     pub(crate) last_overview: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
+    /// Starts the task that logs divergences.
+    pub(crate) comparing: Once,
 }
 
 #[derive(Default)]
