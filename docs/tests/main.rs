@@ -9,6 +9,7 @@ mod figure_2;
 mod guides;
 mod monitoring;
 mod operate;
+mod own_settings;
 mod programs;
 mod reference;
 #[expect(dead_code, reason = "the target `slow` runs the sessions that start programs")]

@@ -47,6 +47,8 @@ pub use peer::{
     requests,
     transport::{self, HttpTransport},
 };
+#[doc(hidden)]
+pub use server::{Embedded, OtherServer};
 pub use server::{
     connections,
     guard::{self, RequestGuard},

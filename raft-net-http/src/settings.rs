@@ -3,7 +3,8 @@
 //! options override both. An empty value counts as not set.
 //!
 //! The table [`DEFINITIONS`] defines the settings that every program has. The options, the environment
-//! variables and the reference file are derived from it. A program can add [`Definition`]s of its own:
+//! variables and the reference file are derived from it. A program can add [`Definition`]s of its own with
+//! [`Settings::of_this_process_with_own`]. If it has its own command line, it reads the [`Sources`] itself:
 //!
 //! ```
 //! use raft_net_http::settings::{self, Definition, Settings, SettingsError, Sources};
@@ -33,6 +34,7 @@ mod check;
 mod definition;
 mod file;
 mod ports;
+mod process;
 mod sources;
 mod table;
 mod trace_file;
@@ -41,11 +43,9 @@ mod values;
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
-    io::{self, Write},
     path::{Path, PathBuf},
 };
 
-use clap::{Arg, ArgAction};
 use raft_actor::{
     backup::BackupReader,
     config::Config,
@@ -64,10 +64,7 @@ pub use self::{
     table::DEFINITIONS,
     values::{SettingsError, Values},
 };
-use crate::{
-    FrameLimits, HttpTransport, LogWriter, RequestGuard, Tls, Tokens,
-    run::{EXIT_REFUSED, Listen},
-};
+use crate::{FrameLimits, HttpTransport, RequestGuard, Tls, Tokens, run::Listen};
 
 /// The settings that every program has. [`DEFINITIONS`] describes each of them.
 #[derive(Clone, Debug)]
@@ -125,39 +122,23 @@ impl Settings {
 
     /// Does the same as [`Settings::of_this_process`], but `--check-config` runs `check`.
     pub fn of_this_process_with(check: impl FnOnce(&Settings) -> Result<(), SettingsError>) -> Settings {
-        crate::run::catch_sighup();
-        let only_check: Arg = Arg::new("check-config")
-            .long("check-config")
-            .action(ArgAction::SetTrue)
-            .help("Check the configuration, list every problem, and exit");
-        let command = command_with_settings(command_with_version().arg(only_check), DEFINITIONS);
-        let matches = command.try_get_matches().unwrap_or_else(|error| {
-            // clap reports `--help` as an error, but it is a success.
-            let refused = error.use_stderr();
-            let _ = error.print();
-            std::process::exit(if refused { EXIT_REFUSED.into() } else { 0 })
-        });
-        let sources: Sources = Sources::from_matches(&matches, DEFINITIONS);
-        for warning in sources.warnings(DEFINITIONS) {
-            let _ = LogWriter::stderr().write_all(format!("{warning}\n").as_bytes());
-            LogWriter::drain();
-        }
-        let read = sources.read(DEFINITIONS).and_then(|mut values| {
-            let settings = Settings::read(&mut values);
-            values.finish()?;
-            if matches.get_flag("check-config") {
-                check(&settings)?;
-                // The exit code has the result, even if nobody reads the output.
-                let _ = writeln!(io::stdout(), "the configuration of node {} is valid", settings.node_id);
-                std::process::exit(0);
-            }
-            Ok(settings)
-        });
-        read.unwrap_or_else(|error| {
-            let _ = writeln!(io::stderr(), "{error}");
-            let code: u8 = if matches.get_flag("check-config") { EXIT_REFUSED } else { error.exit_code() };
-            std::process::exit(code.into())
-        })
+        process::read(&[], Box::new(|_| {}), Box::new(check))
+    }
+
+    /// Does the same as [`Settings::of_this_process_with`], and also reads the program's `own` settings from
+    /// the same sources. `read` converts their values. `--help` and `--check-config` cover both kinds.
+    ///
+    /// # Panics
+    ///
+    /// `read` omits one of the settings, or the framework already has a setting or an option with its name.
+    pub fn of_this_process_with_own<T>(
+        own: &[Definition],
+        read: impl FnOnce(&mut Values) -> T,
+        check: impl FnOnce(&Settings) -> Result<(), SettingsError>,
+    ) -> (Settings, T) {
+        let mut result: Option<T> = None;
+        let settings = process::read(own, Box::new(|values| result = Some(read(values))), Box::new(check));
+        (settings, result.expect("the process exits unless the values were read"))
     }
 
     /// Converts the values of all [`DEFINITIONS`]. The settings are valid only if [`Values::finish`] returns
@@ -343,16 +324,6 @@ impl From<&Settings> for Listen {
             None => listen,
         }
     }
-}
-
-/// The output omits the name of the program, because the number is not the program's.
-fn command_with_version() -> clap::Command {
-    let version = Arg::new("version").short('V').long("version").action(ArgAction::Version);
-    clap::Command::new("node")
-        .display_name("raft-actor framework")
-        .version(raft_actor::FRAMEWORK_VERSION)
-        .disable_version_flag(true)
-        .arg(version.help("Print the version of the framework, and exit"))
 }
 
 fn raft(values: &mut Values) -> Config {

@@ -13,7 +13,8 @@ use raft_actor::{
 };
 use raft_net_http::{
     Settings, cannot_start,
-    run::{EXIT_FAILED, EXIT_PORT_BUSY, EXIT_REFUSED, exit_on_early_signal},
+    run::{EXIT_FAILED, EXIT_PORT_BUSY, EXIT_REFUSED, EarlyExit, exit_on_early_signal},
+    settings::{Definition, SettingsError, Values},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -36,16 +37,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
     /// [`cannot_start`]. To handle the error yourself, use [`Service::builder`]. A witness has no state, so
     /// with the setting `witness`, this function [runs the witness](serve_witness) and then ends the process.
     pub async fn start(state: S) -> Service<S> {
-        let _early_exit = exit_on_early_signal();
-        let settings = Settings::of_this_process_with(storage::check);
-        if settings.witness {
-            exit(serve_witness(&settings).await);
-        }
-        Service::builder(state)
-            .settings(settings)
-            .start()
-            .await
-            .unwrap_or_else(|error| exit(cannot_start(error)))
+        Service::builder(state).start_or_exit().await
     }
 
     /// Returns a builder with the defaults of [`Service::start`].
@@ -81,18 +73,76 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
     steps: Vec<Step<M>>,
     has_storage: bool,
     has_snapshots: bool,
+    /// Set from the moment that the builder reads the settings of the process.
+    early_exit: Option<EarlyExit>,
 }
 
 impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     fn new(machine: M, state: fn(&M) -> &S) -> ServiceBuilder<S, M> {
-        let steps = Vec::new();
-        ServiceBuilder { machine, state, settings: None, steps, has_storage: false, has_snapshots: false }
+        ServiceBuilder {
+            machine,
+            state,
+            settings: None,
+            steps: Vec::new(),
+            has_storage: false,
+            has_snapshots: false,
+            early_exit: None,
+        }
     }
 
     /// Sets the settings. Default: [`Settings::of_this_process`], which exits if they are invalid.
     pub fn settings(mut self, settings: Settings) -> ServiceBuilder<S, M> {
         self.settings = Some(settings);
         self
+    }
+
+    /// Reads the settings of this process together with your `own`, and returns the builder and the result of
+    /// `read`. Both kinds come from the same flags, variables and file, and follow the same rules. `--help`
+    /// and `--check-config` cover both. If any setting is invalid, this lists the problems and exits.
+    ///
+    /// ```no_run
+    /// # use raft_service::{Position, StateMachine};
+    /// # #[derive(serde::Serialize, serde::Deserialize)] struct Counter(u64);
+    /// # impl StateMachine for Counter {
+    /// #     type Command = u64; type Output = u64;
+    /// #     fn apply(&mut self, _: Position, _: u64) -> u64 { 0 }
+    /// # }
+    /// use raft_service::{Definition, Service};
+    ///
+    /// # async fn start() {
+    /// let own = [Definition::required("webhook", "https://example.com/hook", "Receives each change.")];
+    /// let builder = Service::builder(Counter(0));
+    /// let (builder, url) = builder.read_settings(&own, |values| values.text("webhook"));
+    /// let raft = builder.start_or_exit().await;
+    /// # }
+    /// ```
+    ///
+    /// `--check-config` checks the default storage, unless you have already replaced it.
+    ///
+    /// # Panics
+    ///
+    /// `read` omits one of the settings, or the framework already has a setting or an option with its name.
+    pub fn read_settings<T>(
+        mut self,
+        own: &[Definition],
+        read: impl FnOnce(&mut Values) -> T,
+    ) -> (ServiceBuilder<S, M>, T) {
+        self.early_exit = Some(exit_on_early_signal());
+        let (settings, own) = Settings::of_this_process_with_own(own, read, self.check());
+        (self.settings(settings), own)
+    }
+
+    /// Returns the checks of `--check-config`.
+    fn check(&self) -> fn(&Settings) -> Result<(), SettingsError> {
+        if self.has_storage { Settings::check } else { storage::check }
+    }
+
+    fn take_settings(&mut self) -> Settings {
+        // A program that passes its own settings may already serve other clients.
+        self.settings.take().unwrap_or_else(|| {
+            self.early_exit = Some(exit_on_early_signal());
+            Settings::of_this_process_with(self.check())
+        })
     }
 
     /// Sets the storage for the log. Default: files in the directory `raft` of the data directory.
@@ -135,11 +185,9 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     ///
     /// The storage or the trace file can't be opened, the settings describe a witness, or
     /// [`NodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit code for it.
-    pub async fn start(self) -> Result<Service<S, M>, Box<dyn Error>> {
-        // A program that passes its own settings may already serve other clients.
-        let _early_exit = self.settings.is_none().then(exit_on_early_signal);
-        let check = if self.has_storage { Settings::check } else { storage::check };
-        let settings: Settings = self.settings.unwrap_or_else(|| Settings::of_this_process_with(check));
+    /// [`into_send_sync`](crate::into_send_sync) lets it cross threads.
+    pub async fn start(mut self) -> Result<Service<S, M>, Box<dyn Error>> {
+        let settings: Settings = self.take_settings();
         logging::start();
         if settings.witness {
             return Err(
@@ -157,5 +205,15 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         }
         let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await?;
         Ok(Service::new(node, self.state, settings))
+    }
+
+    /// Does the same as [`ServiceBuilder::start`], but handles errors and the setting `witness` as
+    /// [`Service::start`] does: it ends the process.
+    pub async fn start_or_exit(mut self) -> Service<S, M> {
+        let settings: Settings = self.take_settings();
+        if settings.witness {
+            exit(serve_witness(&settings).await);
+        }
+        self.settings(settings).start().await.unwrap_or_else(|error| exit(cannot_start(error)))
     }
 }

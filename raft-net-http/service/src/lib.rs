@@ -5,6 +5,7 @@
 mod axum_server;
 mod builder;
 mod client;
+mod embedding;
 mod error;
 mod leading;
 mod logging;
@@ -14,6 +15,7 @@ mod service;
 mod session;
 mod sharded;
 mod sharded_builder;
+mod start_error;
 mod storage;
 mod strict_json;
 #[cfg(feature = "testing")]
@@ -34,7 +36,10 @@ pub use {
         self, ConnectOptions,
         error::{Done, ErrorKind},
     },
-    raft_net_http::{self, Settings, cannot_start},
+    raft_net_http::{
+        self, Settings, cannot_start,
+        settings::{Definition, Values},
+    },
     raft_storage_file, tokio,
 };
 
@@ -47,6 +52,7 @@ pub use self::{
     session::Session,
     sharded::{CustomShardedService, ShardedService},
     sharded_builder::ShardedServiceBuilder,
+    start_error::into_send_sync,
     strict_json::StrictJson,
     witness::serve_witness,
 };

@@ -9,6 +9,8 @@ use std::{
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Sharded};
+use raft_actor_admin::Admin;
+use raft_net_http::ShardApi;
 
 use crate::{
     server_parts::{Routes, ServerParts},
@@ -32,20 +34,74 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         self
     }
 
+    /// Declares that your routes at `prefix` and below it check their own callers, so that they can be a
+    /// public API. `"/"` covers all routes that you pass to `serve` or `serve_axum`. Call this once for each
+    /// prefix.
+    ///
+    /// For these paths, the node accepts every `Host` and `Origin`, needs no certificate or token, and leaves
+    /// the header `Authorization` to you. So login, CORS and CSRF protection are your job, also in a wildcard
+    /// route or a fallback. The limits for bodies and connections still apply.
+    ///
+    /// The routes of the framework and of [`Service::with_client_api`] stay protected. A default service in
+    /// the latter is dropped.
+    ///
+    /// # Panics
+    ///
+    /// `prefix` is reserved for the framework, or is not a plain path such as `/api/v1`.
+    #[must_use = "only the returned handle serves public routes"]
+    #[track_caller]
+    #[doc(alias("CORS", "allowed_hosts", "allowed_origins"))]
+    pub fn with_public_routes(mut self, prefix: &str) -> Service<S, M> {
+        ServerParts::make_mut(&mut self.server).public.add(prefix);
+        self
+    }
+
     /// Serves your actix-web routes, the other nodes, the client API, the admin routes, the metrics and the
     /// dashboard. Until you call this, the other nodes can't reach this one, so it has no quorum.
     ///
-    /// Returns the exit code for the process after SIGINT or SIGTERM, or when the node fails.
+    /// Returns the exit code for the process after SIGINT or SIGTERM, or when the node stops.
     /// [`run()`](raft_net_http::run()) describes the shutdown.
     ///
-    /// With TLS or tokens, your routes need the role `client`. They never receive requests for `/metrics`,
-    /// `/livez`, `/readyz` or paths under `/raft/`.
+    /// With TLS or tokens, your routes need the role `client`, unless they are
+    /// [public](Service::with_public_routes). They never receive requests for `/metrics`, `/livez`, `/readyz`
+    /// or paths under `/raft/`. If a handler panics, its client gets status 500 with `"done":"maybe"`.
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
         self.server.clone().serve(with_handle(self, routes)).await
     }
 }
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
+    /// Does the same as [`Service::with_client_api`]. The routes of `raftctl shard` remain.
+    #[must_use = "only the returned handle serves these routes"]
+    pub fn with_client_api(
+        mut self,
+        routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
+    ) -> ShardedService<S, M> {
+        let api: ShardApi<M> =
+            ShardApi::new(self.node(), &self.server.endpoint).with_guard(self.settings().admin_guard());
+        let own: Routes = with_handle(self.clone(), routes);
+        let all: Routes = Arc::new(move |app| own(app.configure(api.map_routes())));
+        ServerParts::make_mut(&mut self.server).own_api = Some(all);
+        self
+    }
+
+    /// Does the same as [`Service::with_public_routes`].
+    ///
+    /// # Panics
+    ///
+    /// `prefix` is reserved for the framework, or is not a plain path such as `/api/v1`.
+    #[must_use = "only the returned handle serves public routes"]
+    #[track_caller]
+    pub fn with_public_routes(mut self, prefix: &str) -> ShardedService<S, M> {
+        ServerParts::make_mut(&mut self.server).public.add(prefix);
+        self
+    }
+
+    /// Returns the admin routes, which also find the [client addresses](Admin::client_addresses) of members.
+    pub fn admin(&self) -> &Admin {
+        &self.server.admin
+    }
+
     /// Does the same as [`Service::serve`], and also serves the routes of `raftctl shard`.
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
         self.server.clone().serve(with_handle(self, routes)).await

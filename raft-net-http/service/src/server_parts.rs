@@ -12,7 +12,7 @@ use raft_actor::{
     runtime::BoxFuture,
 };
 use raft_actor_admin::Admin;
-use raft_net_http::{Endpoint, Settings, run, run::Served};
+use raft_net_http::{Embedded, Endpoint, OtherServer, Settings, guard::PublicPaths, run, run::Served};
 
 pub(crate) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
@@ -62,9 +62,22 @@ pub(crate) struct ServerParts {
     /// The application's replacement for `api`.
     pub(crate) own_api: Option<Routes>,
     pub(crate) admin: Admin,
+    pub(crate) public: PublicPaths,
+    embedded: Embedded,
 }
 
 impl ServerParts {
+    pub(crate) fn new(
+        nodes: Nodes,
+        settings: Settings,
+        endpoint: Endpoint,
+        api: Routes,
+        admin: Admin,
+    ) -> ServerParts {
+        let (public, embedded) = (PublicPaths::default(), Embedded::new((&settings).into()));
+        ServerParts { nodes, settings, endpoint, api, own_api: None, admin, public, embedded }
+    }
+
     /// Keeps the code that clones the parts out of the application's crate.
     pub(crate) fn make_mut(parts: &mut Arc<ServerParts>) -> &mut ServerParts {
         Arc::make_mut(parts)
@@ -77,7 +90,33 @@ impl ServerParts {
         Box::pin(async move { run(&self.nodes, &self.endpoint, &self.settings, all_routes).await })
     }
 
+    /// Serves the routes of the framework on the address of the node, and also runs `other`.
+    pub(crate) fn serve_beside(self: Arc<Self>, other: OtherServer) -> BoxFuture<'static, ExitCode> {
+        let parts = self.clone();
+        self.serve_with(Some(Arc::new(move |app| parts.mount_framework(app))), other)
+    }
+
+    /// Without `routes`, `other` has those of [`ServerParts::embed`].
+    pub(crate) fn serve_with(
+        self: Arc<Self>,
+        routes: Option<Routes>,
+        other: OtherServer,
+    ) -> BoxFuture<'static, ExitCode> {
+        Box::pin(async move { self.embedded.run(&self.nodes, &self.endpoint, routes, other).await })
+    }
+
+    /// Adds the routes of the framework to a server of the application.
+    pub(crate) fn embed(&self, app: &mut web::ServiceConfig) {
+        self.embedded.mount(app, &self.nodes, &self.endpoint, |scope| self.mount_framework(scope));
+    }
+
     fn mount(&self, app: &mut web::ServiceConfig, routes: &dyn Fn(&mut web::ServiceConfig)) {
+        self.mount_framework(app);
+        self.public.mount(app, self.own_api.is_some());
+        routes(app);
+    }
+
+    fn mount_framework(&self, app: &mut web::ServiceConfig) {
         match &self.own_api {
             // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.
             Some(own_api) => app.configure(self.admin.routes()).configure(&**own_api),
@@ -86,7 +125,6 @@ impl ServerParts {
         app.app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max))
             // The guard requires a lower role for these paths. A route of the application with a wildcard
             // must not receive them.
-            .service(web::scope("/raft").default_service(web::to(HttpResponse::NotFound)))
-            .configure(routes);
+            .service(web::scope("/raft").default_service(web::to(HttpResponse::NotFound)));
     }
 }

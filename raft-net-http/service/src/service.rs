@@ -36,7 +36,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         let api = routes_of(Api::without_queries(&node, &endpoint), &settings);
         let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
         let nodes = Nodes::Single((&node).into());
-        let server = ServerParts { nodes, settings, endpoint, api, own_api: None, admin };
+        let server = ServerParts::new(nodes, settings, endpoint, api, admin);
         Service { node, state, server: Arc::new(server) }
     }
 

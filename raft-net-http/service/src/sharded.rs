@@ -40,7 +40,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         let admin: Admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
         let api: Routes = Arc::new(move |app| api.routes()(app));
         let nodes = Nodes::Sharded(groups.clone());
-        let server = ServerParts { nodes, settings, endpoint, api, own_api: None, admin };
+        let server = ServerParts::new(nodes, settings, endpoint, api, admin);
         ShardedService { node, groups, server: Arc::new(server), state: PhantomData }
     }
 

@@ -9,7 +9,11 @@ use raft_actor::{
     storage::GroupStorage,
     transport::Transport,
 };
-use raft_net_http::{Settings, cannot_start, run::exit_on_early_signal};
+use raft_net_http::{
+    Settings, cannot_start,
+    run::{EarlyExit, exit_on_early_signal},
+    settings::{Definition, Values},
+};
 
 use crate::{
     builder::exit,
@@ -69,6 +73,8 @@ pub struct ShardedServiceBuilder<S, M: Sharded = SerdeMachine<S>> {
     runtime: Option<SharedRuntime>,
     transport: Option<WithTransport>,
     storage: Option<WithStorage<M>>,
+    /// Set from the moment that the builder reads the settings of the process.
+    early_exit: Option<EarlyExit>,
     state: PhantomData<fn() -> S>,
 }
 
@@ -81,6 +87,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             runtime: None,
             transport: None,
             storage: None,
+            early_exit: None,
             state: PhantomData,
         }
     }
@@ -100,6 +107,22 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     /// Sets the settings. Default: [`Settings::of_this_process`], which exits if they are invalid.
     pub fn settings(self, settings: Settings) -> ShardedServiceBuilder<S, M> {
         ShardedServiceBuilder { settings: Some(settings), ..self }
+    }
+
+    /// Does the same as [`ServiceBuilder::read_settings`](crate::ServiceBuilder::read_settings).
+    ///
+    /// # Panics
+    ///
+    /// `read` omits one of the settings, or the framework already has a setting or an option with its name.
+    pub fn read_settings<T>(
+        mut self,
+        own: &[Definition],
+        read: impl FnOnce(&mut Values) -> T,
+    ) -> (ShardedServiceBuilder<S, M>, T) {
+        self.early_exit = Some(exit_on_early_signal());
+        let check = |settings: &Settings| storage::check_sharded(settings, self.storage.is_none());
+        let (settings, own) = Settings::of_this_process_with_own(own, read, check);
+        (self.settings(settings), own)
     }
 
     /// Sets the storage for the logs and snapshots of all groups. Default: files in the data directory.
@@ -129,7 +152,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     ///
     /// The data directory belongs to another node or kind of program, a sharded node does not support a
     /// setting, or [`ShardedNodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit
-    /// code for it.
+    /// code for it. [`into_send_sync`](crate::into_send_sync) lets it cross threads.
     pub async fn start(self) -> Result<ShardedService<S, M>, Box<dyn Error>> {
         // A program that passes its own settings may already serve other clients.
         let _early_exit = self.settings.is_none().then(exit_on_early_signal);

@@ -2,9 +2,12 @@
 
 mod axum_bodies;
 mod divergence;
+mod embedding;
 mod frameworks;
 mod handle;
 mod migration;
+mod panics_and_stops;
+mod public_routes;
 mod remote;
 #[cfg(target_os = "linux")]
 mod scheduling;

@@ -66,13 +66,23 @@ impl<S: Sharded> ShardApi<S> {
 
     /// Returns the routes for an actix-web application: `App::new().configure(api.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
-        let ShardApi { shared, guard: clients, limits_max } = self.clone();
+        let (ShardApi { shared, guard: clients, limits_max }, map_routes) = (self.clone(), self.map_routes());
+        move |config| {
+            let mut routes = Routes { config, node: shared.node.id() };
+            routes.post(WRITE_PATH, &clients, handler(shared.clone(), write::<S>));
+            routes.post(QUERY_PATH, &clients, handler(shared.clone(), query::<S>));
+            routes.post(SESSION_PATH, &clients, handler((shared, limits_max), open_session::<S>));
+            map_routes(config);
+        }
+    }
+
+    /// Returns only the routes of `raftctl shard`. This method is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn map_routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
+        let ShardApi { shared, guard: clients, .. } = self.clone();
         move |config| {
             let (mut routes, operators) =
                 (Routes { config, node: shared.node.id() }, clients.clone().for_operators());
-            routes.post(WRITE_PATH, &clients, handler(shared.clone(), write::<S>));
-            routes.post(QUERY_PATH, &clients, handler(shared.clone(), query::<S>));
-            routes.post(SESSION_PATH, &clients, handler((shared.clone(), limits_max), open_session::<S>));
             routes.post_without_body(SHARD_COUNT_PATH, &clients, handler(shared.clone(), count::<S>));
             routes.post(FIND_SHARD_PATH, &clients, handler(shared.clone(), find::<S>));
             routes.get(SHARDS_PATH, &clients, handler(shared.clone(), map::<S>));

@@ -35,6 +35,11 @@ const CONTROL_ROUTES: [&str; 9] = [
 /// The routes that only operators may read.
 const BACKUP_ROUTES: [&str; 2] = ["/raft/v1/backup", "/raft/v1/backup/error"];
 
+/// Returns whether a path belongs to this framework.
+pub(crate) fn is_reserved(path: &str) -> bool {
+    path.starts_with(RAFT_ROUTES) || ["/raft", METRICS_ROUTE].contains(&path) || HEALTH_ROUTES.contains(&path)
+}
+
 /// Returns whether a certificate contains a name.
 type HasName = Box<dyn Fn(&str) -> bool>;
 

@@ -29,6 +29,7 @@ use raft_actor_protocol::{ApiError, error::ErrorKind};
 use rustix::net::{Shutdown, shutdown};
 use tokio::time::{Instant, sleep};
 
+use super::guard::PublicPaths;
 use crate::{
     common::{close_after::close_after, failure::Failure},
     peer::handshake::{LINK_PATH, REQUEST_PATH, STREAM_HEADER},
@@ -197,6 +198,8 @@ impl Ticket {
         let purpose: Option<Purpose> = match path {
             REQUEST_PATH if request.headers().contains_key(STREAM_HEADER) => Some(Purpose::Stream),
             _ if PROBES.contains(&path) => Some(Purpose::Probe),
+            // An anonymous caller could keep a handler of the application busy.
+            _ if PublicPaths::of(request.request()).is_some() => None,
             // The server for peers has no other routes, and responds to any other path at once.
             _ => (path == REQUEST_PATH || REPORTS.contains(&path) || clients_max == 0)
                 .then_some(Purpose::Short),

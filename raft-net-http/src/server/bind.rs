@@ -60,7 +60,7 @@ pub(super) async fn bind_both(
 }
 
 /// Listens on `address`. Waits without limit while its name does not resolve, or while no interface has it.
-async fn bind(address: &str, is_loopback_only: bool) -> Result<TcpListener, ListenError> {
+pub(super) async fn bind(address: &str, is_loopback_only: bool) -> Result<TcpListener, ListenError> {
     let failed = |source: io::Error| ListenError::Address { address: address.to_owned(), source };
     let insecure = || ListenError::Insecure { address: address.to_owned() };
     let is_allowed = |own: &SocketAddr| !is_loopback_only || own.ip().to_canonical().is_loopback();

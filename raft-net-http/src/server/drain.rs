@@ -10,11 +10,13 @@ use std::{
 
 use actix_web::{
     Error, HttpResponse,
-    body::EitherBody,
+    body::{EitherBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse},
     http::{ConnectionType, StatusCode},
 };
 use tokio::time::sleep;
+
+use super::event_streams::EventStreams;
 
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
@@ -26,6 +28,7 @@ pub(super) struct Drain {
     has_ended: AtomicBool,
     /// The number of requests whose handler has not returned.
     requests: AtomicUsize,
+    pub(super) event_streams: EventStreams,
 }
 
 impl Drain {
@@ -50,6 +53,7 @@ impl Drain {
     ) -> impl Future<Output = Result<ServiceResponse<EitherBody<B>>, Error>> + use<S, B>
     where
         S: Service<ServiceRequest, Response = ServiceResponse<EitherBody<B>>, Error = Error>,
+        B: MessageBody + 'static,
     {
         let is_probe: bool = self.has_begun.load(SeqCst) && request.path() == "/readyz";
         let pending: Pending = Pending::new(self);
@@ -67,7 +71,7 @@ impl Drain {
             if pending.drain.has_begun.load(SeqCst) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
             }
-            Ok(response)
+            Ok(pending.drain.event_streams.track(response))
         }
     }
 }

@@ -24,6 +24,7 @@
 
 mod body;
 mod origin;
+mod public;
 mod revocation;
 mod routes;
 
@@ -38,6 +39,7 @@ use actix_web::{
     Error, HttpMessage, HttpRequest, HttpResponse, Resource, ResponseError,
     body::{EitherBody, MessageBody},
     dev::{HttpServiceFactory, Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
+    error::InternalError,
     http::{
         StatusCode,
         header::{HeaderValue, WWW_AUTHENTICATE},
@@ -47,6 +49,8 @@ use actix_web::{
 use raft_actor_protocol::{ApiError, CallerRole, error::ErrorKind};
 
 pub(super) use self::body::BodyBytesMax;
+#[doc(hidden)]
+pub use self::public::PublicPaths;
 pub use self::routes::{for_everyone, for_viewers};
 use self::{
     body::{Body, Limits},
@@ -72,8 +76,12 @@ pub struct RequestGuard {
     addresses: Arc<Addresses>,
     limits: Limits,
     is_for_operators: bool,
+    is_for_server: bool,
     tokens: Option<Tokens>,
 }
+
+/// The tokens of the server, in a public request. A guard of a single route still checks them.
+struct ServerTokens(Tokens);
 
 impl RequestGuard {
     /// Accepts requests to IP addresses, to `localhost`, and to the host names in `addresses`, which have the
@@ -98,6 +106,7 @@ impl RequestGuard {
             addresses: Arc::new(addresses),
             limits: Limits::default(),
             is_for_operators: false,
+            is_for_server: false,
             tokens: None,
         }
     }
@@ -133,6 +142,11 @@ impl RequestGuard {
         self
     }
 
+    /// Returns the guard that runs before the router. Only this one lets requests for [`PublicPaths`] pass.
+    pub(super) fn for_server(self) -> RequestGuard {
+        RequestGuard { is_for_server: true, ..self }
+    }
+
     pub(super) fn tokens(&self) -> Option<Tokens> {
         self.tokens.clone()
     }
@@ -141,7 +155,11 @@ impl RequestGuard {
     /// of a request gets the grant, and only if the token gives the caller more than its certificate.
     fn token_of(&self, request: &HttpRequest) -> (Option<Token>, Option<Grant>) {
         let known: Option<Token> = request.extensions().get::<Token>().copied();
-        let (None, Some(tokens)) = (known, &self.tokens) else { return (known, None) };
+        if known.is_some() {
+            return (known, None);
+        }
+        let of_server = || request.extensions().get::<ServerTokens>().map(|tokens| tokens.0.clone());
+        let Some(tokens) = self.tokens().or_else(of_server) else { return (None, None) };
         let (token, grant) = tokens.check(request.head());
         request.extensions_mut().insert(token);
         let certified: Option<CallerRole> = request.conn_data::<Caller>().and_then(Caller::role);
@@ -205,6 +223,34 @@ pub struct Guarded<S> {
     service: S,
 }
 
+type Responding<B> = Pin<Box<dyn Future<Output = Result<ServiceResponse<EitherBody<B>>, Error>>>>;
+
+impl<S> Guarded<S> {
+    /// Passes on a request for [`PublicPaths`], and limits only its body.
+    fn call_public<B>(&self, mut request: ServiceRequest, limits: &Limits) -> Responding<B>
+    where
+        S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error> + 'static,
+        B: MessageBody + 'static,
+    {
+        if let Some(tokens) = self.guard.tokens() {
+            request.extensions_mut().insert(ServerTokens(tokens));
+        }
+        let body = Body::guard(&mut request, limits);
+        let answer = self.service.call(request);
+        Box::pin(async {
+            match (answer.await, body) {
+                (answer, None) => Ok(answer?.map_into_left_body()),
+                (Ok(answer), Some(body)) => Ok(Body::finish(body, answer)),
+                // Middleware often rejects a caller with an error, before anything has read the body.
+                (Err(error), Some(body)) => {
+                    let answer = error.error_response().map_body(|_, answer| close_after(answer, body));
+                    Err(InternalError::from_response(error, answer).into())
+                }
+            }
+        })
+    }
+}
+
 impl<S, B> Service<ServiceRequest> for Guarded<S>
 where
     S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error> + 'static,
@@ -227,6 +273,12 @@ where
             }
             let answer = self.service.call(request);
             return Box::pin(async { Ok(answer.await?.map_into_left_body()) });
+        }
+        if self.guard.is_for_server
+            && let Some(paths) = PublicPaths::of(request.request())
+        {
+            let limits: Limits = paths.limits(&self.guard.limits);
+            return self.call_public(request, &limits);
         }
         let (token, grant) = self.guard.token_of(request.request());
         if let Err((kind, refusal)) = self.guard.check(request.request(), token) {
@@ -261,7 +313,7 @@ where
 }
 
 /// Returns the answer to a rejected request.
-fn rejection(path: &str, kind: ErrorKind, reason: String) -> HttpResponse {
+pub(super) fn rejection(path: &str, kind: ErrorKind, reason: String) -> HttpResponse {
     let mut answer = match path.starts_with("/raft/v1/") {
         // The clients of these routes must know that nothing was done.
         true => Failure(ApiError::new(kind, reason.trim_end())).error_response(),

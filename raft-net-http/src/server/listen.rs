@@ -22,12 +22,14 @@ use raft_actor::{
 
 use super::{
     admission::{Admission, admit},
-    bind::{ListenError, bind_both},
+    bind::{ListenError, bind, bind_both},
     connections,
     drain::Drain,
     exit::report,
     guard::BodyBytesMax,
     hangup::Credentials,
+    other_server::Running,
+    panics::catch_panics,
     timeouts::Timeouts,
 };
 use crate::{Endpoint, FrameLimits, RequestGuard, Tls, common::file_budget::FileBudget, nodes::Served};
@@ -36,15 +38,17 @@ use crate::{Endpoint, FrameLimits, RequestGuard, Tls, common::file_budget::FileB
 #[derive(Clone)]
 pub struct Listen {
     address: String,
-    peer_address: Option<String>,
+    pub(super) peer_address: Option<String>,
     workers: usize,
-    body_bytes_max: usize,
-    guard: RequestGuard,
-    tls: Option<Tls>,
-    is_insecure: bool,
+    pub(super) body_bytes_max: usize,
+    pub(super) guard: RequestGuard,
+    pub(super) tls: Option<Tls>,
+    pub(super) is_insecure: bool,
     data: Option<PathBuf>,
     timeouts: Timeouts,
     frame_bytes_min: usize,
+    /// Set if a server of the application listens on `address`.
+    pub(super) mounted: Option<Arc<Drain>>,
 }
 
 impl Listen {
@@ -63,6 +67,7 @@ impl Listen {
             data: None,
             timeouts: Timeouts::default(),
             frame_bytes_min: 0,
+            mounted: None,
         }
     }
 
@@ -123,6 +128,37 @@ impl Listen {
     pub(super) fn reload_on_sighup(&self) -> Arc<Credentials> {
         Credentials::reload_on_sighup(self.tls.clone(), self.guard.tokens())
     }
+
+    /// Returns the endpoint with these settings.
+    pub(super) fn endpoint_for(&self, node: &impl Served, endpoint: &Endpoint) -> Endpoint {
+        // Once the node knows the members, only they can connect.
+        let member = node.clone();
+        self.configure(endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer)))
+    }
+
+    fn configure(&self, mut endpoint: Endpoint) -> Endpoint {
+        endpoint.limits.frame_bytes_max = endpoint.limits.frame_bytes_max.max(self.frame_bytes_min);
+        if let Some(tls) = &self.tls {
+            endpoint.use_tls(tls.clone());
+        }
+        if let Some(data) = &self.data {
+            endpoint.data.get_or_init(|| data.clone());
+        }
+        endpoint
+    }
+
+    /// Returns the listeners for clients and for peers.
+    async fn bind(&self) -> Result<(Option<TcpListener>, Option<TcpListener>), ListenError> {
+        let is_loopback_only: bool = self.tls.is_none() && !self.is_insecure;
+        Ok(match (&self.mounted, self.peer_address.as_deref()) {
+            (Some(_), None) => (None, None),
+            (Some(_), Some(peers)) => (None, Some(bind(peers, is_loopback_only).await?)),
+            (None, peers) => {
+                let (for_clients, for_peers) = bind_both(&self.address, peers, is_loopback_only).await?;
+                (Some(for_clients), for_peers)
+            }
+        })
+    }
 }
 
 impl From<&str> for Listen {
@@ -146,9 +182,7 @@ pub(super) fn start_servers(
     listen: Listen,
     routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
 ) -> Starting {
-    // Once the node knows the members, only they can connect.
-    let member = node.clone();
-    let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
+    let endpoint: Endpoint = listen.endpoint_for(node, endpoint);
     let routes = Mutex::new(routes);
     let routes = move |config: &mut web::ServiceConfig| {
         let own = routes.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -157,7 +191,7 @@ pub(super) fn start_servers(
     start_boxed(node.id(), endpoint, listen, Arc::new(routes))
 }
 
-type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
+pub(super) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
 pub(super) type Starting = BoxFuture<'static, Result<Servers, ListenError>>;
 
@@ -165,6 +199,7 @@ pub(super) struct Servers {
     pub(super) handles: Vec<ServerHandle>,
     pub(super) drain: Arc<Drain>,
     pub(super) timeouts: Timeouts,
+    pub(super) other: Option<Running>,
 }
 
 fn start_boxed(node: NodeId, endpoint: Endpoint, listen: Listen, routes: Routes) -> Starting {
@@ -173,29 +208,21 @@ fn start_boxed(node: NodeId, endpoint: Endpoint, listen: Listen, routes: Routes)
 
 async fn bind_and_start(
     node: NodeId,
-    mut endpoint: Endpoint,
+    endpoint: Endpoint,
     listen: Listen,
     routes: Routes,
 ) -> Result<Servers, ListenError> {
-    endpoint.limits.frame_bytes_max = endpoint.limits.frame_bytes_max.max(listen.frame_bytes_min);
     connections::raise_open_files_limit();
-    if let Some(tls) = &listen.tls {
-        endpoint.use_tls(tls.clone());
-    }
-    if let Some(data) = &listen.data {
-        endpoint.data.get_or_init(|| data.clone());
-    }
-    let is_loopback_only: bool = listen.tls.is_none() && !listen.is_insecure;
-    let (for_clients, for_peers): (TcpListener, Option<TcpListener>) =
-        bind_both(&listen.address, listen.peer_address.as_deref(), is_loopback_only).await?;
-    let (guard, body_bytes_max) = (listen.guard.clone(), listen.body_bytes_max);
-    let drain: Arc<Drain> = Arc::default();
+    let (for_clients, for_peers) = listen.bind().await?;
+    let (guard, body_bytes_max) = (listen.guard.clone().for_server(), listen.body_bytes_max);
+    let drain: Arc<Drain> = listen.mounted.clone().unwrap_or_default();
     let shared_drain = drain.clone();
     let app = move |for_clients: bool, for_nodes: bool| {
         // Each worker calls this on its own thread.
         use_batch_scheduling();
         let drain = shared_drain.clone();
         let app = App::new()
+            .wrap_fn(catch_panics)
             .wrap(guard.clone())
             .wrap_fn(admit)
             .wrap_fn(move |request, service| drain.clone().track(request, service))
@@ -209,10 +236,12 @@ async fn bind_and_start(
     let budget: FileBudget = FileBudget::of_this_process();
     let clients_max: usize = budget.client_connections(if is_shared { 1 } else { 2 });
     let failed = |address: &str, source| ListenError::Address { address: address.to_owned(), source };
-    let clients_app = app.clone();
-    let server =
-        start_server(&listen, for_clients, workers, clients_max, move || clients_app(true, is_shared));
-    let mut servers: Vec<Server> = vec![server.map_err(|error| failed(address, error))?];
+    let mut servers: Vec<Server> = Vec::new();
+    if let Some(listener) = for_clients {
+        let app = app.clone();
+        let server = start_server(&listen, listener, workers, clients_max, move || app(true, is_shared));
+        servers.push(server.map_err(|error| failed(address, error))?);
+    }
     if let Some((listener, address)) = for_peers.zip(listen.peer_address.as_ref()) {
         let server = start_server(&listen, listener, 1, 0, move || app(false, true));
         servers.push(server.map_err(|error| failed(address, error))?);
@@ -224,7 +253,7 @@ async fn bind_and_start(
     }
     let scheme = if listen.tls.is_some() { "https" } else { "http" };
     report(&format!("node {node} is ready at {scheme}://{address}"));
-    Ok(Servers { handles, drain, timeouts: listen.timeouts })
+    Ok(Servers { handles, drain, timeouts: listen.timeouts, other: None })
 }
 
 /// Starts one server, with or without TLS.

@@ -4,13 +4,19 @@ mod admission;
 mod bind;
 pub mod connections;
 mod drain;
+mod embedded;
+mod event_streams;
 pub(crate) mod exit;
 pub mod guard;
 mod hangup;
 mod listen;
+mod other_server;
+mod panics;
 pub(crate) mod resources;
 pub mod run;
 mod signals;
 mod timeouts;
 #[cfg(feature = "tls")]
 mod tls;
+
+pub use self::{embedded::Embedded, other_server::OtherServer};

@@ -3,7 +3,7 @@
 use std::{future::pending, process::ExitCode, time::Duration};
 
 use actix_web::web;
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join, join_all};
 use raft_actor::node::ShutdownOutcome;
 use tokio::time::{sleep, timeout};
 
@@ -11,6 +11,7 @@ use super::{
     bind::ListenError,
     exit::{report, report_error},
     listen::{Servers, Starting, start_servers},
+    other_server::Running,
     signals::StopSignals,
 };
 pub use super::{
@@ -28,15 +29,15 @@ const THREADS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the servers get to stop accepting. actix does not confirm it.
 const PAUSE_DELAY: Duration = Duration::from_millis(20);
 
-/// Serves a node over HTTP until the process receives SIGINT or SIGTERM, or until the node fails. Returns the
-/// exit code for the process: 0 after a clean shutdown, [`EXIT_REFUSED`], [`EXIT_PORT_BUSY`] or
-/// [`EXIT_FAILED`]. SIGHUP reloads the certificates and the tokens.
+/// Serves a node over HTTP until the process receives SIGINT or SIGTERM, or until the node stops. Returns the
+/// exit code for the process: 0 after a clean shutdown, also one that the program has started, and otherwise
+/// [`EXIT_REFUSED`], [`EXIT_PORT_BUSY`] or [`EXIT_FAILED`]. SIGHUP reloads the certificates and the tokens.
 ///
 /// If the name of an address does not resolve, or no network interface has the address, this function waits.
 ///
 /// `routes` adds the routes of the application. The routes for other nodes and a [`RequestGuard`] are added
 /// automatically, and the limits in [`connections`] apply. Beyond them, clients get status 503, but peers and
-/// probes still connect.
+/// probes still connect. If a handler panics, its client gets status 500 and a JSON error.
 ///
 /// A shutdown has four steps, whose durations come from [`Listen::with_config`]:
 ///
@@ -44,6 +45,7 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 /// 2. The requests in progress get `request_timeout` to finish.
 /// 3. The node transfers leadership, and closes its files.
 /// 4. The servers stop accepting. The remaining responses and streams get `shutdown_timeout` to finish.
+///    Server-sent events end after 1 s.
 ///
 /// If the node does not stop in time, or after a second signal, the process exits at once, with
 /// [`EXIT_FORCED`]. No acknowledged write is lost.
@@ -63,7 +65,11 @@ pub async fn run(
 ) -> ExitCode {
     let listen: Listen = listen.into();
     let _credentials = listen.reload_on_sighup();
-    let code: ExitCode = match serve(node, start_servers(node, endpoint, listen, routes)).await {
+    run_started(node, start_servers(node, endpoint, listen, routes)).await
+}
+
+pub(super) async fn run_started(node: &impl Served, start: Starting) -> ExitCode {
+    let code: ExitCode = match serve(node, start).await {
         Ok(code) => code,
         Err(error) => {
             node.shutdown().await;
@@ -79,19 +85,31 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
     let mut signals: StopSignals = StopSignals::new().map_err(ListenError::Signals)?;
     let mut servers: Option<Servers> = None;
     let serving = async {
-        servers = Some(start.await?);
-        pending::<Result<ExitCode, ListenError>>().await
+        match &servers.insert(start.await?).other {
+            // The shutdown reports its error.
+            Some(other) => _ = other.ended().await,
+            None => pending().await,
+        }
+        Ok::<(), ListenError>(())
     };
+    let mut may_exit: bool = true;
     tokio::select! {
         biased;
         signal = signals.next() => report(&format!("{signal}: shutting down")),
-        failed = serving => return failed,
-        reason = node.stopped() => {
-            let reason = reason.unwrap_or_else(|| "the program has shut it down".to_owned());
-            report_error(&format!(
-                "stopped after an error: {reason}. Solve the problem, then start the node again"
-            ));
-            return Ok(ExitCode::from(EXIT_FAILED));
+        ended = serving => {
+            ended?;
+            report("the application's server has ended: shutting down");
+        }
+        failure = node.stopped() => {
+            if let Some(reason) = failure {
+                report_error(&format!(
+                    "stopped after an error: {reason}. Solve the problem, then start the node again"
+                ));
+                return Ok(ExitCode::from(EXIT_FAILED));
+            }
+            report("the program has stopped the node: shutting down");
+            // The program may have more to do, or may run other nodes.
+            may_exit = false;
         }
     }
     // Standard input often ends after the first signal. So from now on, wait only for another signal.
@@ -99,14 +117,15 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
     let outcome = tokio::select! {
         outcome = shut_down(node, servers) => outcome,
         signal = signals.next() => {
+            may_exit = true;
             ShutdownOutcome::TimedOut { reason: format!("{signal} again: exiting without waiting") }
         }
     };
-    Ok(exit_code(outcome))
+    Ok(exit_code(outcome, may_exit))
 }
 
 /// Reports how the shutdown has ended.
-fn exit_code(outcome: ShutdownOutcome) -> ExitCode {
+fn exit_code(outcome: ShutdownOutcome, may_exit: bool) -> ExitCode {
     match outcome {
         ShutdownOutcome::Clean => {
             report("stopped");
@@ -122,6 +141,9 @@ fn exit_code(outcome: ShutdownOutcome) -> ExitCode {
                 other => format!("{other:?}"),
             };
             report_error(&format!("the shutdown did not finish: {reason}"));
+            if !may_exit {
+                return ExitCode::from(EXIT_FORCED);
+            }
             // Exit without cleaning up, because a part of the process may hang forever. All acknowledged
             // writes are already on disk.
             LogWriter::drain();
@@ -133,9 +155,11 @@ fn exit_code(outcome: ShutdownOutcome) -> ExitCode {
 /// Drains the servers, shuts down the node, and then the servers, which a leadership transfer still needs.
 async fn shut_down(node: &impl Served, servers: Option<Servers>) -> ShutdownOutcome {
     let Some(servers) = servers else { return node.shutdown().await };
+    servers.drain.begin();
     tokio::select! {
-        () = drain(&servers) => {}
+        biased;
         _ = node.stopped() => {}
+        () = drain(&servers) => {}
     }
     match node.shutdown().await {
         ShutdownOutcome::Clean => stop(&servers).await,
@@ -143,17 +167,18 @@ async fn shut_down(node: &impl Served, servers: Option<Servers>) -> ShutdownOutc
     }
 }
 
-async fn drain(Servers { drain, timeouts, .. }: &Servers) {
-    drain.begin();
+async fn drain(Servers { drain, timeouts, other, .. }: &Servers) {
     if !timeouts.drain.is_zero() {
         report(&format!("/readyz fails; serving clients for another {:?}", timeouts.drain));
         sleep(timeouts.drain).await;
     }
     // A handler that waits for longer, such as a long poll, gets an error when the node stops.
-    let _ = timeout(timeouts.requests, drain.end()).await;
+    let other = OptionFuture::from(other.as_ref().map(Running::drain));
+    let _ = timeout(timeouts.requests, join(drain.end(), other)).await;
 }
 
-async fn stop(Servers { handles, timeouts, .. }: &Servers) -> ShutdownOutcome {
+async fn stop(Servers { handles, drain, timeouts, other }: &Servers) -> ShutdownOutcome {
+    drain.event_streams.end();
     let stopped = async {
         // actix stops its workers and its acceptor at once, and logs an error for a connection in between.
         for server in handles {
@@ -163,9 +188,12 @@ async fn stop(Servers { handles, timeouts, .. }: &Servers) -> ShutdownOutcome {
         join_all(handles.iter().map(|server| server.stop(true))).await;
     };
     let limit: Duration = Duration::from_secs(timeouts.shutdown_seconds).saturating_add(THREADS_TIMEOUT);
-    match timeout(limit, stopped).await {
-        Ok(()) => ShutdownOutcome::Clean,
-        Err(_) => ShutdownOutcome::TimedOut {
+    match join(timeout(limit, stopped), OptionFuture::from(other.as_ref().map(Running::stop))).await {
+        (Ok(()), Some(Err(error))) => {
+            ShutdownOutcome::Failed { reason: format!("the application's server has failed: {error}") }
+        }
+        (Ok(()), _) => ShutdownOutcome::Clean,
+        (Err(_), _) => ShutdownOutcome::TimedOut {
             reason: format!("HTTP requests are still in progress after {limit:?}"),
         },
     }

@@ -1,5 +1,7 @@
 //! Passes a request of actix-web to an axum router. The two use different versions of the crate `http`.
 
+use std::panic::resume_unwind;
+
 use actix_web::{
     HttpRequest, HttpResponse,
     body::{self, BodyStream, SizedStream},
@@ -18,7 +20,7 @@ use axum::{
     },
 };
 use raft_actor_client::error::ErrorKind;
-use tokio::{runtime::Handle, sync::oneshot};
+use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 
 use super::pipe::{Reader, pipe};
@@ -43,10 +45,15 @@ pub(super) async fn forward(
     let request: Request = convert_request(&request, payload.into_inner())
         .map_err(|error| Error::new(ErrorKind::Invalid, format!("cannot read the request: {error}")))?;
     let (reply, response) = oneshot::channel();
-    runtime.spawn(respond(router, request, reply));
-    let response: Response = response.await.map_err(|_| {
-        Error::new(ErrorKind::Unknown, "the handler has ended without a response; see the log of the node")
-    })?;
+    let task = runtime.spawn(respond(router, request, reply));
+    let Ok(response) = response.await else {
+        if let Err(Ok(panic)) = task.await.map_err(JoinError::try_into_panic) {
+            // The server reports it like the panic of an actix-web handler.
+            resume_unwind(panic);
+        }
+        let message: &str = "the handler has ended without a response; see the log of the node";
+        return Err(Error::new(ErrorKind::Unknown, message));
+    };
     Ok(convert_response(response, is_head))
 }
 

@@ -48,7 +48,7 @@ impl Addresses {
         if let Some(host) = hosts.iter().find(|host| !must_identify && !self.is_known_host(host)) {
             return Err(format!(
                 "rejected: the request was sent to host {host:?}, which is not a known name of this node; \
-                 use an IP address, or add the name to the setting {setting}\n"
+                 use an IP address, or give this node an address with that name in the setting {setting}\n"
             ));
         }
         for origin in head.headers().get_all(ORIGIN).map(text) {
@@ -61,9 +61,11 @@ impl Addresses {
                     format!("rejected: the request comes from a web page of another site, {origin:?}");
                 return Err(match self.is_local {
                     true => words + "\n",
-                    false => {
-                        format!("{words}; to allow that site, add its address to the setting {setting}\n")
-                    }
+                    false => format!(
+                        "{words}; this route accepts only pages from the nodes' own addresses, such as \
+                         those in the setting {setting}; an application can open its own routes to other \
+                         sites with `Service::with_public_routes`\n"
+                    ),
                 });
             }
         }

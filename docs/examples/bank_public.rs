@@ -1,0 +1,59 @@
+// A service with a public API and settings of its own.
+
+#[path = "../tests/guides/state_machine.rs"]
+#[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]
+mod state_machine;
+
+use state_machine::{Bank, Command};
+
+// ANCHOR: program
+use std::{collections::HashSet, process::ExitCode};
+
+use actix_web::{HttpRequest, HttpResponse, http::Method, middleware::DefaultHeaders};
+use raft_service::{Definition, Error, ErrorKind, Service, web};
+
+const OWN: [Definition; 2] = [
+    Definition::new("site", "https://app.example.com", "The origin whose pages may use the API."),
+    Definition::required("api_keys", "key1,key2", "The keys of the API's users."),
+];
+
+struct Own {
+    site: String,
+    api_keys: HashSet<String>,
+}
+
+#[actix_web::main]
+async fn main() -> ExitCode {
+    let (builder, own) = Service::builder(Bank::default()).read_settings(&OWN, |values| Own {
+        site: values.text("site"),
+        api_keys: values.list("api_keys").into_iter().collect(),
+    });
+    let own = web::Data::new(own);
+    let raft = builder.start_or_exit().await.with_public_routes("/api");
+    raft.serve(move |app| {
+        let cors = DefaultHeaders::new()
+            .add(("access-control-allow-origin", own.site.as_str()))
+            .add(("access-control-allow-headers", "authorization"));
+        let deposit = web::resource("/deposit/{account}/{amount}")
+            .route(web::method(Method::OPTIONS).to(HttpResponse::NoContent))
+            .post(deposit);
+        app.service(web::scope("/api").app_data(own.clone()).wrap(cors).service(deposit));
+    })
+    .await
+}
+
+async fn deposit(
+    raft: Service<Bank>,
+    own: web::Data<Own>,
+    request: HttpRequest,
+    path: web::Path<(String, u64)>,
+) -> Result<String, Error> {
+    let header = request.headers().get("authorization").and_then(|value| value.to_str().ok());
+    if !header.and_then(|it| it.strip_prefix("Bearer ")).is_some_and(|key| own.api_keys.contains(key)) {
+        return Err(Error::new(ErrorKind::Unauthenticated, "send your API key"));
+    }
+    let (account, amount) = path.into_inner();
+    let output = raft.write(Command::Deposit(account, amount)).await?;
+    Ok(format!("{}\n", output.map_err(|reason| Error::new(ErrorKind::Conflict, reason))?))
+}
+// ANCHOR_END: program

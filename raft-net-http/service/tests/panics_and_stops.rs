@@ -1,0 +1,94 @@
+//! What clients and the log show after the panic of a handler, and after a stop from code.
+
+use std::{
+    env,
+    error::Error,
+    fs,
+    net::TcpListener,
+    process::{Command, ExitCode},
+};
+
+use raft_service::{
+    Service,
+    axum::{Router, routing},
+    cannot_start, into_send_sync,
+    raft_actor::storage::StorageError,
+    web,
+};
+use tokio::time::timeout;
+
+use crate::support::{Counters, FRAMEWORKS, Framework, Single, TIMEOUT, settings};
+
+/// Runs `test`, which must be the calling test, in a child process, and returns its log. Returns `None` in
+/// that process.
+fn log_of(test: &str) -> Option<String> {
+    if env::var_os("IS_LOGGED_CHILD").is_some() {
+        return None;
+    }
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--nocapture", "--exact", &format!("panics_and_stops::{test}")]);
+    let output = command.env("IS_LOGGED_CHILD", "1").env("NO_COLOR", "1").output().unwrap();
+    let log = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.success(), "{log}");
+    Some(log)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_of_a_handler_is_logged_and_gives_a_json_error() {
+    if let Some(log) = log_of("a_panic_of_a_handler_is_logged_and_gives_a_json_error") {
+        let is_report = |line: &&str| {
+            ["ERROR", "a handler has panicked", "POST", "/check", r"secret\n"]
+                .iter()
+                .all(|it| line.contains(it))
+        };
+        return assert_eq!(log.lines().filter(is_report).count(), 4, "{log}");
+    }
+    async fn check(text: String) -> &'static str {
+        assert!(text.is_empty(), "{text}");
+        "fine"
+    }
+    for (framework, prefix) in FRAMEWORKS.into_iter().flat_map(|it| [(it, "/"), (it, "/other")]) {
+        let node = Single::start(&[]).await;
+        let raft = node.raft.clone().with_public_routes(prefix);
+        match framework {
+            Framework::Actix => tokio::spawn(raft.serve(|app| _ = app.route("/check", web::to(check)))),
+            Framework::Axum => {
+                tokio::spawn(raft.serve_axum(Router::new().route("/check", routing::post(check))))
+            }
+        };
+        let response = node.send("POST /check", &[], "secret\n");
+        assert_eq!((response.status, response.json()["done"].as_str()), (500, Some("maybe")));
+        assert!(response.body.contains("panicked") && !response.body.contains("secret"), "{response:?}");
+        assert_eq!(node.send("POST /check", &[], "").parts(), (200, "fine"), "{framework:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_from_code_is_a_success_and_frees_the_port() {
+    if let Some(log) = log_of("a_stop_from_code_is_a_success_and_frees_the_port") {
+        return assert!(log.contains("the program has stopped the node") && !log.contains("ERROR"), "{log}");
+    }
+    for framework in FRAMEWORKS {
+        let node = Single::start(&[("drain_period_ms", "1h")]).await;
+        let serving = tokio::spawn(framework.serve(node.raft.clone()));
+        assert_eq!(node.send("POST /add", &[], "a").status, 200);
+        node.raft.node().shutdown().await;
+        assert_eq!(timeout(TIMEOUT, serving).await.unwrap().unwrap(), ExitCode::SUCCESS, "{framework:?}");
+        TcpListener::bind(&node.address).expect("the server has closed its port");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_error_can_leave_a_task_and_keeps_its_exit_code() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "not a directory").unwrap();
+    for (flags, is_of_storage) in [(&[][..], true), (&[("trace", "/")], false)] {
+        let builder = || Service::builder(Counters::default()).settings(settings(file.path(), flags));
+        let in_task = builder();
+        let task = tokio::spawn(async { in_task.start().await.map_err(into_send_sync) });
+        let sent: Box<dyn Error> = task.await.unwrap().unwrap_err();
+        let original = builder().start().await.unwrap_err();
+        assert_eq!((sent.to_string(), sent.is::<StorageError>()), (original.to_string(), is_of_storage));
+        assert_eq!(cannot_start(sent), cannot_start(original));
+    }
+}

@@ -1,0 +1,56 @@
+//! Ends server-sent events at a shutdown. They have no end of their own, and their clients reconnect.
+
+use std::{panic::RefUnwindSafe, pin::Pin, time::Duration};
+
+use actix_web::{
+    body::{BodySize, BodyStream, BoxBody, EitherBody, MessageBody},
+    dev::ServiceResponse,
+    http::header::CONTENT_TYPE,
+};
+use futures_util::{StreamExt, stream};
+use tokio::{sync::watch::Sender, time::sleep};
+
+/// How long a stream continues after the node has stopped, so that it can send its last events.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// The responses of a server that have the type `text/event-stream`.
+#[derive(Default)]
+pub(super) struct EventStreams {
+    has_stopped: Sender<bool>,
+}
+
+// The released `Listen` has this trait, and the channel lacks it. Its value is a single flag.
+impl RefUnwindSafe for EventStreams {}
+
+impl EventStreams {
+    /// Ends the current streams and all later ones, after the grace period.
+    pub(super) fn end(&self) {
+        self.has_stopped.send_replace(true);
+    }
+
+    /// Returns any other response unchanged.
+    pub(super) fn track<B: MessageBody + 'static>(
+        &self,
+        response: ServiceResponse<EitherBody<B>>,
+    ) -> ServiceResponse<EitherBody<B>> {
+        let has_events = || {
+            let kind = response.headers().get(CONTENT_TYPE);
+            kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
+        };
+        if response.response().body().size() != BodySize::Stream || !has_events() {
+            return response;
+        }
+        response.map_body(|_, body| EitherBody::right(self.until_the_end(body.boxed())))
+    }
+
+    fn until_the_end(&self, mut body: BoxBody) -> BoxBody {
+        let mut has_stopped = self.has_stopped.subscribe();
+        let end = async move {
+            // An error means that the server is gone.
+            let _ = has_stopped.wait_for(|has_stopped| *has_stopped).await;
+            sleep(GRACE_PERIOD).await;
+        };
+        let chunks = stream::poll_fn(move |task| Pin::new(&mut body).poll_next(task));
+        BoxBody::new(BodyStream::new(chunks.take_until(end)))
+    }
+}

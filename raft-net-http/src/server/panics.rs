@@ -1,0 +1,51 @@
+//! Turns the panic of a handler into an error response. Otherwise, the client would see only a closed
+//! connection, as if the node had died.
+
+use std::{
+    any::Any,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+use actix_web::{
+    Error, HttpResponse, ResponseError,
+    dev::{Service, ServiceRequest},
+    error::InternalError,
+    http::{ConnectionType, Method, StatusCode},
+};
+use futures_util::FutureExt;
+use raft_actor_protocol::{ApiError, error::ErrorKind};
+
+use crate::common::failure::Failure;
+
+const LOG_TARGET: &str = "raft_net_http::run";
+
+/// The text of a panic can contain secrets, so only the log has it.
+const PANICKED: &str = "the handler of this request has panicked; see the log of the node";
+
+/// The middleware.
+pub(super) fn catch_panics<S: Service<ServiceRequest, Error = Error>>(
+    request: ServiceRequest,
+    service: &S,
+) -> impl Future<Output = Result<S::Response, Error>> + use<S> {
+    // The router panics if the request itself has a clone.
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let responding = catch_unwind(AssertUnwindSafe(|| service.call(request)));
+    async move {
+        let response = match responding {
+            Ok(responding) => AssertUnwindSafe(responding).catch_unwind().await,
+            Err(panic) => Err(panic),
+        };
+        response.unwrap_or_else(|panic| Err(report(&method, uri.path(), &*panic)))
+    }
+}
+
+fn report(method: &Method, path: &str, panic: &(dyn Any + Send)) -> Error {
+    let text: Option<&str> =
+        panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    tracing::error!(target: LOG_TARGET, %method, path, panic = text, "a handler has panicked");
+    // The handler may have submitted a write.
+    let mut response: HttpResponse = Failure(ApiError::new(ErrorKind::Unknown, PANICKED)).error_response();
+    *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+    response.head_mut().set_connection_type(ConnectionType::Close);
+    InternalError::from_response(PANICKED, response).into()
+}

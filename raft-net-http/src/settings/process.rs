@@ -1,0 +1,84 @@
+//! Reads the settings of this process, and exits for `--help`, `--version`, `--check-config` and errors.
+
+use std::io::{self, Write};
+
+use clap::{Arg, ArgAction, ArgMatches};
+
+use super::{
+    DEFINITIONS, Definition, Settings, SettingsError, Sources, Values, command_with_settings, table::is_taken,
+};
+use crate::{LogWriter, run::EXIT_REFUSED};
+
+/// The options that are not settings.
+const OPTIONS: [&str; 4] = ["check_config", "config", "help", "version"];
+
+type Check<'a> = Box<dyn FnOnce(&Settings) -> Result<(), SettingsError> + 'a>;
+
+pub(super) fn read(
+    own: &[Definition],
+    read_own: Box<dyn FnOnce(&mut Values) + '_>,
+    check: Check<'_>,
+) -> Settings {
+    crate::run::catch_sighup();
+    let definitions: Vec<Definition> = with_own(own);
+    let matches: ArgMatches = parse_arguments(&definitions);
+    let sources: Sources = Sources::from_matches(&matches, &definitions);
+    for warning in sources.warnings(&definitions) {
+        let _ = LogWriter::stderr().write_all(format!("{warning}\n").as_bytes());
+        LogWriter::drain();
+    }
+    let read = sources.read(&definitions).and_then(|mut values| {
+        let settings = Settings::read(&mut values);
+        read_own(&mut values);
+        values.finish()?;
+        if matches.get_flag("check-config") {
+            check(&settings)?;
+            // The exit code has the result, even if nobody reads the output.
+            let _ = writeln!(io::stdout(), "the configuration of node {} is valid", settings.node_id);
+            std::process::exit(0);
+        }
+        Ok(settings)
+    });
+    read.unwrap_or_else(|error| {
+        let _ = writeln!(io::stderr(), "{error}");
+        let code: u8 = if matches.get_flag("check-config") { EXIT_REFUSED } else { error.exit_code() };
+        std::process::exit(code.into())
+    })
+}
+
+/// Refuses a name of the framework, because the node would take the value, and the program would get none.
+fn with_own(own: &[Definition]) -> Vec<Definition> {
+    let all: Vec<Definition> = [DEFINITIONS, own].concat();
+    for Definition { name, .. } in own {
+        let is_setting: bool = DEFINITIONS.iter().any(|it| it.name == *name) && !is_taken(&all, name);
+        assert!(
+            !is_setting && !OPTIONS.contains(name),
+            "the framework uses the name `{name}`; give the program's setting another one"
+        );
+    }
+    all
+}
+
+fn parse_arguments(definitions: &[Definition]) -> ArgMatches {
+    let only_check: Arg = Arg::new("check-config")
+        .long("check-config")
+        .action(ArgAction::SetTrue)
+        .help("Check the configuration, list every problem, and exit");
+    let command = command_with_settings(command_with_version().arg(only_check), definitions);
+    command.try_get_matches().unwrap_or_else(|error| {
+        // clap reports `--help` as an error, but it is a success.
+        let refused = error.use_stderr();
+        let _ = error.print();
+        std::process::exit(if refused { EXIT_REFUSED.into() } else { 0 })
+    })
+}
+
+/// The output omits the name of the program, because the number is not the program's.
+fn command_with_version() -> clap::Command {
+    let version = Arg::new("version").short('V').long("version").action(ArgAction::Version);
+    clap::Command::new("node")
+        .display_name("raft-actor framework")
+        .version(raft_actor::FRAMEWORK_VERSION)
+        .disable_version_flag(true)
+        .arg(version.help("Print the version of the framework, and exit"))
+}
