@@ -37,7 +37,7 @@ use crate::{
     node::{Consistency, Node, downcast},
     runtime::{Backoff, Runtime, SharedRuntime, sleep, timeout},
     sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput, Sessions},
-    state_machine::{BatchStateMachine, Queries},
+    state_machine::{BatchStateMachine, Queries, guarded},
     types::{NodeId, Time},
 };
 
@@ -46,6 +46,7 @@ mod queries;
 mod session;
 
 pub use producer::Producer;
+pub(crate) use queries::failed_query;
 use session::CurrentSession;
 pub(crate) use session::adapt_open;
 
@@ -97,7 +98,8 @@ impl<S: BatchStateMachine> Connection<S> for Node<Sessions<S>> {
     where
         S: Queries,
     {
-        self.read_with(consistency, |sessions| sessions.answer(query)).await
+        let answer = |sessions: &Sessions<S>, now| guarded(|| Ok(sessions.answer_at(now, query)));
+        self.read_with_time(consistency, answer).await?.map_err(failed_query)
     }
 }
 

@@ -121,7 +121,7 @@ pub enum ReadError {
         /// The address of the node, and the problem.
         reason: String,
     },
-    /// The node rejected the query. This happens only with remote or sharded nodes.
+    /// The node rejected the query, or the query has panicked.
     /// What to do: Follow the advice in `reason`.
     #[error("{reason}")]
     Rejected {

@@ -45,11 +45,14 @@ use crate::{
 mod admission;
 mod any;
 mod builder;
+mod feed;
 mod launch;
 mod leading;
+mod outbox;
 mod reads;
 pub mod recovery;
 mod restore;
+mod retry;
 pub(crate) mod running_groups;
 mod scrub;
 mod startup;
@@ -58,7 +61,10 @@ pub use crate::actors::messages::Consistency;
 pub use any::AnyNode;
 pub(crate) use any::Untyped;
 pub use builder::NodeBuilder;
+pub use feed::{Event, FeedError, FeedReader};
+pub(crate) use feed::{Fetch, Sources};
 pub use leading::Leading;
+pub(crate) use outbox::{Delivery, Outboxes};
 
 /// A handle to a running node.
 ///
@@ -161,6 +167,8 @@ pub(crate) struct Shared {
     condition_permits: Permits,
     /// The id of the next call of [`Node::wait_for`].
     next_condition: AtomicU64,
+    feeds: Sources,
+    failures: retry::Failures,
     shutdown: Arc<ShutdownState>,
 }
 
@@ -250,7 +258,24 @@ impl<S: BatchStateMachine> Node<S> {
         consistency: Consistency,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        self.read_any(consistency, move |state| look(downcast(state))).await
+        self.read_any_with_time(consistency, move |state, _| look(downcast(state))).await
+    }
+
+    /// Does the same as [`Node::read_with`], and also passes the time of the cluster to `look`, for example to
+    /// compute a remaining lifetime. This writes nothing.
+    ///
+    /// The time is an estimate: that of the last applied entry, plus the time since this node has applied it.
+    /// It can step back, so decide nothing by it that `apply` must agree with.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Node::read_with`].
+    pub async fn read_with_time<R: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&S, ClusterTime) -> R + Send + 'static,
+    ) -> Result<R, ReadError> {
+        self.read_any_with_time(consistency, move |state, now| look(downcast(state), now)).await
     }
 
     /// Waits until the state of this node meets a condition. Calls `look` on the current state, and again
@@ -299,7 +324,7 @@ impl<S: BatchStateMachine> Node<S> {
         let (reply, status) = oneshot::channel();
         self.0.consensus.send(ToConsensus::Status(reply));
         if let Ok(status) = status.await {
-            return status;
+            return Status { failing_tasks: self.0.failures.by_name(), ..status };
         }
         // The consensus actor has stopped, usually after it left a final status. Other actors may still be
         // waiting for the disk.

@@ -67,8 +67,8 @@ use crate::{
     entry::SnapshotView,
     error::SessionError,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, Position, Queries, RecordChange,
-        Records, StateMachine, StateMachineError, encode, fire_if_due, position_in,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, FeedView, Position, Queries,
+        RecordChange, Records, StateMachine, StateMachineError, encode, fire_if_due, position_in,
     },
     types::ClusterTime,
 };
@@ -391,6 +391,10 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         Ok(())
     }
 
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        self.machine.change_feed()
+    }
+
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
         self.machine.raise_counters(floor)
     }
@@ -491,6 +495,10 @@ impl<S: Queries> Queries for Sessions<S> {
 
     fn answer(&self, query: S::Query) -> S::Answer {
         self.machine.answer(query)
+    }
+
+    fn answer_at(&self, now: ClusterTime, query: S::Query) -> S::Answer {
+        self.machine.answer_at(now, query)
     }
 }
 

@@ -34,6 +34,7 @@ mod data_group;
 #[cfg(test)]
 mod encodings;
 mod extension;
+mod feed;
 mod forwarding;
 mod map;
 mod migration;

@@ -14,6 +14,7 @@ use crate::{
 mod batch;
 mod digest;
 mod encoding;
+mod feed;
 mod guard;
 mod machine_type;
 mod message_pack;
@@ -27,7 +28,9 @@ pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{
     cannot_decode, check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding,
 };
-pub(crate) use guard::{guarded, panic_message};
+pub(crate) use feed::Page;
+pub use feed::{Feed, FeedView, Outbox, OutboxFull};
+pub(crate) use guard::{guarded, panic_message, reason_of};
 pub(crate) use machine_type::{CheckSnapshot, MachineType};
 #[doc(hidden)]
 pub use message_pack::command_text;
@@ -308,6 +311,11 @@ pub trait StateMachine: Send + 'static {
         let _ = floor;
     }
 
+    /// Returns the view of the state's [`Feed`] or [`Outbox`]. Default: `None`.
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        None
+    }
+
     // The other members serve the programs and the data of old releases.
 
     /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).
@@ -417,6 +425,14 @@ pub trait Queries: BatchStateMachine {
 
     /// Answers a query. The node applies no commands in the meantime.
     fn answer(&self, query: Self::Query) -> Self::Answer;
+
+    /// Answers a query that needs the time of the cluster, such as a remaining lifetime. Nodes call this
+    /// method for every query. `now` is that of [`Node::read_with_time`](crate::Node::read_with_time).
+    /// Default: [`Queries::answer`]. A state machine that wraps another one must forward it.
+    fn answer_at(&self, now: ClusterTime, query: Self::Query) -> Self::Answer {
+        let _ = now;
+        self.answer(query)
+    }
 }
 
 /// Does what is due at the time of an entry, before the entry is applied.

@@ -121,6 +121,10 @@ pub struct Status {
     /// Whether a snapshot is due, but the node has no snapshot storage or the state machine has no snapshots.
     #[serde(default)]
     pub needs_snapshots: bool,
+    /// The leader tasks and the deliveries of an outbox that fail on this node, by name, each with its last
+    /// error. The node retries them with backoff.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_tasks: BTreeMap<String, String>,
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]
     pub digests: Vec<StateDigest>,

@@ -230,7 +230,7 @@ async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, request: HttpReques
 async fn query<S: Queries>(shared: Arc<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
     let (format, node) = shared.check(&request)?;
     let (consistency, query) = (consistency(&request)?, format.decode_for::<S, _>(body)?);
-    query_answer(format, node.read_with(consistency, |sessions| sessions.answer(query)).await)
+    query_answer(format, Connection::<S>::query(&*node, consistency, query).await)
 }
 
 fn refuse_queries() -> Handler {

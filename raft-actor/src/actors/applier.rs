@@ -106,6 +106,8 @@ impl Applier {
             lacks_restore: false,
             applied: (last, time),
             membership: (membership_log_id, membership),
+            applied_at: None,
+            read_time: time,
             reads: Vec::new(),
             batches: VecDeque::new(),
             next_deadline: None,
@@ -204,7 +206,8 @@ impl Applier {
         if !machine.has_work() {
             return Ok(());
         }
-        let before = machine.applied;
+        let (before, began) = (machine.applied, context.now());
+        machine.read_time = before.1.after(began.since(machine.applied_at.unwrap_or(began)));
         match &mut self.turns {
             Some(turns) => machine.run_in_turns(turns, context).await?,
             None => {
@@ -217,6 +220,7 @@ impl Applier {
         if machine.applied == before {
             return Ok(());
         }
+        machine.applied_at = Some(began);
         let (last, now) = machine.applied;
         // Only a leader needs the deadline, and it always applies an entry first. So there is no need to
         // report it after a start or a restore.
@@ -383,6 +387,10 @@ struct Machine {
     /// The last applied entry, and the member list at that entry. Both are stored in snapshots.
     applied: (LogId, ClusterTime),
     membership: (LogId, Box<Membership>),
+    /// When the applier has received the last applied entry. Unknown for the entries in a snapshot.
+    applied_at: Option<Time>,
+    /// The time of the cluster for `reads`.
+    read_time: ClusterTime,
     /// When the state machine has something to do, after the last applied entry.
     next_deadline: Option<ClusterTime>,
     /// These reads need none of the entries in `batches`.
@@ -425,7 +433,7 @@ impl Machine {
     /// Does all pending work.
     fn run(&mut self) -> Result<(), StateMachineError> {
         for read in self.reads.drain(..) {
-            read.answer(Ok(self.state_machine.state()));
+            read.answer(Ok((self.state_machine.state(), self.read_time)));
             self.progress.set();
         }
         let has_changed = !self.batches.is_empty();
@@ -444,7 +452,7 @@ impl Machine {
     ) -> Result<(), StateMachineError> {
         for read in self.reads.drain(..) {
             turns.let_others_run(context).await;
-            read.answer(Ok(self.state_machine.state()));
+            read.answer(Ok((self.state_machine.state(), self.read_time)));
         }
         let has_changed = !self.batches.is_empty();
         while !self.batches.is_empty() {
@@ -464,6 +472,8 @@ impl Machine {
         since_clock: &mut usize,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), StateMachineError> {
+        let first = self.applied.0.index.next().0;
+        let span = tracing::debug_span!("apply", first, last = tracing::field::Empty).entered();
         let mut turn = Turn {
             entries: &[],
             is_awaited: false,
@@ -484,6 +494,7 @@ impl Machine {
             Ok(Err(error)) => return Err(turn.explain("failed", &error.to_string())),
             Err(panic) => return Err(turn.explain("panicked", panic_message(&*panic))),
         }
+        span.record("last", turn.last.0.index.0);
         if !turn.is_complete {
             return Err("`apply_batch` has returned before the end of its batch".into());
         }
@@ -575,7 +586,7 @@ impl Machine {
             return Ok(Err(error.to_string()));
         }
         self.state_machine.sync()?;
-        self.applied = (last, time);
+        (self.applied, self.applied_at) = ((last, time), None);
         self.membership = (membership_log_id, membership);
         self.check_conditions(true);
         Ok(Ok(()))

@@ -1,5 +1,7 @@
 //! The runtime of a group, which adds the group to all log messages.
 
+use std::sync::Arc;
+
 use tracing::{Instrument, Span};
 
 use crate::{
@@ -22,6 +24,10 @@ impl Runtime for GroupRuntime {
     fn spawn(&self, name: &'static str, place: Affinity, task: BoxFuture<'static, ()>) {
         let task = if self.span.is_disabled() { task } else { Box::pin(task.instrument(self.span.clone())) };
         self.runtime.spawn(name, place, task);
+    }
+
+    fn spawn_apart(self: Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
+        self.runtime.clone().spawn_apart(name, Box::pin(task.instrument(self.span.clone())));
     }
 
     fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

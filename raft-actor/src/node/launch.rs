@@ -338,6 +338,8 @@ impl Parts {
             read_permits,
             condition_permits: Permits::new(config.pending_reads_max, u64::MAX),
             next_condition: AtomicU64::new(0),
+            feeds: Default::default(),
+            failures: Default::default(),
             config,
             shutdown,
         };

@@ -2,18 +2,28 @@
 
 use std::{
     future::{Future, pending, poll_fn},
+    panic::AssertUnwindSafe,
     pin::pin,
+    sync::Arc,
     time::Duration,
 };
 
-use super::Node;
+use futures_util::FutureExt;
+
+use super::{Node, Shared, retry::Retry};
 use crate::{
     actors::messages::ToConsensus,
     error::{ReadError, WriteError},
-    runtime::{Affinity, Runtime as _, Watch, Watcher, actor::catch_panic, sleep},
-    state_machine::BatchStateMachine,
+    runtime::{Affinity, BoxFuture, Runtime as _, Watch, Watcher, sleep, timeout},
+    state_machine::{BatchStateMachine, reason_of},
     types::Term,
 };
+
+/// How long a task must run after a panic until it no longer counts as failing.
+const RECOVERED_AFTER: Duration = Duration::from_secs(60);
+
+/// Starts a task for a term.
+type Task = Box<dyn FnMut(Term) -> BoxFuture<'static, ()> + Send>;
 
 impl<S: BatchStateMachine> Node<S> {
     /// Runs a task whenever this node is the leader. Call this method on every node, so that one node of the
@@ -21,8 +31,11 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// The node calls `task` once in each term that it leads, as soon as its state contains everything that
     /// earlier leaders have committed. It drops the returned future when its leadership ends, or when the
-    /// node stops. If the future panics, the node logs this, and continues without the task until it leads
-    /// again.
+    /// node stops. After a panic, it calls `task` again with backoff, and reports the task in
+    /// [`Status::failing_tasks`](crate::Status::failing_tasks) until the task has run for a minute.
+    ///
+    /// The task runs [apart](crate::runtime::Runtime::spawn_apart) from the actors, so it may block its
+    /// thread. But the node can drop the future only at an `await`.
     ///
     /// If the leader is cut off from the other nodes, it notices this only after
     /// [`Config::election_timeout_max`](crate::Config::election_timeout_max). Until then, two nodes can run
@@ -59,29 +72,46 @@ impl<S: BatchStateMachine> Node<S> {
         name: &'static str,
         task: impl FnMut(Leading<S>) -> T + Send + 'static,
     ) {
-        let term = Watch::default();
-        let leadership = term.watcher();
-        self.0.consensus.send(ToConsensus::WatchLeadership(term));
-        let place = Affinity::Group(self.0.group);
-        self.0.runtime.spawn(name, place, Box::pin(run(self.clone(), name, leadership, task)));
+        self.0.runtime.clone().spawn_apart(name, self.leader_loop(name, task));
+    }
+
+    /// Does the same as [`Node::while_leading`] beside the actors, for a task that never blocks.
+    pub(crate) fn while_leading_inline<T: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        task: impl FnMut(Leading<S>) -> T + Send + 'static,
+    ) {
+        self.0.runtime.spawn(name, Affinity::Group(self.0.group), self.leader_loop(name, task));
+    }
+
+    /// Returns a future that runs a task in each term that the node leads, until the node stops.
+    pub(super) fn leader_loop<T: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        mut task: impl FnMut(Leading<S>) -> T + Send + 'static,
+    ) -> BoxFuture<'static, ()> {
+        let node = self.clone();
+        watch(
+            self.0.clone(),
+            name,
+            Box::new(move |term| Box::pin(task(Leading { node: node.clone(), term }))),
+        )
     }
 }
 
-/// Runs a task in each term that the node leads, until the node stops.
-async fn run<S: BatchStateMachine, T: Future<Output = ()> + Send>(
-    node: Node<S>,
-    name: &'static str,
-    leadership: Watcher<Option<Term>>,
-    mut task: impl FnMut(Leading<S>) -> T + Send,
-) {
+fn watch(node: Arc<Shared>, name: &'static str, task: Task) -> BoxFuture<'static, ()> {
+    let term = Watch::default();
+    let leadership = term.watcher();
+    node.consensus.send(ToConsensus::WatchLeadership(term));
+    Box::pin(run(node, name, leadership, task))
+}
+
+async fn run(node: Arc<Shared>, name: &'static str, leadership: Watcher<Option<Term>>, mut task: Task) {
     // `None` means that the node has stopped.
     while let Some(Some(term)) = leadership.wait_for(Option::is_some).await {
-        let leading = Leading { node: node.clone(), term };
         let mut work = pin!(async {
-            if let Err(message) = catch_panic(async { task(leading).await }).await {
-                tracing::error!(node = %node.id(), %term, task = name, "a leader task panicked: {message}");
-            }
-            // The task runs only once in each term.
+            complete(&node, name, term, &mut task).await;
+            // The task completes only once in each term.
             pending::<()>().await;
         });
         let mut end = pin!(leadership.wait_for(|now| *now != Some(term)));
@@ -95,6 +125,29 @@ async fn run<S: BatchStateMachine, T: Future<Output = ()> + Send>(
         if !is_running.await {
             return;
         }
+    }
+}
+
+/// Starts the task again after each panic.
+async fn complete(node: &Arc<Shared>, name: &'static str, term: Term, task: &mut Task) {
+    let mut retry = Retry::new(node.clone(), name, Duration::ZERO);
+    loop {
+        let mut attempt = pin!(AssertUnwindSafe(async { task(term).await }).catch_unwind());
+        let mut early = None;
+        if retry.is_failing() {
+            early = timeout(&node.runtime, RECOVERED_AFTER, attempt.as_mut()).await;
+        }
+        let result = match early {
+            Some(result) => result,
+            None => {
+                retry.succeeded();
+                attempt.await
+            }
+        };
+        let Err(panic) = result else { return };
+        let reason = reason_of(Err(panic));
+        tracing::error!(node = %node.id, %term, task = name, "a leader task {reason}; starting it again");
+        retry.failed(reason).await;
     }
 }
 

@@ -14,6 +14,7 @@ use crate::{
     error::ReadError,
     runtime::mailbox::Addr,
     state_machine::BatchStateMachine,
+    types::ClusterTime,
 };
 
 impl<S: BatchStateMachine> Node<S> {
@@ -22,6 +23,15 @@ impl<S: BatchStateMachine> Node<S> {
         &self,
         consistency: Consistency,
         look: impl FnOnce(&dyn Any) -> R + Send + 'static,
+    ) -> Result<R, ReadError> {
+        self.read_any_with_time(consistency, |state, _| look(state)).await
+    }
+
+    /// See [`Node::read_with_time`].
+    pub(crate) async fn read_any_with_time<R: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&dyn Any, ClusterTime) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
         let permit = self.0.read_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
         let (reply, result) = oneshot::channel();

@@ -118,6 +118,26 @@ impl Runtime for ActixRuntime {
         }
     }
 
+    /// Gives the task an arbiter of its own, which also runs the tasks that it spawns.
+    fn spawn_apart(self: Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
+        // Only a thread of the actix system can start an arbiter.
+        let start = async move {
+            match own_arbiter() {
+                Ok(arbiter) => {
+                    arbiter.spawn(async {
+                        task.await;
+                        Arbiter::current().stop();
+                    });
+                }
+                Err(error) => {
+                    tracing::error!(name, %error, "cannot start a thread, so the task runs beside the actors");
+                    task.await;
+                }
+            }
+        };
+        ActixRuntime::spawn(&self, name, Affinity::Any, Box::pin(start));
+    }
+
     fn blocking(&self, _name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {
         if let Some(workers) = self.workers.get() {
             return workers.run(work);

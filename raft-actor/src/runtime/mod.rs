@@ -74,6 +74,14 @@ pub trait Runtime: Send + Sync + 'static {
     /// Runs a task until it completes. `name` appears in logs and traces.
     fn spawn(&self, name: &'static str, place: Affinity, task: BoxFuture<'static, ()>);
 
+    /// Runs a task of the application, which may block its thread without delaying any other task.
+    /// Default: polls the task as [blocking work](Runtime::blocking).
+    fn spawn_apart(self: Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
+        let runtime = self.clone();
+        let blocking = Box::new(move |work| Self::blocking(&runtime, name, work));
+        Self::spawn(&self, name, Affinity::Any, worker::poll_on_workers(blocking, task));
+    }
+
     /// Runs `work` on a thread that it may block. The work starts immediately, and continues if the returned
     /// future is dropped. The future completes when the work has ended, or when the runtime has dropped it.
     ///
@@ -110,6 +118,10 @@ pub(crate) fn system_unix_time() -> Duration {
 impl<R: Runtime + ?Sized> Runtime for Arc<R> {
     fn spawn(&self, name: &'static str, place: Affinity, task: BoxFuture<'static, ()>) {
         (**self).spawn(name, place, task);
+    }
+
+    fn spawn_apart(self: Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
+        R::spawn_apart(Arc::unwrap_or_clone(self), name, task);
     }
 
     fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Mutex;
 
 use super::{Sharded, ShardedNode, shard_of_command, shard_of_query};
@@ -14,6 +15,8 @@ use crate::{
     sessions::{SessionCommand, SessionId},
     types::{NodeId, ShardId},
 };
+
+const CONCURRENT_QUERIES: usize = 32;
 
 /// A client that sends each request to its shard, retries it, and applies each write exactly once.
 ///
@@ -104,8 +107,9 @@ impl<S: Sharded> ShardClient<S> {
         shards[shard.0 as usize].cluster.query(runtime, config, consistency, query).await
     }
 
-    /// Sends a query to one shard after the other, and returns their answers. Each read is linearizable, but
-    /// the answers come from different moments. A query with a routing key goes only to its own shard.
+    /// Sends a query to all shards, 32 at a time, and returns their answers in the order of the shards. Each
+    /// read is linearizable, but the answers come from different moments. A query with a routing key goes
+    /// only to its own shard.
     ///
     /// # Errors
     ///
@@ -115,12 +119,11 @@ impl<S: Sharded> ShardClient<S> {
             return Ok(vec![self.query(query).await?]);
         }
         let Shared { runtime, config, shards } = &*self.0;
-        let mut answers = Vec::new();
+        let mut queries = Vec::new();
         for shard in shards {
-            answers
-                .push(shard.cluster.query(runtime, config, Consistency::Linearizable, query.clone()).await?);
+            queries.push(shard.cluster.query(runtime, config, Consistency::Linearizable, query.clone()));
         }
-        Ok(answers)
+        stream::iter(queries).buffered(CONCURRENT_QUERIES).try_collect().await
     }
 
     fn shard_count(&self) -> u32 {

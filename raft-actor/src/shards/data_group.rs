@@ -22,7 +22,8 @@ use crate::{
     node::{Impairment, ImpairmentWatch},
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
-        Batch, BatchStateMachine, Digest, Encoding, Position, Records, StateMachineError, encode, guarded,
+        Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Records, StateMachineError, encode,
+        guarded,
     },
     types::{ClusterTime, GroupId, LogIndex, ShardId},
 };
@@ -176,7 +177,14 @@ pub(super) trait AnyShards {
 
     fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>>;
 
-    fn answer(&self, shard: ShardId, query: Input) -> Reply;
+    /// `now` is the time of the group.
+    fn answer(&self, shard: ShardId, now: ClusterTime, query: Input) -> Reply;
+
+    /// Returns the index and the feed of a shard, or else the reply that explains why the group has none.
+    fn changes(&self, shard: ShardId) -> Result<(LogIndex, Option<FeedView<'_>>), Reply>;
+
+    /// Returns the feed of each shard that the group serves.
+    fn feeds(&self) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)>;
 
     fn sessions(&self, shard: ShardId) -> Option<&SessionTable>;
 }
@@ -244,13 +252,30 @@ impl<S: Sharded> AnyShards for Shards<S> {
         }
     }
 
-    fn answer(&self, shard: ShardId, query: Input) -> Reply {
+    fn answer(&self, shard: ShardId, now: ClusterTime, query: Input) -> Reply {
         match self.slots.get(&shard).map(|slot| &slot.content) {
-            Some(Content::Serving(shard)) => {
-                Reply::Answer(Output::new(shard.machine.machine().answer(query.take())))
-            }
+            Some(Content::Serving(shard)) => Reply::Answer(Output::new(
+                shard.machine.machine().answer_at(shard.time_at(now), query.take()),
+            )),
             _ => self.redirect(shard),
         }
+    }
+
+    fn changes(&self, shard: ShardId) -> Result<(LogIndex, Option<FeedView<'_>>), Reply> {
+        match self.slots.get(&shard).map(|slot| &slot.content) {
+            Some(Content::Serving(shard)) => Ok((shard.index, shard.machine.change_feed())),
+            _ => Err(self.redirect(shard)),
+        }
+    }
+
+    fn feeds(&self) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)> {
+        let mut feeds = Vec::with_capacity(self.slots.len());
+        for (id, slot) in &self.slots {
+            if let Content::Serving(shard) = &slot.content {
+                feeds.push((Some(*id), shard.machine.change_feed()));
+            }
+        }
+        feeds
     }
 
     fn sessions(&self, shard: ShardId) -> Option<&SessionTable> {

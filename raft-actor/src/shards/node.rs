@@ -367,14 +367,14 @@ impl Parts {
         let map_config: Config = Config { forward_writes: true, ..config.clone() };
         let map_node = if joins { builder.join() } else { builder }.config(map_config).start().await?;
         let node = map_node.clone();
-        map_node.while_leading("shard map", move |leading| {
+        map_node.while_leading_inline("shard map", move |leading| {
             lead_map(node.clone(), leading, shards, initial_groups)
         });
 
         let router = Arc::new(Router::new(application, groups.clone(), config, map_node.clone()));
         let (extension, messages) = ShardExtension::attach(&groups, Arc::downgrade(&router));
         let restorer: Arc<Router> = router.clone();
-        map_node.while_leading("restore", move |leading| {
+        map_node.while_leading_inline("restore", move |leading| {
             restore_cluster(restorer.clone(), leading, backup.clone())
         });
         let (runtime, place) = (groups.runtime(), Affinity::Group(MAP_GROUP));

@@ -213,7 +213,7 @@ impl Replicas {
         }
         let watch = unreadable::watch(router.clone(), replica.clone(), impairment);
         router.runtime().spawn("unreadable shards", Affinity::Group(id), Box::pin(watch));
-        replica.clone().while_leading("migrations", move |leading| {
+        replica.clone().while_leading_inline("migrations", move |leading| {
             Migrations { router: router.clone(), replica: replica.clone(), leading }.run()
         });
         Ok(())

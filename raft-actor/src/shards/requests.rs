@@ -15,7 +15,8 @@ use super::{
 use crate::{
     node::Consistency,
     sessions::{SessionCommand, SessionOutput},
-    types::{GroupId, NodeId},
+    state_machine::Page,
+    types::{GroupId, LogIndex, NodeId},
 };
 
 /// A request for one shard.
@@ -48,6 +49,13 @@ pub(super) enum Request<C = Input, Q = Input> {
     Leads(GroupId),
     /// Announces that this node stops. The receiver replies when its requests to that node have ended.
     Stopping(NodeId),
+    /// Asks for the index of the shard. With an index, the receiver first waits a moment for a higher one.
+    Index(Option<LogIndex>),
+    /// Asks for the events after a number. With `waits`, the receiver first waits a moment for one.
+    Feed {
+        after: Option<u64>,
+        waits: bool,
+    },
 }
 
 impl<C, Q> Request<C, Q> {
@@ -63,6 +71,8 @@ impl<C, Q> Request<C, Q> {
             Request::Backup(request) => Request::Backup(request),
             Request::Leads(group) => Request::Leads(group),
             Request::Stopping(node) => Request::Stopping(node),
+            Request::Index(known) => Request::Index(known),
+            Request::Feed { after, waits } => Request::Feed { after, waits },
         }
     }
 }
@@ -90,6 +100,8 @@ pub(super) enum Reply<O = Output, A = Output> {
     /// The node holds this copy for a backup.
     Copy(CopyInfo),
     Leads(bool),
+    Index(LogIndex),
+    Feed(Result<Page, String>),
 }
 
 impl<O, A> Reply<O, A> {
@@ -104,6 +116,8 @@ impl<O, A> Reply<O, A> {
             Reply::Undecodable(reason) => Reply::Undecodable(reason),
             Reply::Copy(copy) => Reply::Copy(copy),
             Reply::Leads(leads) => Reply::Leads(leads),
+            Reply::Index(index) => Reply::Index(index),
+            Reply::Feed(page) => Reply::Feed(page),
         }
     }
 }

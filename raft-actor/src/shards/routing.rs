@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     application::{Application, Input},
     copies::Copies,
-    data_group::{AnyShards, Export, GroupCommand, Owner},
+    data_group::{Export, GroupCommand, Owner},
     map::{MapMachine, ShardMap},
     peers::{Peers, unreachable},
     replica::Replica,
@@ -20,13 +20,14 @@ use super::{
     unreadable::report_snapshot_error,
 };
 use crate::{
-    client::adapt_open,
+    client::{adapt_open, failed_query},
     config::Config,
     error::{ReadError, WriteError},
     groups::Groups,
-    node::{AnyNode, Node},
+    node::{AnyNode, Node, Sources},
     runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
     sessions::SessionCommand,
+    state_machine::guarded,
     types::{GroupId, NodeId, ShardId},
 };
 
@@ -70,6 +71,7 @@ pub(super) struct Router {
     pub(super) peers: Peers,
     /// The newest version of the application that this node can apply.
     pub(super) build_version: u32,
+    pub(super) feeds: Sources,
     routes: Mutex<Routes>,
 }
 
@@ -104,6 +106,7 @@ impl Router {
             map: Watch::default(),
             peers,
             build_version,
+            feeds: Sources::default(),
             routes: Mutex::default(),
         }
     }
@@ -253,14 +256,18 @@ impl Router {
                 self.write_encoded(&replica()?, target, since, command).await
             }
             Request::Query(consistency, query) => {
-                let answer = move |shards: &dyn AnyShards| shards.answer(shard, query);
-                match replica()?.read_with(consistency, answer).await.map_err(write_error)? {
-                    Reply::Step(Err(reason)) => {
-                        Err(unreachable(format!("node {}: {reason}", self.groups.id())))
-                    }
-                    reply => Ok(reply),
-                }
+                let replica = replica()?;
+                let application = replica.application;
+                let answered = replica.read_any_with_time(consistency, move |state, now| {
+                    guarded(|| Ok(application.shards(state).answer(shard, now, query)))
+                });
+                let reply = answered.await.map_err(write_error)?;
+                self.readable(
+                    reply.map_err(|it| WriteError::Rejected { reason: failed_query(it).to_string() })?,
+                )
             }
+            Request::Index(known) => self.readable(replica()?.index(shard, known).await?),
+            Request::Feed { after, waits } => self.readable(replica()?.page(shard, after, waits).await?),
             Request::Freeze { to, version } => self.freeze(&replica()?, target, to, version).await,
             Request::Export { offset, bytes_max } => {
                 self.export(&replica()?, target, offset, bytes_max).await
@@ -273,6 +280,14 @@ impl Router {
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,
+        }
+    }
+
+    /// Leaves a read to the other members if this replica can't restore the shard.
+    fn readable(&self, reply: Reply) -> Outcome {
+        match reply {
+            Reply::Step(Err(reason)) => Err(unreachable(format!("node {}: {reason}", self.groups.id()))),
+            reply => Ok(reply),
         }
     }
 

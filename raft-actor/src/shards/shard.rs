@@ -50,8 +50,13 @@ impl<S: Sharded> Shard<S> {
 
     /// Adds the time that has passed in the group.
     pub(super) fn advance(&mut self, group_time: ClusterTime) {
-        self.time = self.time.after(group_time.since(self.group_time));
+        self.time = self.time_at(group_time);
         self.group_time = group_time;
+    }
+
+    /// Converts a time of the group to that of the shard.
+    pub(super) fn time_at(&self, group_time: ClusterTime) -> ClusterTime {
+        self.time.after(group_time.since(self.group_time))
     }
 
     /// Continues the time of the shard in a new group.
@@ -72,7 +77,7 @@ impl<S: Sharded> Shard<S> {
     pub(super) fn snapshot_at(&mut self, now: ClusterTime) -> Result<SnapshotView, StateMachineError> {
         let missing = "a sharded state machine needs snapshots; implement `snapshot` and `restore`";
         let machine = self.machine.snapshot()?.ok_or(missing)?;
-        let head = (self.index, self.time.after(now.since(self.group_time)), now.max(self.group_time));
+        let head = (self.index, self.time_at(now), now.max(self.group_time));
         Ok(Box::new(move |writer| {
             postcard::to_io(&head, &mut *writer).map_err(io::Error::other)?;
             machine(writer)

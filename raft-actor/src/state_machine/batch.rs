@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Digest, Encoding, Position, RecordChange, Records, StateMachine, StateMachineError, encode, fire_if_due,
-    position_in,
+    Digest, Encoding, FeedView, Position, RecordChange, Records, StateMachine, StateMachineError, encode,
+    fire_if_due, position_in,
 };
 use crate::{
     compat::state_machine::restore_probe::{self, MissingRestore},
@@ -183,6 +183,11 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Ok(None)
     }
 
+    /// See [`StateMachine::change_feed`]. A state machine that wraps another one must forward it.
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        None
+    }
+
     /// See [`StateMachine::raise_counters`]. After a crash, a database can receive the same call again, so
     /// the method must be idempotent. A state machine that wraps another one must forward it.
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
@@ -274,6 +279,10 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
         Ok(<M as StateMachine>::digest(self))
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        <M as StateMachine>::change_feed(self)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

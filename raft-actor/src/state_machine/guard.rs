@@ -19,7 +19,7 @@ pub(crate) fn guarded<T>(call: impl FnOnce() -> Result<T, StateMachineError>) ->
     }
 }
 
-fn reason_of(failure: thread::Result<StateMachineError>) -> String {
+pub(crate) fn reason_of(failure: thread::Result<StateMachineError>) -> String {
     let reason: String = match failure {
         Ok(error) => error.to_string(),
         Err(panic) => format!("panicked: {}", panic_message(&*panic)),

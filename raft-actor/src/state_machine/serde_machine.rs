@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Digest, Encoding, Position, Queries, StateMachine, StateMachineError,
+    Digest, Encoding, FeedView, Position, Queries, StateMachine, StateMachineError,
     message_pack::{self, STATE_MARK},
 };
 use crate::{entry::SnapshotView, types::ClusterTime};
@@ -174,6 +174,10 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
         self.state.start_from_backup();
     }
 
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        self.state.change_feed()
+    }
+
     fn raise_counters(&mut self, floor: u64) {
         self.state.raise_counters(floor);
     }
@@ -204,5 +208,9 @@ impl<S: StateMachine + Queries + Serialize + DeserializeOwned> Queries for Serde
 
     fn answer(&self, query: S::Query) -> S::Answer {
         self.state.answer(query)
+    }
+
+    fn answer_at(&self, now: ClusterTime, query: S::Query) -> S::Answer {
+        self.state.answer_at(now, query)
     }
 }

@@ -48,7 +48,13 @@ impl Health {
                 health.groups.get(id).filter(|group| group.members.contains(*node))?;
                 log_alarms::of(status, (health.groups.len() > 1 || id.0 > 0).then_some(*id))
             });
-            for alarm in evidence.alarms.iter().cloned().chain(of_logs) {
+            // One alarm per task, however many groups run it.
+            let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
+            let of_tasks = tasks.into_iter().map(|(name, reason)| {
+                let message = format!("The task `{name}` fails, and is retried with backoff: {reason}");
+                Alarm::new(Impact::Warning, "task_failing", message)
+            });
+            for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_tasks) {
                 health.alarms.entry(alarm).or_default().insert(*node);
             }
         }

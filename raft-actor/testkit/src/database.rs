@@ -10,8 +10,8 @@ use bytes::Bytes;
 use raft_actor::{
     entry::SnapshotView,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, RecordChange, Records, StateMachine,
-        StateMachineError,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, FeedView, RecordChange, Records,
+        StateMachine, StateMachineError,
     },
     types::ClusterTime,
 };
@@ -106,6 +106,10 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
             database.commit(self.encode_state()?, batch.records());
         }
         Ok(())
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        StateMachine::change_feed(&self.machine)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use raft_actor::{
     entry::SnapshotView,
-    state_machine::{Digest, Encoding, Position, StateMachine, StateMachineError},
+    state_machine::{Digest, Encoding, FeedView, Position, StateMachine, StateMachineError},
     types::ClusterTime,
 };
 
@@ -46,6 +46,13 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         output.unwrap_or_else(|error| {
             panic!("the output of the previous release at {} is invalid: {error}", at.id)
         })
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        match self {
+            Release::Previous(machine) => machine.change_feed(),
+            Release::Current(machine) => machine.change_feed(),
+        }
     }
 
     fn raise_counters(&mut self, floor: u64) {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use actix_web::{HttpResponse, ResponseError, http::StatusCode};
-use raft_actor::{ReadError, WriteError};
+use raft_actor::{FeedError, ReadError, WriteError};
 use raft_actor_client::{
     ApiError,
     error::{Done, ErrorKind},
@@ -73,5 +73,16 @@ impl From<ReadError> for Error {
     fn from(error: ReadError) -> Error {
         // The handler may have written before it read, so its client must not take this as proof for a retry.
         ApiError { done: Done::Maybe, ..error.into() }.into()
+    }
+}
+
+impl From<FeedError> for Error {
+    fn from(error: FeedError) -> Error {
+        match error {
+            FeedError::Read(error) => error.into(),
+            error => {
+                ApiError { done: Done::Maybe, ..ApiError::new(ErrorKind::Conflict, error.to_string()) }.into()
+            }
+        }
     }
 }

@@ -7,6 +7,7 @@ mod builder;
 mod client;
 mod embedding;
 mod error;
+mod event_stream;
 mod leading;
 mod logging;
 mod server;
@@ -28,8 +29,9 @@ pub use axum;
 pub use {
     actix_web::{self, web},
     raft_actor::{
-        self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Position, Queries, SerdeMachine,
-        Sharded, SnapshotView, StateMachine, StateMachineError,
+        self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Event, Feed, FeedError, FeedReader,
+        FeedView, Outbox, OutboxFull, Position, Queries, SerdeMachine, Sharded, SnapshotView, StateMachine,
+        StateMachineError,
     },
     raft_actor_admin,
     raft_actor_client::{
@@ -47,6 +49,7 @@ pub use self::{
     builder::ServiceBuilder,
     client::{Client, Producer, ShardClient, connect, connect_named, connect_sharded},
     error::Error,
+    event_stream::{EventStream, LastEventId},
     leading::Leading,
     service::{CustomService, Service},
     session::Session,

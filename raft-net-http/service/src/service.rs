@@ -2,9 +2,13 @@
 
 use std::{fmt, sync::Arc};
 
-use raft_actor::{BatchStateMachine, Consistency, Node, Queries, SerdeMachine, Sessions, status::Alarm};
+use raft_actor::{
+    BatchStateMachine, ClusterTime, Consistency, Event, FeedReader, Node, Queries, SerdeMachine, Sessions,
+    StateMachineError, sessions::SessionCommand, status::Alarm,
+};
 use raft_actor_admin::Admin;
 use raft_net_http::{Api, Endpoint, Settings, api::submit_in};
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
@@ -110,6 +114,21 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         Ok(self.node.read_with(consistency, move |sessions| look(state(sessions.machine()))).await?)
     }
 
+    /// Does the same as [`Service::read`], and also passes the time of the cluster to `look`. See
+    /// [`Node::read_with_time`].
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Service::read`].
+    pub async fn read_with_time<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&S, ClusterTime) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let state = self.state;
+        let look = move |sessions: &Sessions<M>, now| look(state(sessions.machine()), now);
+        Ok(self.node.read_with_time(Consistency::Linearizable, look).await?)
+    }
+
     /// Calls `look` on the local state, and again after each batch of commands, until it returns `Some`.
     ///
     /// # Errors
@@ -121,6 +140,33 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     ) -> Result<R, Error> {
         let state = self.state;
         Ok(self.node.wait_for(move |sessions| look(state(sessions.machine()))).await?)
+    }
+
+    /// Follows the [`Feed`](crate::Feed) of the state after the event with this number, or from now on. See
+    /// [`Node::follow`]. An [`EventStream`](crate::EventStream) sends the result to a browser.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::follow`].
+    pub async fn follow<E: Serialize + DeserializeOwned>(
+        &self,
+        after: Option<u64>,
+    ) -> Result<FeedReader<E>, Error> {
+        Ok(self.node.follow(after).await?)
+    }
+
+    /// Delivers each event of the state's [`Outbox`](crate::Outbox) from the leader, at least once and in
+    /// order. Call this once on every node. See [`Node::deliver`].
+    pub fn deliver<E, F>(
+        &self,
+        name: &'static str,
+        acknowledgement: impl Fn(u64) -> M::Command + Send + Sync + 'static,
+        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.node.deliver(name, move |number| SessionCommand::WithoutSession(acknowledgement(number)), send);
     }
 
     /// Runs a task in each term that this node leads, and drops it when the leadership ends. See

@@ -2,17 +2,23 @@
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use raft_actor::{
-    Consistency, Groups, SerdeMachine, ShardId, Sharded, ShardedNode, shards::shard_of_query, status::Alarm,
+    Consistency, Event, FeedReader, Groups, SerdeMachine, ShardId, Sharded, ShardedNode, StateMachineError,
+    shards::{shard_of, shard_of_query},
+    status::Alarm,
 };
 use raft_actor_admin::Admin;
 use raft_net_http::{Endpoint, Settings, ShardApi, api::submit_sharded};
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
 };
+
+const CONCURRENT_QUERIES: usize = 32;
 
 /// A handle to a running node of a sharded application. Each shard has a state `S`, which implements
 /// [`Sharded`]. [`ShardedService::start`] returns the handle.
@@ -98,8 +104,9 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         Ok(self.node.query_in(shard, consistency, query).await?)
     }
 
-    /// Sends a query to one shard after the other, and returns their answers. Each read is linearizable, but
-    /// the answers come from different moments. A query with a routing key goes only to its own shard.
+    /// Sends a query to all shards, 32 at a time, and returns their answers in the order of the shards. Each
+    /// read is linearizable, but the answers come from different moments. A query with a routing key goes
+    /// only to its own shard.
     ///
     /// # Errors
     ///
@@ -110,12 +117,54 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
             Ok(shard) => vec![shard],
             Err(_) => (0..count).map(ShardId).collect(),
         };
-        let mut answers: Vec<M::Answer> = Vec::new();
+        let mut queries = Vec::new();
         for shard in shards {
-            let query: M::Query = query.clone();
-            answers.push(self.node.query_in(shard, Consistency::Linearizable, query).await?);
+            queries.push(self.node.query_in(shard, Consistency::Linearizable, query.clone()));
         }
-        Ok(answers)
+        Ok(stream::iter(queries).buffered(CONCURRENT_QUERIES).try_collect().await?)
+    }
+
+    /// Sends a query to its shard, and again after each change of the shard, until `look` returns `Some`.
+    ///
+    /// # Errors
+    ///
+    /// See [`ShardedNode::wait_for`].
+    pub async fn wait_for<R>(
+        &self,
+        query: M::Query,
+        look: impl FnMut(M::Answer) -> Option<R>,
+    ) -> Result<R, Error> {
+        Ok(self.node.wait_for(query, look).await?)
+    }
+
+    /// Follows the [`Feed`](crate::Feed) of the shard with this routing key, like
+    /// [`Service::follow`](crate::Service::follow). The feed also has the events of the shard's other keys.
+    /// [`ShardedNode::follow`] takes the id of a shard instead.
+    ///
+    /// # Errors
+    ///
+    /// See [`ShardedNode::follow`].
+    pub async fn follow<E: Serialize + DeserializeOwned>(
+        &self,
+        routing_key: &[u8],
+        after: Option<u64>,
+    ) -> Result<FeedReader<E>, Error> {
+        let shard = shard_of(routing_key, self.node.shard_count().await?);
+        Ok(self.node.follow(shard, after).await?)
+    }
+
+    /// Delivers each event of each shard's [`Outbox`](crate::Outbox) at least once, in order within the shard.
+    /// Call this once on every node. See [`ShardedNode::deliver`].
+    pub fn deliver<E, F>(
+        &self,
+        name: &'static str,
+        acknowledgement: impl Fn(u64) -> M::Command + Send + Sync + 'static,
+        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.node.deliver(name, acknowledgement, send);
     }
 
     /// Returns the node, to read and change the shard map.

@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
+use tracing::Span;
 
 use crate::{
     error::WriteError,
@@ -49,7 +50,7 @@ impl Reply {
         encoding: Encoding,
     ) -> (Reply, Pending<O>) {
         let slot = Arc::new(Slot { encoding, state: Mutex::new(State::Waiting(None)) });
-        (Reply(Some(slot.clone())), Pending(Some(slot)))
+        (Reply(Some(slot.clone())), Pending(Some(slot), write_span()))
     }
 
     /// Passes the result to `receive`, or drops that function if the reply is dropped.
@@ -91,7 +92,16 @@ impl Drop for Reply {
 }
 
 /// The caller's end of a [`Reply`].
-pub(crate) struct Pending<O>(Option<Arc<Slot<O>>>);
+pub(crate) struct Pending<O>(Option<Arc<Slot<O>>>, Span);
+
+/// The span lasts until the caller has the result. Its `index` leads to the span `apply` on each node.
+fn write_span() -> Span {
+    tracing::debug_span!("write", index = tracing::field::Empty)
+}
+
+fn record_index(span: &Span, id: LogId) {
+    span.record("index", id.index.0);
+}
 
 impl<O> Pending<O> {
     pub(crate) async fn result(mut self) -> WriteResult<O> {
@@ -111,7 +121,10 @@ impl<O> Pending<O> {
             let result = answered.await;
             self.0 = None;
             match result {
-                Ok(done) => return Ok(done),
+                Ok(done) => {
+                    record_index(&self.1, done.0);
+                    return Ok(done);
+                }
                 Err(error) => error,
             }
         };

@@ -12,7 +12,11 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use crate::{error::ReadError, runtime::Permit, types::Time};
+use crate::{
+    error::ReadError,
+    runtime::Permit,
+    types::{ClusterTime, Time},
+};
 
 /// How recent the data of a [`Node::read_with`](crate::node::Node::read_with) must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
@@ -79,14 +83,14 @@ struct Call<F, R> {
 }
 
 trait Answer: Send + Sync {
-    fn answer(&self, state: Result<&dyn Any, ReadError>);
+    fn answer(&self, state: Result<(&dyn Any, ClusterTime), ReadError>);
 }
 
-impl<R: Send, F: FnOnce(&dyn Any) -> R + Send> Answer for Call<F, R> {
-    fn answer(&self, state: Result<&dyn Any, ReadError>) {
+impl<R: Send, F: FnOnce(&dyn Any, ClusterTime) -> R + Send> Answer for Call<F, R> {
+    fn answer(&self, state: Result<(&dyn Any, ClusterTime), ReadError>) {
         let result = match (state, take(&self.look)) {
             // A panic of the caller's closure belongs to the caller. It must not stop the applier.
-            (Ok(state), Some(look)) => Ok(catch_unwind(AssertUnwindSafe(|| look(state)))),
+            (Ok((state, now)), Some(look)) => Ok(catch_unwind(AssertUnwindSafe(|| look(state, now)))),
             (Ok(_), None) => return,
             (Err(error), _) => Err(error),
         };
@@ -114,7 +118,7 @@ pub(crate) struct Read {
 impl Read {
     pub(crate) fn new<R: Send + 'static>(
         consistency: Consistency,
-        look: impl FnOnce(&dyn Any) -> R + Send + 'static,
+        look: impl FnOnce(&dyn Any, ClusterTime) -> R + Send + 'static,
         reply: oneshot::Sender<ReadResult<R>>,
         permit: Permit,
     ) -> Read {
@@ -127,7 +131,7 @@ impl Read {
     }
 
     /// Releases the permit, then answers the read.
-    pub(crate) fn answer(self, state: Result<&dyn Any, ReadError>) {
+    pub(crate) fn answer(self, state: Result<(&dyn Any, ClusterTime), ReadError>) {
         self.call.answer(state);
     }
 }

@@ -1,4 +1,4 @@
-//! [`Session`], [`StrictJson`] and [`Error`] in the handlers of axum. They share their rules with actix-web.
+//! The extractors and responses of this crate in the handlers of axum. They share their rules with actix-web.
 
 use actix_web::{
     ResponseError,
@@ -6,7 +6,7 @@ use actix_web::{
     http::header::{HeaderMap, HeaderName, HeaderValue},
 };
 use axum::{
-    body::Bytes,
+    body::{Body, Bytes},
     extract::{FromRequest, FromRequestParts, Request},
     http::{StatusCode, header::CONTENT_TYPE, request::Parts},
     response::{IntoResponse, Response},
@@ -15,7 +15,12 @@ use raft_actor_client::requests::JSON;
 use raft_net_http::api::from_json;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{error::Error, session::Session, strict_json::StrictJson};
+use crate::{
+    error::Error,
+    event_stream::{EventStream, HEADERS, LAST_EVENT_ID, LastEventId},
+    session::Session,
+    strict_json::StrictJson,
+};
 
 impl<T: Sync> FromRequestParts<T> for Session {
     type Rejection = Error;
@@ -49,5 +54,20 @@ impl IntoResponse for Error {
         // The body is a string, so it is complete.
         let body = self.error_response().into_body().try_into_bytes().unwrap_or_default();
         (status, [(CONTENT_TYPE, JSON)], body).into_response()
+    }
+}
+
+impl<T: Sync> FromRequestParts<T> for LastEventId {
+    type Rejection = Error;
+
+    async fn from_request_parts(request: &mut Parts, _: &T) -> Result<LastEventId, Error> {
+        let header = request.headers.get(LAST_EVENT_ID).map(|value| value.as_bytes());
+        LastEventId::read(header, request.uri.query().unwrap_or_default())
+    }
+}
+
+impl IntoResponse for EventStream {
+    fn into_response(self) -> Response {
+        (HEADERS, Body::from_stream(self.0)).into_response()
     }
 }

@@ -1,0 +1,245 @@
+//! Follows the change feed of a state.
+//!
+//! Readers pull pages of events, so the node keeps nothing for a slow one. Readers at the same number share
+//! one fetch, so the applier does the same work for one reader that keeps up as for thousands.
+
+use std::{
+    any::{Any, type_name},
+    collections::{BTreeMap, VecDeque},
+    fmt,
+    marker::PhantomData,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::oneshot;
+
+use super::{Consistency, Node, Untyped, downcast};
+use crate::{
+    error::ReadError,
+    runtime::{Affinity, BoxFuture, SharedRuntime, timeout},
+    state_machine::{BatchStateMachine, Encoding, FeedView, Page},
+    types::ShardId,
+};
+
+/// How long a replica waits for a change before it confirms with the leader that there is none.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// How many of the latest pages the readers of a feed share.
+const SHARED_PAGES_MAX: usize = 16;
+
+/// An event of a [`Feed`](crate::Feed) or an [`Outbox`](crate::Outbox).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Event<E> {
+    /// The shard of the event, in a sharded application. Each shard has its own numbers.
+    pub shard: Option<ShardId>,
+    /// The number of the event, which is the same on every node.
+    pub number: u64,
+    /// What `apply` has pushed.
+    pub value: E,
+}
+
+impl<E> Event<E> {
+    /// Returns a text that only this event of the cluster has: `NUMBER`, or `SHARD-NUMBER`.
+    pub fn idempotency_key(&self) -> String {
+        match self.shard {
+            Some(shard) => format!("{shard}-{}", self.number),
+            None => self.number.to_string(),
+        }
+    }
+}
+
+impl Event<Bytes> {
+    pub(super) fn decode<E: Serialize + DeserializeOwned>(&self) -> Result<Event<E>, String> {
+        let Event { shard, number, .. } = *self;
+        match Encoding::MessagePack.decode(&self.value) {
+            Ok(value) => Ok(Event { shard, number, value }),
+            Err(error) => Err(format!("cannot decode event {number} as {}: {error}", type_name::<E>())),
+        }
+    }
+}
+
+/// Why a [`FeedReader`] has no next event.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FeedError {
+    /// The reader has missed events: the feed has dropped them, or a restore has discarded its number. It
+    /// continues after the latest event, so read the state again.
+    #[error("the reader has fallen behind the feed; read the state again")]
+    Behind,
+    /// The node can't read the feed. The reader keeps its number, so you can retry, or continue on another
+    /// node.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
+/// Returns the events of a change feed in order, each once. See [`Node::follow`].
+pub struct FeedReader<E> {
+    source: Arc<Source>,
+    /// The number of the last event that the caller has received.
+    last: u64,
+    page: Arc<Page>,
+    /// How many events of the page the caller has received.
+    taken: usize,
+    event: PhantomData<fn() -> E>,
+}
+
+impl<E: Serialize + DeserializeOwned> FeedReader<E> {
+    /// Waits for the next event. Dropping the future loses no event.
+    ///
+    /// # Errors
+    ///
+    /// See [`FeedError`]. [`ReadError::Rejected`] if `E` is not the type of the events.
+    pub async fn next(&mut self) -> Result<Event<E>, FeedError> {
+        loop {
+            if self.taken == 0 && self.page.after != self.last {
+                self.last = self.page.after;
+                return Err(FeedError::Behind);
+            }
+            if let Some((number, value)) = self.page.events.get(self.taken).cloned() {
+                let event = Event { shard: self.source.shard, number, value }.decode();
+                let event = event.map_err(|reason| ReadError::Rejected { reason })?;
+                (self.last, self.taken) = (number, self.taken + 1);
+                return Ok(event);
+            }
+            let page = self.source.next_page(self.last).await.unwrap_or(Err(ReadError::Stopped))?;
+            (self.page, self.taken) = (page, 0);
+        }
+    }
+
+    /// Returns the number after which the reader continues.
+    pub fn last_number(&self) -> u64 {
+        self.last
+    }
+}
+
+impl<E> fmt::Debug for FeedReader<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "FeedReader(after {})", self.last)
+    }
+}
+
+impl<S: BatchStateMachine> Node<S> {
+    /// Follows the [`Feed`](crate::Feed) of the state, whose events have the type `E`. The reader begins after
+    /// the event with the number `after`, which can come from any node. With `Some(0)`, it begins at the very
+    /// first event, and with `None`, after every write that succeeded before this call.
+    ///
+    /// A slow reader delays nothing, and gets [`FeedError::Behind`] if it has missed an event. On a node
+    /// without a leader, a reader gets an error after [`Config::request_timeout`](crate::Config).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Node::read`]. [`ReadError::Rejected`] if the state has no feed.
+    pub async fn follow<E: Serialize + DeserializeOwned>(
+        &self,
+        after: Option<u64>,
+    ) -> Result<FeedReader<E>, ReadError> {
+        let fetch = fetch_from(self.cast(), |state| downcast::<S>(state).change_feed());
+        self.0.feeds.follow(&self.0.runtime, None, fetch, after).await
+    }
+}
+
+type FeedOf = fn(&dyn Any) -> Option<FeedView<'_>>;
+
+fn fetch_from(node: Node<Untyped>, feed_of: FeedOf) -> Fetch {
+    Box::new(move |after, waits| {
+        let node = node.clone();
+        Box::pin(async move {
+            let is_ready = move |state: &dyn Any| feed_of(state).is_none_or(|feed| Some(feed.last) > after);
+            let page = node.long_poll(waits, is_ready, move |state| Page::of(feed_of(state), after)).await?;
+            page.map_err(|reason| ReadError::Rejected { reason })
+        })
+    })
+}
+
+impl Node<Untyped> {
+    /// Reads the state of this replica as soon as it is ready. If that takes long, or without `waits`, the read
+    /// is linearizable. So a replica that is cut off fails, instead of waiting forever.
+    pub(crate) async fn long_poll<R: Send + 'static>(
+        &self,
+        waits: bool,
+        is_ready: impl Fn(&dyn Any) -> bool + Send + 'static,
+        look: impl Fn(&dyn Any) -> R + Copy + Send + 'static,
+    ) -> Result<R, ReadError> {
+        if waits {
+            // The request of another node must not time out.
+            let wait = WAIT_MAX.min(self.0.config.request_timeout / 4);
+            let ready = self.wait_for_any(move |state| is_ready(state).then(|| look(state)));
+            if let Some(result) = timeout(&self.0.runtime, wait, ready).await {
+                return result;
+            }
+        }
+        self.read_any(Consistency::Linearizable, look).await
+    }
+}
+
+/// Returns the page after a number, with a [`Node::long_poll`] that waits or not.
+pub(crate) type Fetch =
+    Box<dyn Fn(Option<u64>, bool) -> BoxFuture<'static, Result<Page, ReadError>> + Send + Sync>;
+
+/// The feeds that have readers on this node.
+#[derive(Default)]
+pub(crate) struct Sources(Mutex<BTreeMap<Option<ShardId>, Weak<Source>>>);
+
+impl Sources {
+    pub(crate) async fn follow<E>(
+        &self,
+        runtime: &SharedRuntime,
+        shard: Option<ShardId>,
+        fetch: Fetch,
+        after: Option<u64>,
+    ) -> Result<FeedReader<E>, ReadError> {
+        // This checks the number, so no reader ever waits for one beyond the end of the feed.
+        let page = Arc::new(fetch(after, false).await?);
+        let source = self.source(runtime, shard, fetch);
+        Ok(FeedReader { source, last: after.unwrap_or(page.after), page, taken: 0, event: PhantomData })
+    }
+
+    fn source(&self, runtime: &SharedRuntime, shard: Option<ShardId>, fetch: Fetch) -> Arc<Source> {
+        let mut sources = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = sources.entry(shard).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let source = Arc::new(Source { runtime: runtime.clone(), shard, fetch, pages: Mutex::default() });
+            *known = Arc::downgrade(&source);
+            source
+        })
+    }
+}
+
+type SharedPage = future::Shared<oneshot::Receiver<Result<Arc<Page>, ReadError>>>;
+
+struct Source {
+    runtime: SharedRuntime,
+    shard: Option<ShardId>,
+    fetch: Fetch,
+    /// The latest fetches, oldest first, each with the number after which it reads.
+    pages: Mutex<VecDeque<(u64, SharedPage)>>,
+}
+
+impl Source {
+    fn next_page(&self, after: u64) -> SharedPage {
+        let mut pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(place) = pages.iter().position(|(number, _)| *number == after) {
+            let page = &pages[place].1;
+            match page.clone().now_or_never() {
+                None => return page.clone(),
+                Some(Ok(Ok(fetched))) if !fetched.events.is_empty() => return page.clone(),
+                Some(_) => drop(pages.remove(place)),
+            }
+        }
+        // The fetch is a task of its own, so that no reader depends on another one.
+        let (fetch, (reply, page)) = ((self.fetch)(Some(after), true), oneshot::channel());
+        let task = async move { _ = reply.send(fetch.await.map(Arc::new)) };
+        self.runtime.spawn("change feed", Affinity::Any, Box::pin(task));
+        if pages.len() == SHARED_PAGES_MAX {
+            pages.pop_front();
+        }
+        let page = page.shared();
+        pages.push_back((after, page.clone()));
+        page
+    }
+}

@@ -1,0 +1,261 @@
+//! Delivers the events of the outboxes in a group, while this node leads it.
+
+use std::{
+    any::Any, collections::BTreeSet, future::pending, panic::AssertUnwindSafe, pin::pin, sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{Either, select},
+    stream::FuturesUnordered,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::Semaphore;
+
+use super::{Consistency, Event, Node, Untyped, downcast, retry::Retry};
+use crate::{
+    error::WriteError,
+    runtime::{BoxFuture, Runtime as _, sleep, timeout},
+    state_machine::{BatchStateMachine, FeedView, Page, StateMachineError, reason_of},
+    types::{ShardId, Term},
+};
+
+const ATTEMPT_MAX: Duration = Duration::from_secs(60);
+
+/// How many events a process delivers at a time. Each belongs to another shard.
+const ATTEMPTS_MAX: usize = 64;
+
+/// The next leader repeats the events since the last acknowledgement.
+const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a delivery may fail before it raises an alarm.
+const GRACE: Duration = Duration::from_secs(10);
+
+impl<S: BatchStateMachine> Node<S> {
+    /// Delivers the events of the state's [`Outbox`](crate::Outbox) while this node leads: at least once, and
+    /// in order. Call this method once on every node. `E` is the type of the events.
+    ///
+    /// The leader calls `send` for one event after the other. After an error, a panic or a minute without a
+    /// result, it repeats the call with backoff. Failures that last for ten seconds appear in
+    /// [`Status::failing_tasks`](crate::Status::failing_tasks). Like a [leader task](Node::while_leading),
+    /// `send` can't delay the node.
+    ///
+    /// The leader records its progress with the command that `acknowledgement` returns for a number. When you
+    /// apply it, call [`Outbox::acknowledge`](crate::Outbox::acknowledge). The next leader repeats the later
+    /// events, so the receiver must filter by [`Event::idempotency_key`].
+    pub fn deliver<E, F>(
+        &self,
+        name: &'static str,
+        acknowledgement: impl Fn(u64) -> S::Command + Send + Sync + 'static,
+        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        let delivery = Delivery::new(name, Single::<S>(Box::new(acknowledgement)), send);
+        self.0.runtime.clone().spawn_apart(name, delivery.while_leading(&self.cast()));
+    }
+}
+
+/// The outboxes in the state of a group.
+pub(crate) trait Outboxes: Send + Sync + 'static {
+    /// Returns what `change_feed` returns, for the state or for each shard that the group serves.
+    fn feeds<'a>(&self, state: &'a dyn Any) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)>;
+
+    fn acknowledge(
+        &self,
+        node: &Node<Untyped>,
+        term: Term,
+        shard: Option<ShardId>,
+        number: u64,
+    ) -> BoxFuture<'static, Result<(), WriteError>>;
+}
+
+struct Single<S: BatchStateMachine>(Box<dyn Fn(u64) -> S::Command + Send + Sync>);
+
+impl<S: BatchStateMachine> Outboxes for Single<S> {
+    fn feeds<'a>(&self, state: &'a dyn Any) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)> {
+        vec![(None, downcast::<S>(state).change_feed())]
+    }
+
+    fn acknowledge(
+        &self,
+        node: &Node<Untyped>,
+        term: Term,
+        _: Option<ShardId>,
+        number: u64,
+    ) -> BoxFuture<'static, Result<(), WriteError>> {
+        let pending = node.cast::<S>().submit(Some(term), self.0(number));
+        Box::pin(async { pending.result().await.map(drop) })
+    }
+}
+
+type Attempt = BoxFuture<'static, Result<(), StateMachineError>>;
+
+/// What a call of `deliver` shares among the groups of a process.
+pub(crate) struct Delivery {
+    name: &'static str,
+    outboxes: Box<dyn Outboxes>,
+    send: Box<dyn Fn(Event<Bytes>) -> Result<Attempt, String> + Send + Sync>,
+    attempts: Semaphore,
+}
+
+impl Delivery {
+    pub(crate) fn new<E, F>(
+        name: &'static str,
+        outboxes: impl Outboxes,
+        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+    ) -> Arc<Delivery>
+    where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        let send = Box::new(move |event: Event<Bytes>| Ok(Box::pin(send(event.decode()?)) as Attempt));
+        Arc::new(Delivery {
+            name,
+            outboxes: Box::new(outboxes),
+            send,
+            attempts: Semaphore::new(ATTEMPTS_MAX),
+        })
+    }
+
+    /// Returns a future that delivers in each term that `node` leads, until it stops.
+    pub(crate) fn while_leading(self: Arc<Self>, node: &Node<Untyped>) -> BoxFuture<'static, ()> {
+        let own = node.clone();
+        node.leader_loop(self.name, move |leading| {
+            Leader { delivery: self.clone(), node: own.clone(), term: leading.fence() }.run()
+        })
+    }
+}
+
+struct Leader {
+    delivery: Arc<Delivery>,
+    node: Node<Untyped>,
+    term: Term,
+}
+
+impl Leader {
+    /// Drains each outbox that has events, all at the same time.
+    async fn run(self) {
+        let (mut draining, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        loop {
+            let step = {
+                let drained = pin!(async {
+                    match draining.next().await {
+                        Some(shard) => shard,
+                        None => pending().await,
+                    }
+                });
+                match select(drained, pin!(self.wait_for_events(busy.clone()))).await {
+                    Either::Left((shard, _)) => Either::Left(shard),
+                    Either::Right((shards, _)) => Either::Right(shards),
+                }
+            };
+            match step {
+                Either::Left(shard) => _ = busy.remove(&shard),
+                Either::Right(shards) => {
+                    draining.extend(shards.iter().map(|shard| self.drain(*shard)));
+                    busy.extend(shards);
+                }
+            }
+        }
+    }
+
+    /// Returns the other outboxes that have undelivered events. A missing outbox counts, so that it fails.
+    async fn wait_for_events(&self, busy: BTreeSet<Option<ShardId>>) -> Vec<Option<ShardId>> {
+        let delivery = self.delivery.clone();
+        let found = self.node.wait_for_any(move |state| {
+            let mut feeds = delivery.outboxes.feeds(state);
+            feeds.retain(|(shard, feed)| {
+                feed.is_none_or(|feed| feed.delivered != Some(feed.last)) && !busy.contains(shard)
+            });
+            (!feeds.is_empty()).then(|| feeds.iter().map(|(shard, _)| *shard).collect())
+        });
+        if let Ok(shards) = found.await {
+            return shards;
+        }
+        sleep(&self.node.0.runtime, ACKNOWLEDGE_EVERY).await;
+        Vec::new()
+    }
+
+    /// Delivers until the outbox is empty, or its shard has left.
+    async fn drain(&self, shard: Option<ShardId>) -> Option<ShardId> {
+        let task = self.delivery.name;
+        let mut retry = Retry::new(self.node.0.clone(), task, GRACE);
+        let mut progress = Progress::default();
+        loop {
+            let sent = progress.sent;
+            let result = self.deliver_page(shard, &mut progress).await;
+            if progress.sent > sent {
+                retry.succeeded();
+            }
+            match result {
+                Ok(true) => {}
+                Ok(false) => return shard,
+                Err(reason) => {
+                    if !retry.is_failing() {
+                        tracing::warn!(node = %self.node.id(), task, ?reason, "a delivery has failed; retrying");
+                    }
+                    retry.failed(reason).await;
+                }
+            }
+        }
+    }
+
+    /// Delivers some events, and acknowledges them. Returns whether there were any.
+    async fn deliver_page(&self, shard: Option<ShardId>, progress: &mut Progress) -> Result<bool, String> {
+        let delivery = self.delivery.clone();
+        let page = self.node.read_any(Consistency::Local, move |state| {
+            let feed = delivery.outboxes.feeds(state).into_iter().find(|(it, _)| *it == shard);
+            feed.map_or_else(|| Ok(Page::default()), |(_, feed)| Page::undelivered(feed))
+        });
+        let Page { after, events } =
+            page.await.map_err(|error| format!("cannot read the outbox: {error}"))??;
+        if events.is_empty() {
+            return Ok(false);
+        }
+        let is_ignored = after < progress.acknowledged;
+        let runtime = &self.node.0.runtime;
+        let (due, sent, mut result) = (runtime.now().after(ACKNOWLEDGE_EVERY), progress.sent, Ok(true));
+        for (number, value) in events.into_iter().filter(|(number, _)| *number > sent) {
+            let event = Event { shard, number, value };
+            let key = event.idempotency_key();
+            if let Err(reason) = self.attempt(event).await {
+                result = Err(format!("cannot deliver event {key}: {reason}"));
+                break;
+            }
+            progress.sent = number;
+            if runtime.now() >= due {
+                break;
+            }
+        }
+        if progress.sent > after {
+            let written = self.delivery.outboxes.acknowledge(&self.node, self.term, shard, progress.sent);
+            written.await.map_err(|error| format!("cannot write the acknowledgement: {error}"))?;
+            progress.acknowledged = progress.sent;
+        }
+        match is_ignored {
+            true => Err("`apply` does not call `Outbox::acknowledge` for the acknowledgement".to_owned()),
+            false => result,
+        }
+    }
+
+    async fn attempt(&self, event: Event<Bytes>) -> Result<(), String> {
+        let _turn = self.delivery.attempts.acquire().await;
+        let attempt = AssertUnwindSafe(async { (self.delivery.send)(event)?.await }).catch_unwind();
+        match timeout(&self.node.0.runtime, ATTEMPT_MAX, attempt).await {
+            Some(Ok(result)) => result.map_err(|error| reason_of(Ok(error))),
+            Some(Err(panic)) => Err(reason_of(Err(panic))),
+            None => Err(format!("no result within {} seconds", ATTEMPT_MAX.as_secs())),
+        }
+    }
+}
+
+/// The numbers through which this leader has sent and acknowledged the events of an outbox.
+#[derive(Default)]
+struct Progress {
+    sent: u64,
+    acknowledged: u64,
+}

@@ -1,0 +1,206 @@
+//! Waits for the changes of a shard, follows its feed, and delivers its outbox, wherever the shard is.
+
+use std::{any::Any, collections::BTreeSet, future::pending, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    Sharded, ShardedNode,
+    application::{Application, Input},
+    data_group::GroupCommand,
+    replica::Replica,
+    requests::{Reply, Request},
+    routing::{Outcome, RETRY_MAX, Router, read_error, write_error},
+    shard_of_query,
+};
+use crate::{
+    error::{ReadError, WriteError},
+    node::{AnyNode, Consistency, Delivery, Event, FeedReader, Fetch, Node, Outboxes, Untyped},
+    runtime::{BoxFuture, Runtime as _, sleep, timeout},
+    sessions::SessionCommand,
+    state_machine::{FeedView, Page, StateMachineError},
+    types::{LogIndex, ShardId, Term},
+};
+
+/// How often a delivery looks for new replicas on this node.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+impl<S: Sharded> ShardedNode<S> {
+    /// Sends a query to its shard, and again after each change of the shard, until `look` returns `Some` for
+    /// an answer. Each read is linearizable, and `look` does not see every state between two of them. To stop
+    /// waiting, drop the future.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedNode::query`].
+    pub async fn wait_for<R>(
+        &self,
+        query: S::Query,
+        mut look: impl FnMut(S::Answer) -> Option<R>,
+    ) -> Result<R, ReadError> {
+        let shards = self.shard_count().await?;
+        let shard = shard_of_query::<S>(&query, shards)?;
+        let mut index = None;
+        loop {
+            // The index is older than the answer, so no change falls between them.
+            index = Some(self.0.next_index(shard, index).await?);
+            let query = query.clone();
+            let answer = self.query_in(shard, Consistency::Linearizable, query).await?;
+            if let Some(seen) = look(answer) {
+                return Ok(seen);
+            }
+        }
+    }
+
+    /// Follows the feed of a shard, like [`Node::follow`]. This works on every node, and while the shard moves.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedNode::query`]. [`ReadError::Rejected`] if the state has no feed.
+    pub async fn follow<E: Serialize + DeserializeOwned>(
+        &self,
+        shard: ShardId,
+        after: Option<u64>,
+    ) -> Result<FeedReader<E>, ReadError> {
+        self.0.feeds.follow(self.0.runtime(), Some(shard), fetch_from(self.0.clone(), shard), after).await
+    }
+
+    /// Delivers the outbox of each shard from the leader of its group, like [`Node::deliver`]. Call this
+    /// method once on every node.
+    ///
+    /// Events are in order within a shard, also if it moves. Shards deliver concurrently, so `send` delays the
+    /// other shards if it blocks its thread. The acknowledgement needs no routing key. Give it none, so that
+    /// no client can send it.
+    pub fn deliver<E, F>(
+        &self,
+        name: &'static str,
+        acknowledgement: impl Fn(u64) -> S::Command + Send + Sync + 'static,
+        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        let acknowledgement = Box::new(move |number| Input::new(acknowledgement(number)));
+        let outboxes = ShardOutboxes { application: self.0.application, acknowledgement };
+        let task = deliver_all(self.0.clone(), Delivery::new(name, outboxes, send));
+        self.0.runtime().clone().spawn_apart(name, task);
+    }
+}
+
+fn fetch_from(router: Arc<Router>, shard: ShardId) -> Fetch {
+    Box::new(move |after, waits| {
+        let router = router.clone();
+        Box::pin(async move {
+            match router.poll(shard, Request::Feed { after, waits }).await? {
+                Reply::Feed(page) => page.map_err(|reason| ReadError::Rejected { reason }),
+                _ => Err(ReadError::TimedOut),
+            }
+        })
+    })
+}
+
+impl Router {
+    /// Waits until the index of a shard differs from `known`.
+    fn next_index(
+        &self,
+        shard: ShardId,
+        known: Option<LogIndex>,
+    ) -> BoxFuture<'_, Result<LogIndex, ReadError>> {
+        Box::pin(async move {
+            loop {
+                match self.poll(shard, Request::Index(known)).await? {
+                    Reply::Index(index) if Some(index) == known => {}
+                    Reply::Index(index) => return Ok(index),
+                    _ => return Err(ReadError::TimedOut),
+                }
+            }
+        })
+    }
+
+    /// Repeats a request without a reply. A waiting one is always in flight when its receiver crashes.
+    async fn poll(&self, shard: ShardId, request: Request) -> Result<Reply, ReadError> {
+        let mut deadline = None;
+        loop {
+            let outcome = self.send_to_shard(shard, request.clone()).await;
+            let now = self.runtime().now();
+            let is_late = now >= *deadline.get_or_insert(now.after(self.config.request_timeout));
+            if is_late || !matches!(outcome, Err(WriteError::Unknown)) {
+                return outcome.map_err(read_error);
+            }
+            sleep(self.runtime(), RETRY_MAX).await;
+        }
+    }
+}
+
+/// A request stops waiting when its shard leaves, and gets a redirect.
+impl Replica {
+    pub(super) async fn index(&self, shard: ShardId, known: Option<LogIndex>) -> Outcome {
+        let application = self.application;
+        let index = move |state: &dyn Any| application.shards(state).changes(shard).map(|(index, _)| index);
+        let is_ready = move |state: &dyn Any| !index(state).is_ok_and(|index| Some(index) <= known);
+        let look = move |state: &dyn Any| index(state).map_or_else(|reply| reply, Reply::Index);
+        self.long_poll(known.is_some(), is_ready, look).await.map_err(write_error)
+    }
+
+    pub(super) async fn page(&self, shard: ShardId, after: Option<u64>, waits: bool) -> Outcome {
+        let application = self.application;
+        let is_ready = move |state: &dyn Any| match application.shards(state).changes(shard) {
+            Ok((_, Some(feed))) => Some(feed.last) > after,
+            _ => true,
+        };
+        let look = move |state: &dyn Any| match application.shards(state).changes(shard) {
+            Ok((_, feed)) => Reply::Feed(Page::of(feed, after)),
+            Err(reply) => reply,
+        };
+        self.long_poll(waits, is_ready, look).await.map_err(write_error)
+    }
+}
+
+struct ShardOutboxes {
+    application: &'static dyn Application,
+    acknowledgement: Box<dyn Fn(u64) -> Input + Send + Sync>,
+}
+
+impl Outboxes for ShardOutboxes {
+    fn feeds<'a>(&self, state: &'a dyn Any) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)> {
+        self.application.shards(state).feeds()
+    }
+
+    /// If the shard has left, the group ignores the command, and the next group repeats the events.
+    fn acknowledge(
+        &self,
+        node: &Node<Untyped>,
+        term: Term,
+        shard: Option<ShardId>,
+        number: u64,
+    ) -> BoxFuture<'static, Result<(), WriteError>> {
+        let write = SessionCommand::WithoutSession((self.acknowledgement)(number));
+        let command = GroupCommand::Write(shard.expect("`feeds` names each shard"), write);
+        Box::pin(self.application.submit(node, Some(term), command).map(|outcome| outcome.map(drop)))
+    }
+}
+
+/// Runs a delivery for each replica on this node, all in one task, until the node stops.
+fn deliver_all(router: Arc<Router>, delivery: Arc<Delivery>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut tasks, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+        while !router.map_node.has_stopped() {
+            let replicas = router.routes().replicas.clone();
+            for (group, replica) in replicas {
+                if !replica.has_stopped() && running.insert(group) {
+                    tasks.push(delivery.clone().while_leading(&replica).map(move |()| group));
+                }
+            }
+            let stopped = async {
+                match tasks.next().await {
+                    Some(group) => group,
+                    None => pending().await,
+                }
+            };
+            if let Some(group) = timeout(router.runtime(), CHECK_EVERY, stopped).await {
+                running.remove(&group);
+            }
+        }
+    })
+}

@@ -1,0 +1,252 @@
+//! The queues of events that a state can contain: a change feed, and an outbox.
+
+use std::{collections::VecDeque, fmt};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Encoding, Position, StateMachineError, guarded};
+
+const DEFAULT_CAPACITY: usize = 1000;
+
+/// The limits of a [`Page`]. Commands wait while the applier encodes one.
+const PAGE_EVENTS_MAX: usize = 256;
+const PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// The latest events of a state machine, for readers on any node.
+///
+/// Make it a field of your state, push events in `apply`, and return its [view](Feed::view) from
+/// [`StateMachine::change_feed`](super::StateMachine::change_feed). Then
+/// [`Node::follow`](crate::Node::follow) reads it. Snapshots and backups contain it like any other field.
+///
+/// Each event has a number, which is the same on every node. Numbers increase, but are not consecutive: an
+/// event gets the log index of its entry, or else the next free number. So a cluster that starts from a backup
+/// repeats no number.
+///
+/// # Example
+///
+/// ```
+/// use raft_actor::{Feed, FeedView, Position, StateMachine};
+///
+/// #[derive(Default)]
+/// struct Counter {
+///     total: u64,
+///     totals: Feed<u64>,
+/// }
+///
+/// impl StateMachine for Counter {
+///     type Command = u64;
+///     type Output = ();
+///
+///     fn apply(&mut self, at: Position, amount: u64) {
+///         self.total = self.total.saturating_add(amount);
+///         self.totals.push(at, self.total);
+///     }
+///
+///     fn change_feed(&self) -> Option<FeedView<'_>> {
+///         Some(self.totals.view())
+///     }
+/// }
+/// ```
+// The snapshots of applications contain the names and the order of these fields.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Feed<E> {
+    capacity: usize,
+    /// The number of the last event that has left the queue, or 0.
+    dropped: u64,
+    events: VecDeque<(u64, E)>,
+}
+
+impl<E> Feed<E> {
+    /// Creates a feed that keeps the latest `capacity` events, but at least one. Default: 1,000.
+    ///
+    /// The capacity is a part of the state, so it must be the same in every release of your program. To change
+    /// it later, call [`Feed::set_capacity`] in `apply`.
+    pub fn new(capacity: usize) -> Feed<E> {
+        Feed { capacity: capacity.max(1), dropped: 0, events: VecDeque::new() }
+    }
+
+    /// Sets the capacity. The next push drops the events beyond it.
+    pub fn set_capacity(&mut self, capacity: usize) {
+        self.capacity = capacity.max(1);
+    }
+
+    /// Adds an event, and returns its number. A full feed drops its oldest event.
+    pub fn push(&mut self, at: Position, event: E) -> u64 {
+        while self.events.len() >= self.capacity
+            && let Some((number, _)) = self.events.pop_front()
+        {
+            self.dropped = number;
+        }
+        let number = self.last_number().saturating_add(1).max(at.id.index.0);
+        self.events.push_back((number, event));
+        number
+    }
+
+    /// Returns the number of the latest event, or 0. Read it together with your data, and follow the feed
+    /// after this number, to see every later change once.
+    pub fn last_number(&self) -> u64 {
+        self.events.back().map_or(self.dropped, |(number, _)| *number)
+    }
+
+    /// Returns the events with their numbers, oldest first.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &E)> {
+        self.events.iter().map(|(number, event)| (*number, event))
+    }
+
+    /// Returns the view for [`StateMachine::change_feed`](super::StateMachine::change_feed).
+    pub fn view(&self) -> FeedView<'_>
+    where
+        E: Serialize,
+    {
+        FeedView { queue: self, last: self.last_number(), dropped: self.dropped, delivered: None }
+    }
+
+    fn count_through(&self, number: u64) -> usize {
+        self.events.partition_point(|(it, _)| *it <= number)
+    }
+}
+
+impl<E> Default for Feed<E> {
+    fn default() -> Feed<E> {
+        Feed::new(DEFAULT_CAPACITY)
+    }
+}
+
+/// A [`Feed`] that keeps each event until [`Node::deliver`](crate::Node::deliver) has delivered it. Readers
+/// can follow it like any feed.
+// The snapshots of applications contain the names and the order of these fields.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Outbox<E> {
+    feed: Feed<E>,
+    delivered: u64,
+}
+
+/// An [`Outbox`] has no room for an event. Refuse the command, so that its client can retry later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the outbox is full, because its events are not delivered yet; try again later")]
+#[non_exhaustive]
+pub struct OutboxFull;
+
+impl<E> Outbox<E> {
+    /// Creates an outbox for `capacity` events. The rules of [`Feed::new`] apply.
+    pub fn new(capacity: usize) -> Outbox<E> {
+        Outbox { feed: Feed::new(capacity), delivered: 0 }
+    }
+
+    /// Sets the capacity. A lower one drops no undelivered event.
+    pub fn set_capacity(&mut self, capacity: usize) {
+        self.feed.set_capacity(capacity);
+    }
+
+    /// Adds an event, and returns its number. Call this before you change the rest of the state.
+    ///
+    /// # Errors
+    ///
+    /// The outbox has no [room](Outbox::room), and is unchanged.
+    pub fn push(&mut self, at: Position, event: E) -> Result<u64, OutboxFull> {
+        if self.room() == 0 { Err(OutboxFull) } else { Ok(self.feed.push(at, event)) }
+    }
+
+    /// Returns how many more events fit.
+    pub fn room(&self) -> usize {
+        self.feed.capacity.saturating_sub(self.feed.events.len() - self.feed.count_through(self.delivered))
+    }
+
+    /// Records that the events through `number` are delivered. Call this when you apply the command that you
+    /// have passed to [`Node::deliver`](crate::Node::deliver).
+    pub fn acknowledge(&mut self, number: u64) {
+        self.delivered = self.delivered.max(number.min(self.feed.last_number()));
+    }
+
+    /// Returns the feed, which also has delivered events until new ones need their room.
+    pub fn feed(&self) -> &Feed<E> {
+        &self.feed
+    }
+
+    /// Returns the view for [`StateMachine::change_feed`](super::StateMachine::change_feed).
+    pub fn view(&self) -> FeedView<'_>
+    where
+        E: Serialize,
+    {
+        FeedView { delivered: Some(self.delivered), ..self.feed.view() }
+    }
+}
+
+impl<E> Default for Outbox<E> {
+    fn default() -> Outbox<E> {
+        Outbox::new(DEFAULT_CAPACITY)
+    }
+}
+
+/// The access of a node to a [`Feed`] or an [`Outbox`] with any type of events.
+#[derive(Clone, Copy)]
+pub struct FeedView<'a> {
+    queue: &'a dyn Queue,
+    pub(crate) last: u64,
+    dropped: u64,
+    /// `None` unless this is an outbox.
+    pub(crate) delivered: Option<u64>,
+}
+
+trait Queue {
+    fn contains(&self, number: u64) -> bool;
+    fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError>;
+}
+
+impl<E: Serialize> Queue for Feed<E> {
+    fn contains(&self, number: u64) -> bool {
+        self.events.binary_search_by_key(&number, |(it, _)| *it).is_ok()
+    }
+
+    fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError> {
+        let (mut encoded, mut size) = (Vec::new(), 0);
+        for (number, event) in self.events.range(self.count_through(number)..).take(PAGE_EVENTS_MAX) {
+            let bytes = Encoding::MessagePack.encode(event)?;
+            size += bytes.len();
+            if size > PAGE_BYTES_MAX && !encoded.is_empty() {
+                break;
+            }
+            encoded.push((*number, bytes));
+        }
+        Ok(encoded)
+    }
+}
+
+/// The events that directly follow the number `after`, as MessagePack.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Page {
+    pub(crate) after: u64,
+    pub(crate) events: Vec<(u64, Bytes)>,
+}
+
+impl Page {
+    /// Returns the page of a reader. It begins at the end of the feed without a number, and for a number that
+    /// the feed does not know: a reader has fallen behind, or has seen events that a restore has discarded.
+    pub(crate) fn of(feed: Option<FeedView<'_>>, after: Option<u64>) -> Result<Page, String> {
+        let feed = feed.ok_or("the state has no change feed; implement `change_feed`")?;
+        let known = after.filter(|after| *after == feed.dropped || feed.queue.contains(*after));
+        Page::after(feed, known.unwrap_or(feed.last))
+    }
+
+    /// Returns the first undelivered events of an outbox.
+    pub(crate) fn undelivered(feed: Option<FeedView<'_>>) -> Result<Page, String> {
+        match feed {
+            Some(feed @ FeedView { delivered: Some(delivered), .. }) => Page::after(feed, delivered),
+            _ => Err("the state has no outbox; return the view of an `Outbox` from `change_feed`".to_owned()),
+        }
+    }
+
+    fn after(feed: FeedView<'_>, after: u64) -> Result<Page, String> {
+        match guarded(|| feed.queue.encode_after(after)) {
+            Ok(events) => Ok(Page { after, events }),
+            Err(reason) => Err(format!("cannot encode an event after number {after}: {reason}")),
+        }
+    }
+}
+
+impl fmt::Debug for FeedView<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "FeedView({} to {})", self.dropped, self.last)
+    }
+}

@@ -1,0 +1,151 @@
+//! A change feed as server-sent events.
+
+use std::{
+    convert::Infallible,
+    fmt,
+    future::{Ready, ready},
+    time::Duration,
+};
+
+use actix_web::{FromRequest, HttpRequest, HttpResponse, Responder, body::BoxBody, dev::Payload, web::Bytes};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use raft_actor::{FeedError, FeedReader};
+use raft_actor_client::error::ErrorKind;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::error::Error;
+
+/// Proxies close idle connections, and only a write reveals that a client is gone.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
+
+/// Makes a browser reconnect after a second.
+const RETRY: &str = "retry: 1000\n";
+
+/// The last header keeps nginx from buffering the response.
+pub(crate) const HEADERS: [(&str, &str); 3] =
+    [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
+
+pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
+
+/// The number after which a client wants to follow a feed. It is an extractor for actix-web and axum.
+///
+/// The number comes from the header `Last-Event-ID`, which a browser sends when it reconnects. Without the
+/// header, it comes from the query parameter `after`. If it is malformed, the request fails before the
+/// handler runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LastEventId(Option<u64>);
+
+impl LastEventId {
+    /// Returns the number for [`Service::follow`](crate::Service::follow).
+    pub fn number(self) -> Option<u64> {
+        self.0
+    }
+
+    pub(crate) fn read(header: Option<&[u8]>, query: &str) -> Result<LastEventId, Error> {
+        let parameter = || query.split('&').find_map(|pair| pair.strip_prefix("after=")).map(str::as_bytes);
+        let Some(text) = header.or_else(parameter) else { return Ok(LastEventId(None)) };
+        match str::from_utf8(text).ok().and_then(|text| text.parse().ok()) {
+            Some(number) => Ok(LastEventId(Some(number))),
+            None => Err(Error::new(
+                ErrorKind::Invalid,
+                "the header Last-Event-ID or the parameter `after` is not the number of an event",
+            )),
+        }
+    }
+}
+
+impl FromRequest for LastEventId {
+    type Error = Error;
+    type Future = Ready<Result<LastEventId, Error>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let header = request.headers().get(LAST_EVENT_ID).map(|value| value.as_bytes());
+        ready(LastEventId::read(header, request.query_string()))
+    }
+}
+
+/// A response for actix-web and axum that sends a change feed as server-sent events.
+///
+/// | Type of the message | Data | The client |
+/// |---|---|---|
+/// | `message`, the default | An event as JSON. The `id` is its number | Handles it |
+/// | `behind` | The number after which the stream continues | Has missed events, and reads the state again |
+/// | `failure` | The reason, as a JSON string. The stream ends | Reconnects, as an `EventSource` does |
+///
+/// The status is always 200, because an `EventSource` never reconnects after another one.
+pub struct EventStream(pub(crate) BoxStream<'static, Result<Bytes, Infallible>>);
+
+impl EventStream {
+    /// Sends the events of `reader`, which is the result of [`Service::follow`](crate::Service::follow).
+    /// `select` returns what this client may see of an event. To send all events as they are, pass `Some`.
+    pub fn new<E, T>(
+        reader: Result<FeedReader<E>, Error>,
+        select: impl FnMut(E) -> Option<T> + Send + 'static,
+    ) -> EventStream
+    where
+        E: Serialize + DeserializeOwned + 'static,
+        T: Serialize,
+    {
+        let (first, state) = match reader {
+            Ok(reader) => (format!("{RETRY}id: {}\n\n", reader.last_number()), Some((reader, select))),
+            Err(error) => (RETRY.to_owned() + &failure(&error.to_string()), None),
+        };
+        let later = stream::unfold(state, |state| async move {
+            let (mut reader, mut select) = state?;
+            Some(match tokio::time::timeout(KEEP_ALIVE, next_message(&mut reader, &mut select)).await {
+                Ok(Ok(message)) => (message, Some((reader, select))),
+                Ok(Err(reason)) => (failure(&reason), None),
+                // The id also passes the events that `select` has skipped.
+                Err(_) => (format!("id: {}\n\n", reader.last_number()), Some((reader, select))),
+            })
+        });
+        EventStream(Box::pin(stream::iter([first]).chain(later).map(|message| Ok(message.into()))))
+    }
+}
+
+async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
+    reader: &mut FeedReader<E>,
+    select: &mut impl FnMut(E) -> Option<T>,
+) -> Result<String, String> {
+    loop {
+        let event = match reader.next().await {
+            Ok(event) => event,
+            Err(FeedError::Behind) => {
+                return Ok(format!("event: behind\nid: {0}\ndata: {0}\n\n", reader.last_number()));
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        let number = event.number;
+        if let Some(value) = select(event.value) {
+            let json = serde_json::to_string(&value)
+                .map_err(|error| format!("cannot write event {number} as JSON: {error}"))?;
+            // A `RawValue` can have line breaks between its tokens, which would end the message.
+            return Ok(format!("id: {number}\ndata: {}\n\n", json.replace(['\r', '\n'], " ")));
+        }
+    }
+}
+
+fn failure(reason: &str) -> String {
+    format!("event: failure\ndata: {}\n\n", serde_json::Value::from(reason))
+}
+
+impl Responder for EventStream {
+    type Body = BoxBody;
+
+    fn respond_to(self, _: &HttpRequest) -> HttpResponse {
+        let mut response = HttpResponse::Ok();
+        for header in HEADERS {
+            response.insert_header(header);
+        }
+        response.streaming(self.0)
+    }
+}
+
+impl fmt::Debug for EventStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("EventStream")
+    }
+}
