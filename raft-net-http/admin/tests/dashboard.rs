@@ -3,66 +3,30 @@
 mod overview;
 
 use std::{
-    io::{BufRead, BufReader},
-    process::{ChildStdout, Command, Stdio},
+    ops::Deref,
     thread,
     time::{Duration, Instant},
 };
 
-use raft_harness::process::Process;
-use serde_json::{Value, json};
-use tempfile::TempDir;
+use raft_harness::browser;
+use serde_json::json;
 
 use crate::support::{Nodes, PATIENCE, Queue};
 
-/// A browser without a window. `chromedriver` controls it over HTTP:
-/// <https://www.w3.org/TR/webdriver2/#endpoints>.
-struct Browser {
-    session: String,
-    _driver: Process,
-    /// The driver would stop if it could not write.
-    _output: BufReader<ChildStdout>,
-    _profile: TempDir,
+/// A browser with methods for the dashboard.
+struct Browser(browser::Browser);
+
+impl Deref for Browser {
+    type Target = browser::Browser;
+
+    fn deref(&self) -> &browser::Browser {
+        &self.0
+    }
 }
 
 impl Browser {
     fn start() -> Browser {
-        let mut command = Command::new("chromedriver");
-        let driver = Process::spawn(command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()));
-        let mut driver = driver.expect("chromedriver is on the path");
-        let mut output = BufReader::new(driver.stdout.take().expect("the output is a pipe"));
-        let mut line = String::new();
-        let port = loop {
-            line.clear();
-            assert_ne!(output.read_line(&mut line).expect("text"), 0, "chromedriver names its port");
-            if let Some((_, port)) = line.trim_end().trim_end_matches('.').split_once("successfully on port ")
-            {
-                break port.to_owned();
-            }
-        };
-        let profile = tempfile::tempdir().expect("a directory");
-        let directory = format!("--user-data-dir={}", profile.path().display());
-        let options = [
-            "--headless=new",
-            "--no-sandbox",
-            "--disable-gpu",
-            "--disable-dev-shm-usage",
-            "--disable-background-networking",
-            "--disable-component-update",
-            &directory,
-        ];
-        let capabilities = json!({
-            "goog:chromeOptions": { "args": options },
-            "goog:loggingPrefs": { "browser": "ALL" },
-        });
-        let url = format!("http://127.0.0.1:{port}/session");
-        let session = send(&url, &json!({ "capabilities": { "alwaysMatch": capabilities } }));
-        let session = format!("{url}/{}", session["sessionId"].as_str().expect("the session has an id"));
-        Browser { session, _driver: driver, _output: output, _profile: profile }
-    }
-
-    fn command(&self, path: &str, body: &Value) -> Value {
-        send(&format!("{}/{path}", self.session), body)
+        Browser(browser::Browser::start())
     }
 
     fn open(&self, address: &str) {
@@ -73,11 +37,6 @@ impl Browser {
         let size = json!({ "width": width, "height": 900, "deviceScaleFactor": 2, "mobile": true });
         let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
         self.command("goog/cdp/execute", &command);
-    }
-
-    /// Runs a script in the page, and returns its result.
-    fn run(&self, script: &str) -> Value {
-        self.command("execute/sync", &json!({ "script": script, "args": [] }))
     }
 
     /// Waits until the headline starts with these words.
@@ -128,21 +87,6 @@ impl Browser {
         let mut messages = messages.map(|message| message.as_str().expect("the message is text"));
         assert!(messages.all(|message| message.starts_with("chrome://")), "the console is empty: {log}");
     }
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        // This also ends the browser.
-        let _ = ureq::delete(&self.session).call();
-    }
-}
-
-fn send(url: &str, body: &Value) -> Value {
-    let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
-    let mut response = agent.post(url).send_json(body).expect("chromedriver answers");
-    let mut answer: Value = response.body_mut().read_json().expect("the answer is JSON");
-    assert!(response.status().is_success(), "{url} {body}: {answer}");
-    answer["value"].take()
 }
 
 #[test]

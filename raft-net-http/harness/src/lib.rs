@@ -7,6 +7,8 @@
 
 #[cfg(feature = "programs")]
 pub mod any_program;
+#[cfg(feature = "browser")]
+pub mod browser;
 pub mod corpus;
 #[cfg(feature = "programs")]
 pub mod example;

@@ -1,10 +1,14 @@
 //! Tests of services in this process. The package `docs` runs programs that call `Service::start`.
 
 mod axum_bodies;
+mod board;
+mod browser;
 mod divergence;
 mod embedding;
+mod event_stream;
 mod frameworks;
 mod handle;
+mod isolation;
 mod migration;
 mod panics_and_stops;
 mod public_routes;
@@ -17,5 +21,6 @@ mod shutdown;
 mod support;
 mod testing;
 mod threads;
+mod webhooks;
 
 use raft_harness::ports;
