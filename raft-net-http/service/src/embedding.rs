@@ -10,7 +10,8 @@ use crate::{service::Service, sharded::ShardedService};
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Does the same as [`Service::serve`] without routes of your own, and also runs your server, which has
-    /// another port. The node checks none of its callers.
+    /// another port. The node checks none of its callers. Limit its connections, so that they can't use up
+    /// the file descriptors that the log needs.
     ///
     /// `server` gets a future that resolves when the server should stop. Pass it to axum's
     /// `with_graceful_shutdown`, or to actix-web's `shutdown_signal`. At a shutdown, your server gets
@@ -45,7 +46,9 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// node, and listens on the setting `address`. The node itself listens only on `peer_address`, if that is
     /// set. Set it, so that clients can't take the connections of peers.
     ///
-    /// A leadership transfer needs the server, so it is told to stop after the node has stopped.
+    /// A leadership transfer needs the server, so it is told to stop after the node has stopped, and then
+    /// gets `shutdown_timeout` to end. The node does not wait for the requests to your own routes, so their
+    /// writes and reads can fail at a shutdown. Move clients away during `drain_period`.
     pub async fn serve_mounted<F, E>(self, server: impl FnOnce(BoxFuture<'static, ()>) -> F) -> ExitCode
     where
         F: IntoFuture<Output = Result<(), E>, IntoFuture: Send + 'static>,

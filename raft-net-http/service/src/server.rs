@@ -45,6 +45,9 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// The routes of the framework and of [`Service::with_client_api`] stay protected. A default service in
     /// the latter is dropped.
     ///
+    /// Together with [`Service::with_client_api`], actix-web's `match_pattern()` gives your middleware a
+    /// public prefix instead of the pattern of a public route. Base a login check on `match_info().as_str()`.
+    ///
     /// # Panics
     ///
     /// `prefix` is reserved for the framework, or is not a plain path such as `/api/v1`.
@@ -64,7 +67,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     ///
     /// With TLS or tokens, your routes need the role `client`, unless they are
     /// [public](Service::with_public_routes). They never receive requests for `/metrics`, `/livez`, `/readyz`
-    /// or paths under `/raft/`. If a handler panics, its client gets status 500 with `"done":"maybe"`.
+    /// or paths under `/raft/`. If a handler panics, its client gets status 504 with `"done":"maybe"`.
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
         self.server.clone().serve(with_handle(self, routes)).await
     }

@@ -22,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The nodes have their own threads, so the cluster works in `#[test]` and in `#[tokio::test]`. Dropping it
 /// kills the nodes and deletes their directories. Methods panic if an id is not 1, 2 or 3.
 ///
+/// `serve` installs signal handlers, so Ctrl-C stops the nodes but not the test process.
+///
 /// ```
 /// # use raft_service::{Position, StateMachine};
 /// # #[derive(Default, serde::Serialize, serde::Deserialize)] struct Counter(u64);

@@ -195,7 +195,7 @@ async fn a_response_that_fails_or_panics_never_looks_complete() {
         assert_eq!(rest, "", "{how}: the last chunk must be missing");
     }
     let response = node.send("POST /handler", &[], "panic");
-    assert_eq!((response.status, response.json()["done"].as_str()), (500, Some("maybe")));
+    assert_eq!((response.status, response.json()["done"].as_str()), (504, Some("maybe")));
     assert_eq!(node.send("POST /handler", &[], "").status, 200);
 }
 

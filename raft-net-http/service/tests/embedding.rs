@@ -44,7 +44,7 @@ async fn mounted(raft: Service<Counters>) -> io::Result<ExitCode> {
     // ANCHOR: mounted
     let routes = raft.routes();
     let server = HttpServer::new(move || App::new().configure(own_routes).configure(routes.clone()));
-    let server = server.tcp_nodelay(true).bind(&raft.settings().address)?;
+    let server = server.workers(4).max_connections(256).tcp_nodelay(true).bind(&raft.settings().address)?;
     Ok(raft.serve_mounted(|stop| server.shutdown_signal(stop).run()).await)
     // ANCHOR_END: mounted
 }
@@ -53,7 +53,7 @@ async fn beside(raft: Service<Counters>, address: &str) -> io::Result<ExitCode> 
     // ANCHOR: beside
     let handle = raft.clone();
     let server = HttpServer::new(move || App::new().app_data(handle.clone()).configure(own_routes));
-    let server = server.bind(address)?;
+    let server = server.workers(4).max_connections(256).bind(address)?;
     Ok(raft.serve_beside(|stop| server.shutdown_signal(stop).run()).await)
     // ANCHOR_END: beside
 }

@@ -57,7 +57,7 @@ async fn a_panic_of_a_handler_is_logged_and_gives_a_json_error() {
             }
         };
         let response = node.send("POST /check", &[], "secret\n");
-        assert_eq!((response.status, response.json()["done"].as_str()), (500, Some("maybe")));
+        assert_eq!((response.status, response.json()["done"].as_str()), (504, Some("maybe")));
         assert!(response.body.contains("panicked") && !response.body.contains("secret"), "{response:?}");
         assert_eq!(node.send("POST /check", &[], "").parts(), (200, "fine"), "{framework:?}");
     }

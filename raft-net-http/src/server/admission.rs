@@ -5,6 +5,9 @@
 //! and the connection is closed. If spare connections without a request pile up, the oldest ones are closed.
 //!
 //! Clients can cause requests between nodes, and some of those last. So each [`Purpose`] has its own limit.
+//!
+//! Anonymous callers must not lock out operators, so public requests can't take the last quarter of the
+//! client slots.
 
 use std::{
     cell::Cell,
@@ -120,6 +123,11 @@ impl Admission {
         ticket(Place::Waiting(number))
     }
 
+    /// A public request is refused once other connections have this many client slots.
+    fn public_max(&self) -> usize {
+        self.clients_max - self.clients_max / 4
+    }
+
     /// Waiting connections get a quarter of the spare ones.
     fn waiting_max(&self) -> usize {
         self.spare_max / 4
@@ -146,9 +154,13 @@ impl Admission {
         });
     }
 
-    fn refusal(&self) -> Failure {
+    fn refusal(&self, request: &ServiceRequest) -> Failure {
         let message: String = match self.clients_max {
             0 => "too many requests are in progress on the port for peers".to_owned(),
+            _ if PublicPaths::of(request.request()).is_some() => {
+                let clients: usize = self.public_max();
+                format!("this node has reached its limit of {clients} client connections for public routes")
+            }
             clients => format!("this node has reached its limit of {clients} client connections"),
         };
         let mut state: MutexGuard<'_, State> = self.lock();
@@ -191,7 +203,12 @@ impl Ticket {
 
     /// Moves a spare connection to the place for its request. Returns that place, if there is one.
     fn place_for(&self, request: &ServiceRequest) -> Option<Place> {
-        if self.place.get() == Place::Client {
+        let is_public: bool = PublicPaths::of(request.request()).is_some();
+        let has_slot: bool = self.place.get() == Place::Client;
+        if is_public && self.admission.lock().clients - usize::from(has_slot) >= self.admission.public_max() {
+            return None;
+        }
+        if has_slot {
             return Some(Place::Client);
         }
         let (path, clients_max): (&str, usize) = (request.path(), self.admission.clients_max);
@@ -199,7 +216,7 @@ impl Ticket {
             REQUEST_PATH if request.headers().contains_key(STREAM_HEADER) => Some(Purpose::Stream),
             _ if PROBES.contains(&path) => Some(Purpose::Probe),
             // An anonymous caller could keep a handler of the application busy.
-            _ if PublicPaths::of(request.request()).is_some() => None,
+            _ if is_public => None,
             // The server for peers has no other routes, and responds to any other path at once.
             _ => (path == REQUEST_PATH || REPORTS.contains(&path) || clients_max == 0)
                 .then_some(Purpose::Short),
@@ -246,7 +263,7 @@ where
         Some(Place::Client) => return Either::Left(service.call(request)),
         Some(_) => Box::pin(service.call(request)),
         None => {
-            let mut refusal = ticket.admission.refusal().error_response();
+            let mut refusal = ticket.admission.refusal(&request).error_response();
             refusal.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
             let body = request.take_payload();
             let refusal = refusal.map_body(|_, text| EitherBody::right(close_after(text, body)));
@@ -260,4 +277,30 @@ where
         }
         Ok(response)
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use actix_web::test::TestRequest;
+
+    use super::{Admission, Place, PublicPaths, Ticket};
+
+    #[test]
+    fn public_requests_leave_a_quarter_of_the_client_slots_free() {
+        let mut paths = PublicPaths::default();
+        paths.add("/api");
+        let is_admitted = |others: usize, place: Place, path: &str| {
+            let ticket = Ticket { admission: Admission::new(8, 8), place: Cell::new(place) };
+            ticket.admission.lock().clients = others + usize::from(place == Place::Client);
+            let request = TestRequest::with_uri(path).app_data(paths.clone()).to_srv_request();
+            ticket.place_for(&request).is_some()
+        };
+        for place in [Place::Client, Place::Waiting(0)] {
+            assert!(is_admitted(5, place, "/api/feed"));
+            assert!(!is_admitted(6, place, "/api/feed"));
+            assert!(is_admitted(7, place, "/raft/v1/members"));
+        }
+    }
 }

@@ -1,17 +1,20 @@
-//! Ends server-sent events at a shutdown. They have no end of their own, and their clients reconnect.
+//! Ends server-sent events at a shutdown. Most have no end of their own, and their clients reconnect.
 
-use std::{panic::RefUnwindSafe, pin::Pin, time::Duration};
+use std::{panic::RefUnwindSafe, pin::Pin, task::Poll, time::Duration};
 
 use actix_web::{
     body::{BodySize, BodyStream, BoxBody, EitherBody, MessageBody},
     dev::ServiceResponse,
     http::header::CONTENT_TYPE,
 };
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, stream};
 use tokio::{sync::watch::Sender, time::sleep};
 
 /// How long a stream continues after the node has stopped, so that it can send its last events.
-const GRACE_PERIOD: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// A stream ends with this error. With a last chunk, a truncated stream would look complete to its client.
+const INTERRUPTED: &str = "the node has stopped, so the server interrupts this event stream";
 
 /// The responses of a server that have the type `text/event-stream`.
 #[derive(Default)]
@@ -50,7 +53,10 @@ impl EventStreams {
             let _ = has_stopped.wait_for(|has_stopped| *has_stopped).await;
             sleep(GRACE_PERIOD).await;
         };
-        let chunks = stream::poll_fn(move |task| Pin::new(&mut body).poll_next(task));
-        BoxBody::new(BodyStream::new(chunks.take_until(end)))
+        let mut end = Box::pin(end.fuse());
+        BoxBody::new(BodyStream::new(stream::poll_fn(move |task| match end.poll_unpin(task) {
+            Poll::Ready(()) => Poll::Ready(Some(Err(INTERRUPTED.into()))),
+            Poll::Pending => Pin::new(&mut body).poll_next(task),
+        })))
     }
 }

@@ -8,7 +8,7 @@ use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
 use super::exit::report_warning;
 
-/// How long the server gets after the node has stopped. It may wait for an endless response.
+/// How long a drained server gets after the node has stopped. It may wait for an endless response.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A server that does not run yet.
@@ -65,13 +65,14 @@ impl Running {
         }
     }
 
-    /// Call this after the node has stopped.
-    pub(super) async fn stop(&self) -> Result<(), String> {
+    /// Call this after the node has stopped. A server with the routes of the node gets `shutdown_timeout`,
+    /// because it may be sending a backup.
+    pub(super) async fn stop(&self, shutdown_timeout: Duration) -> Result<(), String> {
         self.stop.send_replace(true);
-        timeout(STOP_TIMEOUT, self.ended()).await.unwrap_or_else(|_| {
+        let limit: Duration = if self.serves_node { shutdown_timeout } else { STOP_TIMEOUT };
+        timeout(limit, self.ended()).await.unwrap_or_else(|_| {
             report_warning(&format!(
-                "the application's server still runs {STOP_TIMEOUT:?} after the node has stopped; not \
-                 waiting for it"
+                "the application's server still runs {limit:?} after the node has stopped; not waiting for it"
             ));
             Ok(())
         })

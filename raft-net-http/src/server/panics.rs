@@ -10,7 +10,7 @@ use actix_web::{
     Error, HttpResponse, ResponseError,
     dev::{Service, ServiceRequest},
     error::InternalError,
-    http::{ConnectionType, Method, StatusCode},
+    http::{ConnectionType, Method},
 };
 use futures_util::FutureExt;
 use raft_actor_protocol::{ApiError, error::ErrorKind};
@@ -45,7 +45,6 @@ fn report(method: &Method, path: &str, panic: &(dyn Any + Send)) -> Error {
     tracing::error!(target: LOG_TARGET, %method, path, panic = text, "a handler has panicked");
     // The handler may have submitted a write.
     let mut response: HttpResponse = Failure(ApiError::new(ErrorKind::Unknown, PANICKED)).error_response();
-    *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
     response.head_mut().set_connection_type(ConnectionType::Close);
     InternalError::from_response(PANICKED, response).into()
 }

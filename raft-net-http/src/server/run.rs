@@ -37,7 +37,7 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 ///
 /// `routes` adds the routes of the application. The routes for other nodes and a [`RequestGuard`] are added
 /// automatically, and the limits in [`connections`] apply. Beyond them, clients get status 503, but peers and
-/// probes still connect. If a handler panics, its client gets status 500 and a JSON error.
+/// probes still connect. If a handler panics, its client gets status 504 and a JSON error.
 ///
 /// A shutdown has four steps, whose durations come from [`Listen::with_config`]:
 ///
@@ -45,7 +45,7 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 /// 2. The requests in progress get `request_timeout` to finish.
 /// 3. The node transfers leadership, and closes its files.
 /// 4. The servers stop accepting. The remaining responses and streams get `shutdown_timeout` to finish.
-///    Server-sent events end after 1 s.
+///    Server-sent events get 2 s, and then the server breaks their connection.
 ///
 /// If the node does not stop in time, or after a second signal, the process exits at once, with
 /// [`EXIT_FORCED`]. No acknowledged write is lost.
@@ -92,10 +92,13 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
         }
         Ok::<(), ListenError>(())
     };
-    let mut may_exit: bool = true;
+    let (mut may_exit, mut has_signal): (bool, bool) = (true, false);
     tokio::select! {
         biased;
-        signal = signals.next() => report(&format!("{signal}: shutting down")),
+        signal = signals.next() => {
+            report(&format!("{signal}: shutting down"));
+            has_signal = true;
+        }
         ended = serving => {
             ended?;
             report("the application's server has ended: shutting down");
@@ -114,9 +117,15 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
     }
     // Standard input often ends after the first signal. So from now on, wait only for another signal.
     signals.parent = None;
+    let second_signal = async {
+        if !has_signal {
+            report(&format!("{}: already shutting down", signals.next().await));
+        }
+        signals.next().await
+    };
     let outcome = tokio::select! {
         outcome = shut_down(node, servers) => outcome,
-        signal = signals.next() => {
+        signal = second_signal => {
             may_exit = true;
             ShutdownOutcome::TimedOut { reason: format!("{signal} again: exiting without waiting") }
         }
@@ -187,8 +196,10 @@ async fn stop(Servers { handles, drain, timeouts, other }: &Servers) -> Shutdown
         sleep(PAUSE_DELAY).await;
         join_all(handles.iter().map(|server| server.stop(true))).await;
     };
-    let limit: Duration = Duration::from_secs(timeouts.shutdown_seconds).saturating_add(THREADS_TIMEOUT);
-    match join(timeout(limit, stopped), OptionFuture::from(other.as_ref().map(Running::stop))).await {
+    let shutdown_timeout: Duration = Duration::from_secs(timeouts.shutdown_seconds);
+    let limit: Duration = shutdown_timeout.saturating_add(THREADS_TIMEOUT);
+    let other = OptionFuture::from(other.as_ref().map(|other| other.stop(shutdown_timeout)));
+    match join(timeout(limit, stopped), other).await {
         (Ok(()), Some(Err(error))) => {
             ShutdownOutcome::Failed { reason: format!("the application's server has failed: {error}") }
         }
