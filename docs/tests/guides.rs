@@ -3,10 +3,12 @@
 mod custom_storage;
 #[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]
 mod database;
+mod feed;
 mod frameworks;
 mod reads;
 mod retries;
 mod simulator;
+mod spans;
 #[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]
 pub(crate) mod state_machine;
 mod time;

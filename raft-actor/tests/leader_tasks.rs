@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    future::pending,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -16,7 +17,8 @@ use raft_actor::{
     node::{Leading, Node},
     runtime::{ActixRuntime, SharedRuntime, TokioRuntime},
     state_machine::{Position, StateMachine},
-    types::{NodeId, Role, Term},
+    status::{Evidence, Health},
+    types::{GroupId, NodeId, Role, Term},
 };
 use raft_actor_testkit::{Cluster, SimRuntime, seeds};
 
@@ -177,16 +179,16 @@ fn a_task_of_an_earlier_term_can_not_write_even_if_its_node_leads_again() {
 }
 
 #[test]
-fn a_task_that_panics_or_returns_runs_again_in_the_next_term() {
+fn a_task_that_returns_runs_again_in_the_next_term() {
     simulate(1, async |simulator| {
         let test = started(&simulator).await;
         let starts = Arc::new(AtomicU64::new(0));
         let leader = test.cluster.leader().await;
         let node = test.cluster.node(leader);
         let count = starts.clone();
-        node.while_leading("panic", move |_| {
-            let number = count.fetch_add(1, Ordering::Relaxed);
-            async move { assert!(number > 0, "the first run fails") }
+        node.while_leading("count", move |_| {
+            count.fetch_add(1, Ordering::Relaxed);
+            async {}
         });
         for number in 1..=3 {
             test.cluster.sleep(Duration::from_secs(1)).await;
@@ -197,6 +199,54 @@ fn a_task_that_panics_or_returns_runs_again_in_the_next_term() {
             next.transfer_leadership(Some(leader)).await.expect("it is transferred back");
         }
     });
+}
+
+#[test]
+fn a_task_that_panics_restarts_with_backoff_and_raises_an_alarm_until_it_runs() {
+    simulate(1, async |simulator| {
+        let test = started(&simulator).await;
+        let (starts, node) = (Arc::new(AtomicU64::new(0)), test.cluster.node(test.cluster.leader().await));
+        let count = starts.clone();
+        node.while_leading("mail", move |_| {
+            assert!(count.fetch_add(1, Ordering::Relaxed) >= 7, "a bug");
+            pending()
+        });
+        let alarms = async || {
+            let mut evidence = Evidence::default();
+            evidence.groups.insert(GroupId(0), node.status().await);
+            let health = Health::of(&[(node.id(), evidence)].into());
+            Vec::from_iter(health.alarms.into_keys().map(|alarm| alarm.message))
+        };
+        test.cluster.sleep(Duration::from_secs(2)).await;
+        assert!((4..=6).contains(&starts.load(Ordering::Relaxed)));
+        assert_eq!(alarms().await, ["The task `mail` fails, and is retried with backoff: panicked: a bug"]);
+        test.cluster.sleep(Duration::from_secs(80)).await;
+        assert_eq!((starts.load(Ordering::Relaxed), alarms().await), (8, Vec::new()));
+    });
+}
+
+/// The task blocks its thread until the node has applied a write.
+async fn block_and_write(runtime: SharedRuntime) {
+    let cluster = Cluster::start(runtime, 1, Config::default(), Terms::default).await.unwrap();
+    let (report, mut reports) = tokio::sync::mpsc::unbounded_channel();
+    let (release, released) = std::sync::mpsc::channel();
+    cluster.node(NodeId(1)).while_leading("block", move |_| {
+        report.send(true).unwrap();
+        report.send(released.recv_timeout(Duration::from_secs(30)).is_ok()).unwrap();
+        async {}
+    });
+    reports.recv().await;
+    assert_eq!(cluster.node(NodeId(1)).write(0).await, Ok(1));
+    release.send(()).unwrap();
+    assert_eq!(reports.recv().await, Some(true), "the write has not waited for the task");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_task_that_blocks_delays_no_write() {
+    block_and_write(Arc::new(ActixRuntime::new(1).unwrap())).await;
+    block_and_write(Arc::new(TokioRuntime::owned(1).unwrap())).await;
+    block_and_write(Arc::new(TokioRuntime::current())).await;
 }
 
 /// The task of a single node writes its term, and reads it.

@@ -14,6 +14,7 @@ mod encodings;
 mod events;
 mod exhaustive;
 mod failures;
+mod feed;
 mod first_start;
 mod fuzz;
 mod group_limits;

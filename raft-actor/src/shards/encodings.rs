@@ -15,6 +15,7 @@ use super::{
 use crate::{
     node::Consistency,
     sessions::{SessionCommand, SessionOutput},
+    state_machine::Page,
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
 
@@ -49,6 +50,8 @@ fn requests_between_nodes_have_the_released_bytes() {
     request(Request::Command { since: 5, command: Bytes::from_static(&[0, 8]) }, &[4, 5, 2, 0, 8]);
     request(Request::Release, &[5]);
     request(Request::Check { exporter: NodeId(8), checksum: 5 }, &[6, 8, 5]);
+    request(Request::Index(Some(LogIndex(5))), &[10, 1, 5]);
+    request(Request::Feed { after: Some(5), waits: true }, &[11, 1, 5, 1]);
 
     let reply = |reply: Reply<u8, u8>, bytes: &[u8]| check(reply, bytes);
     reply(Reply::Output(SessionOutput::Output(8)), &[0, 0, 8]);
@@ -58,6 +61,9 @@ fn requests_between_nodes_have_the_released_bytes() {
     reply(Reply::Part { part: Bytes::from_static(&[8]), size: 5, checksum: 6 }, &[4, 1, 8, 5, 6]);
     reply(Reply::Release(Release { build: 9, version: 8, allowed: 7, decided: 6 }), &[5, 9, 8, 7, 6]);
     reply(Reply::Undecodable("a".to_owned()), &[6, 1, b'a']);
+    reply(Reply::Index(LogIndex(5)), &[9, 5]);
+    let page = Page { after: 5, events: vec![(6, Bytes::from_static(&[8]))] };
+    reply(Reply::Feed(Ok(page)), &[10, 0, 5, 1, 6, 1, 8]);
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod accounts;
 mod backups;
 pub(crate) mod cluster;
 mod counters;
+mod feed;
 mod formats;
 mod forwarding;
 mod isolation;

@@ -92,8 +92,10 @@ async fn the_state_machine_storage_transport_and_runtime_are_replaceable() {
     for raft in &services {
         assert_eq!(raft.read(|sum| sum.0).await.unwrap(), 42);
         let report = report.clone();
+        // The task runs apart, but what it spawns runs on the runtime of the node.
         raft.while_leading("thread", move |_| {
-            report.send(std::thread::current().id()).unwrap();
+            let report = report.clone();
+            tokio::spawn(async move { report.send(std::thread::current().id()).unwrap() });
             async {}
         });
     }

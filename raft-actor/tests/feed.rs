@@ -1,0 +1,306 @@
+//! Tests the change feed, the outbox, and the time in reads.
+
+use std::{
+    collections::BTreeMap,
+    future::{Ready, pending, ready},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures_util::{FutureExt, future::join_all};
+use raft_actor::{
+    ClusterTime, Config, Consistency, Event, Feed, FeedError, FeedView, LogId, LogIndex, NodeId, Outbox,
+    Position, Queries, ReadError, SerdeMachine, ShardId, Sharded, StateMachine, StateMachineError, Term,
+};
+use raft_actor_testkit::SimRuntime;
+use serde::{Deserialize, Serialize};
+
+use crate::support::{TestCluster, simulate};
+
+pub(crate) type Machine = SerdeMachine<Counter>;
+
+/// Its events count from 1, so a gap or a repeat is visible.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Counter {
+    count: u64,
+    outbox: Outbox<u64>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// A routing key, and a number of events.
+    Push(u8, usize),
+    Delivered(u64),
+    Nothing,
+}
+
+impl Default for Counter {
+    fn default() -> Counter {
+        Counter { count: 0, outbox: Outbox::new(500) }
+    }
+}
+
+impl StateMachine for Counter {
+    type Command = Command;
+    type Output = bool;
+
+    fn apply(&mut self, at: Position, command: Command) -> bool {
+        match command {
+            Command::Push(_, events) if self.outbox.room() < events => return false,
+            Command::Push(_, events) => (0..events).for_each(|_| {
+                self.count += 1;
+                self.outbox.push(at, self.count).unwrap();
+            }),
+            Command::Delivered(number) => self.outbox.acknowledge(number),
+            Command::Nothing => {}
+        }
+        true
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        Some(self.outbox.view())
+    }
+}
+
+/// Returns the count and the time. The key 255 panics.
+impl Queries for Counter {
+    type Query = Option<u8>;
+    type Answer = (u64, ClusterTime);
+
+    fn answer(&self, key: Option<u8>) -> (u64, ClusterTime) {
+        self.answer_at(ClusterTime(0), key)
+    }
+
+    fn answer_at(&self, now: ClusterTime, key: Option<u8>) -> (u64, ClusterTime) {
+        assert!(key != Some(255), "a bug");
+        (self.count, now)
+    }
+}
+
+impl Sharded for Counter {
+    fn command_key(command: &Command) -> Option<impl AsRef<[u8]>> {
+        if let Command::Push(key, _) = command { Some([*key]) } else { None }
+    }
+
+    fn query_key(key: &Option<u8>) -> Option<impl AsRef<[u8]>> {
+        key.map(|key| [key])
+    }
+}
+
+/// The receiver of an outbox, which filters by the idempotency key.
+#[derive(Default)]
+pub(crate) struct Receiver {
+    pub(crate) values: BTreeMap<String, u64>,
+    pub(crate) counts: BTreeMap<Option<ShardId>, u64>,
+    pub(crate) calls: u64,
+    /// A panic in `send` would only cause a retry, so the test checks this list.
+    pub(crate) mistakes: Vec<Event<u64>>,
+    is_down: bool,
+}
+
+/// The receiver loses every 97th reply.
+pub(crate) fn send_to(
+    receiver: &Arc<Mutex<Receiver>>,
+) -> impl Fn(Event<u64>) -> Ready<Result<(), StateMachineError>> + use<> {
+    let receiver = receiver.clone();
+    move |event| {
+        let receiver = &mut *receiver.lock().unwrap();
+        receiver.calls += 1;
+        if receiver.is_down {
+            return ready(Err("no\nconnection".into()));
+        }
+        let count = receiver.counts.entry(event.shard).or_default();
+        let expected = *receiver.values.entry(event.idempotency_key()).or_insert_with(|| {
+            *count += 1;
+            *count
+        });
+        if event.value != expected {
+            receiver.mistakes.push(event);
+        }
+        ready(if receiver.calls.is_multiple_of(97) { Err("timeout".into()) } else { Ok(()) })
+    }
+}
+
+async fn started(simulator: &Arc<SimRuntime>) -> (TestCluster<Machine>, u64) {
+    let mut config = Config::default();
+    (config.snapshot_entries, config.trailing_entries) = (10, 2);
+    let mut test = TestCluster::with(simulator, config, Machine::default);
+    let leader = test.start_all().await;
+    (test, leader.0)
+}
+
+fn at(index: u64) -> Position {
+    Position::new(LogId::new(Term(1), LogIndex(index)))
+}
+
+#[test]
+fn numbers_follow_the_log_and_the_stored_fields_are_fixed() {
+    let mut feed = Feed::new(2);
+    let numbers = [5, 5, 6, 900].map(|index| feed.push(at(index), index));
+    assert_eq!(numbers, [5, 6, 7, 900]);
+    assert_eq!(Vec::from_iter(feed.iter()), [(7, &6), (900, &900)]);
+
+    let mut outbox = Outbox::new(2);
+    assert_eq!([1, 2, 3].map(|index| outbox.push(at(index), 'a').ok()), [Some(1), Some(2), None]);
+    outbox.acknowledge(1);
+    assert_eq!(outbox.push(at(4), 'b'), Ok(4));
+    let stored = r#"{"feed":{"capacity":2,"dropped":1,"events":[[2,"a"],[4,"b"]]},"delivered":1}"#;
+    assert_eq!(serde_json::to_string(&outbox).unwrap(), stored);
+    assert_eq!(serde_json::from_str::<Outbox<char>>(stored).unwrap(), outbox);
+
+    outbox.set_capacity(1);
+    outbox.acknowledge(2);
+    assert!(outbox.push(at(5), 'c').is_err(), "a lower capacity drops no undelivered event");
+    outbox.acknowledge(u64::MAX);
+    assert_eq!((outbox.push(at(6), 'c'), outbox.room()), (Ok(6), 0));
+}
+
+#[test]
+fn a_reader_resumes_on_another_node_without_a_gap_or_a_repeat() {
+    simulate(1, async |simulator| {
+        let (mut test, mut leader) = started(&simulator).await;
+        let (mut after, mut count) = (None, 0);
+        for _ in 0..4 {
+            let mut reader = test.node(leader).follow::<u64>(after).await.unwrap();
+            for _ in 0..12 {
+                assert_eq!(test.node(leader).write(Command::Push(0, 5)).await, Ok(true));
+            }
+            for _ in 0..40 {
+                count += 1;
+                assert_eq!(reader.next().await.unwrap().value, count);
+            }
+            after = Some(reader.last_number());
+            test.crash(leader);
+            let next = test.cluster.leader().await.0;
+            test.start(leader).await;
+            leader = next;
+        }
+    });
+}
+
+#[test]
+fn a_reader_that_has_missed_events_is_told_and_continues_at_the_end() {
+    simulate(1, async |simulator| {
+        let (test, leader) = started(&simulator).await;
+        let node = test.node(leader);
+        let mut slow = node.follow::<u64>(None).await.unwrap();
+        for command in [Command::Push(0, 500), Command::Delivered(u64::MAX), Command::Push(0, 1)] {
+            assert_eq!(node.write(command).await, Ok(true));
+        }
+        // The second number is from a history that a restore has discarded.
+        let mut readers = join_all([0, 1 << 40].map(|after| node.follow::<u64>(Some(after)))).await;
+        let mut readers: Vec<_> = readers.iter_mut().flatten().chain([&mut slow]).collect();
+        assert_eq!(readers.len(), 3);
+        for reader in &mut readers {
+            assert_eq!(reader.next().await, Err(FeedError::Behind));
+        }
+        node.write(Command::Push(0, 1)).await.unwrap();
+        for reader in readers {
+            assert_eq!(reader.next().await.unwrap().value, 502);
+        }
+        let mut mistyped = node.follow::<String>(None).await.unwrap();
+        node.write(Command::Push(0, 1)).await.unwrap();
+        assert!(mistyped.next().await.unwrap_err().to_string().contains("as alloc::string::String"));
+    });
+}
+
+#[test]
+fn readers_share_one_wait_and_one_that_is_not_polled_delays_no_other() {
+    simulate(1, async |simulator| {
+        let mut config = Config::default();
+        config.pending_reads_max = 2;
+        let mut test = TestCluster::with(&simulator, config, Machine::default);
+        let leader = test.start_all().await.0;
+        let node = test.node(leader);
+        let mut readers = Vec::new();
+        for _ in 0..100 {
+            readers.push(node.follow::<u64>(None).await.unwrap());
+        }
+        let (stuck, others) = readers.split_first_mut().unwrap();
+        let mut stuck = Box::pin(stuck.next());
+        assert!(stuck.as_mut().now_or_never().is_none());
+        let write = async {
+            test.cluster.sleep(Duration::from_secs(2)).await;
+            node.write(Command::Push(0, 1)).await
+        };
+        let (events, _) = tokio::join!(biased; join_all(others.iter_mut().map(|it| it.next())), write);
+        assert!(events.into_iter().all(|event| event.unwrap().value == 1));
+    });
+}
+
+#[test]
+fn a_reader_on_a_node_that_is_cut_off_gets_an_error() {
+    simulate(1, async |simulator| {
+        let (test, leader) = started(&simulator).await;
+        let mut reader = test.node(leader).follow::<u64>(None).await.unwrap();
+        for other in (1..=3).filter(|other| *other != leader) {
+            test.cluster.network().cut(NodeId(other), NodeId(leader));
+        }
+        let error = reader.next().await.unwrap_err();
+        assert!(
+            matches!(error, FeedError::Read(ReadError::NotLeader { .. } | ReadError::TimedOut)),
+            "{error}"
+        );
+    });
+}
+
+#[test]
+fn a_full_outbox_pushes_back_and_raises_an_alarm_until_the_receiver_returns() {
+    simulate(1, async |simulator| {
+        let (mut test, leader) = started(&simulator).await;
+        let receiver = Arc::new(Mutex::new(Receiver { is_down: true, ..Receiver::default() }));
+        (1..=3).for_each(|id| test.node(id).deliver("hook", Command::Delivered, send_to(&receiver)));
+        assert_eq!(test.node(1).write(Command::Push(0, 500)).await, Ok(true));
+        assert_eq!(test.node(1).write(Command::Push(0, 1)).await, Ok(false));
+        test.cluster.sleep(Duration::from_secs(60)).await;
+        assert!(test.node(leader).status().await.failing_tasks["hook"].ends_with(": no connection"));
+        assert!(receiver.lock().unwrap().calls < 15, "the delay grows");
+
+        test.crash(leader);
+        let leader = test.cluster.leader().await.0;
+        receiver.lock().unwrap().is_down = false;
+        test.cluster.sleep(Duration::from_secs(10)).await;
+        assert_eq!(test.node(leader).write(Command::Push(0, 500)).await, Ok(true));
+        test.cluster.sleep(Duration::from_secs(10)).await;
+        assert_eq!(test.node(leader).status().await.failing_tasks, BTreeMap::new());
+        let receiver = receiver.lock().unwrap();
+        assert_eq!((receiver.counts[&None], &receiver.mistakes), (1000, &Vec::new()));
+    });
+}
+
+#[test]
+fn a_delivery_names_what_keeps_it_from_progressing() {
+    for expected in ["does not call `Outbox::acknowledge`", "no result within 60 seconds", "panicked: a bug"]
+    {
+        simulate(1, async |simulator| {
+            let (test, leader) = started(&simulator).await;
+            let send = move |_: Event<u64>| async move {
+                assert!(!expected.starts_with("panicked"), "a bug");
+                if expected.starts_with("no result") { pending().await } else { Ok(()) }
+            };
+            test.node(leader).deliver("hook", |_| Command::Nothing, send);
+            test.node(leader).write(Command::Push(0, 1)).await.unwrap();
+            test.cluster.sleep(Duration::from_secs(125)).await;
+            let status = test.node(leader).status().await;
+            assert!(status.failing_tasks["hook"].contains(expected), "{:?}", status.failing_tasks);
+            assert!(status.last_log_id.index.0 < 30, "the delay grows");
+        });
+    }
+}
+
+#[test]
+fn a_read_on_any_node_knows_the_time_without_a_write() {
+    simulate(1, async |simulator| {
+        let (test, leader) = started(&simulator).await;
+        test.cluster.sleep(Duration::from_secs(100)).await;
+        let before = test.node(leader).status().await.last_log_id;
+        let mut times = Vec::new();
+        for id in 1..=3 {
+            times.push(test.node(id).read_with_time(Consistency::Linearizable, |_, now| now).await.unwrap());
+        }
+        assert_eq!(test.node(leader).status().await.last_log_id, before);
+        test.node(leader).write(Command::Nothing).await.unwrap();
+        let written = test.node(leader).status().await.last_log_time;
+        assert!(times.iter().all(|time| (written.0 - 200..=written.0).contains(&time.0)), "{times:?}");
+    });
+}
