@@ -69,7 +69,7 @@ pub use {
     groups::Groups,
     membership::{Membership, MembershipChange},
     meters::Meters,
-    node::{Consistency, Event, FeedError, FeedReader, Leading, Node, NodeBuilder, ShutdownOutcome},
+    node::{Consistency, FeedError, FeedEvent, FeedReader, Leading, Node, NodeBuilder, ShutdownOutcome},
     sessions::Sessions,
     shards::{ShardClient, Sharded, ShardedNode},
     state_machine::{

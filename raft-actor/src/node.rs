@@ -6,7 +6,10 @@
 use std::{
     fmt,
     marker::PhantomData,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use async_trait::async_trait;
@@ -61,7 +64,7 @@ pub use crate::actors::messages::Consistency;
 pub use any::AnyNode;
 pub(crate) use any::Untyped;
 pub use builder::NodeBuilder;
-pub use feed::{Event, FeedError, FeedReader};
+pub use feed::{FeedError, FeedEvent, FeedReader};
 pub(crate) use feed::{Fetch, Sources};
 pub use leading::Leading;
 pub(crate) use outbox::{Delivery, Outboxes};
@@ -168,6 +171,8 @@ pub(crate) struct Shared {
     /// The id of the next call of [`Node::wait_for`].
     next_condition: AtomicU64,
     feeds: Sources,
+    /// Whether `deliver` has been called.
+    has_delivery: AtomicBool,
     failures: retry::Failures,
     shutdown: Arc<ShutdownState>,
 }
@@ -261,8 +266,8 @@ impl<S: BatchStateMachine> Node<S> {
         self.read_any_with_time(consistency, move |state, _| look(downcast(state))).await
     }
 
-    /// Does the same as [`Node::read_with`], and also passes the time of the cluster to `look`, for example to
-    /// compute a remaining lifetime. This writes nothing.
+    /// Does the same as [`Node::read_with`], and also passes the time of the cluster to `look`, for example
+    /// to compute a remaining lifetime. This writes nothing.
     ///
     /// The time is an estimate: that of the last applied entry, plus the time since this node has applied it.
     /// It can step back, so decide nothing by it that `apply` must agree with.

@@ -123,7 +123,7 @@ pub struct Status {
     pub needs_snapshots: bool,
     /// The leader tasks and the deliveries of an outbox that fail on this node, by name, each with its last
     /// error. The node retries them with backoff.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     pub failing_tasks: BTreeMap<String, String>,
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]

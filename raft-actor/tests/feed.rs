@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::{FutureExt, future::join_all};
 use raft_actor::{
-    ClusterTime, Config, Consistency, Event, Feed, FeedError, FeedView, LogId, LogIndex, NodeId, Outbox,
+    ClusterTime, Config, Consistency, Feed, FeedError, FeedEvent, FeedView, LogId, LogIndex, NodeId, Outbox,
     Position, Queries, ReadError, SerdeMachine, ShardId, Sharded, StateMachine, StateMachineError, Term,
 };
 use raft_actor_testkit::SimRuntime;
@@ -94,14 +94,14 @@ pub(crate) struct Receiver {
     pub(crate) counts: BTreeMap<Option<ShardId>, u64>,
     pub(crate) calls: u64,
     /// A panic in `send` would only cause a retry, so the test checks this list.
-    pub(crate) mistakes: Vec<Event<u64>>,
+    pub(crate) mistakes: Vec<FeedEvent<u64>>,
     is_down: bool,
 }
 
 /// The receiver loses every 97th reply.
 pub(crate) fn send_to(
     receiver: &Arc<Mutex<Receiver>>,
-) -> impl Fn(Event<u64>) -> Ready<Result<(), StateMachineError>> + use<> {
+) -> impl Fn(FeedEvent<u64>) -> Ready<Result<(), StateMachineError>> + use<> {
     let receiver = receiver.clone();
     move |event| {
         let receiver = &mut *receiver.lock().unwrap();
@@ -274,7 +274,7 @@ fn a_delivery_names_what_keeps_it_from_progressing() {
     {
         simulate(1, async |simulator| {
             let (test, leader) = started(&simulator).await;
-            let send = move |_: Event<u64>| async move {
+            let send = move |_: FeedEvent<u64>| async move {
                 assert!(!expected.starts_with("panicked"), "a bug");
                 if expected.starts_with("no result") { pending().await } else { Ok(()) }
             };
@@ -302,5 +302,16 @@ fn a_read_on_any_node_knows_the_time_without_a_write() {
         test.node(leader).write(Command::Nothing).await.unwrap();
         let written = test.node(leader).status().await.last_log_time;
         assert!(times.iter().all(|time| (written.0 - 200..=written.0).contains(&time.0)), "{times:?}");
+    });
+}
+
+#[test]
+#[should_panic(expected = "`deliver` was called twice")]
+fn an_outbox_has_one_receiver() {
+    simulate(1, async |simulator| {
+        let (test, _) = started(&simulator).await;
+        for name in ["mail", "hook"] {
+            test.node(1).deliver(name, Command::Delivered, send_to(&Arc::default()));
+        }
     });
 }

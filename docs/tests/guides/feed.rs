@@ -46,7 +46,7 @@ impl StateMachine for Shop {
     }
 }
 // ANCHOR_END: machine
-use raft_service::{Error, Event, EventStream, FeedError, LastEventId, Service, testing::Cluster, web};
+use raft_service::{Error, EventStream, FeedError, FeedEvent, LastEventId, Service, testing::Cluster, web};
 use tokio::sync::mpsc;
 
 /// Keeps a copy of the orders, until it has `count`.
@@ -72,7 +72,7 @@ async fn copy_orders(raft: &Service<Shop>, count: usize) -> Result<Vec<String>, 
 
 // ANCHOR: browser
 async fn events(raft: Service<Shop>, after: LastEventId) -> EventStream {
-    EventStream::new(raft.follow(after.number()).await, |event: Ordered| Some(event.item))
+    EventStream::new(raft.follow(after.number()).await, |event: FeedEvent<Ordered>| Some(event.value.item))
 }
 // ANCHOR_END: browser
 
@@ -87,7 +87,7 @@ impl Warehouse {
 
 fn ship_orders(raft: &Service<Shop>, warehouse: Warehouse) {
     // ANCHOR: deliver
-    raft.deliver("warehouse", Command::Delivered, move |event: Event<Ordered>| {
+    raft.deliver("warehouse", Command::Delivered, move |event: FeedEvent<Ordered>| {
         let warehouse = warehouse.clone();
         async move { Ok(warehouse.ship(event.idempotency_key(), event.value.item).await?) }
     });

@@ -207,7 +207,7 @@ impl Applier {
             return Ok(());
         }
         let (before, began) = (machine.applied, context.now());
-        machine.read_time = before.1.after(began.since(machine.applied_at.unwrap_or(began)));
+        machine.read_time = before.1.after(began.since(*machine.applied_at.get_or_insert(began)));
         match &mut self.turns {
             Some(turns) => machine.run_in_turns(turns, context).await?,
             None => {
@@ -387,7 +387,7 @@ struct Machine {
     /// The last applied entry, and the member list at that entry. Both are stored in snapshots.
     applied: (LogId, ClusterTime),
     membership: (LogId, Box<Membership>),
-    /// When the applier has received the last applied entry. Unknown for the entries in a snapshot.
+    /// When the applier has received the last applied entry. After a snapshot, the first read sets it.
     applied_at: Option<Time>,
     /// The time of the cluster for `reads`.
     read_time: ClusterTime,

@@ -68,7 +68,8 @@ impl<S: Queries<Query: Clone>> Cluster<S> {
     }
 }
 
-/// Returns the error for a panic in [`Queries::answer`]. Other nodes would panic too, so clients do not retry.
+/// Returns the error for a panic in [`Queries::answer`]. Other nodes would panic too, so clients do not
+/// retry.
 pub(crate) fn failed_query(reason: String) -> ReadError {
     ReadError::Rejected { reason: format!("the application's code for this query has {reason}") }
 }

@@ -1,7 +1,5 @@
 //! The runtime of a group, which adds the group to all log messages.
 
-use std::sync::Arc;
-
 use tracing::{Instrument, Span};
 
 use crate::{
@@ -26,8 +24,8 @@ impl Runtime for GroupRuntime {
         self.runtime.spawn(name, place, task);
     }
 
-    fn spawn_apart(self: Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
-        self.runtime.clone().spawn_apart(name, Box::pin(task.instrument(self.span.clone())));
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        self.runtime.spawn_apart(name, Box::pin(task.instrument(self.span.clone())));
     }
 
     fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

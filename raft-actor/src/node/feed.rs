@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future};
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::{Consistency, Node, Untyped, downcast};
 use crate::{
@@ -31,10 +31,13 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 /// How many of the latest pages the readers of a feed share.
 const SHARED_PAGES_MAX: usize = 16;
 
+/// How many pages of a feed are fetched at a time. Commands wait while the applier encodes them.
+const FETCHES_MAX: usize = 4;
+
 /// An event of a [`Feed`](crate::Feed) or an [`Outbox`](crate::Outbox).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Event<E> {
+pub struct FeedEvent<E> {
     /// The shard of the event, in a sharded application. Each shard has its own numbers.
     pub shard: Option<ShardId>,
     /// The number of the event, which is the same on every node.
@@ -43,8 +46,9 @@ pub struct Event<E> {
     pub value: E,
 }
 
-impl<E> Event<E> {
-    /// Returns a text that only this event of the cluster has: `NUMBER`, or `SHARD-NUMBER`.
+impl<E> FeedEvent<E> {
+    /// Returns a text that only this event of the cluster has: `NUMBER`, or `SHARD-NUMBER`. Another cluster
+    /// has the same keys, so add a prefix if they share a receiver.
     pub fn idempotency_key(&self) -> String {
         match self.shard {
             Some(shard) => format!("{shard}-{}", self.number),
@@ -53,11 +57,11 @@ impl<E> Event<E> {
     }
 }
 
-impl Event<Bytes> {
-    pub(super) fn decode<E: Serialize + DeserializeOwned>(&self) -> Result<Event<E>, String> {
-        let Event { shard, number, .. } = *self;
+impl FeedEvent<Bytes> {
+    pub(super) fn decode<E: Serialize + DeserializeOwned>(&self) -> Result<FeedEvent<E>, String> {
+        let FeedEvent { shard, number, .. } = *self;
         match Encoding::MessagePack.decode(&self.value) {
-            Ok(value) => Ok(Event { shard, number, value }),
+            Ok(value) => Ok(FeedEvent { shard, number, value }),
             Err(error) => Err(format!("cannot decode event {number} as {}: {error}", type_name::<E>())),
         }
     }
@@ -94,14 +98,14 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
     /// # Errors
     ///
     /// See [`FeedError`]. [`ReadError::Rejected`] if `E` is not the type of the events.
-    pub async fn next(&mut self) -> Result<Event<E>, FeedError> {
+    pub async fn next(&mut self) -> Result<FeedEvent<E>, FeedError> {
         loop {
             if self.taken == 0 && self.page.after != self.last {
                 self.last = self.page.after;
                 return Err(FeedError::Behind);
             }
             if let Some((number, value)) = self.page.events.get(self.taken).cloned() {
-                let event = Event { shard: self.source.shard, number, value }.decode();
+                let event = FeedEvent { shard: self.source.shard, number, value }.decode();
                 let event = event.map_err(|reason| ReadError::Rejected { reason })?;
                 (self.last, self.taken) = (number, self.taken + 1);
                 return Ok(event);
@@ -124,9 +128,9 @@ impl<E> fmt::Debug for FeedReader<E> {
 }
 
 impl<S: BatchStateMachine> Node<S> {
-    /// Follows the [`Feed`](crate::Feed) of the state, whose events have the type `E`. The reader begins after
-    /// the event with the number `after`, which can come from any node. With `Some(0)`, it begins at the very
-    /// first event, and with `None`, after every write that succeeded before this call.
+    /// Follows the [`Feed`](crate::Feed) of the state, whose events have the type `E`. The reader begins
+    /// after the event with the number `after`, which can come from any node. With `Some(0)`, it begins at
+    /// the very first event, and with `None`, after every write that succeeded before this call.
     ///
     /// A slow reader delays nothing, and gets [`FeedError::Behind`] if it has missed an event. On a node
     /// without a leader, a reader gets an error after [`Config::request_timeout`](crate::Config).
@@ -150,15 +154,16 @@ fn fetch_from(node: Node<Untyped>, feed_of: FeedOf) -> Fetch {
         let node = node.clone();
         Box::pin(async move {
             let is_ready = move |state: &dyn Any| feed_of(state).is_none_or(|feed| Some(feed.last) > after);
-            let page = node.long_poll(waits, is_ready, move |state| Page::of(feed_of(state), after)).await?;
+            let page =
+                node.long_poll(waits, is_ready, move |state| Page::of(feed_of(state), after, waits)).await?;
             page.map_err(|reason| ReadError::Rejected { reason })
         })
     })
 }
 
 impl Node<Untyped> {
-    /// Reads the state of this replica as soon as it is ready. If that takes long, or without `waits`, the read
-    /// is linearizable. So a replica that is cut off fails, instead of waiting forever.
+    /// Reads the state of this replica as soon as it is ready. If that takes long, or without `waits`, the
+    /// read is linearizable. So a replica that is cut off fails, instead of waiting forever.
     pub(crate) async fn long_poll<R: Send + 'static>(
         &self,
         waits: bool,
@@ -177,7 +182,8 @@ impl Node<Untyped> {
     }
 }
 
-/// Returns the page after a number, with a [`Node::long_poll`] that waits or not.
+/// Returns the page after a number. With `true`, this is a [`Node::long_poll`] that waits. With `false`, it
+/// only checks the number, and the page has no events.
 pub(crate) type Fetch =
     Box<dyn Fn(Option<u64>, bool) -> BoxFuture<'static, Result<Page, ReadError>> + Send + Sync>;
 
@@ -203,7 +209,8 @@ impl Sources {
         let mut sources = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = sources.entry(shard).or_default();
         known.upgrade().unwrap_or_else(|| {
-            let source = Arc::new(Source { runtime: runtime.clone(), shard, fetch, pages: Mutex::default() });
+            let (runtime, turns) = (runtime.clone(), Arc::new(Semaphore::new(FETCHES_MAX)));
+            let source = Arc::new(Source { runtime, shard, fetch, turns, pages: Mutex::default() });
             *known = Arc::downgrade(&source);
             source
         })
@@ -216,6 +223,7 @@ struct Source {
     runtime: SharedRuntime,
     shard: Option<ShardId>,
     fetch: Fetch,
+    turns: Arc<Semaphore>,
     /// The latest fetches, oldest first, each with the number after which it reads.
     pages: Mutex<VecDeque<(u64, SharedPage)>>,
 }
@@ -233,11 +241,19 @@ impl Source {
         }
         // The fetch is a task of its own, so that no reader depends on another one.
         let (fetch, (reply, page)) = ((self.fetch)(Some(after), true), oneshot::channel());
-        let task = async move { _ = reply.send(fetch.await.map(Arc::new)) };
+        let turn = self.turns.clone().acquire_owned();
+        let task = async move {
+            let _turn = turn.await;
+            // The readers may be gone. That is not an error.
+            let _ = reply.send(fetch.await.map(Arc::new));
+        };
         self.runtime.spawn("change feed", Affinity::Any, Box::pin(task));
-        if pages.len() == SHARED_PAGES_MAX {
-            pages.pop_front();
-        }
+        let mut surplus = (pages.len() + 1).saturating_sub(SHARED_PAGES_MAX);
+        pages.retain(|(_, page)| {
+            let is_dropped = surplus > 0 && page.clone().now_or_never().is_some();
+            surplus -= usize::from(is_dropped);
+            !is_dropped
+        });
         let page = page.shared();
         pages.push_back((after, page.clone()));
         page

@@ -339,6 +339,7 @@ impl Parts {
             condition_permits: Permits::new(config.pending_reads_max, u64::MAX),
             next_condition: AtomicU64::new(0),
             feeds: Default::default(),
+            has_delivery: false.into(),
             failures: Default::default(),
             config,
             shutdown,

@@ -72,7 +72,7 @@ impl<S: BatchStateMachine> Node<S> {
         name: &'static str,
         task: impl FnMut(Leading<S>) -> T + Send + 'static,
     ) {
-        self.0.runtime.clone().spawn_apart(name, self.leader_loop(name, task));
+        self.0.runtime.spawn_apart(name, self.leader_loop(name, task));
     }
 
     /// Does the same as [`Node::while_leading`] beside the actors, for a task that never blocks.

@@ -1,7 +1,12 @@
 //! Delivers the events of the outboxes in a group, while this node leads it.
 
 use std::{
-    any::Any, collections::BTreeSet, future::pending, panic::AssertUnwindSafe, pin::pin, sync::Arc,
+    any::Any,
+    collections::BTreeSet,
+    future::pending,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -14,7 +19,7 @@ use futures_util::{
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
 
-use super::{Consistency, Event, Node, Untyped, downcast, retry::Retry};
+use super::{Consistency, FeedEvent, Node, Untyped, downcast, retry::Retry};
 use crate::{
     error::WriteError,
     runtime::{BoxFuture, Runtime as _, sleep, timeout},
@@ -24,7 +29,8 @@ use crate::{
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 
-/// How many events a process delivers at a time. Each belongs to another shard.
+/// How many events a process delivers at a time. Each belongs to another shard. Retries count separately, so
+/// that receivers that hang delay the other shards only once.
 const ATTEMPTS_MAX: usize = 64;
 
 /// The next leader repeats the events since the last acknowledgement.
@@ -40,22 +46,37 @@ impl<S: BatchStateMachine> Node<S> {
     /// The leader calls `send` for one event after the other. After an error, a panic or a minute without a
     /// result, it repeats the call with backoff. Failures that last for ten seconds appear in
     /// [`Status::failing_tasks`](crate::Status::failing_tasks). Like a [leader task](Node::while_leading),
-    /// `send` can't delay the node.
+    /// `send` can't delay the node. But it can't time out while it blocks its thread.
     ///
     /// The leader records its progress with the command that `acknowledgement` returns for a number. When you
     /// apply it, call [`Outbox::acknowledge`](crate::Outbox::acknowledge). The next leader repeats the later
-    /// events, so the receiver must filter by [`Event::idempotency_key`].
+    /// events, so the receiver must filter by [`FeedEvent::idempotency_key`]. A client that can submit
+    /// any command can also submit this one, and so discard events.
+    ///
+    /// # Panics
+    ///
+    /// If you call this method twice. Each delivery would skip the events that the other one has
+    /// acknowledged.
     pub fn deliver<E, F>(
         &self,
         name: &'static str,
         acknowledgement: impl Fn(u64) -> S::Command + Send + Sync + 'static,
-        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) where
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
+        self.claim_outbox();
         let delivery = Delivery::new(name, Single::<S>(Box::new(acknowledgement)), send);
-        self.0.runtime.clone().spawn_apart(name, delivery.while_leading(&self.cast()));
+        self.0.runtime.spawn_apart(name, delivery.while_leading(&self.cast()));
+    }
+
+    pub(crate) fn claim_outbox(&self) {
+        let is_first = !self.0.has_delivery.swap(true, Ordering::Relaxed);
+        assert!(
+            is_first,
+            "`deliver` was called twice, but an outbox has one receiver; call both from one `send`"
+        );
     }
 }
 
@@ -98,26 +119,28 @@ type Attempt = BoxFuture<'static, Result<(), StateMachineError>>;
 pub(crate) struct Delivery {
     name: &'static str,
     outboxes: Box<dyn Outboxes>,
-    send: Box<dyn Fn(Event<Bytes>) -> Result<Attempt, String> + Send + Sync>,
+    send: Box<dyn Fn(FeedEvent<Bytes>) -> Result<Attempt, String> + Send + Sync>,
     attempts: Semaphore,
+    retries: Semaphore,
 }
 
 impl Delivery {
     pub(crate) fn new<E, F>(
         name: &'static str,
         outboxes: impl Outboxes,
-        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) -> Arc<Delivery>
     where
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        let send = Box::new(move |event: Event<Bytes>| Ok(Box::pin(send(event.decode()?)) as Attempt));
+        let send = Box::new(move |event: FeedEvent<Bytes>| Ok(Box::pin(send(event.decode()?)) as Attempt));
         Arc::new(Delivery {
             name,
             outboxes: Box::new(outboxes),
             send,
             attempts: Semaphore::new(ATTEMPTS_MAX),
+            retries: Semaphore::new(ATTEMPTS_MAX),
         })
     }
 
@@ -187,7 +210,10 @@ impl Leader {
         let mut progress = Progress::default();
         loop {
             let sent = progress.sent;
+            let turns = if retry.is_failing() { &self.delivery.retries } else { &self.delivery.attempts };
+            let turn = turns.acquire().await;
             let result = self.deliver_page(shard, &mut progress).await;
+            drop(turn);
             if progress.sent > sent {
                 retry.succeeded();
             }
@@ -196,7 +222,7 @@ impl Leader {
                 Ok(false) => return shard,
                 Err(reason) => {
                     if !retry.is_failing() {
-                        tracing::warn!(node = %self.node.id(), task, ?reason, "a delivery has failed; retrying");
+                        tracing::warn!(node = %self.node.id(), task, ?reason, "cannot deliver; retrying");
                     }
                     retry.failed(reason).await;
                 }
@@ -220,7 +246,7 @@ impl Leader {
         let runtime = &self.node.0.runtime;
         let (due, sent, mut result) = (runtime.now().after(ACKNOWLEDGE_EVERY), progress.sent, Ok(true));
         for (number, value) in events.into_iter().filter(|(number, _)| *number > sent) {
-            let event = Event { shard, number, value };
+            let event = FeedEvent { shard, number, value };
             let key = event.idempotency_key();
             if let Err(reason) = self.attempt(event).await {
                 result = Err(format!("cannot deliver event {key}: {reason}"));
@@ -242,8 +268,7 @@ impl Leader {
         }
     }
 
-    async fn attempt(&self, event: Event<Bytes>) -> Result<(), String> {
-        let _turn = self.delivery.attempts.acquire().await;
+    async fn attempt(&self, event: FeedEvent<Bytes>) -> Result<(), String> {
         let attempt = AssertUnwindSafe(async { (self.delivery.send)(event)?.await }).catch_unwind();
         match timeout(&self.node.0.runtime, ATTEMPT_MAX, attempt).await {
             Some(Ok(result)) => result.map_err(|error| reason_of(Ok(error))),

@@ -119,7 +119,7 @@ impl Runtime for ActixRuntime {
     }
 
     /// Gives the task an arbiter of its own, which also runs the tasks that it spawns.
-    fn spawn_apart(self: Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         // Only a thread of the actix system can start an arbiter.
         let start = async move {
             match own_arbiter() {
@@ -130,12 +130,12 @@ impl Runtime for ActixRuntime {
                     });
                 }
                 Err(error) => {
-                    tracing::error!(name, %error, "cannot start a thread, so the task runs beside the actors");
+                    tracing::error!(name, %error, "cannot start a thread; the task runs with the actors");
                     task.await;
                 }
             }
         };
-        ActixRuntime::spawn(&self, name, Affinity::Any, Box::pin(start));
+        self.spawn(name, Affinity::Any, Box::pin(start));
     }
 
     fn blocking(&self, _name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

@@ -75,11 +75,11 @@ pub trait Runtime: Send + Sync + 'static {
     fn spawn(&self, name: &'static str, place: Affinity, task: BoxFuture<'static, ()>);
 
     /// Runs a task of the application, which may block its thread without delaying any other task.
-    /// Default: polls the task as [blocking work](Runtime::blocking).
-    fn spawn_apart(self: Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
-        let runtime = self.clone();
-        let blocking = Box::new(move |work| Self::blocking(&runtime, name, work));
-        Self::spawn(&self, name, Affinity::Any, worker::poll_on_workers(blocking, task));
+    ///
+    /// Default: [`Runtime::spawn`], so that a blocking task stalls the actors. Implement this method in your
+    /// own runtime, and forward it in a wrapper.
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        self.spawn(name, Affinity::Any, task);
     }
 
     /// Runs `work` on a thread that it may block. The work starts immediately, and continues if the returned
@@ -120,8 +120,8 @@ impl<R: Runtime + ?Sized> Runtime for Arc<R> {
         (**self).spawn(name, place, task);
     }
 
-    fn spawn_apart(self: Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
-        R::spawn_apart(Arc::unwrap_or_clone(self), name, task);
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        (**self).spawn_apart(name, task);
     }
 
     fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

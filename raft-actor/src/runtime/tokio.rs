@@ -3,15 +3,17 @@
 use std::{
     fmt, io,
     sync::{
+        Arc,
         atomic::{AtomicUsize, Ordering},
         mpsc,
     },
+    task::{Context, Wake, Waker},
     thread,
 };
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::oneshot,
+    sync::{Notify, oneshot},
 };
 
 use super::{
@@ -100,6 +102,33 @@ fn own_thread(number: usize) -> io::Result<(Handle, oneshot::Sender<()>)> {
     Ok((handle, stop))
 }
 
+/// Makes each poll of `task` blocking work, so that the task occupies a thread only while it runs.
+async fn poll_on_workers(workers: Workers, mut task: BoxFuture<'static, ()>) {
+    let woken = Arc::new(Woken::default());
+    loop {
+        let (waker, (reply, pending)) = (Waker::from(woken.clone()), oneshot::channel());
+        let poll = move || {
+            if task.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
+                // The runtime may be shutting down.
+                let _ = reply.send(task);
+            }
+        };
+        workers.run(Box::new(poll)).await;
+        let Ok(pending) = pending.await else { return };
+        task = pending;
+        woken.0.notified().await;
+    }
+}
+
+#[derive(Default)]
+struct Woken(Notify);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
 impl Runtime for TokioRuntime {
     fn spawn(&self, _name: &'static str, place: Affinity, task: BoxFuture<'static, ()>) {
         let number = match place {
@@ -107,6 +136,21 @@ impl Runtime for TokioRuntime {
             Affinity::Any => self.next.fetch_add(1, Ordering::Relaxed),
         };
         self.handles[number % self.handles.len()].spawn(task);
+    }
+
+    /// With [`TokioRuntime::owned`], the task gets a thread of its own, which also runs the tasks that it
+    /// spawns. Otherwise, it runs on the blocking threads of your runtime, and spawns tasks on that runtime.
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        if !self._threads.is_empty()
+            && let Ok((handle, stop)) = own_thread(self.handles.len())
+        {
+            handle.spawn(async move {
+                task.await;
+                drop(stop);
+            });
+        } else {
+            self.spawn(name, Affinity::Any, Box::pin(poll_on_workers(self.workers.clone(), task)));
+        }
     }
 
     fn blocking(&self, _name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

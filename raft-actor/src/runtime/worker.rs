@@ -1,14 +1,10 @@
 //! Work on threads that it may block, with a result.
 
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::Arc,
-    task::{Context, Wake, Waker},
-};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
-use super::{BlockingWork, BoxFuture, Runtime};
+use super::Runtime;
 
 /// Runs `work` on a thread that it may block, and returns its result. If `work` panics, the panic continues
 /// in the caller.
@@ -28,37 +24,5 @@ pub async fn on_worker<T: Send + 'static>(
     match result.try_recv().ok()? {
         Ok(value) => Some(value),
         Err(panic) => resume_unwind(panic),
-    }
-}
-
-/// Passes each poll of `task` to `blocking`, so that the task occupies a thread only while it runs.
-pub(super) fn poll_on_workers(
-    blocking: Box<dyn Fn(BlockingWork) -> BoxFuture<'static, ()> + Send>,
-    mut task: BoxFuture<'static, ()>,
-) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let woken = Arc::new(Woken::default());
-        loop {
-            let (waker, (reply, pending)) = (Waker::from(woken.clone()), oneshot::channel());
-            let polled = blocking(Box::new(move || {
-                if task.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-                    // The runtime may be shutting down.
-                    let _ = reply.send(task);
-                }
-            }));
-            polled.await;
-            let Ok(pending) = pending.await else { return };
-            task = pending;
-            woken.0.notified().await;
-        }
-    })
-}
-
-#[derive(Default)]
-struct Woken(Notify);
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.0.notify_one();
     }
 }

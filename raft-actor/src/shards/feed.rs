@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     error::{ReadError, WriteError},
-    node::{AnyNode, Consistency, Delivery, Event, FeedReader, Fetch, Node, Outboxes, Untyped},
+    node::{AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped},
     runtime::{BoxFuture, Runtime as _, sleep, timeout},
     sessions::SessionCommand,
     state_machine::{FeedView, Page, StateMachineError},
@@ -53,7 +53,8 @@ impl<S: Sharded> ShardedNode<S> {
         }
     }
 
-    /// Follows the feed of a shard, like [`Node::follow`]. This works on every node, and while the shard moves.
+    /// Follows the feed of a shard, like [`Node::follow`]. This works on every node, and while the shard
+    /// moves.
     ///
     /// # Errors
     ///
@@ -69,22 +70,27 @@ impl<S: Sharded> ShardedNode<S> {
     /// Delivers the outbox of each shard from the leader of its group, like [`Node::deliver`]. Call this
     /// method once on every node.
     ///
-    /// Events are in order within a shard, also if it moves. Shards deliver concurrently, so `send` delays the
-    /// other shards if it blocks its thread. The acknowledgement needs no routing key. Give it none, so that
-    /// no client can send it.
+    /// Events are in order within a shard, also if it moves. Shards deliver concurrently, so `send` delays
+    /// the other shards if it blocks its thread. The acknowledgement needs no routing key. Give it none, so
+    /// that no client can send it.
+    ///
+    /// # Panics
+    ///
+    /// The same as [`Node::deliver`].
     pub fn deliver<E, F>(
         &self,
         name: &'static str,
         acknowledgement: impl Fn(u64) -> S::Command + Send + Sync + 'static,
-        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) where
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
+        self.0.map_node.claim_outbox();
         let acknowledgement = Box::new(move |number| Input::new(acknowledgement(number)));
         let outboxes = ShardOutboxes { application: self.0.application, acknowledgement };
         let task = deliver_all(self.0.clone(), Delivery::new(name, outboxes, send));
-        self.0.runtime().clone().spawn_apart(name, task);
+        self.0.runtime().spawn_apart(name, task);
     }
 }
 
@@ -150,7 +156,7 @@ impl Replica {
             _ => true,
         };
         let look = move |state: &dyn Any| match application.shards(state).changes(shard) {
-            Ok((_, feed)) => Reply::Feed(Page::of(feed, after)),
+            Ok((_, feed)) => Reply::Feed(Page::of(feed, after, waits)),
             Err(reply) => reply,
         };
         self.long_poll(waits, is_ready, look).await.map_err(write_error)

@@ -51,7 +51,8 @@ pub(super) enum Request<C = Input, Q = Input> {
     Stopping(NodeId),
     /// Asks for the index of the shard. With an index, the receiver first waits a moment for a higher one.
     Index(Option<LogIndex>),
-    /// Asks for the events after a number. With `waits`, the receiver first waits a moment for one.
+    /// Asks for the events after a number. The receiver first waits a moment for one. Without `waits`, it
+    /// only checks the number.
     Feed {
         after: Option<u64>,
         waits: bool,

@@ -227,6 +227,15 @@ impl Router {
     async fn send_to_other(&self, node: NodeId, target: Target, request: Request) -> Replied {
         match request {
             Request::Write(write) => self.forward_write(node, target, write).await,
+            // The node may run release 0.1.2, and another member a later one.
+            Request::Index(_) | Request::Feed { .. } => {
+                Ok(match self.forward(node, target, request).await? {
+                    Err(error @ (WriteError::Malformed | WriteError::Rejected { .. })) => {
+                        Err(unreachable(format!("node {node} can't report the changes of a shard: {error}")))
+                    }
+                    outcome => outcome,
+                })
+            }
             request => self.forward(node, target, request).await,
         }
     }

@@ -20,8 +20,8 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 /// [`Node::follow`](crate::Node::follow) reads it. Snapshots and backups contain it like any other field.
 ///
 /// Each event has a number, which is the same on every node. Numbers increase, but are not consecutive: an
-/// event gets the log index of its entry, or else the next free number. So a cluster that starts from a backup
-/// repeats no number.
+/// event gets the log index of its entry, or else the next free number. So a cluster that starts from a
+/// backup repeats no number.
 ///
 /// # Example
 ///
@@ -60,8 +60,9 @@ pub struct Feed<E> {
 impl<E> Feed<E> {
     /// Creates a feed that keeps the latest `capacity` events, but at least one. Default: 1,000.
     ///
-    /// The capacity is a part of the state, so it must be the same in every release of your program. To change
-    /// it later, call [`Feed::set_capacity`] in `apply`.
+    /// The capacity is a part of the state, so it must be the same in every release of your program. To
+    /// change it later, call [`Feed::set_capacity`] in `apply`. If you add a feed to an existing state, its
+    /// `#[serde(default)]` must give the same capacity as the initial state.
     pub fn new(capacity: usize) -> Feed<E> {
         Feed { capacity: capacity.max(1), dropped: 0, events: VecDeque::new() }
     }
@@ -202,7 +203,11 @@ impl<E: Serialize> Queue for Feed<E> {
     fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError> {
         let (mut encoded, mut size) = (Vec::new(), 0);
         for (number, event) in self.events.range(self.count_through(number)..).take(PAGE_EVENTS_MAX) {
-            let bytes = Encoding::MessagePack.encode(event)?;
+            let bytes = match Encoding::MessagePack.encode(event) {
+                // The next page reports the error.
+                Err(_) if !encoded.is_empty() => break,
+                bytes => bytes?,
+            };
             size += bytes.len();
             if size > PAGE_BYTES_MAX && !encoded.is_empty() {
                 break;
@@ -223,10 +228,15 @@ pub(crate) struct Page {
 impl Page {
     /// Returns the page of a reader. It begins at the end of the feed without a number, and for a number that
     /// the feed does not know: a reader has fallen behind, or has seen events that a restore has discarded.
-    pub(crate) fn of(feed: Option<FeedView<'_>>, after: Option<u64>) -> Result<Page, String> {
+    pub(crate) fn of(
+        feed: Option<FeedView<'_>>,
+        after: Option<u64>,
+        with_events: bool,
+    ) -> Result<Page, String> {
         let feed = feed.ok_or("the state has no change feed; implement `change_feed`")?;
         let known = after.filter(|after| *after == feed.dropped || feed.queue.contains(*after));
-        Page::after(feed, known.unwrap_or(feed.last))
+        let after = known.unwrap_or(feed.last);
+        if with_events { Page::after(feed, after) } else { Ok(Page { after, events: Vec::new() }) }
     }
 
     /// Returns the first undelivered events of an outbox.

@@ -12,7 +12,7 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use raft_actor::{FeedError, FeedReader};
+use raft_actor::{FeedError, FeedEvent, FeedReader};
 use raft_actor_client::error::ErrorKind;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -80,10 +80,10 @@ pub struct EventStream(pub(crate) BoxStream<'static, Result<Bytes, Infallible>>)
 
 impl EventStream {
     /// Sends the events of `reader`, which is the result of [`Service::follow`](crate::Service::follow).
-    /// `select` returns what this client may see of an event. To send all events as they are, pass `Some`.
+    /// `select` returns what this client may see of an event. To send all events, pass `|event| Some(event.value)`.
     pub fn new<E, T>(
         reader: Result<FeedReader<E>, Error>,
-        select: impl FnMut(E) -> Option<T> + Send + 'static,
+        select: impl FnMut(FeedEvent<E>) -> Option<T> + Send + 'static,
     ) -> EventStream
     where
         E: Serialize + DeserializeOwned + 'static,
@@ -108,7 +108,7 @@ impl EventStream {
 
 async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
     reader: &mut FeedReader<E>,
-    select: &mut impl FnMut(E) -> Option<T>,
+    select: &mut impl FnMut(FeedEvent<E>) -> Option<T>,
 ) -> Result<String, String> {
     loop {
         let event = match reader.next().await {
@@ -119,7 +119,7 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
             Err(error) => return Err(error.to_string()),
         };
         let number = event.number;
-        if let Some(value) = select(event.value) {
+        if let Some(value) = select(event) {
             let json = serde_json::to_string(&value)
                 .map_err(|error| format!("cannot write event {number} as JSON: {error}"))?;
             // A `RawValue` can have line breaks between its tokens, which would end the message.

@@ -29,9 +29,9 @@ pub use axum;
 pub use {
     actix_web::{self, web},
     raft_actor::{
-        self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Event, Feed, FeedError, FeedReader,
-        FeedView, Outbox, OutboxFull, Position, Queries, SerdeMachine, Sharded, SnapshotView, StateMachine,
-        StateMachineError,
+        self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Feed, FeedError, FeedEvent,
+        FeedReader, FeedView, Outbox, OutboxFull, Position, Queries, SerdeMachine, Sharded, SnapshotView,
+        StateMachine, StateMachineError,
     },
     raft_actor_admin,
     raft_actor_client::{

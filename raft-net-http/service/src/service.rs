@@ -3,8 +3,8 @@
 use std::{fmt, sync::Arc};
 
 use raft_actor::{
-    BatchStateMachine, ClusterTime, Consistency, Event, FeedReader, Node, Queries, SerdeMachine, Sessions,
-    StateMachineError, sessions::SessionCommand, status::Alarm,
+    BatchStateMachine, ClusterTime, Consistency, FeedEvent, FeedReader, Node, Queries, SerdeMachine,
+    Sessions, StateMachineError, sessions::SessionCommand, status::Alarm,
 };
 use raft_actor_admin::Admin;
 use raft_net_http::{Api, Endpoint, Settings, api::submit_in};
@@ -161,7 +161,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         &self,
         name: &'static str,
         acknowledgement: impl Fn(u64) -> M::Command + Send + Sync + 'static,
-        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) where
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,

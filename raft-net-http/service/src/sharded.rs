@@ -4,7 +4,8 @@ use std::{fmt, marker::PhantomData, sync::Arc};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use raft_actor::{
-    Consistency, Event, FeedReader, Groups, SerdeMachine, ShardId, Sharded, ShardedNode, StateMachineError,
+    Consistency, FeedEvent, FeedReader, Groups, SerdeMachine, ShardId, Sharded, ShardedNode,
+    StateMachineError,
     shards::{shard_of, shard_of_query},
     status::Alarm,
 };
@@ -153,13 +154,13 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         Ok(self.node.follow(shard, after).await?)
     }
 
-    /// Delivers each event of each shard's [`Outbox`](crate::Outbox) at least once, in order within the shard.
-    /// Call this once on every node. See [`ShardedNode::deliver`].
+    /// Delivers each event of each shard's [`Outbox`](crate::Outbox) at least once, in order within the
+    /// shard. Call this once on every node. See [`ShardedNode::deliver`].
     pub fn deliver<E, F>(
         &self,
         name: &'static str,
         acknowledgement: impl Fn(u64) -> M::Command + Send + Sync + 'static,
-        send: impl Fn(Event<E>) -> F + Send + Sync + 'static,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) where
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
