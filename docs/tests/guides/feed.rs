@@ -99,8 +99,8 @@ async fn an_order_reaches_a_reader_a_browser_and_the_warehouse() {
     let (shipped, mut shipments) = mpsc::unbounded_channel();
     let cluster = Cluster::start(async move |mut settings| {
         // A busy machine must not cause an election, which would fail the write.
-        settings.config.election_timeout_min = std::time::Duration::from_millis(1500);
-        settings.config.election_timeout_max = std::time::Duration::from_millis(2500);
+        settings.raft.election_timeout_min = std::time::Duration::from_millis(1500);
+        settings.raft.election_timeout_max = std::time::Duration::from_millis(2500);
         let raft = Service::builder(Shop::default()).settings(settings).start().await?;
         ship_orders(&raft, Warehouse(shipped.clone()));
         tokio::spawn(raft.clone().serve(|app| _ = app.route("/events", web::get().to(events))));

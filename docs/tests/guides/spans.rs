@@ -19,7 +19,7 @@ fn the_index_of_a_write_leads_to_its_batch_on_each_node() {
     let runtime: SharedRuntime = Arc::new(simulator.node("all"));
     let index = simulator.run_until(async {
         let cluster = Cluster::start(runtime, 3, Config::default(), Bank::default).await.unwrap();
-        let deposit = Command::Deposit { account: "anna".to_owned(), amount: 1 };
+        let deposit = Command::Deposit("anna".to_owned(), 1);
         let (id, _) = cluster.node(cluster.leader().await).write_with_id(deposit).await.unwrap();
         cluster.shutdown().await;
         id.index.0

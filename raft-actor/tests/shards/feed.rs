@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::select;
 use raft_actor::{
     Consistency, NodeId, ReadError, ShardId, ShardedNode,
     message::Message,
@@ -110,7 +111,7 @@ fn each_event_is_delivered_and_followed_in_order_under_moves_and_crashes() {
                 push_under_faults(&mut test, seed).await;
                 test.cluster.sleep(20_000).await;
             };
-            tokio::select! { biased; () = follow => {}, () = push => {} }
+            select(Box::pin(follow), Box::pin(push)).await;
 
             let mut counts = BTreeMap::new();
             for shard in (0..SHARDS).map(ShardId) {

@@ -80,7 +80,8 @@ pub struct EventStream(pub(crate) BoxStream<'static, Result<Bytes, Infallible>>)
 
 impl EventStream {
     /// Sends the events of `reader`, which is the result of [`Service::follow`](crate::Service::follow).
-    /// `select` returns what this client may see of an event. To send all events, pass `|event| Some(event.value)`.
+    /// `select` returns what this client may see of an event. To send all events, pass
+    /// `|event| Some(event.value)`.
     pub fn new<E, T>(
         reader: Result<FeedReader<E>, Error>,
         select: impl FnMut(FeedEvent<E>) -> Option<T> + Send + 'static,

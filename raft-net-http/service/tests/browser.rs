@@ -51,7 +51,7 @@ async fn post(raft: Service<Board>, request: HttpRequest, text: String) -> Resul
 
 async fn feed(raft: Service<Board>, request: HttpRequest, after: LastEventId) -> Result<EventStream, Error> {
     check_login(&request)?;
-    Ok(EventStream::new(raft.follow::<String>(after.number()).await, Some))
+    Ok(EventStream::new(raft.follow::<String>(after.number()).await, |event| Some(event.value)))
 }
 
 fn start(origin: String) -> Cluster<Service<Board>> {

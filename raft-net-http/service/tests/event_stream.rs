@@ -21,7 +21,8 @@ const BOTH_FRAMEWORKS: [u64; 2] = [1, 2];
 
 /// Hides private texts. Sends a text that is JSON as it is.
 async fn feed(raft: Service<Board>, after: LastEventId) -> EventStream {
-    EventStream::new(raft.follow(after.number()).await, |text: String| {
+    EventStream::new(raft.follow::<String>(after.number()).await, |event| {
+        let text = event.value;
         let json = RawValue::from_string(text.clone()).or_else(|_| to_raw_value(&text));
         json.ok().filter(|_| !text.starts_with("private"))
     })

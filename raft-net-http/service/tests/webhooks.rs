@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::join_all;
 use raft_service::{
-    ClientConfig, Event, FeedView, Outbox, Position, Queries, ShardClient, Sharded, ShardedService,
+    ClientConfig, FeedEvent, FeedView, Outbox, Position, Queries, ShardClient, Sharded, ShardedService,
     StateMachine, connect_sharded,
     raft_actor::{
         GroupId, ShardId,
@@ -136,7 +136,7 @@ impl Receiver {
     }
 }
 
-async fn send(address: SocketAddr, idle: &Mutex<Vec<TcpStream>>, event: Event<usize>) -> io::Result<()> {
+async fn send(address: SocketAddr, idle: &Mutex<Vec<TcpStream>>, event: FeedEvent<usize>) -> io::Result<()> {
     let reused = idle.lock().unwrap().pop();
     let mut stream = match reused {
         Some(stream) => stream,
