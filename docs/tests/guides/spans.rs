@@ -21,6 +21,9 @@ fn the_index_of_a_write_leads_to_its_batch_on_each_node() {
         let cluster = Cluster::start(runtime, 3, Config::default(), Bank::default).await.unwrap();
         let deposit = Command::Deposit("anna".to_owned(), 1);
         let (id, _) = cluster.node(cluster.leader().await).write_with_id(deposit).await.unwrap();
+        for node in cluster.nodes().values() {
+            node.read(|_| ()).await.unwrap();
+        }
         cluster.shutdown().await;
         id.index.0
     });

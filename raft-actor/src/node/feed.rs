@@ -31,8 +31,12 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 /// How many of the latest pages the readers of a feed share.
 const SHARED_PAGES_MAX: usize = 16;
 
-/// How many pages of a feed are fetched at a time. Commands wait while the applier encodes them.
+/// How many pages are fetched at a time for the readers that lag. Commands wait while the applier encodes
+/// them.
 const FETCHES_MAX: usize = 4;
+
+/// How long such a fetch waits for its turn.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// An event of a [`Feed`](crate::Feed) or an [`Outbox`](crate::Outbox).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,7 +136,7 @@ impl<S: BatchStateMachine> Node<S> {
     /// after the event with the number `after`, which can come from any node. With `Some(0)`, it begins at
     /// the very first event, and with `None`, after every write that succeeded before this call.
     ///
-    /// A slow reader delays nothing, and gets [`FeedError::Behind`] if it has missed an event. On a node
+    /// A slow reader delays no write, and gets [`FeedError::Behind`] if it has missed an event. On a node
     /// without a leader, a reader gets an error after [`Config::request_timeout`](crate::Config).
     ///
     /// # Errors
@@ -241,11 +245,14 @@ impl Source {
         }
         // The fetch is a task of its own, so that no reader depends on another one.
         let (fetch, (reply, page)) = ((self.fetch)(Some(after), true), oneshot::channel());
-        let turn = self.turns.clone().acquire_owned();
+        let lags = pages.iter().any(|(number, _)| *number > after);
+        let (runtime, turns) = (self.runtime.clone(), self.turns.clone());
         let task = async move {
-            let _turn = turn.await;
+            let turn =
+                if lags { Some(timeout(&runtime, TURN_WAIT_MAX, turns.acquire()).await) } else { None };
+            let page = if let Some(None) = turn { Err(ReadError::Overloaded) } else { fetch.await };
             // The readers may be gone. That is not an error.
-            let _ = reply.send(fetch.await.map(Arc::new));
+            let _ = reply.send(page.map(Arc::new));
         };
         self.runtime.spawn("change feed", Affinity::Any, Box::pin(task));
         let mut surplus = (pages.len() + 1).saturating_sub(SHARED_PAGES_MAX);

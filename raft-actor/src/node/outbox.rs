@@ -29,8 +29,8 @@ use crate::{
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 
-/// How many events a process delivers at a time. Each belongs to another shard. Retries count separately, so
-/// that receivers that hang delay the other shards only once.
+/// How many events a process delivers at a time. Each belongs to another shard. Retries after a timeout count
+/// separately, so that receivers that hang delay the other shards only once.
 const ATTEMPTS_MAX: usize = 64;
 
 /// The next leader repeats the events since the last acknowledgement.
@@ -44,7 +44,7 @@ impl<S: BatchStateMachine> Node<S> {
     /// in order. Call this method once on every node. `E` is the type of the events.
     ///
     /// The leader calls `send` for one event after the other. After an error, a panic or a minute without a
-    /// result, it repeats the call with backoff. Failures that last for ten seconds appear in
+    /// result, it repeats the call with backoff. If it still fails after ten seconds, it appears in
     /// [`Status::failing_tasks`](crate::Status::failing_tasks). Like a [leader task](Node::while_leading),
     /// `send` can't delay the node. But it can't time out while it blocks its thread.
     ///
@@ -207,12 +207,13 @@ impl Leader {
     async fn drain(&self, shard: Option<ShardId>) -> Option<ShardId> {
         let task = self.delivery.name;
         let mut retry = Retry::new(self.node.0.clone(), task, GRACE);
-        let mut progress = Progress::default();
+        let (mut progress, mut hangs) = (Progress::default(), false);
         loop {
             let sent = progress.sent;
-            let turns = if retry.is_failing() { &self.delivery.retries } else { &self.delivery.attempts };
-            let turn = turns.acquire().await;
+            let turn = if hangs { &self.delivery.retries } else { &self.delivery.attempts }.acquire().await;
+            let began = self.node.0.runtime.now();
             let result = self.deliver_page(shard, &mut progress).await;
+            hangs = self.node.0.runtime.now().since(began) >= ATTEMPT_MAX;
             drop(turn);
             if progress.sent > sent {
                 retry.succeeded();

@@ -6,8 +6,8 @@
 //!
 //! Clients can cause requests between nodes, and some of those last. So each [`Purpose`] has its own limit.
 //!
-//! Anonymous callers must not lock out operators, so public requests can't take the last quarter of the
-//! client slots.
+//! Requests for public routes can't take the last quarter of the client slots, so that the load of an
+//! application leaves room for operators.
 
 use std::{
     cell::Cell,
