@@ -329,7 +329,7 @@ impl<S: BatchStateMachine> Node<S> {
         let (reply, status) = oneshot::channel();
         self.0.consensus.send(ToConsensus::Status(reply));
         if let Ok(status) = status.await {
-            return Status { failing_tasks: self.0.failures.by_name(), ..status };
+            return Status { failing_tasks: self.0.failures.by_name(self.0.runtime.now()), ..status };
         }
         // The consensus actor has stopped, usually after it left a final status. Other actors may still be
         // waiting for the disk.

@@ -2,20 +2,27 @@
 
 use std::{
     collections::BTreeMap,
-    future::{Ready, pending, ready},
-    sync::{Arc, Mutex},
+    future::{Ready, pending, poll_fn, ready},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    task::Poll,
     time::Duration,
 };
 
 use futures_util::{FutureExt, future::join_all};
 use raft_actor::{
-    ClusterTime, Config, Consistency, Feed, FeedError, FeedEvent, FeedView, LogId, LogIndex, NodeId, Outbox,
-    Position, Queries, ReadError, SerdeMachine, ShardId, Sharded, StateMachine, StateMachineError, Term,
+    ClusterTime, Config, Consistency, Encoding, Feed, FeedError, FeedEvent, FeedView, LogId, LogIndex,
+    NodeId, Outbox, Position, Queries, ReadError, SerdeMachine, ShardId, Sharded, StateMachine,
+    StateMachineError, Term,
+    runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer},
+    types::Time,
 };
-use raft_actor_testkit::SimRuntime;
+use raft_actor_testkit::{Cluster, SimRuntime, seeds};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{TestCluster, simulate};
+use crate::support::{TestCluster, simulate, simulate_on_one_machine};
 
 pub(crate) type Machine = SerdeMachine<Counter>;
 
@@ -138,7 +145,8 @@ fn numbers_follow_the_log_and_the_stored_fields_are_fixed() {
     let mut feed = Feed::new(2);
     let numbers = [5, 5, 6, 900].map(|index| feed.push(at(index), index));
     assert_eq!(numbers, [5, 6, 7, 900]);
-    assert_eq!(Vec::from_iter(feed.iter()), [(7, &6), (900, &900)]);
+    let stored = r#"{"capacity":2,"dropped":6,"events":[[7,6],[900,900]]}"#;
+    assert_eq!(serde_json::to_string(&feed).unwrap(), stored);
 
     let mut outbox = Outbox::new(2);
     assert_eq!([1, 2, 3].map(|index| outbox.push(at(index), 'a').ok()), [Some(1), Some(2), None]);
@@ -147,6 +155,10 @@ fn numbers_follow_the_log_and_the_stored_fields_are_fixed() {
     let stored = r#"{"feed":{"capacity":2,"dropped":1,"events":[[2,"a"],[4,"b"]]},"delivered":1}"#;
     assert_eq!(serde_json::to_string(&outbox).unwrap(), stored);
     assert_eq!(serde_json::from_str::<Outbox<char>>(stored).unwrap(), outbox);
+    let stored = b"\x82\xa4feed\x83\xa8capacity\x02\xa7dropped\x01\xa6events\x92\x92\x02\xa1a\x92\x04\xa1b\
+        \xa9delivered\x01\xc1msgpk\xc1\x01";
+    assert_eq!(Encoding::MessagePack.encode(&outbox).unwrap(), &stored[..]);
+    assert_eq!(Encoding::MessagePack.decode::<Outbox<char>>(stored).unwrap(), outbox);
 
     outbox.set_capacity(1);
     outbox.acknowledge(2);
@@ -229,6 +241,68 @@ fn readers_share_one_wait_and_one_that_is_not_polled_delays_no_other() {
 }
 
 #[test]
+fn lagging_readers_take_turns_in_any_order_and_delay_no_current_one() {
+    for is_ascending in [true, false] {
+        simulate(1, async |simulator| {
+            // The shared fetch, and four for the lagging readers. A sixth would fail.
+            let mut config = Config::default();
+            config.pending_reads_max = 5;
+            let mut test = TestCluster::with(&simulator, config, Machine::default);
+            let leader = test.start_all().await.0;
+            let node = test.node(leader);
+            node.write(Command::Push(0, 400)).await.unwrap();
+            let last = node.read(|counter| counter.outbox.feed().last_number()).await.unwrap();
+            let mut current = node.follow::<u64>(None).await.unwrap();
+            let mut lagging = Vec::new();
+            for place in 1..400 {
+                let lag = if is_ascending { 400 - place } else { place };
+                lagging.push((lag, node.follow::<u64>(Some(last - lag)).await.unwrap()));
+            }
+            node.write(Command::Push(0, 1)).await.unwrap();
+            let served = AtomicU64::new(0);
+            let catch_up = join_all(lagging.iter_mut().map(async |(lag, reader)| {
+                assert_eq!(reader.next().await.unwrap().value, 401 - *lag);
+                served.fetch_add(1, Ordering::Relaxed);
+            }));
+            let keep_up = async {
+                assert_eq!(current.next().await.unwrap().value, 401);
+                assert!(served.load(Ordering::Relaxed) < 100, "{served:?}");
+            };
+            tokio::join!(biased; catch_up, keep_up);
+        });
+    }
+}
+
+#[test]
+fn readers_at_any_pace_get_each_event_once() {
+    for seed in 1..=seeds(3) {
+        simulate(seed, async |simulator| {
+            let (test, _) = started(&simulator).await;
+            let read = async |id: u64| {
+                let mut random = fastrand::Rng::with_seed(seed * 100 + id);
+                test.cluster.sleep(Duration::from_millis(random.u64(..400))).await;
+                let mut reader = test.node(1).follow::<u64>(Some(0)).await.unwrap();
+                for count in 1..=500 {
+                    // A call that is dropped loses nothing.
+                    let event = reader.next().now_or_never();
+                    let event = if let Some(event) = event { event } else { reader.next().await };
+                    assert_eq!(event.unwrap().value, count, "seed {seed}");
+                    if random.u64(..100) < id {
+                        test.cluster.sleep(Duration::from_millis(random.u64(..50))).await;
+                    }
+                }
+            };
+            let write = async {
+                for events in [1; 100].into_iter().chain([300]).chain([5; 20]) {
+                    assert_eq!(test.node(2).write(Command::Push(0, events)).await, Ok(true));
+                }
+            };
+            tokio::join!(biased; join_all((0..10).map(read)), write);
+        });
+    }
+}
+
+#[test]
 fn a_reader_on_a_node_that_is_cut_off_gets_an_error() {
     simulate(1, async |simulator| {
         let (test, leader) = started(&simulator).await;
@@ -286,6 +360,61 @@ fn a_delivery_names_what_keeps_it_from_progressing() {
             assert!(status.last_log_id.index.0 < 30, "the delay grows");
         });
     }
+}
+
+/// Stops polling the tasks that run apart once the flag is set, as if they had blocked their threads.
+struct Blocking(SharedRuntime, Arc<AtomicBool>);
+
+impl Runtime for Blocking {
+    fn spawn(&self, name: &'static str, place: Affinity, task: BoxFuture<'static, ()>) {
+        self.0.spawn(name, place, task);
+    }
+
+    fn spawn_apart(&self, name: &'static str, mut task: BoxFuture<'static, ()>) {
+        let is_blocked = self.1.clone();
+        let task =
+            poll_fn(
+                move |it| {
+                    if is_blocked.load(Ordering::Relaxed) { Poll::Pending } else { task.poll_unpin(it) }
+                },
+            );
+        self.0.spawn_apart(name, Box::pin(task));
+    }
+
+    fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {
+        self.0.blocking(name, work)
+    }
+
+    fn now(&self) -> Time {
+        self.0.now()
+    }
+
+    fn timer(&self) -> Box<dyn Timer> {
+        self.0.timer()
+    }
+
+    fn random(&self) -> u64 {
+        self.0.random()
+    }
+}
+
+#[test]
+fn a_delivery_that_blocks_its_thread_raises_an_alarm() {
+    simulate_on_one_machine(1, async |runtime| {
+        let is_blocked = Arc::new(AtomicBool::new(false));
+        let runtime: SharedRuntime = Arc::new(Blocking(runtime, is_blocked.clone()));
+        let cluster = Cluster::start(runtime, 1, Config::default(), Machine::default).await.unwrap();
+        let node = cluster.node(cluster.leader().await);
+        node.deliver("hook", Command::Delivered, move |_: FeedEvent<u64>| {
+            is_blocked.store(true, Ordering::Relaxed);
+            pending()
+        });
+        node.write(Command::Push(0, 1)).await.unwrap();
+        cluster.sleep(Duration::from_secs(50)).await;
+        assert_eq!(node.status().await.failing_tasks, BTreeMap::new());
+        cluster.sleep(Duration::from_secs(30)).await;
+        assert!(node.status().await.failing_tasks["hook"].contains("has blocked its thread"));
+    });
 }
 
 #[test]

@@ -219,7 +219,7 @@ fn a_task_that_panics_restarts_with_backoff_and_raises_an_alarm_until_it_runs() 
         };
         test.cluster.sleep(Duration::from_secs(2)).await;
         assert!((4..=6).contains(&starts.load(Ordering::Relaxed)));
-        assert_eq!(alarms().await, ["The task `mail` fails, and is retried with backoff: panicked: a bug"]);
+        assert_eq!(alarms().await, ["The task `mail` fails: panicked: a bug"]);
         test.cluster.sleep(Duration::from_secs(80)).await;
         assert_eq!((starts.load(Ordering::Relaxed), alarms().await), (8, Vec::new()));
     });

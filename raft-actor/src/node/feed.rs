@@ -1,7 +1,6 @@
 //! Follows the change feed of a state.
 //!
-//! Readers pull pages of events, so the node keeps nothing for a slow one. Readers at the same number share
-//! one fetch, so the applier does the same work for one reader that keeps up as for thousands.
+//! Readers pull pages of events, so the node keeps nothing for a slow one.
 
 use std::{
     any::{Any, type_name},
@@ -13,30 +12,23 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt, future};
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::sync::{Semaphore, oneshot};
 
 use super::{Consistency, Node, Untyped, downcast};
 use crate::{
     error::ReadError,
-    runtime::{Affinity, BoxFuture, SharedRuntime, timeout},
+    runtime::{BoxFuture, SharedRuntime, timeout},
     state_machine::{BatchStateMachine, Encoding, FeedView, Page},
     types::ShardId,
 };
 
+mod source;
+
+pub(crate) use source::Fetch;
+use source::Source;
+
 /// How long a replica waits for a change before it confirms with the leader that there is none.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-
-/// How many of the latest pages the readers of a feed share.
-const SHARED_PAGES_MAX: usize = 16;
-
-/// How many pages are fetched at a time for the readers that lag. Commands wait while the applier encodes
-/// them.
-const FETCHES_MAX: usize = 4;
-
-/// How long such a fetch waits for its turn.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// An event of a [`Feed`](crate::Feed) or an [`Outbox`](crate::Outbox).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,11 +80,14 @@ pub enum FeedError {
 /// Returns the events of a change feed in order, each once. See [`Node::follow`].
 pub struct FeedReader<E> {
     source: Arc<Source>,
+    shard: Option<ShardId>,
     /// The number of the last event that the caller has received.
     last: u64,
-    page: Arc<Page>,
-    /// How many events of the page the caller has received.
-    taken: usize,
+    /// The number that `events` directly follow. It differs from `last` if the reader has missed events.
+    after: u64,
+    events: VecDeque<(u64, Bytes)>,
+    /// A dropped call of `next` keeps its place in the queue. The mutex only makes the reader `Sync`.
+    pending: Mutex<Option<BoxFuture<'static, Result<Page, ReadError>>>>,
     event: PhantomData<fn() -> E>,
 }
 
@@ -104,18 +99,22 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
     /// See [`FeedError`]. [`ReadError::Rejected`] if `E` is not the type of the events.
     pub async fn next(&mut self) -> Result<FeedEvent<E>, FeedError> {
         loop {
-            if self.taken == 0 && self.page.after != self.last {
-                self.last = self.page.after;
+            if self.after != self.last {
+                self.last = self.after;
                 return Err(FeedError::Behind);
             }
-            if let Some((number, value)) = self.page.events.get(self.taken).cloned() {
-                let event = FeedEvent { shard: self.source.shard, number, value }.decode();
+            if let Some((number, value)) = self.events.front().cloned() {
+                let event = FeedEvent { shard: self.shard, number, value }.decode();
                 let event = event.map_err(|reason| ReadError::Rejected { reason })?;
-                (self.last, self.taken) = (number, self.taken + 1);
+                self.events.pop_front();
+                (self.last, self.after) = (number, number);
                 return Ok(event);
             }
-            let page = self.source.next_page(self.last).await.unwrap_or(Err(ReadError::Stopped))?;
-            (self.page, self.taken) = (page, 0);
+            let pending = self.pending.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let page = pending.get_or_insert_with(|| self.source.clone().next_page(self.last)).await;
+            *pending = None;
+            let Page { after, events } = page?;
+            (self.after, self.events) = (after, events.into());
         }
     }
 
@@ -186,11 +185,6 @@ impl Node<Untyped> {
     }
 }
 
-/// Returns the page after a number. With `true`, this is a [`Node::long_poll`] that waits. With `false`, it
-/// only checks the number, and the page has no events.
-pub(crate) type Fetch =
-    Box<dyn Fn(Option<u64>, bool) -> BoxFuture<'static, Result<Page, ReadError>> + Send + Sync>;
-
 /// The feeds that have readers on this node.
 #[derive(Default)]
 pub(crate) struct Sources(Mutex<BTreeMap<Option<ShardId>, Weak<Source>>>);
@@ -204,65 +198,31 @@ impl Sources {
         after: Option<u64>,
     ) -> Result<FeedReader<E>, ReadError> {
         // This checks the number, so no reader ever waits for one beyond the end of the feed.
-        let page = Arc::new(fetch(after, false).await?);
-        let source = self.source(runtime, shard, fetch);
-        Ok(FeedReader { source, last: after.unwrap_or(page.after), page, taken: 0, event: PhantomData })
+        let start = fetch(after, false).await?.after;
+        Ok(FeedReader {
+            source: self.source(runtime, shard, fetch, start),
+            shard,
+            last: after.unwrap_or(start),
+            after: start,
+            events: VecDeque::new(),
+            pending: Mutex::default(),
+            event: PhantomData,
+        })
     }
 
-    fn source(&self, runtime: &SharedRuntime, shard: Option<ShardId>, fetch: Fetch) -> Arc<Source> {
+    fn source(
+        &self,
+        runtime: &SharedRuntime,
+        shard: Option<ShardId>,
+        fetch: Fetch,
+        after: u64,
+    ) -> Arc<Source> {
         let mut sources = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = sources.entry(shard).or_default();
         known.upgrade().unwrap_or_else(|| {
-            let (runtime, turns) = (runtime.clone(), Arc::new(Semaphore::new(FETCHES_MAX)));
-            let source = Arc::new(Source { runtime, shard, fetch, turns, pages: Mutex::default() });
+            let source = Arc::new(Source::new(runtime.clone(), fetch, after));
             *known = Arc::downgrade(&source);
             source
         })
-    }
-}
-
-type SharedPage = future::Shared<oneshot::Receiver<Result<Arc<Page>, ReadError>>>;
-
-struct Source {
-    runtime: SharedRuntime,
-    shard: Option<ShardId>,
-    fetch: Fetch,
-    turns: Arc<Semaphore>,
-    /// The latest fetches, oldest first, each with the number after which it reads.
-    pages: Mutex<VecDeque<(u64, SharedPage)>>,
-}
-
-impl Source {
-    fn next_page(&self, after: u64) -> SharedPage {
-        let mut pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(place) = pages.iter().position(|(number, _)| *number == after) {
-            let page = &pages[place].1;
-            match page.clone().now_or_never() {
-                None => return page.clone(),
-                Some(Ok(Ok(fetched))) if !fetched.events.is_empty() => return page.clone(),
-                Some(_) => drop(pages.remove(place)),
-            }
-        }
-        // The fetch is a task of its own, so that no reader depends on another one.
-        let (fetch, (reply, page)) = ((self.fetch)(Some(after), true), oneshot::channel());
-        let lags = pages.iter().any(|(number, _)| *number > after);
-        let (runtime, turns) = (self.runtime.clone(), self.turns.clone());
-        let task = async move {
-            let turn =
-                if lags { Some(timeout(&runtime, TURN_WAIT_MAX, turns.acquire()).await) } else { None };
-            let page = if let Some(None) = turn { Err(ReadError::Overloaded) } else { fetch.await };
-            // The readers may be gone. That is not an error.
-            let _ = reply.send(page.map(Arc::new));
-        };
-        self.runtime.spawn("change feed", Affinity::Any, Box::pin(task));
-        let mut surplus = (pages.len() + 1).saturating_sub(SHARED_PAGES_MAX);
-        pages.retain(|(_, page)| {
-            let is_dropped = surplus > 0 && page.clone().now_or_never().is_some();
-            surplus -= usize::from(is_dropped);
-            !is_dropped
-        });
-        let page = page.shared();
-        pages.push_back((after, page.clone()));
-        page
     }
 }

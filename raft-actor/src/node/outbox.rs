@@ -29,9 +29,11 @@ use crate::{
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 
-/// How many events a process delivers at a time. Each belongs to another shard. Retries after a timeout count
-/// separately, so that receivers that hang delay the other shards only once.
+/// How many events a process delivers at a time. Each belongs to another shard. Retries after a slow failure
+/// count separately, so that receivers that hang delay the other shards only once.
 const ATTEMPTS_MAX: usize = 64;
+
+const SLOW_FAILURE: Duration = Duration::from_secs(1);
 
 /// The next leader repeats the events since the last acknowledgement.
 const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
@@ -46,7 +48,7 @@ impl<S: BatchStateMachine> Node<S> {
     /// The leader calls `send` for one event after the other. After an error, a panic or a minute without a
     /// result, it repeats the call with backoff. If it still fails after ten seconds, it appears in
     /// [`Status::failing_tasks`](crate::Status::failing_tasks). Like a [leader task](Node::while_leading),
-    /// `send` can't delay the node. But it can't time out while it blocks its thread.
+    /// `send` can't delay the node. It can't time out while it blocks its thread, but is reported then, too.
     ///
     /// The leader records its progress with the command that `acknowledgement` returns for a number. When you
     /// apply it, call [`Outbox::acknowledge`](crate::Outbox::acknowledge). The next leader repeats the later
@@ -186,7 +188,8 @@ impl Leader {
         }
     }
 
-    /// Returns the other outboxes that have undelivered events. A missing outbox counts, so that it fails.
+    /// Returns the outboxes that have undelivered events, and are not `busy`. A missing outbox counts, so that
+    /// it fails.
     async fn wait_for_events(&self, busy: BTreeSet<Option<ShardId>>) -> Vec<Option<ShardId>> {
         let delivery = self.delivery.clone();
         let found = self.node.wait_for_any(move |state| {
@@ -213,7 +216,7 @@ impl Leader {
             let turn = if hangs { &self.delivery.retries } else { &self.delivery.attempts }.acquire().await;
             let began = self.node.0.runtime.now();
             let result = self.deliver_page(shard, &mut progress).await;
-            hangs = self.node.0.runtime.now().since(began) >= ATTEMPT_MAX;
+            hangs = result.is_err() && self.node.0.runtime.now().since(began) >= SLOW_FAILURE;
             drop(turn);
             if progress.sent > sent {
                 retry.succeeded();
@@ -270,6 +273,8 @@ impl Leader {
     }
 
     async fn attempt(&self, event: FeedEvent<Bytes>) -> Result<(), String> {
+        let _watch = Retry::new(self.node.0.clone(), self.delivery.name, GRACE)
+            .fails_after(ATTEMPT_MAX + GRACE, "a delivery has blocked its thread for over a minute");
         let attempt = AssertUnwindSafe(async { (self.delivery.send)(event)?.await }).catch_unwind();
         match timeout(&self.node.0.runtime, ATTEMPT_MAX, attempt).await {
             Some(Ok(result)) => result.map_err(|error| reason_of(Ok(error))),

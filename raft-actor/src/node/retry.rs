@@ -18,8 +18,8 @@ use crate::{
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// The name and the last error of each failing task, by the id of its [`Retry`].
-type Reports = BTreeMap<u64, (&'static str, String)>;
+/// The name and the last error of each task, and from when it counts as failing, by the id of its [`Retry`].
+type Reports = BTreeMap<u64, (&'static str, String, Time)>;
 
 #[derive(Default)]
 pub(super) struct Failures {
@@ -28,8 +28,10 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    pub(super) fn by_name(&self) -> BTreeMap<String, String> {
-        self.lock().values().map(|(name, reason)| ((*name).to_owned(), reason.clone())).collect()
+    pub(super) fn by_name(&self, now: Time) -> BTreeMap<String, String> {
+        let reports = self.lock();
+        let failing = reports.values().filter(|(.., from)| *from <= now);
+        failing.map(|(name, reason, _)| ((*name).to_owned(), reason.clone())).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Reports> {
@@ -61,12 +63,20 @@ impl Retry {
 
     /// Records a failure, and waits until the next attempt is due.
     pub(super) async fn failed(&mut self, reason: String) {
-        let Shared { runtime, failures, .. } = &*self.node;
-        let now = runtime.now();
-        if now.since(*self.failing_since.get_or_insert(now)) >= self.grace {
-            failures.lock().insert(self.id, (self.name, reason));
+        let now = self.node.runtime.now();
+        let since = *self.failing_since.get_or_insert(now);
+        if now.since(since) >= self.grace {
+            self.node.failures.lock().insert(self.id, (self.name, reason, now));
         }
+        let runtime = &self.node.runtime;
         sleep(runtime, self.backoff.next(runtime.random())).await;
+    }
+
+    /// Reports a failure if this value still exists after `time`. That works while the task's thread is blocked.
+    pub(super) fn fails_after(mut self, time: Duration, reason: &str) -> Retry {
+        let from = *self.failing_since.insert(self.node.runtime.now().after(time));
+        self.node.failures.lock().insert(self.id, (self.name, reason.to_owned(), from));
+        self
     }
 
     pub(super) fn succeeded(&mut self) {

@@ -96,7 +96,7 @@ impl Router {
         backup: u64,
         consistency: Consistency,
     ) -> Outcome {
-        replica.read_with(consistency, |_| ()).await.map_err(write_error)?;
+        replica.read_any(consistency, |_| ()).await.map_err(write_error)?;
         let taken = replica.inspect(move |shards| shards.copy(shard, owner.generation));
         let (info, export): (CopyInfo, Arc<Export>) = match taken.await.ok_or(WriteError::Stopped)? {
             Ok(copy) => copy,

@@ -43,16 +43,8 @@ impl Replica {
         &self,
         look: impl FnOnce(&dyn AnyShards) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        self.read_with(Consistency::Linearizable, look).await
-    }
-
-    pub(super) async fn read_with<R: Send + 'static>(
-        &self,
-        consistency: Consistency,
-        look: impl FnOnce(&dyn AnyShards) -> R + Send + 'static,
-    ) -> Result<R, ReadError> {
         let application = self.application;
-        self.node.read_any(consistency, move |state| look(application.shards(state))).await
+        self.node.read_any(Consistency::Linearizable, move |state| look(application.shards(state))).await
     }
 
     pub(super) async fn wait_for<R: Send + 'static>(

@@ -90,11 +90,6 @@ impl<E> Feed<E> {
         self.events.back().map_or(self.dropped, |(number, _)| *number)
     }
 
-    /// Returns the events with their numbers, oldest first.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &E)> {
-        self.events.iter().map(|(number, event)| (*number, event))
-    }
-
     /// Returns the view for [`StateMachine::change_feed`](super::StateMachine::change_feed).
     pub fn view(&self) -> FeedView<'_>
     where

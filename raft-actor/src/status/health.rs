@@ -51,7 +51,7 @@ impl Health {
             // One alarm per task, however many groups run it.
             let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
             let of_tasks = tasks.into_iter().map(|(name, reason)| {
-                let message = format!("The task `{name}` fails, and is retried with backoff: {reason}");
+                let message = format!("The task `{name}` fails: {reason}");
                 Alarm::new(Impact::Warning, "task_failing", message)
             });
             for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_tasks) {

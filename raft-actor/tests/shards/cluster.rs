@@ -41,6 +41,7 @@ pub(crate) struct Cluster {
     pub(crate) network: Network,
     pub(crate) machines: BTreeMap<NodeId, Machine>,
     config: Mutex<Config>,
+    pub(super) shards: u32,
 }
 
 #[derive(Clone)]
@@ -115,7 +116,7 @@ impl Cluster {
         // With these limits, each shard moves in several parts, and snapshots catch it in every stage.
         let mut config = Config::default();
         (config.command_bytes_max, config.snapshot_entries, config.trailing_entries) = (128, 15, 5);
-        Cluster { runtime, network, machines: machines.into(), config: Mutex::new(config) }
+        Cluster { runtime, network, machines: machines.into(), config: Mutex::new(config), shards: SHARDS }
     }
 
     /// Changes the settings of the nodes that start from now on.
@@ -159,7 +160,7 @@ impl Cluster {
         let config = self.config.lock().unwrap().clone();
         let builder = ShardedNode::builder(&groups, machine.clone()).config(config);
         let builder = builder.joins(machine.joins.load(Ordering::Relaxed));
-        let node = builder.initial_groups(2).shards(SHARDS).start().await.expect("the node starts");
+        let node = builder.initial_groups(2).shards(self.shards).start().await.expect("the node starts");
         self.network.attach(id, groups.inbox());
         *machine.groups.lock().unwrap() = Some(groups.clone());
         (groups, node)

@@ -8,9 +8,9 @@ use std::{
 
 use futures_util::future::select;
 use raft_actor::{
-    Consistency, NodeId, ReadError, ShardId, ShardedNode,
+    Consistency, FeedEvent, NodeId, ReadError, ShardId, ShardedNode,
     message::Message,
-    runtime::timeout,
+    runtime::{sleep, timeout},
     shards::{MapChange, shard_of},
 };
 use raft_actor_testkit::{SimRuntime, seeds};
@@ -126,6 +126,41 @@ fn each_event_is_delivered_and_followed_in_order_under_moves_and_crashes() {
             assert!(receiver.values.len() >= 10_000 && receiver.calls > receiver.values.len() as u64);
         });
     }
+}
+
+#[test]
+fn many_receivers_that_fail_slowly_delay_a_healthy_shard_only_once() {
+    simulate(1, async |simulator| {
+        let mut cluster = Cluster::new(&simulator);
+        cluster.shards = 512;
+        cluster.configure(|config| *config = Default::default());
+        let (healthy, delivered) = (shard_of(&[0], 512), Arc::new(Mutex::new(0)));
+        let mut nodes = Vec::new();
+        for id in NODES {
+            let (_, node) = cluster.restart_as::<Machine>(id).await;
+            let (runtime, delivered) = (cluster.runtime.clone(), delivered.clone());
+            node.deliver("hook", Command::Delivered, move |event: FeedEvent<u64>| {
+                let (runtime, delivered) = (runtime.clone(), delivered.clone());
+                async move {
+                    if event.shard != Some(healthy) {
+                        sleep(&runtime, Duration::from_secs(10)).await;
+                        return Err("no connection".into());
+                    }
+                    *delivered.lock().unwrap() += 1;
+                    Ok(())
+                }
+            });
+            nodes.push(node);
+        }
+        cluster.sleep(5000).await;
+        for key in (1..=255).filter(|key| shard_of(&[*key], 512) != healthy) {
+            assert_eq!(nodes[0].write(Command::Push(key, 1)).await, Ok(true));
+        }
+        cluster.sleep(35_000).await;
+        assert_eq!(nodes[0].write(Command::Push(0, 1)).await, Ok(true));
+        cluster.sleep(500).await;
+        assert_eq!(*delivered.lock().unwrap(), 1);
+    });
 }
 
 #[test]

@@ -1,0 +1,166 @@
+//! Fetches the events of a feed for its readers on this node.
+//!
+//! The readers that keep up share the *tail*: a copy of the latest events, which one fetch at a time extends.
+//! So the applier does the same work for one of them as for thousands. Any other reader has fetches of its
+//! own, and these take turns.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::Shared};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::{
+    error::ReadError,
+    runtime::{Affinity, BoxFuture, SharedRuntime, timeout},
+    state_machine::Page,
+};
+
+const TAIL_EVENTS_MAX: usize = 1024;
+const TAIL_BYTES_MAX: usize = 1 << 20;
+
+/// How many pages are fetched at a time for the readers that lag. Commands wait while the applier encodes
+/// them.
+const FETCHES_MAX: usize = 4;
+
+/// How long such a fetch waits for its turn.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Returns the page after a number. With `true`, it waits a while for events. With `false`, it only checks
+/// the number, and the page has no events.
+pub(crate) type Fetch =
+    Box<dyn Fn(Option<u64>, bool) -> BoxFuture<'static, Result<Page, ReadError>> + Send + Sync>;
+
+/// Each fetch is a task of its own, so that a reader that is not polled delays no other one.
+type Fetching = Shared<oneshot::Receiver<Result<Page, ReadError>>>;
+
+pub(super) struct Source {
+    runtime: SharedRuntime,
+    fetch: Fetch,
+    turns: Semaphore,
+    tail: Mutex<Tail>,
+}
+
+impl Source {
+    pub(super) fn new(runtime: SharedRuntime, fetch: Fetch, after: u64) -> Source {
+        let tail = Mutex::new(Tail { start: after, ..Tail::default() });
+        Source { runtime, fetch, turns: Semaphore::new(FETCHES_MAX), tail }
+    }
+
+    /// Returns the page of a reader whose last event has the number `after`. It can be empty.
+    pub(super) fn next_page(self: Arc<Self>, after: u64) -> BoxFuture<'static, Result<Page, ReadError>> {
+        Box::pin(async move {
+            loop {
+                let (from, fetching) = {
+                    let mut tail = self.tail();
+                    if let Some(event) = tail.event_after(after) {
+                        return Ok(Page { after, events: vec![event] });
+                    }
+                    if after < tail.end() {
+                        (after, self.catch_up(after))
+                    } else {
+                        self.extend(&mut tail, after)
+                    }
+                };
+                let page = fetching.await.unwrap_or(Err(ReadError::Stopped))?;
+                if from == after {
+                    return Ok(page);
+                }
+            }
+        })
+    }
+
+    /// Returns the fetch that extends the tail, and the number after which it reads.
+    fn extend(self: &Arc<Self>, tail: &mut Tail, wanted: u64) -> (u64, Fetching) {
+        tail.wanted = tail.wanted.max(wanted);
+        if let Some(running) = tail.fetch.clone().filter(|(_, it)| it.clone().now_or_never().is_none()) {
+            return running;
+        }
+        let (source, from, wanted) = (self.clone(), tail.end(), tail.wanted);
+        let (reply, page) = oneshot::channel();
+        self.spawn(async move {
+            let page = (source.fetch)(Some(from), true).await;
+            let mut tail = source.tail();
+            if let Ok(page) = &page {
+                tail.append(page, wanted);
+            }
+            tail.fetch = None;
+            // The readers may be gone. That is not an error.
+            let _ = reply.send(page);
+        });
+        tail.fetch.insert((from, page.shared())).clone()
+    }
+
+    fn catch_up(self: &Arc<Self>, after: u64) -> Fetching {
+        let (source, (reply, page)) = (self.clone(), oneshot::channel());
+        self.spawn(async move {
+            let page = match timeout(&source.runtime, TURN_WAIT_MAX, source.turns.acquire()).await {
+                _ if reply.is_closed() => return,
+                Some(_turn) => (source.fetch)(Some(after), true).await,
+                None => Err(ReadError::Overloaded),
+            };
+            let _ = reply.send(page);
+        });
+        page.shared()
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn("change feed", Affinity::Any, Box::pin(task));
+    }
+
+    fn tail(&self) -> MutexGuard<'_, Tail> {
+        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Default)]
+struct Tail {
+    /// The number that `events` directly follow.
+    start: u64,
+    events: VecDeque<(u64, Bytes)>,
+    bytes: usize,
+    /// The highest number of a reader.
+    wanted: u64,
+    fetch: Option<(u64, Fetching)>,
+}
+
+impl Tail {
+    fn end(&self) -> u64 {
+        self.events.back().map_or(self.start, |(number, _)| *number)
+    }
+
+    fn event_after(&self, number: u64) -> Option<(u64, Bytes)> {
+        let next = match self.events.binary_search_by_key(&number, |(it, _)| *it) {
+            Ok(place) => place + 1,
+            Err(_) if number == self.start => 0,
+            Err(_) => return None,
+        };
+        self.events.get(next).cloned()
+    }
+
+    /// `wanted` is the highest number of a reader before the page was fetched.
+    fn append(&mut self, page: &Page, wanted: u64) {
+        if page.after != self.end() {
+            return self.restart(page.after);
+        }
+        self.bytes += page.events.iter().map(|(_, event)| event.len()).sum::<usize>();
+        self.events.extend(page.events.iter().cloned());
+        while (self.events.len() > TAIL_EVENTS_MAX || self.bytes > TAIL_BYTES_MAX)
+            && let Some((number, event)) = self.events.pop_front()
+        {
+            (self.start, self.bytes) = (number, self.bytes - event.len());
+        }
+        if self.end() < wanted {
+            // The tail is more than a page behind another reader, so its own readers don't keep up.
+            self.restart(self.wanted);
+        }
+    }
+
+    fn restart(&mut self, start: u64) {
+        *self = Tail { start, ..Tail::default() };
+    }
+}
