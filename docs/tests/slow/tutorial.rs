@@ -40,8 +40,9 @@ fn the_composed_counter_survives_the_loss_of_a_node() {
 
 #[test]
 fn the_composed_template_reserves_seats() {
-    let session = session_of(&read("example-app/template/README.md"));
-    check_session(env!("CARGO_BIN_EXE_composed-seats"), &session);
+    let page = read("example-app/template/README.md");
+    let (released, _) = page.split_once("## Time and changes").expect("the page has this section");
+    check_session(env!("CARGO_BIN_EXE_composed-seats"), &session_of(released));
 }
 
 #[test]
@@ -51,9 +52,15 @@ fn the_bank_responds_alike_with_actix_web_and_with_axum() {
     }
 }
 
+/// `sed` stands in for the reader who ends the stream.
 #[test]
 fn the_template_reserves_seats() {
-    check_session(env!("CARGO_BIN_EXE_template"), &session_of(&read("example-app/template/README.md")));
+    let stream = "curl -N 'localhost:7003/changes?after=0'";
+    let session = session_of(&read("example-app/template/README.md"));
+    let session = session.replace(stream, &format!("sed /C3/q <({stream})"));
+    let more = "$ sleep 1; curl -s localhost:7001/seats/C3/remaining | grep -c '^[1-5][0-9][0-9] '\n1\n\
+                $ curl localhost:7001/seats/A1/remaining\nthe seat is free or confirmed\n";
+    check_session(env!("CARGO_BIN_EXE_template"), &(session + more));
 }
 
 #[test]

@@ -2,12 +2,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use raft_service::{ClusterTime, Position, Queries, StateMachine};
+use raft_service::{ClusterTime, Feed, FeedView, Position, Queries, StateMachine};
 use serde::{Deserialize, Serialize};
 
 /// A snapshot is this struct, serialized.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Seats(BTreeMap<String, Reservation>);
+pub(crate) struct Seats {
+    taken: BTreeMap<String, Reservation>,
+    /// The latest 1,000 changes, which clients can follow on any node.
+    changes: Feed<Change>,
+}
 
 #[derive(Serialize, Deserialize)]
 struct Reservation {
@@ -22,6 +26,21 @@ pub(crate) enum Command {
     Confirm { seat: String, customer: String },
 }
 
+/// What has happened to a seat.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Change {
+    Held(String),
+    Confirmed(String),
+    Expired(String),
+}
+
+impl Seats {
+    /// Returns when the hold of a seat ends, unless the seat is free or confirmed.
+    pub(crate) fn expires(&self, seat: &str) -> Option<ClusterTime> {
+        self.taken.get(seat)?.expires
+    }
+}
+
 impl StateMachine for Seats {
     type Command = Command;
     type Output = Result<(), String>;
@@ -30,15 +49,18 @@ impl StateMachine for Seats {
     fn apply(&mut self, at: Position, command: Command) -> Result<(), String> {
         match command {
             Command::Hold { seat, customer, seconds } => {
-                if self.0.contains_key(&seat) {
+                if self.taken.contains_key(&seat) {
                     return Err("the seat is taken".to_owned());
                 }
                 let expires = Some(at.time.after(Duration::from_secs(seconds)));
-                self.0.insert(seat, Reservation { customer, expires });
+                self.taken.insert(seat.clone(), Reservation { customer, expires });
+                self.changes.push(at, Change::Held(seat));
             }
             Command::Confirm { seat, customer } => {
-                let held = self.0.get_mut(&seat).filter(|held| held.customer == customer);
-                held.ok_or("this customer does not hold the seat")?.expires = None;
+                let held = self.taken.get_mut(&seat).filter(|held| held.customer == customer);
+                if held.ok_or("this customer does not hold the seat")?.expires.take().is_some() {
+                    self.changes.push(at, Change::Confirmed(seat));
+                }
             }
         }
         Ok(())
@@ -46,11 +68,17 @@ impl StateMachine for Seats {
 
     // The node calls this for every command. With thousands of seats, keep the deadlines in a `BTreeSet`.
     fn next_deadline(&self) -> Option<ClusterTime> {
-        self.0.values().filter_map(|held| held.expires).min()
+        self.taken.values().filter_map(|held| held.expires).min()
     }
 
     fn fire(&mut self, at: Position) {
-        self.0.retain(|_, held| held.expires.is_none_or(|expires| expires > at.time));
+        for (seat, _) in self.taken.extract_if(.., |_, held| held.expires.is_some_and(|end| end <= at.time)) {
+            self.changes.push(at, Change::Expired(seat));
+        }
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        Some(self.changes.view())
     }
 }
 
@@ -60,6 +88,6 @@ impl Queries for Seats {
     type Answer = Option<String>;
 
     fn answer(&self, seat: String) -> Option<String> {
-        self.0.get(&seat).map(|held| held.customer.clone())
+        self.taken.get(&seat).map(|held| held.customer.clone())
     }
 }

@@ -2,6 +2,8 @@
 
 mod machine;
 mod routes;
+#[cfg(test)]
+mod tests;
 
 use std::process::ExitCode;
 

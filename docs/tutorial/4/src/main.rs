@@ -71,7 +71,14 @@ async fn add(raft: Service<Queue>, text: String) -> Result<String, Error> {
 }
 
 async fn take(raft: Service<Queue>, seconds: web::Path<u64>) -> Result<String, Error> {
-    Ok(raft.write(Command::Take(Duration::from_secs(*seconds))).await? + "\n")
+    loop {
+        raft.wait_for(|queue| (!queue.jobs.is_empty()).then_some(())).await?;
+        let job = raft.write(Command::Take(Duration::from_secs(*seconds))).await?;
+        // Another worker may have been faster.
+        if job != "no job" {
+            return Ok(job + "\n");
+        }
+    }
 }
 
 async fn done(raft: Service<Queue>, job: String) -> Result<String, Error> {
