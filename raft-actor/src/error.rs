@@ -1,6 +1,6 @@
 //! The errors that callers receive. The documentation of each variant explains what happened and what to do.
 
-use std::path::PathBuf;
+use std::{any::Any, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -395,4 +395,13 @@ pub enum TraceError {
         /// The problem with the line.
         what: String,
     },
+}
+
+/// Returns the message of a panic.
+///
+/// This function is public only for the other crates of the framework.
+#[doc(hidden)]
+pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let text: Option<&str> = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }

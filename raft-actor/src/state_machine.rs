@@ -30,7 +30,7 @@ pub(crate) use encoding::{
 };
 pub(crate) use feed::Page;
 pub use feed::{Feed, FeedView, Outbox, OutboxFull};
-pub(crate) use guard::{guarded, panic_message, reason_of};
+pub(crate) use guard::{guarded, reason_of};
 pub(crate) use machine_type::{CheckSnapshot, MachineType};
 #[doc(hidden)]
 pub use message_pack::command_text;

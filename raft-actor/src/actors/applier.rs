@@ -31,14 +31,14 @@ use crate::{
     config::Config,
     core::Input,
     entry::{SnapshotMeta, SnapshotView},
-    error::{SnapshotError, WriteError},
+    error::{SnapshotError, WriteError, panic_message},
     membership::Membership,
     runtime::{
         actor::{Actor, Context, yield_once},
         mailbox::Addr,
         on_worker, sleep,
     },
-    state_machine::{Records, StateMachineError, guarded, panic_message, position_record},
+    state_machine::{Records, StateMachineError, guarded, position_record},
     storage::{SnapshotStorage, StorageError},
     types::{ClusterTime, LogId, Time},
 };

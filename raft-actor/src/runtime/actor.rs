@@ -16,7 +16,7 @@ use std::{
 };
 
 use super::{Affinity, SharedRuntime, mailbox::Addr};
-use crate::types::Time;
+use crate::{error::panic_message, types::Time};
 
 /// A task with a mailbox and a private state.
 pub trait Actor: Send + 'static {
@@ -205,12 +205,7 @@ pub(crate) async fn catch_panic(future: impl Future<Output = ()>) -> Result<(), 
     poll_fn(|task| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(task))) {
         Ok(Poll::Pending) => Poll::Pending,
         Ok(Poll::Ready(())) => Poll::Ready(Ok(())),
-        Err(panic) => Poll::Ready(Err(panic_message(&*panic))),
+        Err(panic) => Poll::Ready(Err(panic_message(&*panic).to_owned())),
     })
     .await
-}
-
-fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
 }

@@ -3,10 +3,9 @@
 use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Mutex;
 
-use super::{Sharded, ShardedNode, shard_of_command, shard_of_query};
+use super::{Sharded, ShardedNode, concurrent, shard_of_command, shard_of_query};
 use crate::{
     client::{Client, ClientConfig, Cluster, Connection, WriteAnswer},
     error::{ClientError, ReadError, WriteError},
@@ -15,8 +14,6 @@ use crate::{
     sessions::{SessionCommand, SessionId},
     types::{NodeId, ShardId},
 };
-
-const CONCURRENT_QUERIES: usize = 32;
 
 /// A client that sends each request to its shard, retries it, and applies each write exactly once.
 ///
@@ -123,7 +120,7 @@ impl<S: Sharded> ShardClient<S> {
         for shard in shards {
             queries.push(shard.cluster.query(runtime, config, Consistency::Linearizable, query.clone()));
         }
-        stream::iter(queries).buffered(CONCURRENT_QUERIES).try_collect().await
+        concurrent::answers(queries).await
     }
 
     fn shard_count(&self) -> u32 {

@@ -2,6 +2,19 @@
 
 use std::{future::poll_fn, pin::Pin, task::Poll};
 
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use crate::error::ReadError;
+
+const QUERIES_MAX: usize = 32;
+
+/// Runs the queries of a `query_all`. Returns their answers in the same order, or the first error.
+pub(super) async fn answers<T>(
+    queries: Vec<impl Future<Output = Result<T, ReadError>>>,
+) -> Result<Vec<T>, ReadError> {
+    stream::iter(queries).buffered(QUERIES_MAX).try_collect().await
+}
+
 /// Runs `work` for each item, in order, and at most `count_max` at a time. After an error, it begins no more
 /// work, completes what is in progress, and returns the first error.
 pub(super) async fn try_for_each<T, E, F: Future<Output = Result<(), E>>>(

@@ -6,7 +6,7 @@ use super::{
     MAP_GROUP, Sharded,
     application::{Application, Input, Output, application},
     backup::ShardedBackup,
-    balance,
+    balance, concurrent,
     extension::ShardExtension,
     map::{
         FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap,
@@ -143,6 +143,22 @@ impl<S: Sharded> ShardedNode<S> {
             Reply::Answer(answer) => Ok(answer.take()),
             _ => Err(ReadError::TimedOut),
         }
+    }
+
+    /// Does the same as [`ShardClient::query_all`](super::ShardClient::query_all) without a client.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedNode::query`], for the first shard that fails.
+    pub async fn query_all(&self, query: S::Query) -> Result<Vec<S::Answer>, ReadError> {
+        if S::query_key(&query).is_some() {
+            return Ok(vec![self.query(query).await?]);
+        }
+        let mut queries = Vec::new();
+        for shard in 0..self.shard_count().await? {
+            queries.push(self.query_in(ShardId(shard), Consistency::Linearizable, query.clone()));
+        }
+        concurrent::answers(queries).await
     }
 
     /// Returns the number of shards, which never changes.

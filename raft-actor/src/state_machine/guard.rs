@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::StateMachineError;
+use crate::error::panic_message;
 
 /// The maximum length of a reason. An error can quote a whole value, and every status repeats the reason.
 const REASON_CHARS_MAX: usize = 1000;
@@ -25,9 +26,4 @@ pub(crate) fn reason_of(failure: thread::Result<StateMachineError>) -> String {
         Err(panic) => format!("panicked: {}", panic_message(&*panic)),
     };
     reason.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
-}
-
-pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
-    let text: Option<&str> = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }

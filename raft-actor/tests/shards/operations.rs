@@ -4,9 +4,10 @@ use std::{cell::Cell, collections::BTreeMap, time::Duration};
 
 use futures_util::future::{self, join_all};
 use raft_actor::{
-    ClientConfig, ClientError, GroupId, MembershipChange, NodeId, ReadError, ShardId, ShutdownOutcome,
-    WriteError,
+    ClientConfig, ClientError, Consistency, GroupId, MembershipChange, NodeId, ReadError, ShardId,
+    ShutdownOutcome, WriteError,
     entry::{Entry, LogWrite, Payload},
+    runtime::Runtime,
     sessions::{SessionCommand, SessionLimits},
     shards::{MAP_GROUP, MapChange, ShardMap, shard_of},
     storage::GroupStorage,
@@ -375,6 +376,28 @@ fn a_request_needs_a_routing_key_of_its_shard_unless_it_queries_all_shards() {
         client.write(Increment(7)).await.unwrap();
         let shards = client.query_all(None).await.unwrap();
         assert_eq!((shards.len(), shards.iter().map(|shard| shard.value(7)).sum()), (SHARDS as usize, 1));
+    });
+}
+
+#[test]
+fn a_node_and_a_client_query_all_shards_concurrently() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let (node, client) = (cluster.node(1), cluster.client(ClientConfig::default()));
+        client.write(Increment(7)).await.unwrap();
+        let began = simulator.now();
+        let mut expected = Vec::new();
+        for shard in (0..SHARDS).map(ShardId) {
+            expected.push(node.query_in(shard, Consistency::Linearizable, None).await.unwrap().value(7));
+        }
+        let in_turn = simulator.now().since(began);
+        for by_client in [false, true] {
+            let began = simulator.now();
+            let all = if by_client { client.query_all(None).await } else { node.query_all(None).await };
+            let lasted = simulator.now().since(began);
+            assert_eq!(Vec::from_iter(all.unwrap().iter().map(|shard| shard.value(7))), expected);
+            assert!(lasted * 2 < in_turn, "{lasted:?} instead of {in_turn:?} of virtual time");
+        }
     });
 }
 

@@ -1,16 +1,13 @@
 //! Ports for servers that start later, restart, or never start.
 
-use std::{
-    mem,
-    net::{SocketAddr, UdpSocket},
-    sync::atomic::{AtomicUsize, Ordering},
-};
+// A dependency on `raft-service` would make the tests of every package build the whole framework.
+#[path = "../../service/src/testing/ports.rs"]
+mod locks;
 
-use rustix::net::{AddressFamily, SocketType, bind, socket, sockopt::set_socket_reuseaddr};
+use std::{mem, net::SocketAddr};
 
-/// The ports are below the ephemeral range, so the system never assigns one of them to another socket.
-const FIRST: usize = 10_000;
-const COUNT: usize = 22_000;
+pub(crate) use self::locks::lock;
+use self::locks::loopback;
 
 /// Returns a free loopback address that no other test gets while this process runs.
 pub fn reserve() -> SocketAddr {
@@ -22,29 +19,4 @@ pub fn reserve_consecutive(count: usize) -> SocketAddr {
     let (first, locks) = lock(count);
     mem::forget(locks);
     loopback(first)
-}
-
-/// Returns the first of `count` consecutive free ports, and their locks.
-///
-/// A UDP socket with the same port is the lock, for threads and processes alike.
-pub(crate) fn lock(count: usize) -> (u16, Vec<UdpSocket>) {
-    // Each search continues the last one, so a late request to a stopped node reaches no other test.
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    let lock = |address| UdpSocket::bind(address).ok().filter(|_| is_free(address));
-    let attempt = |_| {
-        let first = (FIRST + NEXT.fetch_add(count, Ordering::Relaxed) % COUNT) as u16;
-        Some((first, (first..).take(count).map(loopback).map(lock).collect::<Option<_>>()?))
-    };
-    (0..COUNT).find_map(attempt).expect("cannot bind enough ports from 10000 to 31999")
-}
-
-fn loopback(port: u16) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], port))
-}
-
-/// The probe must not listen. A child process can inherit it, which would block the port.
-fn is_free(address: SocketAddr) -> bool {
-    let probe = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket can be created");
-    set_socket_reuseaddr(&probe, true).expect("the socket has this option");
-    bind(&probe, &address).is_ok()
 }

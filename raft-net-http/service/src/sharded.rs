@@ -2,7 +2,6 @@
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use raft_actor::{
     Consistency, FeedEvent, FeedReader, Groups, SerdeMachine, ShardId, Sharded, ShardedNode,
     StateMachineError,
@@ -18,8 +17,6 @@ use crate::{
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
 };
-
-const CONCURRENT_QUERIES: usize = 32;
 
 /// A handle to a running node of a sharded application. Each shard has a state `S`, which implements
 /// [`Sharded`]. [`ShardedService::start`] returns the handle.
@@ -113,16 +110,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     ///
     /// The same as [`ShardedService::query`], for the first shard that fails.
     pub async fn query_all(&self, query: M::Query) -> Result<Vec<M::Answer>, Error> {
-        let count: u32 = self.node.shard_count().await?;
-        let shards: Vec<ShardId> = match shard_of_query::<M>(&query, count) {
-            Ok(shard) => vec![shard],
-            Err(_) => (0..count).map(ShardId).collect(),
-        };
-        let mut queries = Vec::new();
-        for shard in shards {
-            queries.push(self.node.query_in(shard, Consistency::Linearizable, query.clone()));
-        }
-        Ok(stream::iter(queries).buffered(CONCURRENT_QUERIES).try_collect().await?)
+        Ok(self.node.query_all(query).await?)
     }
 
     /// Sends a query to its shard, and again after each change of the shard, until `look` returns `Some`.

@@ -13,6 +13,7 @@ use actix_web::{
     http::{ConnectionType, Method},
 };
 use futures_util::FutureExt;
+use raft_actor::error::panic_message;
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 
 use crate::common::failure::Failure;
@@ -40,8 +41,7 @@ pub(super) fn catch_panics<S: Service<ServiceRequest, Error = Error>>(
 }
 
 fn report(method: &Method, path: &str, panic: &(dyn Any + Send)) -> Error {
-    let text: Option<&str> =
-        panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    let text: &str = panic_message(panic);
     tracing::error!(target: LOG_TARGET, %method, path, panic = text, "a handler has panicked");
     // The handler may have submitted a write.
     let mut response: HttpResponse = Failure(ApiError::new(ErrorKind::Unknown, PANICKED)).error_response();

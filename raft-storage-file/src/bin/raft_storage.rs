@@ -18,7 +18,10 @@ use raft_actor::{
 use raft_storage_file::{
     convert::{Direction, convert},
     disk::{Disk, RealDisk},
-    inspect::{Damage, LogReport, Record, Report, SegmentReport, SnapshotReport, Verdict, dump, inspect},
+    inspect::{
+        Damage, LogReport, Record, Report, SegmentReport, SnapshotReport, Verdict, dump_with_commands,
+        inspect,
+    },
     repair::{Loss, repair, set_aside, skip_command},
     survivor::recover,
 };
@@ -274,7 +277,7 @@ fn dump_all(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Re
     let json = flags.get_flag("json");
     let mut code = 0;
     let mut written = Ok(());
-    dump(disk, folder(flags), |record| {
+    dump_with_commands(disk, folder(flags), &mut |record, command| {
         if let Record::Damage { .. } = record {
             code = Verdict::Damaged { file: PathBuf::new(), offset: 0, detail: String::new() }.exit_code();
         }
@@ -282,7 +285,7 @@ fn dump_all(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Re
             written = if json {
                 print_json(&record, out)
             } else {
-                print_record(&record, out).map_err(Failed::from)
+                print_record(&record, command, out).map_err(Failed::from)
             };
         }
     })?;
@@ -305,18 +308,14 @@ fn readable(entry: &[u8]) -> Option<String> {
     texts.next().filter(|_| texts.next().is_none())
 }
 
-fn from_hex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).filter_map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
-}
-
-fn print_record(record: &Record, out: &mut dyn Write) -> io::Result<()> {
+fn print_record(record: &Record, command: Option<&[u8]>, out: &mut dyn Write) -> io::Result<()> {
     match record {
         Record::Frame { file, offset, number, kind, first_index, entries, .. } => {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             writeln!(out, "{name} {offset}: frame {number}, {kind}, {entries} entries from {first_index} on")
         }
         Record::Entry { index, term, kind, payload, .. } => {
-            let text = (*kind == "command").then(|| readable(&from_hex(payload))).flatten();
+            let text = command.and_then(readable);
             writeln!(out, "  {index}@{term} {kind} {}", text.as_ref().unwrap_or(payload))
         }
         Record::Group { group, hard_state, purged, last, .. } => {

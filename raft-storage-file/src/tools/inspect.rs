@@ -87,6 +87,17 @@ fn missing_snapshot(disk: &dyn Disk, log: &LogReport, snapshots: &[SnapshotRepor
 /// The same as for [`inspect`], [`StorageError::Refused`] if a file has an unknown format, and
 /// [`StorageError::Io`] if a segment cannot be opened.
 pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -> Result<(), StorageError> {
+    dump_with_commands(disk, folder, &mut |record, _| each(record))
+}
+
+/// Receives a record, and the bytes of its command if it has one.
+type Each<'a> = &'a mut dyn FnMut(Record, Option<&[u8]>);
+
+/// Does the same as [`dump`], whose released records have a command only in hexadecimal.
+///
+/// This function is public only for `raft-storage`.
+#[doc(hidden)]
+pub fn dump_with_commands(disk: &Arc<dyn Disk>, folder: &Path, each: Each<'_>) -> Result<(), StorageError> {
     let found: Vec<PathBuf> = DataFolder::find(&**disk, folder)?.logs;
     let is_one_log: bool = found.len() == 1;
     let (members, logs): (Vec<Member>, Vec<PathBuf>) = shared_log::split(disk, found);
@@ -100,9 +111,9 @@ pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -
         };
         for (path, name) in segments_of(&disk, &Layout::of(&log)) {
             match Segment::open(&disk, path.clone(), name, None) {
-                Ok(segment) => dump_segment(&segment, view, &mut each)?,
+                Ok(segment) => dump_segment(&segment, view, each)?,
                 Err(error @ StorageError::Corrupt { .. }) => {
-                    each(Record::Damage { file: path, offset: 0, bytes: 0, what: error.to_string() })
+                    each(Record::Damage { file: path, offset: 0, bytes: 0, what: error.to_string() }, None)
                 }
                 Err(error) => return Err(error),
             }
@@ -348,12 +359,12 @@ fn inspect_segment(segment: &Segment) -> Result<SegmentReport, StorageError> {
 }
 
 /// Passes every frame, entry and damaged place to `each`.
-fn dump_segment(segment: &Segment, view: View, each: &mut dyn FnMut(Record)) -> Result<(), StorageError> {
+fn dump_segment(segment: &Segment, view: View, each: Each<'_>) -> Result<(), StorageError> {
     let (_, end) = end_of_frames(segment)?;
     let mut unknown: Option<StorageError> = None;
     for_each_piece(segment, end, &mut |piece| match piece {
         Piece::Frame(offset, header, entries) => {
-            each(Record::Frame {
+            let frame = Record::Frame {
                 file: segment.path.clone(),
                 offset,
                 number: header.seq,
@@ -367,10 +378,11 @@ fn dump_segment(segment: &Segment, view: View, each: &mut dyn FnMut(Record)) -> 
                 first_index: header.first_index,
                 entries: header.entries,
                 purged: header.purged,
-            });
+            };
+            each(frame, None);
             for entry in &entries {
                 match (view, record::Record::decode(entry)) {
-                    (View::Entries, _) => each(record_of(&segment.path, offset, entry)),
+                    (View::Entries, _) => dump_entry(&segment.path, offset, entry, each),
                     (View::Records(only), Some(record)) if only.is_some_and(|key| key != record.key) => {}
                     (View::Records(_), Some(record)) => dump_record(&segment.path, offset, &record, each),
                     (View::Records(_), None) => {
@@ -380,16 +392,22 @@ fn dump_segment(segment: &Segment, view: View, each: &mut dyn FnMut(Record)) -> 
             }
         }
         Piece::Damage(offset, bytes, what) => {
-            each(Record::Damage { file: segment.path.clone(), offset, bytes, what });
+            each(Record::Damage { file: segment.path.clone(), offset, bytes, what }, None);
         }
     })?;
     unknown.map_or(Ok(()), Err)
 }
 
-fn dump_record(path: &Path, offset: u64, record: &record::Record, each: &mut dyn FnMut(Record)) {
+fn dump_record(path: &Path, offset: u64, record: &record::Record, each: Each<'_>) {
     let record::State { hard_state, purged, last } = record.state;
-    each(Record::Group { file: path.to_owned(), offset, group: record.key.group, hard_state, purged, last });
-    record.entries.iter().for_each(|entry| each(record_of(path, offset, entry)));
+    let group = record.key.group;
+    each(Record::Group { file: path.to_owned(), offset, group, hard_state, purged, last }, None);
+    record.entries.iter().for_each(|entry| dump_entry(path, offset, entry, each));
+}
+
+fn dump_entry(path: &Path, offset: u64, entry: &Entry, each: Each<'_>) {
+    let command = if let Payload::Command(command) = &entry.payload { Some(&command[..]) } else { None };
+    each(record_of(path, offset, entry), command);
 }
 
 fn record_of(path: &Path, offset: u64, entry: &Entry) -> Record {

@@ -1,7 +1,6 @@
 //! Runs seeds, and finds the faults that a failure needs.
 
 use std::{
-    any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -11,7 +10,7 @@ use super::{
     workload::stream_seed,
 };
 use crate::{invariants::Violation, simulator::SimRuntime};
-use raft_actor::runtime::Runtime;
+use raft_actor::{error::panic_message, runtime::Runtime};
 
 /// Runs `simulate` until it ends, panics, or the monitor sees a violation.
 pub(super) fn run_seed(
@@ -22,8 +21,9 @@ pub(super) fn run_seed(
 ) -> Result<Report, Failure> {
     let simulator = SimRuntime::new(stream_seed(seed, "scheduling", 0));
     let run = || simulator.run_until(monitor.until_violation(Box::pin(simulate(&simulator, &plan))));
-    let outcome = catch_unwind(AssertUnwindSafe(run))
-        .unwrap_or_else(|panic| Err(Violation { invariant: NO_PANIC, what: panic_message(&*panic) }));
+    let outcome = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        Err(Violation { invariant: NO_PANIC, what: panic_message(&*panic).to_owned() })
+    });
     let (at, mut coverage) = (Duration::from_nanos(simulator.now().0), monitor.coverage());
     coverage.note(coverage::RUNS, 1);
     coverage.lasted(at);
@@ -36,12 +36,6 @@ pub(super) fn run_seed(
             Err(Failure { seed, at, violation, faults: plan.into(), coverage })
         }
     }
-}
-
-/// Returns the message of a panic.
-pub(super) fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message").to_owned()
 }
 
 /// See [`Simulation::check`](super::Simulation::check).

@@ -31,6 +31,9 @@ impl From<&NodeStatus> for Status {
 
 impl Members {
     /// Converts this view back. Fails if it describes no valid membership, such as one without voters.
+    ///
+    /// This method is public only for `raftctl`.
+    #[doc(hidden)]
     pub fn to_membership(&self) -> Result<Membership, MembershipError> {
         let address = |node: &NodeId| self.addresses.get(node).cloned().unwrap_or_default();
         let voters = |nodes: &[NodeId]| Membership::new(nodes.iter().map(|node| (*node, address(node))));

@@ -41,12 +41,13 @@ pub(super) struct TestNode<H> {
     data: PathBuf,
     restarts: u32,
     running: Option<(System, JoinHandle<()>)>,
-    _port_lock: UdpSocket,
+    _port_lock: Vec<UdpSocket>,
 }
 
 impl<H: Send + 'static> TestNode<H> {
     pub(super) fn three_in(directory: &Path) -> Vec<TestNode<H>> {
-        let ports = [1, 2, 3].map(|id| (id, ports::reserve()));
+        let ports = [1, 2, 3].map(|id| (id, ports::lock(1)));
+        let ports = ports.map(|(id, (port, lock))| (id, (ports::loopback(port), lock)));
         let members = ports.each_ref().map(|(id, (address, _))| format!("{id}={address}")).join(",");
         Vec::from(ports.map(|(id, (address, lock))| TestNode {
             id,

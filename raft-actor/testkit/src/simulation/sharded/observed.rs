@@ -16,11 +16,11 @@ use super::{
 };
 use crate::{
     invariants::{Violation, ensure},
-    simulation::{ENCODABLE, Output, SNAPSHOTS_WORK, VERSIONS, seeds::panic_message},
+    simulation::{ENCODABLE, Output, SNAPSHOTS_WORK, VERSIONS},
 };
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, Position, Queries, ShardId, Sharded,
-    SnapshotView, StateMachineError, shards::shard_of, state_machine::Records,
+    SnapshotView, StateMachineError, error::panic_message, shards::shard_of, state_machine::Records,
 };
 
 /// A command with a tag that identifies its write.
