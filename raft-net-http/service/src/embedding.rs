@@ -47,8 +47,8 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// set. Set it, so that clients can't take the connections of peers.
     ///
     /// A leadership transfer needs the server, so it is told to stop after the node has stopped, and then
-    /// gets `shutdown_timeout` to end. The node does not wait for the requests to your own routes, so their
-    /// writes and reads can fail at a shutdown. Move clients away during `drain_period`.
+    /// gets `shutdown_timeout` to end. Before that, each request whose handler has the handle as an
+    /// extractor gets `request_timeout` to finish while the node still runs.
     pub async fn serve_mounted<F, E>(self, server: impl FnOnce(BoxFuture<'static, ()>) -> F) -> ExitCode
     where
         F: IntoFuture<Output = Result<(), E>, IntoFuture: Send + 'static>,

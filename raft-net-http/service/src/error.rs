@@ -12,8 +12,23 @@ use raft_net_http::api::Failure;
 
 /// Why a request has failed. If a handler returns it, the client gets the same status and JSON body as from
 /// the routes under `/raft/v1/`.
+///
+/// That body lacks the text of a panic, which can contain secrets. `to_string()` includes it.
 #[derive(Debug)]
-pub struct Error(Failure);
+pub struct Error {
+    failure: Failure,
+    /// Whether the application has chosen the message.
+    is_own: bool,
+}
+
+/// Cuts a reason of the framework at a panic. Reasons cross nodes as plain text, and each one that quotes a
+/// panic has the word "panicked" before the quote.
+pub(crate) fn without_panic_text(reason: &str) -> String {
+    match reason.split_once("panicked") {
+        Some((before, _)) => format!("{before}panicked; see the logs of the nodes"),
+        None => reason.to_owned(),
+    }
+}
 
 impl Error {
     /// Creates an error of your own. The kind determines the HTTP status.
@@ -23,19 +38,23 @@ impl Error {
 
     /// Returns the kind of the error.
     pub fn kind(&self) -> ErrorKind {
-        self.0.0.error
+        self.failure.0.error
     }
 
     /// Returns whether the write was applied. After [`Done::Maybe`], retry only in a session. A failed read
     /// also has that value. The result says nothing about earlier writes of a handler.
     pub fn done(&self) -> Done {
-        self.0.0.done
+        self.failure.0.done
+    }
+
+    pub(crate) fn message_for_client(&self) -> String {
+        if self.is_own { self.failure.0.message.clone() } else { without_panic_text(&self.failure.0.message) }
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.failure.fmt(f)
     }
 }
 
@@ -43,36 +62,36 @@ impl std::error::Error for Error {}
 
 impl ResponseError for Error {
     fn status_code(&self) -> StatusCode {
-        self.0.status_code()
+        self.failure.status_code()
     }
 
     fn error_response(&self) -> HttpResponse {
-        self.0.error_response()
+        Failure(ApiError { message: self.message_for_client(), ..self.failure.0.clone() }).error_response()
     }
 }
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        Error(failure)
+        Error { failure, is_own: false }
     }
 }
 
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Error {
-        Error(error.into())
+        Error { failure: error.into(), is_own: true }
     }
 }
 
 impl From<WriteError> for Error {
     fn from(error: WriteError) -> Error {
-        Error(error.into())
+        Failure::from(error).into()
     }
 }
 
 impl From<ReadError> for Error {
     fn from(error: ReadError) -> Error {
         // The handler may have written before it read, so its client must not take this as proof for a retry.
-        ApiError { done: Done::Maybe, ..error.into() }.into()
+        Failure(ApiError { done: Done::Maybe, ..error.into() }).into()
     }
 }
 
@@ -81,7 +100,8 @@ impl From<FeedError> for Error {
         match error {
             FeedError::Read(error) => error.into(),
             error => {
-                ApiError { done: Done::Maybe, ..ApiError::new(ErrorKind::Conflict, error.to_string()) }.into()
+                let error = ApiError::new(ErrorKind::Conflict, error.to_string());
+                Failure(ApiError { done: Done::Maybe, ..error }).into()
             }
         }
     }

@@ -16,7 +16,7 @@ use raft_actor::{FeedError, FeedEvent, FeedReader};
 use raft_actor_client::error::ErrorKind;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::error::Error;
+use crate::error::{Error, without_panic_text};
 
 /// Proxies close idle connections, and only a write reveals that a client is gone.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -92,7 +92,7 @@ impl EventStream {
     {
         let (first, state) = match reader {
             Ok(reader) => (format!("{RETRY}id: {}\n\n", reader.last_number()), Some((reader, select))),
-            Err(error) => (RETRY.to_owned() + &failure(&error.to_string()), None),
+            Err(error) => (RETRY.to_owned() + &failure(&error.message_for_client()), None),
         };
         let later = stream::unfold(state, |state| async move {
             let (mut reader, mut select) = state?;
@@ -117,7 +117,7 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
             Err(FeedError::Behind) => {
                 return Ok(format!("event: behind\nid: {0}\ndata: {0}\n\n", reader.last_number()));
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(without_panic_text(&error.to_string())),
         };
         let number = event.number;
         if let Some(value) = select(event) {

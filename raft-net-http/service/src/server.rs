@@ -10,7 +10,7 @@ use std::{
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Sharded};
 use raft_actor_admin::Admin;
-use raft_net_http::ShardApi;
+use raft_net_http::{Embedded, ShardApi};
 
 use crate::{
     server_parts::{Routes, ServerParts},
@@ -45,8 +45,9 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// The routes of the framework and of [`Service::with_client_api`] stay protected. A default service in
     /// the latter is dropped.
     ///
-    /// Together with [`Service::with_client_api`], actix-web's `match_pattern()` gives your middleware a
-    /// public prefix instead of the pattern of a public route. Base a login check on `match_info().as_str()`.
+    /// Together with [`Service::with_client_api`], actix-web's `match_pattern()` gives the middleware of a
+    /// scope a public prefix instead of the pattern of a public route. Base a login check there on
+    /// `match_info().as_str()`.
     ///
     /// # Panics
     ///
@@ -142,6 +143,7 @@ impl<S: 'static, M: Sharded> FromRequest for ShardedService<S, M> {
 }
 
 fn handle_of<H: Clone + 'static>(request: &HttpRequest) -> Result<H, actix_web::Error> {
+    Embedded::hold_node_for(request);
     request.app_data::<H>().cloned().ok_or_else(|| {
         let wanted: &str = type_name::<H>();
         ErrorInternalServerError(format!("the handler needs a {wanted}, which this server does not have\n"))

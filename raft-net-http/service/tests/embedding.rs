@@ -77,18 +77,29 @@ async fn sigterm_stops_the_node_and_the_server_beside_it() {
         };
         return assert_eq!(code.unwrap(), ExitCode::SUCCESS);
     }
-    let directory = tempfile::tempdir().unwrap();
     let [address, other] = [(); 2].map(|()| crate::ports::reserve().to_string());
-    let process = spawn(directory.path(), Some(&other), &[("address", &address)]);
-    assert_eq!(exchange(connect(&address), "GET /livez", &[], "").status, 200);
-    let mut slow = connect(&other);
+    assert_that_a_stop_waits_for_a_request(&address, Some(&other));
+}
+
+#[test]
+fn a_mounted_node_waits_for_the_requests_of_the_application() {
+    assert_that_a_stop_waits_for_a_request(&crate::ports::reserve().to_string(), None);
+}
+
+fn assert_that_a_stop_waits_for_a_request(address: &str, other: Option<&str>) {
+    let directory = tempfile::tempdir().unwrap();
+    let process = spawn(directory.path(), other, &[("address", address), ("request_timeout_ms", "1h")]);
+    let (readiness, own) = (|| exchange(connect(address), "GET /readyz", &[], ""), other.unwrap_or(address));
+    eventually(|| (readiness().status == 200).then_some(()));
+    // Neither an idle connection nor its finished request may hold the node.
+    let mut idle = connect(own);
+    idle.write_all(b"POST /add HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\nb").unwrap();
+    read_until(&mut idle, "\r\n\r\n1");
+    let mut slow = connect(own);
     slow.write_all(head("POST /add", &["content-length: 1", "expect: 100-continue"]).as_bytes()).unwrap();
     read_until(&mut slow, "100 Continue\r\n\r\n");
     process.signal("TERM");
-    eventually(|| {
-        exchange(connect(&address), "GET /readyz", &[], "").body.contains("stopping").then_some(())
-    });
-    // The node waits for this request.
+    eventually(|| readiness().body.contains("stopping").then_some(()));
     slow.write_all(b"a").unwrap();
     assert_eq!(crate::support::receive(slow).parts(), (200, "1"));
     assert!(process.wait_for_exit(TIMEOUT).success());

@@ -2,17 +2,27 @@
 
 use std::{
     sync::{Arc, Mutex, Weak, mpsc},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use raft_harness::wait_until;
-use raft_service::{Service, Sharded, ShardedService, raft_actor::TokioRuntime, testing::Cluster};
+use raft_service::{
+    Error, EventStream, FeedEvent, Service, Sharded, ShardedService,
+    axum::{Router, extract::State, routing},
+    raft_actor::TokioRuntime,
+    testing::Cluster,
+    web,
+};
 use tokio::time::sleep;
 
 use crate::{
     board::{Board, ELECTION_TIMEOUT_MAX, calm, elect},
-    support::{TIMEOUT, connect, eventually, exchange, patient},
+    sharded::until,
+    support::{FRAMEWORKS, Framework, TIMEOUT, connect, eventually, exchange, patient, settings},
 };
+
+/// Three election timeouts fit into this time.
+const BLOCKS_FOR: Duration = Duration::from_secs(10);
 
 /// Returns a reference that expires when the calling thread ends.
 pub(crate) fn this_thread() -> Weak<()> {
@@ -45,7 +55,7 @@ async fn block_the_leader_task(on_tokio: bool) {
     let thread = eventually(|| blocked.try_iter().find(|(fence, _)| *fence == term)).1;
 
     let (began, mut writes) = (Instant::now(), 0);
-    while writes < 9 || began.elapsed() <= ELECTION_TIMEOUT_MAX * 2 {
+    while writes < 9 || began.elapsed() <= BLOCKS_FOR {
         cluster.node(writes % 3 + 1).write(format!("text {writes}")).await.unwrap();
         writes += 1;
         sleep(ELECTION_TIMEOUT_MAX / 20).await;
@@ -57,7 +67,7 @@ async fn block_the_leader_task(on_tokio: bool) {
 
     drop(release);
     let has_continued = |board: &Board| board.0.iter().any(|(_, text)| text == "released");
-    crate::sharded::until(async || cluster.node(leader).read(has_continued).await.unwrap()).await;
+    until(async || cluster.node(leader).read(has_continued).await.unwrap()).await;
     cluster.kill(leader);
     wait_until(TIMEOUT, "the end of the task's thread", || thread.strong_count() == 0);
 }
@@ -114,4 +124,38 @@ fn a_panic_in_a_query_of_a_shard_gives_a_json_error() {
         Ok(())
     });
     assert_queries_survive_a_panic(cluster.addresses());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_of_the_application_does_not_reveal_the_text_of_a_panic_in_a_query() {
+    async fn ask(raft: ShardedService<Board>) -> Result<String, Error> {
+        Ok(raft.query(String::new()).await?.to_string())
+    }
+    async fn follow(raft: ShardedService<Board>) -> EventStream {
+        EventStream::new(Err(ask(raft).await.unwrap_err()), |event: FeedEvent<String>| Some(event.value))
+    }
+    for framework in FRAMEWORKS {
+        let directory = tempfile::tempdir().unwrap();
+        let builder = ShardedService::<Board>::builder().initial_groups(1).shards(1);
+        let raft = builder.settings(settings(directory.path(), &[])).start().await.unwrap();
+        let public = raft.clone().with_public_routes("/");
+        match framework {
+            Framework::Actix => tokio::spawn(public.serve(|app| {
+                app.route("/ask", web::get().to(ask)).route("/follow", web::get().to(follow));
+            })),
+            Framework::Axum => {
+                let router = Router::new()
+                    .route("/ask", routing::get(async |State(raft)| ask(raft).await))
+                    .route("/follow", routing::get(async |State(raft)| follow(raft).await));
+                tokio::spawn(public.serve_axum(router.with_state(raft.clone())))
+            }
+        };
+        // The application itself can read the text.
+        until(async || ask(raft.clone()).await.unwrap_err().to_string().contains("the text is empty")).await;
+        for request in ["GET /ask", "GET /follow"] {
+            let body = exchange(connect(&raft.settings().address), request, &[], "").body;
+            assert!(body.contains("panicked") && !body.contains("the text is empty"), "{framework:?} {body}");
+        }
+        raft.groups().shutdown().await;
+    }
 }

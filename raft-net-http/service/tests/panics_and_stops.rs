@@ -4,10 +4,13 @@ use std::{
     env,
     error::Error,
     fs,
+    future::pending,
+    io::Write,
     net::TcpListener,
     process::{Command, ExitCode},
 };
 
+use raft_harness::process::Process;
 use raft_service::{
     Service,
     axum::{Router, routing},
@@ -17,17 +20,22 @@ use raft_service::{
 };
 use tokio::time::timeout;
 
-use crate::support::{Counters, FRAMEWORKS, Framework, Single, TIMEOUT, settings};
+use crate::support::{Counters, FRAMEWORKS, Framework, Single, TIMEOUT, connect, eventually, head, settings};
 
-/// Runs `test`, which must be the calling test, in a child process, and returns its log. Returns `None` in
-/// that process.
-fn log_of(test: &str) -> Option<String> {
+/// Returns a command that runs `test`, which must be the calling test. Returns `None` in that child process.
+fn child_for(test: &str) -> Option<Command> {
     if env::var_os("IS_LOGGED_CHILD").is_some() {
         return None;
     }
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--nocapture", "--exact", &format!("panics_and_stops::{test}")]);
-    let output = command.env("IS_LOGGED_CHILD", "1").env("NO_COLOR", "1").output().unwrap();
+    command.env("IS_LOGGED_CHILD", "1").env("NO_COLOR", "1");
+    Some(command)
+}
+
+/// Runs the command of [`child_for`], and returns its log.
+fn log_of(test: &str) -> Option<String> {
+    let output = child_for(test)?.output().unwrap();
     let log = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success(), "{log}");
     Some(log)
@@ -79,13 +87,44 @@ async fn a_stop_from_code_is_a_success_and_frees_the_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn after_a_stop_from_code_only_a_second_signal_ends_the_wait_for_requests() {
+    let test = "after_a_stop_from_code_only_a_second_signal_ends_the_wait_for_requests";
+    if let Some(mut command) = child_for(test) {
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("log");
+        // The child exits without deleting its temporary directory.
+        command.env("TMPDIR", directory.path()).stdout(fs::File::create(&log).unwrap());
+        let child = Process::spawn(&mut command).unwrap();
+        let logs = |text| eventually(|| fs::read_to_string(&log).unwrap().contains(text).then_some(()));
+        logs("the program has stopped the node");
+        child.signal("TERM");
+        logs("SIGTERM: already shutting down");
+        child.signal("INT");
+        logs("SIGINT again");
+        return assert_eq!(child.wait_for_exit(TIMEOUT).code(), Some(75));
+    }
+    async fn stop_and_hang(raft: Service<Counters>) -> &'static str {
+        raft.node().shutdown().await;
+        pending().await
+    }
+    let node = Single::start(&[("shutdown_timeout_ms", "1h")]).await;
+    let serving = tokio::spawn(node.raft.clone().serve(|app| _ = app.route("/", web::to(stop_and_hang))));
+    let mut request = connect(&node.address);
+    request.write_all(head("GET /", &[]).as_bytes()).unwrap();
+    serving.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_start_error_can_leave_a_task_and_keeps_its_exit_code() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "not a directory").unwrap();
     for (flags, is_of_storage) in [(&[][..], true), (&[("trace", "/")], false)] {
         let builder = || Service::builder(Counters::default()).settings(settings(file.path(), flags));
         let in_task = builder();
-        let task = tokio::spawn(async { in_task.start().await.map_err(into_send_sync) });
+        let task = tokio::spawn(async {
+            let raft = in_task.start().await.map_err(into_send_sync)?;
+            Ok::<_, Box<dyn Error + Send + Sync>>(raft.read(|_| ()).await?)
+        });
         let sent: Box<dyn Error> = task.await.unwrap().unwrap_err();
         let original = builder().start().await.unwrap_err();
         assert_eq!((sent.to_string(), sent.is::<StorageError>()), (original.to_string(), is_of_storage));

@@ -2,21 +2,23 @@
 
 use std::{
     convert::Infallible,
-    fs,
+    env, fs,
     io::{Read, Write},
     net::TcpStream,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
-    process::ExitCode,
+    process::{Command, ExitCode, Stdio},
     sync::Arc,
     time::Duration,
 };
 
 use futures_util::{StreamExt, stream};
+use raft_harness::process::Process;
 use raft_service::{
     Service, ShardedService,
     actix_web::{
-        self, HttpRequest, HttpResponse,
+        self, HttpMessage, HttpRequest, HttpResponse,
+        dev::Service as _,
         error::ErrorUnauthorized,
         middleware::{DefaultHeaders, NormalizePath},
     },
@@ -196,6 +198,52 @@ async fn an_own_client_api_and_a_guarded_route_stay_protected_below_a_public_pre
     }
     assert_eq!(node.send("POST /open", &[], "").parts(), (200, "open"));
     assert_eq!(node.send("POST /other", &[], "").status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn beside_an_own_client_api_only_middleware_of_a_scope_misses_the_pattern_of_a_public_route() {
+    let node = Single::start(&[]).await;
+    tokio::spawn(node.raft.clone().with_public_routes("/api").with_client_api(|_| {}).serve(|app| {
+        let seen = async |request: HttpRequest| request.extensions().get::<String>().unwrap().clone();
+        let user = web::resource("/users/{name}").to(seen).wrap_fn(|request, service| {
+            *request.extensions_mut().get_mut::<String>().unwrap() += &request.match_pattern().unwrap();
+            service.call(request)
+        });
+        app.service(web::scope("/api").service(user).wrap_fn(|request, service| {
+            request.extensions_mut().insert(format!("{} ", request.match_info().as_str()));
+            service.call(request)
+        }));
+    }));
+    assert_eq!(node.send("GET /api/%75sers/ada", &[], "").parts(), (200, "/api/users/ada /api/users/{name}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_visitors_of_a_public_api_leave_connections_for_operators() {
+    const OPEN_FILES_MAX: usize = 256;
+    if let Ok(task) = env::var("CROWDED_TASK") {
+        let (data, address): (&Path, &str) = serde_json::from_str(&task).unwrap();
+        let builder = Service::builder(Counters::default()).settings(settings(data, &[("address", address)]));
+        builder.start().await.unwrap().with_public_routes("/api").serve(echo_routes).await;
+        return;
+    }
+    let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!(r#"ulimit -n {OPEN_FILES_MAX} && exec "$0" "$@""#)]);
+    command.arg(env::current_exe().unwrap());
+    command.args(["--exact", "public_routes::idle_visitors_of_a_public_api_leave_connections_for_operators"]);
+    command.env("CROWDED_TASK", serde_json::to_string(&(directory.path(), &address)).unwrap());
+    let _node = Process::spawn(command.stdout(Stdio::null())).unwrap();
+    // A browser asks for the icon by itself, and keeps the connection although the request is rejected.
+    let visit = |number: usize| {
+        let (mut stream, path) = (connect(&address), ["/api", "/favicon.ico", "/livez"][number % 3]);
+        stream.write_all(format!("GET {path} HTTP/1.1\r\n{BROWSER}\r\n").as_bytes()).unwrap();
+        read_until(&mut stream, "\r\n\r\n");
+        stream
+    };
+    let _visitors: Vec<TcpStream> = (0..OPEN_FILES_MAX / 4 * 3).map(visit).collect();
+    assert_eq!(browse(connect(&address), "GET /api").status, 503);
+    // The server needs a moment to release the last connections.
+    eventually(|| (exchange(connect(&address), "GET /raft/", &[], "").status == 200).then_some(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,8 @@
 //! Clients can cause requests between nodes, and some of those last. So each [`Purpose`] has its own limit.
 //!
 //! Requests for public routes can't take the last quarter of the client slots, so that the load of an
-//! application leaves room for operators.
+//! application leaves room for operators. Its visitors also send other requests, such as one for an icon. So
+//! a server with public routes keeps no idle connection in that quarter.
 
 use std::{
     cell::Cell,
@@ -201,6 +202,12 @@ impl Ticket {
         }
     }
 
+    /// Returns whether a connection with a client slot may stay open after its response.
+    fn may_idle(&self, request: &ServiceRequest) -> bool {
+        request.app_data::<PublicPaths>().is_none()
+            || self.admission.lock().clients <= self.admission.public_max()
+    }
+
     /// Moves a spare connection to the place for its request. Returns that place, if there is one.
     fn place_for(&self, request: &ServiceRequest) -> Option<Place> {
         let is_public: bool = PublicPaths::of(request.request()).is_some();
@@ -260,7 +267,7 @@ where
 {
     let Some(ticket) = request.conn_data::<Ticket>() else { return Either::Left(service.call(request)) };
     let responding: LocalBoxFuture<'static, _> = match ticket.place_for(&request) {
-        Some(Place::Client) => return Either::Left(service.call(request)),
+        Some(Place::Client) if ticket.may_idle(&request) => return Either::Left(service.call(request)),
         Some(_) => Box::pin(service.call(request)),
         None => {
             let mut refusal = ticket.admission.refusal(&request).error_response();

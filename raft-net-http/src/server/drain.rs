@@ -9,7 +9,7 @@ use std::{
 };
 
 use actix_web::{
-    Error, HttpResponse,
+    Error, HttpMessage, HttpRequest, HttpResponse,
     body::{EitherBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse},
     http::{ConnectionType, StatusCode},
@@ -43,6 +43,11 @@ impl Drain {
         while self.requests.load(SeqCst) > 0 {
             sleep(CHECK_EVERY).await;
         }
+    }
+
+    /// Counts a request until it is dropped, which happens when its response begins.
+    pub(super) fn wait_for(self: &Arc<Self>, request: &HttpRequest) {
+        request.extensions_mut().get_or_insert_with(|| Pending::new(self.clone()));
     }
 
     /// The middleware.

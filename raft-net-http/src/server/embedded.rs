@@ -3,7 +3,7 @@
 use std::{process::ExitCode, sync::Arc};
 
 use actix_web::{
-    HttpMessage,
+    HttpMessage, HttpRequest,
     body::EitherBody,
     dev::{Service, ServiceRequest},
     guard::fn_guard,
@@ -69,7 +69,16 @@ impl Embedded {
                 Either::Right(ready(Ok(request.into_response(response))))
             }
         });
+        app.app_data(drain.clone());
         app.service(scope.wrap_fn(move |request, service| drain.clone().track(request, service)));
+    }
+
+    /// Makes the shutdown of a mounted node wait for a request to a route of the application. No middleware
+    /// of the framework sees such a request.
+    pub fn hold_node_for(request: &HttpRequest) {
+        if let Some(drain) = request.app_data::<Arc<Drain>>() {
+            drain.wait_for(request);
+        }
     }
 
     /// Does the same as [`run()`](crate::run()), and also runs `other`. Without `routes`, that server has

@@ -48,7 +48,8 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 ///    Server-sent events get 2 s, and then the server breaks their connection.
 ///
 /// If the node does not stop in time, or after a second signal, the process exits at once, with
-/// [`EXIT_FORCED`]. No acknowledged write is lost.
+/// [`EXIT_FORCED`]. No acknowledged write is lost. The signal handlers stay installed after this function has
+/// returned, so a program that continues must handle SIGINT and SIGTERM itself.
 ///
 /// Call this on an actix or tokio runtime. The handlers run on threads of the server in both cases.
 ///
