@@ -1,6 +1,6 @@
 //! A state machine with a feed, and a cluster that a busy machine does not disturb.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use raft_service::{Feed, FeedView, Position, Queries, Service, Settings, StateMachine, testing::Cluster};
 use serde::{Deserialize, Serialize};
@@ -11,13 +11,13 @@ pub(crate) const CAPACITY: usize = 10;
 
 pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(3200);
 
-/// Keeps the latest texts. It ignores a text that it already has, so a test can retry a write.
+/// Keeps the latest events, and the number of each text. It ignores a known text, so a test can retry.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Board(pub(crate) Feed<String>);
+pub(crate) struct Board(Feed<String>, pub(crate) BTreeMap<String, u64>);
 
 impl Default for Board {
     fn default() -> Board {
-        Board(Feed::new(CAPACITY))
+        Board(Feed::new(CAPACITY), BTreeMap::new())
     }
 }
 
@@ -27,8 +27,7 @@ impl StateMachine for Board {
     type Output = u64;
 
     fn apply(&mut self, at: Position, text: String) -> u64 {
-        let known = self.0.iter().find(|(_, it)| **it == text).map(|(number, _)| number);
-        known.unwrap_or_else(|| self.0.push(at, text))
+        *self.1.entry(text.clone()).or_insert_with(|| self.0.push(at, text))
     }
 
     fn change_feed(&self) -> Option<FeedView<'_>> {
@@ -42,7 +41,7 @@ impl Queries for Board {
 
     fn answer(&self, text: String) -> bool {
         assert!(!text.is_empty(), "the text is empty");
-        self.0.iter().any(|(_, it)| *it == text)
+        self.1.contains_key(&text)
     }
 }
 

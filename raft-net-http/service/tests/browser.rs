@@ -85,7 +85,7 @@ async fn assert_the_framework_is_closed(browser: &Browser, raft: &Service<Board>
     assert_eq!(call(browser, address, write, &json!({ "mode": "no-cors", "body": command })), 0);
     assert_eq!(call(browser, address, snapshot, &json!({ "mode": "no-cors" })), 0);
 
-    let is_written = |board: &Board| board.0.iter().any(|(_, text)| text == "forged");
+    let is_written = |board: &Board| board.1.contains_key("forged");
     let expect_effects = async |expected: bool| {
         until(async || raft.read(is_written).await.inspect(|it| assert_eq!(*it, expected)).is_ok()).await;
         assert_eq!(raft.node().status().await.snapshot.is_some(), expected);

@@ -66,7 +66,7 @@ async fn block_the_leader_task(on_tokio: bool) {
     println!("{writes} writes in term {term}");
 
     drop(release);
-    let has_continued = |board: &Board| board.0.iter().any(|(_, text)| text == "released");
+    let has_continued = |board: &Board| board.1.contains_key("released");
     until(async || cluster.node(leader).read(has_continued).await.unwrap()).await;
     cluster.kill(leader);
     wait_until(TIMEOUT, "the end of the task's thread", || thread.strong_count() == 0);
