@@ -395,6 +395,10 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         self.machine.change_feed()
     }
 
+    fn outbox_view(&self) -> Option<FeedView<'_>> {
+        self.machine.outbox_view()
+    }
+
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
         self.machine.raise_counters(floor)
     }

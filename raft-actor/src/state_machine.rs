@@ -316,6 +316,12 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// Returns the view of the [`Outbox`] that [`Node::deliver`](crate::Node::deliver) delivers. Implement it
+    /// if readers follow another queue. Default: [`change_feed`](StateMachine::change_feed).
+    fn outbox_view(&self) -> Option<FeedView<'_>> {
+        StateMachine::change_feed(self)
+    }
+
     // The other members serve the programs and the data of old releases.
 
     /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     future::{Ready, pending, poll_fn, ready},
+    io,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -105,6 +106,10 @@ pub(crate) struct Receiver {
     is_down: bool,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("not sent")]
+struct NotSent(#[source] io::Error);
+
 /// The receiver loses every 97th reply.
 pub(crate) fn send_to(
     receiver: &Arc<Mutex<Receiver>>,
@@ -114,7 +119,7 @@ pub(crate) fn send_to(
         let receiver = &mut *receiver.lock().unwrap();
         receiver.calls += 1;
         if receiver.is_down {
-            return ready(Err("no\nconnection".into()));
+            return ready(Err(NotSent(io::Error::other("no\nconnection")).into()));
         }
         let count = receiver.counts.entry(event.shard).or_default();
         let expected = *receiver.values.entry(event.idempotency_key()).or_insert_with(|| {
@@ -327,7 +332,9 @@ fn a_full_outbox_pushes_back_and_raises_an_alarm_until_the_receiver_returns() {
         assert_eq!(test.node(1).write(Command::Push(0, 500)).await, Ok(true));
         assert_eq!(test.node(1).write(Command::Push(0, 1)).await, Ok(false));
         test.cluster.sleep(Duration::from_secs(60)).await;
-        assert!(test.node(leader).status().await.failing_tasks["hook"].ends_with(": no connection"));
+        assert!(
+            test.node(leader).status().await.failing_tasks["hook"].ends_with(": not sent: no connection")
+        );
         assert!(receiver.lock().unwrap().calls < 15, "the delay grows");
 
         test.crash(leader);
@@ -360,6 +367,77 @@ fn a_delivery_names_what_keeps_it_from_progressing() {
             assert!(status.last_log_id.index.0 < 30, "the delay grows");
         });
     }
+}
+
+/// Has a queue for readers, and one for a receiver. Each deadline pushes an event.
+#[derive(Default, Serialize, Deserialize)]
+struct Lots {
+    bids: Feed<char>,
+    closed: Closed,
+    ends: Vec<ClusterTime>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Closed(Outbox<u64>, u64);
+
+impl Default for Closed {
+    fn default() -> Closed {
+        Closed(Outbox::new(1), 0)
+    }
+}
+
+impl StateMachine for Lots {
+    type Command = Command;
+    type Output = ();
+
+    fn apply(&mut self, at: Position, command: Command) {
+        match command {
+            Command::Push(_, lots) => self.ends.extend(vec![at.time; lots]),
+            Command::Delivered(number) => self.closed.0.acknowledge(number),
+            Command::Nothing => _ = self.bids.push(at, 'b'),
+        }
+    }
+
+    fn next_deadline(&self) -> Option<ClusterTime> {
+        self.ends.first().copied()
+    }
+
+    fn fire(&mut self, at: Position) {
+        while !self.ends.is_empty() && self.closed.0.push(at, self.closed.1 + 1).is_ok() {
+            self.closed.1 += 1;
+            self.ends.remove(0);
+        }
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        Some(self.bids.view())
+    }
+
+    fn outbox_view(&self) -> Option<FeedView<'_>> {
+        Some(self.closed.0.view())
+    }
+}
+
+#[test]
+fn a_full_outbox_stops_no_separate_feed_and_a_deadline_waits_for_room() {
+    simulate(1, async |simulator| {
+        let mut test = TestCluster::with(&simulator, Config::default(), SerdeMachine::<Lots>::default);
+        let leader = test.start_all().await.0;
+        let node = test.node(leader);
+        let mut bids = node.follow::<char>(None).await.unwrap();
+        node.write(Command::Push(0, 3)).await.unwrap();
+        assert_eq!(node.status().await.failing_tasks, BTreeMap::new());
+        test.cluster.sleep(Duration::from_secs(15)).await;
+        assert!(node.status().await.failing_tasks["outbox"].ends_with("has not called `deliver`"));
+        node.write(Command::Nothing).await.unwrap();
+        assert_eq!(bids.next().await.unwrap().value, 'b');
+
+        let receiver = Arc::default();
+        node.deliver("hook", Command::Delivered, send_to(&receiver));
+        test.cluster.sleep(Duration::from_secs(10)).await;
+        assert_eq!(node.status().await.failing_tasks, BTreeMap::new());
+        assert_eq!(receiver.lock().unwrap().counts[&None], 3);
+    });
 }
 
 /// Stops polling the tasks that run apart once the flag is set, as if they had blocked their threads.

@@ -216,7 +216,12 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     ///
     /// See [`StartError`]. After an error, the storage is unchanged.
     pub async fn start(self) -> Result<Node<S>, StartError> {
-        Ok(self.parts.start(erase(self.state_machine)).await?.cast())
+        let has_outbox = self.state_machine.outbox_view().is_some_and(|view| view.is_outbox());
+        let node = self.parts.start(erase(self.state_machine)).await?;
+        if has_outbox {
+            node.expect_delivery();
+        }
+        Ok(node.cast())
     }
 }
 

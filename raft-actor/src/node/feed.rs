@@ -44,7 +44,8 @@ pub struct FeedEvent<E> {
 
 impl<E> FeedEvent<E> {
     /// Returns a text that only this event of the cluster has: `NUMBER`, or `SHARD-NUMBER`. Another cluster
-    /// has the same keys, so add a prefix if they share a receiver.
+    /// has the same keys, so add a prefix if they share a receiver. After a restore from a backup, a command
+    /// or a deadline that happens again gives an event with a new key.
     pub fn idempotency_key(&self) -> String {
         match self.shard {
             Some(shard) => format!("{shard}-{}", self.number),

@@ -3,7 +3,9 @@
 use std::{
     any::Any,
     collections::BTreeSet,
+    error::Error,
     future::pending,
+    iter::successors,
     panic::AssertUnwindSafe,
     pin::pin,
     sync::{Arc, atomic::Ordering},
@@ -34,6 +36,8 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 const ATTEMPTS_MAX: usize = 64;
 
 const SLOW_FAILURE: Duration = Duration::from_secs(1);
+
+const CAUSES_MAX: usize = 8;
 
 /// The next leader repeats the events since the last acknowledgement.
 const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
@@ -73,7 +77,14 @@ impl<S: BatchStateMachine> Node<S> {
         self.0.runtime.spawn_apart(name, delivery.while_leading(&self.cast()));
     }
 
+    /// Reports a failure unless the application calls `deliver` soon. Otherwise, the outbox would fill
+    /// unseen.
+    pub(crate) fn expect_delivery(&self) {
+        self.0.failures.expect_delivery(Some(self.0.runtime.now().after(GRACE)));
+    }
+
     pub(crate) fn claim_outbox(&self) {
+        self.0.failures.expect_delivery(None);
         let is_first = !self.0.has_delivery.swap(true, Ordering::Relaxed);
         assert!(
             is_first,
@@ -84,7 +95,7 @@ impl<S: BatchStateMachine> Node<S> {
 
 /// The outboxes in the state of a group.
 pub(crate) trait Outboxes: Send + Sync + 'static {
-    /// Returns what `change_feed` returns, for the state or for each shard that the group serves.
+    /// Returns what `outbox_view` returns, for the state or for each shard that the group serves.
     fn feeds<'a>(&self, state: &'a dyn Any) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)>;
 
     fn acknowledge(
@@ -100,7 +111,7 @@ struct Single<S: BatchStateMachine>(Box<dyn Fn(u64) -> S::Command + Send + Sync>
 
 impl<S: BatchStateMachine> Outboxes for Single<S> {
     fn feeds<'a>(&self, state: &'a dyn Any) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)> {
-        vec![(None, downcast::<S>(state).change_feed())]
+        vec![(None, downcast::<S>(state).outbox_view())]
     }
 
     fn acknowledge(
@@ -188,8 +199,8 @@ impl Leader {
         }
     }
 
-    /// Returns the outboxes that have undelivered events, and are not `busy`. A missing outbox counts, so that
-    /// it fails.
+    /// Returns the outboxes that have undelivered events, and are not `busy`. A missing outbox counts, so
+    /// that it fails.
     async fn wait_for_events(&self, busy: BTreeSet<Option<ShardId>>) -> Vec<Option<ShardId>> {
         let delivery = self.delivery.clone();
         let found = self.node.wait_for_any(move |state| {
@@ -277,11 +288,20 @@ impl Leader {
             .fails_after(ATTEMPT_MAX + GRACE, "a delivery has blocked its thread for over a minute");
         let attempt = AssertUnwindSafe(async { (self.delivery.send)(event)?.await }).catch_unwind();
         match timeout(&self.node.0.runtime, ATTEMPT_MAX, attempt).await {
-            Some(Ok(result)) => result.map_err(|error| reason_of(Ok(error))),
+            Some(Ok(result)) => result.map_err(|error| reason_of(Ok(with_causes(&*error).into()))),
             Some(Err(panic)) => Err(reason_of(Err(panic))),
             None => Err(format!("no result within {} seconds", ATTEMPT_MAX.as_secs())),
         }
     }
+}
+
+/// The error of an HTTP client usually has its cause only in its source.
+fn with_causes(error: &(dyn Error + 'static)) -> String {
+    let causes = successors(error.source(), |&cause| cause.source()).take(CAUSES_MAX);
+    causes.map(ToString::to_string).fold(error.to_string(), |text, cause| match text.contains(&cause) {
+        true => text,
+        false => format!("{text}: {cause}"),
+    })
 }
 
 /// The numbers through which this leader has sent and acknowledged the events of an outbox.

@@ -183,8 +183,8 @@ pub(super) trait AnyShards {
     /// Returns the index and the feed of a shard, or else the reply that explains why the group has none.
     fn changes(&self, shard: ShardId) -> Result<(LogIndex, Option<FeedView<'_>>), Reply>;
 
-    /// Returns the feed of each shard that the group serves.
-    fn feeds(&self) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)>;
+    /// Returns the outbox of each shard that the group serves.
+    fn outboxes(&self) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)>;
 
     fn sessions(&self, shard: ShardId) -> Option<&SessionTable>;
 }
@@ -268,11 +268,11 @@ impl<S: Sharded> AnyShards for Shards<S> {
         }
     }
 
-    fn feeds(&self) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)> {
+    fn outboxes(&self) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)> {
         let mut feeds = Vec::with_capacity(self.slots.len());
         for (id, slot) in &self.slots {
             if let Content::Serving(shard) = &slot.content {
-                feeds.push((Some(*id), shard.machine.change_feed()));
+                feeds.push((Some(*id), shard.machine.outbox_view()));
             }
         }
         feeds

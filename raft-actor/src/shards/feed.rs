@@ -170,7 +170,7 @@ struct ShardOutboxes {
 
 impl Outboxes for ShardOutboxes {
     fn feeds<'a>(&self, state: &'a dyn Any) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)> {
-        self.application.shards(state).feeds()
+        self.application.shards(state).outboxes()
     }
 
     /// If the shard has left, the group ignores the command, and the next group repeats the events.

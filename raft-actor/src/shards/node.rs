@@ -349,7 +349,12 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
     /// See [`StartError`].
     pub async fn start(self) -> Result<ShardedNode<S>, StartError> {
         self.parts.validate(Shard::<S>::check())?;
-        Ok(ShardedNode(self.parts.start(application::<S>()).await?, PhantomData))
+        let has_outbox = S::default().outbox_view().is_some_and(|view| view.is_outbox());
+        let router = self.parts.start(application::<S>()).await?;
+        if has_outbox {
+            router.map_node.expect_delivery();
+        }
+        Ok(ShardedNode(router, PhantomData))
     }
 }
 

@@ -188,6 +188,11 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         None
     }
 
+    /// See [`StateMachine::outbox_view`]. A state machine that wraps another one must forward it.
+    fn outbox_view(&self) -> Option<FeedView<'_>> {
+        self.change_feed()
+    }
+
     /// See [`StateMachine::raise_counters`]. After a crash, a database can receive the same call again, so
     /// the method must be idempotent. A state machine that wraps another one must forward it.
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
@@ -283,6 +288,10 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn change_feed(&self) -> Option<FeedView<'_>> {
         <M as StateMachine>::change_feed(self)
+    }
+
+    fn outbox_view(&self) -> Option<FeedView<'_>> {
+        <M as StateMachine>::outbox_view(self)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

@@ -160,7 +160,7 @@ impl<E> Outbox<E> {
         &self.feed
     }
 
-    /// Returns the view for [`StateMachine::change_feed`](super::StateMachine::change_feed).
+    /// Returns the view for [`StateMachine::outbox_view`](super::StateMachine::outbox_view) or `change_feed`.
     pub fn view(&self) -> FeedView<'_>
     where
         E: Serialize,
@@ -183,6 +183,12 @@ pub struct FeedView<'a> {
     dropped: u64,
     /// `None` unless this is an outbox.
     pub(crate) delivered: Option<u64>,
+}
+
+impl FeedView<'_> {
+    pub(crate) fn is_outbox(self) -> bool {
+        self.delivered.is_some()
+    }
 }
 
 trait Queue {
@@ -238,7 +244,7 @@ impl Page {
     pub(crate) fn undelivered(feed: Option<FeedView<'_>>) -> Result<Page, String> {
         match feed {
             Some(feed @ FeedView { delivered: Some(delivered), .. }) => Page::after(feed, delivered),
-            _ => Err("the state has no outbox; return the view of an `Outbox` from `change_feed`".to_owned()),
+            _ => Err("the state has no outbox; return the view of an `Outbox` from `outbox_view`".to_owned()),
         }
     }
 

@@ -178,6 +178,10 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
         self.state.change_feed()
     }
 
+    fn outbox_view(&self) -> Option<FeedView<'_>> {
+        self.state.outbox_view()
+    }
+
     fn raise_counters(&mut self, floor: u64) {
         self.state.raise_counters(floor);
     }

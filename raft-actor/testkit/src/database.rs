@@ -112,6 +112,10 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         StateMachine::change_feed(&self.machine)
     }
 
+    fn outbox_view(&self) -> Option<FeedView<'_>> {
+        StateMachine::outbox_view(&self.machine)
+    }
+
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
         self.machine.raise_counters(floor);
         Ok(())

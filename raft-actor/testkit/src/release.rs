@@ -55,6 +55,13 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         }
     }
 
+    fn outbox_view(&self) -> Option<FeedView<'_>> {
+        match self {
+            Release::Previous(machine) => machine.outbox_view(),
+            Release::Current(machine) => machine.outbox_view(),
+        }
+    }
+
     fn raise_counters(&mut self, floor: u64) {
         match self {
             Release::Previous(machine) => machine.raise_counters(floor),

@@ -11,7 +11,7 @@ use raft_actor::{
     Consistency, FeedEvent, NodeId, ReadError, ShardId, ShardedNode,
     message::Message,
     runtime::{sleep, timeout},
-    shards::{MapChange, shard_of},
+    shards::{MAP_GROUP, MapChange, shard_of},
 };
 use raft_actor_testkit::{SimRuntime, seeds};
 
@@ -138,6 +138,12 @@ fn many_receivers_that_fail_slowly_delay_a_healthy_shard_only_once() {
         let mut nodes = Vec::new();
         for id in NODES {
             let (_, node) = cluster.restart_as::<Machine>(id).await;
+            nodes.push(node);
+        }
+        cluster.sleep(15_000).await;
+        for (id, node) in NODES.iter().zip(&nodes) {
+            let alarms = async || cluster.groups(id.0).status().await[&MAP_GROUP].failing_tasks.len();
+            assert_eq!(alarms().await, 1, "nothing delivers yet");
             let (runtime, delivered) = (cluster.runtime.clone(), delivered.clone());
             node.deliver("hook", Command::Delivered, move |event: FeedEvent<u64>| {
                 let (runtime, delivered) = (runtime.clone(), delivered.clone());
@@ -150,9 +156,8 @@ fn many_receivers_that_fail_slowly_delay_a_healthy_shard_only_once() {
                     Ok(())
                 }
             });
-            nodes.push(node);
+            assert_eq!(alarms().await, 0);
         }
-        cluster.sleep(5000).await;
         for key in (1..=255).filter(|key| shard_of(&[*key], 512) != healthy) {
             assert_eq!(nodes[0].write(Command::Push(key, 1)).await, Ok(true));
         }
