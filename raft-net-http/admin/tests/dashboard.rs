@@ -137,7 +137,7 @@ fn a_menu_selects_the_group_that_the_page_shows() {
     browser.wait_for_headline("1 of 2 groups has no leader. In 1 group, node 2 has not started");
     browser.tab_to("Group 1");
     browser.press("\u{e007}");
-    browser.wait_for_headline("Group 1: Node 1 leads. If it fails, the group stops.");
+    browser.wait_for_headline("Group 1: Node 1 leads. If this node fails, the group stops.");
     browser.wait_for_text("#advice", "In the whole cluster: 1 of 2 groups has no leader.");
     assert_eq!(browser.run("return location.search"), "?group=1");
 

@@ -112,7 +112,7 @@ fn links_lead_to_each_group_and_back_and_a_hidden_tab_does_not_poll() {
     browser.wait_for_headline("All 2 groups have a leader.");
     browser.wait_for_all("h2", &["Machines", "Groups"]);
     browser.follow("Group 2");
-    browser.wait_for_headline("Group 2: Node 2 leads. If it fails, the group stops.");
+    browser.wait_for_headline("Group 2: Node 2 leads. If this node fails, the group stops.");
     assert_eq!(browser.run("return location.href"), format!("http://{}/raft/?group=2", nodes.address(2)));
     browser.follow("All groups");
     browser.wait_for_headline("All 2 groups have a leader.");

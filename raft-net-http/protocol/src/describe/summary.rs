@@ -101,7 +101,7 @@ fn waiting_version(cluster: &Cluster) -> Option<String> {
 fn spare_nodes(cluster: &Cluster, spare: usize, has_problems: bool) -> String {
     let more = if has_problems { " more" } else { "" };
     match spare {
-        _ if cluster.members.voters.len() == 1 => "If it fails, the cluster stops.".to_owned(),
+        _ if cluster.members.voters.len() == 1 => "If this node fails, the cluster stops.".to_owned(),
         0 => "If another voter fails, the cluster stops.".to_owned(),
         1 => format!("The cluster can lose one{more} node."),
         count => format!("The cluster can lose {}{more} nodes.", number(count)),

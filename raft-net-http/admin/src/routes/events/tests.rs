@@ -159,7 +159,7 @@ async fn the_dashboard_gets_words_instead_of_changes() {
         match parsed(std::str::from_utf8(&piece).expect("text")) {
             ("words", data) => {
                 let words: Words = serde_json::from_str(data).expect("the words are valid");
-                assert_eq!(words.summary.headline, "Node 1 leads. If it fails, the cluster stops.");
+                assert_eq!(words.summary.headline, "Node 1 leads. If this node fails, the cluster stops.");
                 return;
             }
             ("status" | "comment", _) => {}

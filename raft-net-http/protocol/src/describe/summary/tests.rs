@@ -72,7 +72,7 @@ fn a_healthy_cluster_says_how_many_nodes_it_can_lose() {
         (&[1, 2, 3][..], "Node 2 leads. The cluster can lose one node."),
         (&[1, 2, 3, 4, 5], "Node 2 leads. The cluster can lose two nodes."),
         (&[1, 2], "Node 2 leads. If another voter fails, the cluster stops."),
-        (&[2], "Node 2 leads. If it fails, the cluster stops."),
+        (&[2], "Node 2 leads. If this node fails, the cluster stops."),
     ] {
         let cluster = cluster(reports(voters));
         assert_eq!((cluster.summary.as_str(), cluster.is_healthy), (expected, true));
