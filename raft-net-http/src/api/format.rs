@@ -90,7 +90,7 @@ pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Fail
     let value: T = serde_json::from_slice(body).map_err(|error| unreadable(&error))?;
     let Some(field) = json_fields::first_ignored(body, &value) else { return Ok(value) };
     let message = format!(
-        "this node does not know the field {field:.200?}; check its spelling, or upgrade all members"
+        "the field {field:.200?} is unknown; check its spelling, or retry once all servers support it"
     );
     Err(invalid(message).into())
 }
