@@ -31,6 +31,10 @@ fn help_and_check_config_cover_both_kinds_of_settings_and_the_storage() {
     let bank = |flags: &[&str]| run(node("bank-public", directory.path(), &address).args(flags));
     let (code, help) = bank(&["--help"]);
     assert!(code == 0 && help.contains("--api-keys") && help.contains("--check-config"), "{help}");
+    let (own, _) = help.split_once("--cluster-id").unwrap();
+    let (optional, required) = own.split_once("--api-keys").unwrap();
+    assert!(optional.contains("--site") && !optional.contains("[required]"), "{help}");
+    assert!(required.contains("[required]"), "{help}");
     for mode in ["--check-config", "--join=false"] {
         let (code, text) = bank(&[mode, "--http-workers=0"]);
         assert!(code == 1 && text.contains("api_keys is not set") && text.contains("http_workers"), "{text}");

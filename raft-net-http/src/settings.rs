@@ -36,6 +36,7 @@ mod file;
 mod ports;
 mod process;
 mod sources;
+mod spelling;
 mod table;
 mod trace_file;
 mod values;

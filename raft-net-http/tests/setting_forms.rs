@@ -95,6 +95,10 @@ fn a_wrong_value_is_one_problem_with_its_name_and_its_cause() {
         ("members = ','", "is not set"),
         ("priorities = '1=2 1=3'", "named twice"),
         ("heartbeat_interval = '50ms'", "write heartbeat_interval_ms"),
+        ("heartbeat_intervall = '50ms'", "write heartbeat_interval_ms"),
+        ("Election-Timeout-Mxa = 900", "write election_timeout_max_ms"),
+        ("adress = 'a:1'", "write address"),
+        ("secure = true", "`--help` lists all settings"),
         ("colour = ''", "is unknown"),
     ] {
         let name = line.split(' ').next().unwrap();
@@ -244,4 +248,46 @@ fn a_variable_that_almost_names_a_setting_gets_a_warning() {
         "warning: RAFT_TOKEN is ignored; the setting is RAFT_TOKENS",
     ];
     assert_eq!(warnings, expected);
+}
+
+#[test]
+fn a_typo_in_a_variable_gets_a_warning_but_the_variables_of_others_get_none() {
+    let own = ["webhook_timeout_ms", "ports", "service_port"].map(|name| Definition::new(name, "1", ""));
+    let warnings = |name: &str, value: &str| {
+        let environment = [(name.to_owned(), value.to_owned())].into();
+        Sources { environment, ..Sources::default() }.warnings(&[DEFINITIONS, &own].concat())
+    };
+    for (typed, meant) in [
+        ("RAFT_WEBHOK_TIMEOUT", "RAFT_WEBHOOK_TIMEOUT_MS"),
+        ("RAFT_NODEID", "RAFT_NODE_ID"),
+        ("RAFT_DAAT", "RAFT_DATA"),
+        ("RAFT_JOIN\n", "RAFT_JOIN"),
+    ] {
+        let expected = format!("warning: {} is ignored; the setting is {meant}", typed.escape_debug());
+        assert_eq!(warnings(typed, "1"), [expected]);
+    }
+    for (name, value) in [
+        ("RAFT_PORT", "tcp://10.0.0.1:7001"),
+        ("RAFT_PORT_7001_TCP", "tcp://10.0.0.1:7001"),
+        ("RAFT_PORT_7001_TCP_ADDR", "10.0.0.1"),
+        ("RAFT_PORT_7001_TCP_PORT", "7001"),
+        ("RAFT_SERVICE_HOST", "10.0.0.1"),
+        ("RAFT_SERVICE_PORT_A", "7001"),
+        ("RAFT_DEVELOPMENT", "1"),
+        ("RAFT_EXIT_WITH_PARENT", "1"),
+    ] {
+        assert_eq!(warnings(name, value), [""; 0], "{name}");
+    }
+}
+
+#[test]
+fn a_syntax_error_has_its_position_and_its_reason_but_not_the_value() {
+    for (line, reason) in [
+        ("secret = hunter2", "column 10: string values must be quoted"),
+        ("secret = \"hunter2", "column 18: invalid basic string"),
+        ("data = 'hunter2'", "column 1: duplicate key"),
+    ] {
+        let error = load(&format!("data = 'd'\n{line}\n"), &[], &[]).unwrap_err().to_string();
+        assert!(error.contains(&format!("line 2, {reason}")) && !error.contains("hunter2"), "{error}");
+    }
 }

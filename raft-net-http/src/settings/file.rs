@@ -19,14 +19,22 @@ pub(super) fn read(path: &Path) -> Result<HashMap<String, Value>, String> {
     let origin: String = path.display().to_string().replace(char::is_control, "?");
     let failed = |cause: String| format!("cannot read the configuration {origin}: {cause}");
     let text: String = read_text(&path).map_err(|error| failed(error.to_string()))?;
-    let mut values: HashMap<String, Value> =
-        FileFormat::Toml.parse(Some(&origin), &text).map_err(|error| failed(error.to_string()))?;
+    let mut values: HashMap<String, Value> = FileFormat::Toml
+        .parse(Some(&origin), &text)
+        .map_err(|error| failed(without_excerpt(&error.to_string())))?;
     for (name, value) in &mut values {
         if let (ValueKind::Float(_), Some(spelling)) = (&value.kind, thousands(&text, name)) {
             value.kind = ValueKind::String(spelling.to_owned());
         }
     }
     Ok(values)
+}
+
+/// Keeps the position and the reason of a syntax error. Between them, the parser quotes the line, which can
+/// contain a secret.
+fn without_excerpt(error: &str) -> String {
+    let mut lines = error.lines();
+    Vec::from_iter(lines.next().into_iter().chain(lines.next_back())).join(": ")
 }
 
 /// Invalid bytes become U+FFFD, which is harmless in a comment, and is refused in a value.

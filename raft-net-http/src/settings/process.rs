@@ -5,7 +5,8 @@ use std::io::{self, Write};
 use clap::{Arg, ArgAction, ArgMatches};
 
 use super::{
-    DEFINITIONS, Definition, Settings, SettingsError, Sources, Values, command_with_settings, table::is_taken,
+    DEFINITIONS, Definition, Settings, SettingsError, Sources, Values, command_with_settings,
+    table::{in_effect, is_taken},
 };
 use crate::{LogWriter, run::EXIT_REFUSED};
 
@@ -21,7 +22,7 @@ pub(super) fn read(
 ) -> Settings {
     crate::run::catch_sighup();
     let definitions: Vec<Definition> = with_own(own);
-    let matches: ArgMatches = parse_arguments(&definitions);
+    let matches: ArgMatches = parse_arguments(own);
     let sources: Sources = Sources::from_matches(&matches, &definitions);
     for warning in sources.warnings(&definitions) {
         let _ = LogWriter::stderr().write_all(format!("{warning}\n").as_bytes());
@@ -59,12 +60,17 @@ fn with_own(own: &[Definition]) -> Vec<Definition> {
     all
 }
 
-fn parse_arguments(definitions: &[Definition]) -> ArgMatches {
+fn parse_arguments(own: &[Definition]) -> ArgMatches {
     let only_check: Arg = Arg::new("check-config")
         .long("check-config")
         .action(ArgAction::SetTrue)
         .help("Check the configuration, list every problem, and exit");
-    let command = command_with_settings(command_with_version().arg(only_check), definitions);
+    // `--help` keeps this order, and the framework's settings fill several screens.
+    let definitions: Vec<Definition> = [own, DEFINITIONS].concat();
+    let mut command = command_with_settings(command_with_version().arg(only_check), &definitions);
+    for setting in in_effect(own).filter(|it| it.required) {
+        command = command.mut_arg(setting.name, |flag| flag.help(format!("{} [required]", setting.about)));
+    }
     command.try_get_matches().unwrap_or_else(|error| {
         // clap reports `--help` as an error, but it is a success.
         let refused = error.use_stderr();

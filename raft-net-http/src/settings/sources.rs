@@ -15,7 +15,7 @@ use config::{Value, ValueKind};
 use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
-use super::{Definition, SettingsError, Values, file, table, values::is_unset};
+use super::{Definition, SettingsError, Values, file, spelling, table, values::is_unset};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -86,13 +86,15 @@ impl Sources {
     /// Returns a warning for each variable that almost names a setting, such as `RAFT_TOKEN`. Such a variable
     /// is ignored, because it can belong to another program.
     pub fn warnings(&self, definitions: &[Definition]) -> Vec<String> {
-        let stem = |name: &str| name.trim_end_matches("_ms").trim_end_matches('s').to_owned();
         let warning = |(variable, text): (&String, &String)| {
             let name: String = variable.strip_prefix("RAFT_").filter(|_| !is_blank(text))?.to_lowercase();
-            let is_unknown: bool = definitions.iter().all(|it| it.name != name);
-            let meant: &Definition =
-                definitions.iter().find(|it| is_unknown && stem(it.name) == stem(&name))?;
-            Some(format!("warning: {variable} is ignored; the setting is RAFT_{}", meant.name.to_uppercase()))
+            let is_from_kubernetes: bool = is_link(variable, text)
+                || ["_SERVICE_HOST", "_SERVICE_PORT"].iter().any(|it| variable.contains(it));
+            if is_from_kubernetes || definitions.iter().any(|it| it.name == name) {
+                return None;
+            }
+            let meant: String = spelling::closest(&name, definitions)?.to_uppercase();
+            Some(format!("warning: {} is ignored; the setting is RAFT_{meant}", variable.escape_debug()))
         };
         self.environment.iter().filter_map(warning).collect()
     }
@@ -121,14 +123,16 @@ impl Sources {
         variables.sort_by(|one, other| other.cmp(one));
         let setting = |(variable, text): (&String, &String)| {
             let name: String = variable.strip_prefix("RAFT_")?.to_lowercase();
-            // Kubernetes sets RAFT_PORT=tcp://... in every pod if a service has the name `raft`.
-            let is_link: bool = variable.ends_with("_PORT")
-                && ["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme));
-            let is_setting: bool = !is_link && definitions.iter().any(|definition| definition.name == name);
+            let is_setting: bool = !is_link(variable, text) && definitions.iter().any(|it| it.name == name);
             is_setting.then(|| (name, text_from("the environment", text)))
         };
         variables.into_iter().filter_map(setting).collect()
     }
+}
+
+/// Kubernetes sets `RAFT_PORT=tcp://...` in every pod if a service has the name `raft`.
+fn is_link(variable: &str, text: &str) -> bool {
+    variable.ends_with("_PORT") && ["tcp://", "udp://", "sctp://"].iter().any(|it| text.starts_with(it))
 }
 
 fn text_from(origin: &str, text: &str) -> Value {

@@ -15,7 +15,7 @@ use raft_actor_protocol::{
     parse_path, parse_size,
 };
 
-use super::Definition;
+use super::{Definition, spelling::closest};
 use crate::server::exit::{EXIT_REFUSED, code_for_refusal};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -63,6 +63,9 @@ impl Values {
     }
 
     /// Adds a problem.
+    ///
+    /// A missing or invalid value reads as empty, zero, `false` or `None`. Skip your own check for that
+    /// placeholder, or the operator sees two problems for one setting.
     pub fn report(&mut self, sentence: impl Into<String>) {
         self.problems.push(sentence.into());
     }
@@ -317,12 +320,9 @@ fn time_unit(name: &str) -> Option<Duration> {
     units.into_iter().find(|(word, _)| has_word(name, word)).map(|(_, unit)| unit)
 }
 
-/// Names the setting that differs only in letter case, dashes or the unit, if there is one.
 fn unknown(name: &str, definitions: &[Definition]) -> String {
-    let plain: String = name.to_lowercase().replace('-', "_");
-    let is_meant = |it: &&Definition| it.name == plain || it.name.strip_suffix("_ms") == Some(plain.as_str());
-    match definitions.iter().find(is_meant) {
-        Some(meant) => format!("{name} is unknown; write {}", meant.name),
+    match closest(name, definitions) {
+        Some(meant) => format!("{} is unknown; write {meant}", name.escape_debug()),
         None => format!("{} is unknown; `--help` lists all settings", name.escape_debug()),
     }
 }
