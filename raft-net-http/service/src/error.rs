@@ -23,7 +23,7 @@ pub struct Error {
 
 /// Cuts a reason of the framework at a panic. Reasons cross nodes as plain text, and each one that quotes a
 /// panic has the word "panicked" before the quote.
-pub(crate) fn without_panic_text(reason: &str) -> String {
+fn without_panic_text(reason: &str) -> String {
     match reason.split_once("panicked") {
         Some((before, _)) => format!("{before}panicked; see the logs of the nodes"),
         None => reason.to_owned(),

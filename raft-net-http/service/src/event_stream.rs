@@ -4,6 +4,7 @@ use std::{
     convert::Infallible,
     fmt,
     future::{Ready, ready},
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -15,11 +16,19 @@ use futures_util::{
 use raft_actor::{FeedError, FeedEvent, FeedReader};
 use raft_actor_client::error::ErrorKind;
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, timeout_at};
 
-use crate::error::{Error, without_panic_text};
+use crate::error::Error;
 
 /// Proxies close idle connections, and only a write reveals that a client is gone.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
+
+/// How long after a skipped event the client gets its number. A client that reconnects with an old number can
+/// be behind the feed, although it has missed nothing.
+const SKIP_DELAY: Duration = Duration::from_millis(250);
+
+/// Every client repeats a failure each second, so the process logs only one in this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Makes a browser reconnect after a second.
 const RETRY: &str = "retry: 1000\n";
@@ -33,8 +42,8 @@ pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
 /// The number after which a client wants to follow a feed. It is an extractor for actix-web and axum.
 ///
 /// The number comes from the header `Last-Event-ID`, which a browser sends when it reconnects. Without the
-/// header, it comes from the query parameter `after`. If it is malformed, the request fails before the
-/// handler runs.
+/// header, it comes from the query parameter `after`. An empty value counts as absent. If the number is
+/// malformed, the request fails before the handler runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastEventId(Option<u64>);
 
@@ -46,7 +55,10 @@ impl LastEventId {
 
     pub(crate) fn read(header: Option<&[u8]>, query: &str) -> Result<LastEventId, Error> {
         let parameter = || query.split('&').find_map(|pair| pair.strip_prefix("after=")).map(str::as_bytes);
-        let Some(text) = header.or_else(parameter) else { return Ok(LastEventId(None)) };
+        let is_set = |text: &&[u8]| !text.is_empty();
+        let Some(text) = header.filter(is_set).or_else(parameter).filter(is_set) else {
+            return Ok(LastEventId(None));
+        };
         match str::from_utf8(text).ok().and_then(|text| text.parse().ok()) {
             Some(number) => Ok(LastEventId(Some(number))),
             None => Err(Error::new(
@@ -76,6 +88,9 @@ impl FromRequest for LastEventId {
 /// | `failure` | The reason, as a JSON string. The stream ends | Reconnects, as an `EventSource` does |
 ///
 /// The status is always 200, because an `EventSource` never reconnects after another one.
+///
+/// After a mistake of the program, such as a wrong type of the events, `failure` has a fixed text. The node
+/// logs the cause, at most once a minute.
 pub struct EventStream(pub(crate) BoxStream<'static, Result<Bytes, Infallible>>);
 
 impl EventStream {
@@ -92,15 +107,13 @@ impl EventStream {
     {
         let (first, state) = match reader {
             Ok(reader) => (format!("{RETRY}id: {}\n\n", reader.last_number()), Some((reader, select))),
-            Err(error) => (RETRY.to_owned() + &failure(&error.message_for_client()), None),
+            Err(error) => (RETRY.to_owned() + &failure(&error), None),
         };
         let later = stream::unfold(state, |state| async move {
             let (mut reader, mut select) = state?;
-            Some(match tokio::time::timeout(KEEP_ALIVE, next_message(&mut reader, &mut select)).await {
-                Ok(Ok(message)) => (message, Some((reader, select))),
-                Ok(Err(reason)) => (failure(&reason), None),
-                // The id also passes the events that `select` has skipped.
-                Err(_) => (format!("id: {}\n\n", reader.last_number()), Some((reader, select))),
+            Some(match next_message(&mut reader, &mut select).await {
+                Ok(message) => (message, Some((reader, select))),
+                Err(error) => (failure(&error), None),
             })
         });
         EventStream(Box::pin(stream::iter([first]).chain(later).map(|message| Ok(message.into()))))
@@ -110,27 +123,53 @@ impl EventStream {
 async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
     reader: &mut FeedReader<E>,
     select: &mut impl FnMut(FeedEvent<E>) -> Option<T>,
-) -> Result<String, String> {
+) -> Result<String, Error> {
+    let mut deadline = Instant::now() + KEEP_ALIVE;
     loop {
-        let event = match reader.next().await {
+        let Ok(next) = timeout_at(deadline, reader.next()).await else {
+            return Ok(format!("id: {}\n\n", reader.last_number()));
+        };
+        let event = match next {
             Ok(event) => event,
             Err(FeedError::Behind) => {
                 return Ok(format!("event: behind\nid: {0}\ndata: {0}\n\n", reader.last_number()));
             }
-            Err(error) => return Err(without_panic_text(&error.to_string())),
+            Err(error) => return Err(error.into()),
         };
         let number = event.number;
         if let Some(value) = select(event) {
-            let json = serde_json::to_string(&value)
-                .map_err(|error| format!("cannot write event {number} as JSON: {error}"))?;
+            let json = serde_json::to_string(&value).map_err(|error| {
+                Error::new(ErrorKind::Invalid, format!("cannot write event {number} as JSON: {error}"))
+            })?;
             // A `RawValue` can have line breaks between its tokens, which would end the message.
             return Ok(format!("id: {number}\ndata: {}\n\n", json.replace(['\r', '\n'], " ")));
         }
+        deadline = deadline.min(Instant::now() + SKIP_DELAY);
     }
 }
 
-fn failure(reason: &str) -> String {
+fn failure(error: &Error) -> String {
+    let mut reason = error.message_for_client();
+    // The client chooses only the number, so an invalid read is a mistake of the program.
+    if error.kind() == ErrorKind::Invalid {
+        log_mistake(&error.to_string());
+        reason = "the server cannot send the events; its log has the cause".to_owned();
+    }
     format!("event: failure\ndata: {}\n\n", serde_json::Value::from(reason))
+}
+
+fn log_mistake(cause: &str) {
+    static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    if logged.is_none_or(|time| time.elapsed() >= LOG_INTERVAL) {
+        *logged = Some(Instant::now());
+        // The cause can quote an event.
+        let cause = format!("{cause:.500}");
+        tracing::error!(
+            ?cause,
+            "an `EventStream` has failed; check `change_feed` and the types of the events"
+        );
+    }
 }
 
 impl Responder for EventStream {

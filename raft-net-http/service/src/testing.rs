@@ -22,6 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The nodes have their own threads, so the cluster works in `#[test]` and in `#[tokio::test]`. Dropping it
 /// kills the nodes and deletes their directories. Methods panic if an id is not 1, 2 or 3.
 ///
+/// Unless the process has a `tracing` subscriber already, the test harness captures the log of the nodes. It
+/// shows the log if the test fails, or with `--nocapture`.
+///
 /// `serve` installs signal handlers, so Ctrl-C stops the nodes but not the test process.
 ///
 /// ```
@@ -64,6 +67,7 @@ impl<H: Send + 'static> Cluster<H> {
     pub fn start(
         start: impl AsyncFn(Settings) -> Result<H, Box<dyn Error>> + Send + Sync + 'static,
     ) -> Cluster<H> {
+        crate::logging::start_captured();
         let start = Arc::new(start);
         let start: Start<H> = Arc::new(move |settings| {
             let start = start.clone();

@@ -1,6 +1,10 @@
 //! Server-sent events in actix-web and axum, as a plain HTTP client sees them.
 
-use std::io::{BufRead, BufReader, Lines};
+use std::{
+    env,
+    io::{BufRead, BufReader, Lines},
+    process::Command,
+};
 
 use raft_harness::http::agent;
 use raft_service::{
@@ -28,6 +32,10 @@ async fn feed(raft: Service<Board>, after: LastEventId) -> EventStream {
     })
 }
 
+async fn wrong_type(raft: Service<Board>, after: LastEventId) -> EventStream {
+    EventStream::new(raft.follow::<u64>(after.number()).await, |event| Some(event.value))
+}
+
 async fn start() -> Cluster<Service<Board>> {
     let cluster = Cluster::start(async |settings| {
         let raft = Service::builder(Board::default()).settings(calm(settings)).start().await?;
@@ -37,7 +45,9 @@ async fn start() -> Cluster<Service<Board>> {
                 raft.clone().serve_axum(Router::new().route("/feed", route).with_state(raft.clone())),
             );
         } else {
-            tokio::spawn(raft.clone().serve(|app| _ = app.route("/feed", web::get().to(feed))));
+            tokio::spawn(raft.clone().serve(|app| {
+                app.route("/feed", web::get().to(feed)).route("/feed/wrong", web::get().to(wrong_type));
+            }));
         }
         Ok(raft)
     });
@@ -146,4 +156,57 @@ async fn a_client_learns_of_a_malformed_number_of_missed_events_and_of_a_stop() 
         assert!(failure.starts_with("event: failure\ndata: \"") && failure.contains("stop"), "{failure:?}");
         assert_eq!(stream.next(), "", "the stream of node {id} ends");
     }
+}
+
+#[tokio::test]
+async fn an_empty_number_counts_as_absent() {
+    let cluster = start().await;
+    let (a, b) = (post(&cluster, "a").await, post(&cluster, "b").await);
+    for address in BOTH_FRAMEWORKS.map(|id| cluster.address(id)) {
+        Messages::open(&address, "?after=", None, b);
+        for (query, begins) in [(String::new(), b), (format!("?after={a}"), a)] {
+            let request = agent(TIMEOUT).get(format!("http://{address}/feed{query}"));
+            let body = request.header("Last-Event-ID", "").call().unwrap().into_body().into_reader();
+            assert_eq!(BufReader::new(body).lines().nth(1).unwrap().unwrap(), format!("id: {begins}"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_id_passes_skipped_events_without_waiting_for_a_keep_alive() {
+    let cluster = start().await;
+    let first = post(&cluster, "a").await;
+    let mut stream = Messages::open(&cluster.address(2), "", None, first);
+    // With a keep-alive of 15 s in each round, the request would time out.
+    for round in 0..TIMEOUT.as_secs() / 15 + 2 {
+        let expected = format!("id: {}", post(&cluster, &format!("private {round}")).await);
+        let mut block = String::new();
+        while block != expected {
+            block = stream.block();
+            assert!(block.starts_with("id: ") && !block.contains('\n'), "{block:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_does_not_see_the_cause_of_a_wrong_type() {
+    let cluster = start().await;
+    let a = post(&cluster, "a").await;
+    post(&cluster, "b").await;
+    for _ in 0..3 {
+        let mut stream = Messages::open(&cluster.address(2), "/wrong", Some(a), a);
+        let expected = "event: failure\ndata: \"the server cannot send the events; its log has the cause\"";
+        assert_eq!([stream.next(), stream.next()], [expected, ""]);
+    }
+}
+
+/// The subscriber and the limit belong to the process, so this runs the test above in one of its own.
+#[test]
+fn a_wrong_type_is_logged_once_and_the_test_harness_captures_the_log() {
+    let mut test = Command::new(env::current_exe().unwrap());
+    test.args(["a_client_does_not_see_the_cause_of_a_wrong_type", "--show-output"]);
+    let output = test.env_remove("RUST_LOG").env_remove("RUST_TEST_NOCAPTURE").output().unwrap();
+    let [captured, bypassed] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+    assert!(output.status.success() && bypassed.is_empty(), "{captured}{bypassed}");
+    assert_eq!(captured.matches("cannot decode event").count(), 1, "{captured}");
 }

@@ -152,9 +152,9 @@ async fn a_route_of_the_application_does_not_reveal_the_text_of_a_panic_in_a_que
         };
         // The application itself can read the text.
         until(async || ask(raft.clone()).await.unwrap_err().to_string().contains("the text is empty")).await;
-        for request in ["GET /ask", "GET /follow"] {
+        for (request, hint) in [("GET /ask", "panicked"), ("GET /follow", "its log has the cause")] {
             let body = exchange(connect(&raft.settings().address), request, &[], "").body;
-            assert!(body.contains("panicked") && !body.contains("the text is empty"), "{framework:?} {body}");
+            assert!(body.contains(hint) && !body.contains("the text is empty"), "{framework:?} {body}");
         }
         raft.groups().shutdown().await;
     }
