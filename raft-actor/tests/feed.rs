@@ -369,6 +369,66 @@ fn a_delivery_names_what_keeps_it_from_progressing() {
     }
 }
 
+/// The event 13 can't be encoded. The command 0 takes the feed back, as the recovery of a shard does.
+#[derive(Default)]
+struct Fragile {
+    feed: Feed<Unlucky>,
+    after_first: Feed<Unlucky>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+struct Unlucky(u64);
+
+impl Serialize for Unlucky {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        if self.0 == 13 { Err(serde::ser::Error::custom("unlucky")) } else { to.serialize_u64(self.0) }
+    }
+}
+
+impl StateMachine for Fragile {
+    type Command = u64;
+    type Output = ();
+
+    fn apply(&mut self, at: Position, event: u64) {
+        match event {
+            0 => self.feed = self.after_first.clone(),
+            _ => _ = self.feed.push(at, Unlucky(event)),
+        }
+        if event == 1 {
+            self.after_first = self.feed.clone();
+        }
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        Some(self.feed.view())
+    }
+}
+
+#[test]
+fn a_new_reader_gets_neither_discarded_events_nor_the_error_of_an_old_reader() {
+    simulate_on_one_machine(1, async |runtime| {
+        let cluster = Cluster::start(runtime, 1, Config::default(), Fragile::default).await.unwrap();
+        let node = cluster.node(cluster.leader().await);
+        let mut old = node.follow::<Unlucky>(None).await.unwrap();
+        for event in 1..=3 {
+            node.write(event).await.unwrap();
+            assert_eq!(old.next().await.unwrap().value, Unlucky(event));
+        }
+        node.write(0).await.unwrap();
+        let mut second = node.follow::<Unlucky>(None).await.unwrap();
+        node.write(4).await.unwrap();
+        assert_eq!(second.next().await.unwrap().value, Unlucky(4));
+        assert_eq!(old.next().await, Err(FeedError::Behind));
+
+        node.write(13).await.unwrap();
+        assert!(second.next().await.unwrap_err().to_string().contains("unlucky"));
+        let mut third = node.follow::<Unlucky>(None).await.unwrap();
+        node.write(5).await.unwrap();
+        assert_eq!(third.next().await.unwrap().value, Unlucky(5));
+        assert!(second.next().await.is_err());
+    });
+}
+
 /// Has a queue for readers, and one for a receiver. Each deadline pushes an event.
 #[derive(Default, Serialize, Deserialize)]
 struct Lots {

@@ -200,8 +200,10 @@ impl Sources {
     ) -> Result<FeedReader<E>, ReadError> {
         // This checks the number, so no reader ever waits for one beyond the end of the feed.
         let start = fetch(after, false).await?.after;
+        let source = self.source(runtime, shard, fetch, start);
+        source.check_tail(start).await?;
         Ok(FeedReader {
-            source: self.source(runtime, shard, fetch, start),
+            source,
             shard,
             last: after.unwrap_or(start),
             after: start,

@@ -13,7 +13,7 @@ use raft_net_http::api::Failure;
 /// Why a request has failed. If a handler returns it, the client gets the same status and JSON body as from
 /// the routes under `/raft/v1/`.
 ///
-/// That body lacks the text of a panic, which can contain secrets. `to_string()` includes it.
+/// Unlike theirs, the body lacks the text of a panic, which can contain secrets. `to_string()` includes it.
 #[derive(Debug)]
 pub struct Error {
     failure: Failure,
@@ -45,6 +45,11 @@ impl Error {
     /// also has that value. The result says nothing about earlier writes of a handler.
     pub fn done(&self) -> Done {
         self.failure.0.done
+    }
+
+    /// Returns whether the framework has refused a request, and not the application.
+    pub(crate) fn is_misuse(&self) -> bool {
+        self.kind() == ErrorKind::Invalid && !self.is_own
     }
 
     pub(crate) fn message_for_client(&self) -> String {

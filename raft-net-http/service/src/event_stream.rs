@@ -13,7 +13,7 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use raft_actor::{FeedError, FeedEvent, FeedReader};
+use raft_actor::{FeedError, FeedEvent, FeedReader, ReadError};
 use raft_actor_client::error::ErrorKind;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, timeout_at};
@@ -138,8 +138,8 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
         };
         let number = event.number;
         if let Some(value) = select(event) {
-            let json = serde_json::to_string(&value).map_err(|error| {
-                Error::new(ErrorKind::Invalid, format!("cannot write event {number} as JSON: {error}"))
+            let json = serde_json::to_string(&value).map_err(|error| ReadError::Rejected {
+                reason: format!("cannot write event {number} as JSON: {error}"),
             })?;
             // A `RawValue` can have line breaks between its tokens, which would end the message.
             return Ok(format!("id: {number}\ndata: {}\n\n", json.replace(['\r', '\n'], " ")));
@@ -151,7 +151,7 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
 fn failure(error: &Error) -> String {
     let mut reason = error.message_for_client();
     // The client chooses only the number, so an invalid read is a mistake of the program.
-    if error.kind() == ErrorKind::Invalid {
+    if error.is_misuse() {
         log_mistake(&error.to_string());
         reason = "the server cannot send the events; its log has the cause".to_owned();
     }

@@ -51,6 +51,19 @@ impl Source {
         Source { runtime, fetch, turns: Semaphore::new(FETCHES_MAX), tail }
     }
 
+    /// Called for a new reader. The recovery of a shard may have discarded the events in the tail.
+    pub(super) async fn check_tail(&self, after: u64) -> Result<(), ReadError> {
+        let end = self.tail().end();
+        if after < end {
+            let known = (self.fetch)(Some(end), false).await?.after;
+            let mut tail = self.tail();
+            if known != end && tail.end() == end {
+                tail.restart(known);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the page of a reader whose last event has the number `after`. It can be empty.
     pub(super) fn next_page(self: Arc<Self>, after: u64) -> BoxFuture<'static, Result<Page, ReadError>> {
         Box::pin(async move {
@@ -66,9 +79,10 @@ impl Source {
                         self.extend(&mut tail, after)
                     }
                 };
-                let page = fetching.await.unwrap_or(Err(ReadError::Stopped))?;
-                if from == after {
-                    return Ok(page);
+                match fetching.await.unwrap_or(Err(ReadError::Stopped)) {
+                    // An event that can't be encoded concerns only the readers that need it.
+                    Ok(_) | Err(ReadError::Rejected { .. }) if from != after => {}
+                    page => return page,
                 }
             }
         })
@@ -85,8 +99,11 @@ impl Source {
         self.spawn(async move {
             let page = (source.fetch)(Some(from), true).await;
             let mut tail = source.tail();
-            if let Ok(page) = &page {
-                tail.append(page, wanted);
+            match &page {
+                _ if tail.end() != from => {}
+                Ok(page) => tail.append(page, wanted),
+                Err(ReadError::Rejected { .. }) if wanted > from => tail.restart(wanted),
+                Err(_) => {}
             }
             tail.fetch = None;
             // The readers may be gone. That is not an error.
@@ -161,6 +178,6 @@ impl Tail {
     }
 
     fn restart(&mut self, start: u64) {
-        *self = Tail { start, ..Tail::default() };
+        *self = Tail { start, fetch: self.fetch.take(), ..Tail::default() };
     }
 }
