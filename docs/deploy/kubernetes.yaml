@@ -96,6 +96,8 @@ spec:
             # Set this to "true" once the cluster is healthy, so that empty volumes never form a second one.
             - name: RAFT_JOIN
               value: "false"
+            - name: RAFT_SELF_REPAIR
+              value: "true"
             - name: RAFT_CLIENT_ADDRESSES
               value: 1=raft-1.raft:7001,2=raft-2.raft:7001,3=raft-3.raft:7001
             - name: RAFT_PEER_ADDRESS

@@ -104,6 +104,9 @@ pub struct Config {
     /// Time between two comparisons of the replicas' states, if the state machine has a digest. Use the same
     /// value on every node. 0 leaves only the comparisons on request. Default: 300 s.
     pub digest_interval: Duration,
+    /// Give a member that returns with an empty disk its data and its role back. A `Service` also repairs
+    /// damaged files when it starts. Use the same value on every node. Default: false.
+    pub self_repair: bool,
 }
 
 impl Default for Config {
@@ -138,6 +141,7 @@ impl Default for Config {
             snapshot_bytes_per_second: 0,
             scrub_bytes_per_second: 4 << 20,
             digest_interval: Duration::from_secs(300),
+            self_repair: false,
         }
     }
 }

@@ -132,6 +132,11 @@ pub enum EventKind {
         /// ended.
         failure: Option<String>,
     },
+    /// The node has taken a step of [`Config::self_repair`](crate::Config::self_repair).
+    SelfRepair {
+        /// What the node does and why, beginning with a verb.
+        action: String,
+    },
 }
 
 /// The events of a node, in order. To unsubscribe, drop this value.
@@ -422,6 +427,7 @@ impl EventPublisher {
                 reported.sending.insert(*to, snapshot.id);
                 Some(EventKind::SnapshotSendStarted { peer: *to, snapshot: snapshot.clone() })
             }
+            Effect::SelfRepair { action } => Some(EventKind::SelfRepair { action: action.clone() }),
             Effect::FenceLifted { fence } => Some(EventKind::FenceLifted { fence: *fence }),
             _ => None,
         }

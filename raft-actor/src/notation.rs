@@ -160,6 +160,7 @@ pub fn show_effect(node: NodeId, effect: &Effect) -> String {
         }
         Effect::PeerFenced { peer } => format!("learns that n{peer} is fenced"),
         Effect::FenceLifted { fence } => format!("is no longer fenced by term {fence}"),
+        Effect::SelfRepair { action } => action.clone(),
         Effect::TakeSnapshot => "takes a snapshot".to_owned(),
         Effect::TakeFullSnapshot => "takes a snapshot for a peer".to_owned(),
         Effect::SkipIndexes { last } => format!("skips to {last}"),

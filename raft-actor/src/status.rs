@@ -138,6 +138,9 @@ pub struct Status {
     /// Whether the reason for `refusal` is that the cluster knows this node with another data directory.
     #[serde(default)]
     pub is_disk_replaced: bool,
+    /// [`Config::self_repair`](crate::Config::self_repair).
+    #[serde(default)]
+    pub self_repair: bool,
     /// Set if this node can't decode a command or restore a snapshot that the leader has sent. Contains the
     /// reason, and what to do about it. The node keeps running with the data that it has.
     #[serde(default)]

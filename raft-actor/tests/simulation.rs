@@ -14,7 +14,7 @@ use raft_actor_testkit::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::replay::assert_replays;
+use crate::{replay::assert_replays, support::first_seed};
 
 /// A deliberate bug, as an application might have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,6 +214,14 @@ fn no_rule_is_broken_under_any_combination_of_faults() {
         let missing: Vec<&str> = kinds.filter(|name| total.count(name) == 0).collect();
         assert_eq!(missing, [""; 0], "every kind of fault occurs");
     }
+}
+
+#[test]
+fn lost_disks_heal_without_an_operator_under_any_combination_of_faults() {
+    let faults = Faults::default().with(FaultKind::LostDisk, 12).every(Duration::from_secs(1));
+    let simulation = simulation(Bug::None).with_self_repair().faults(faults).clients(2);
+    let total = simulation.check(first_seed()..first_seed() + seeds(3));
+    assert_covered(&total, &[(coverage::ACKNOWLEDGED, 50), (coverage::DISKS_HEALED, 1)]);
 }
 
 #[test]

@@ -265,3 +265,8 @@ impl<H: SnapshotHooks> SnapshotStorage for HookedSnapshots<H> {
         self.1.scrubber()
     }
 }
+
+/// `TEST_FIRST_SEED` repeats a seed, or divides the seeds among several processes.
+pub(crate) fn first_seed() -> u64 {
+    std::env::var("TEST_FIRST_SEED").map_or(0, |seed| seed.parse().expect("TEST_FIRST_SEED is a number"))
+}

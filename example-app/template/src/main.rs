@@ -15,5 +15,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    Service::start(machine::Seats::default()).await.with_queries().serve(routes::add).await
+    // With this setting, a lost disk and a damaged file heal without an operator.
+    let builder = Service::builder(machine::Seats::default()).default_setting("self_repair", "true");
+    builder.start_or_exit().await.with_queries().serve(routes::add).await
 }

@@ -15,6 +15,7 @@ use raft_storage_file::{
 };
 use serde_json::{Value, json};
 
+use super::self_repair::{await_health, lose_disk};
 use crate::{
     PROGRAM,
     harness::{Cluster, load::Load, wait_until},
@@ -328,11 +329,34 @@ fn a_rolling_upgrade_from_0_1_2_loses_no_write_and_applies_none_twice() {
     upgrade_the_store(V0_1_2);
 }
 
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+fn a_lost_disk_heals_during_a_rolling_upgrade_from_0_1_2() {
+    upgrade_the_store_with(V0_1_2, |upgrade| {
+        for node in [1, 2] {
+            upgrade.cluster.variables.insert(node, vec![("RAFT_SELF_REPAIR", "true".to_owned())]);
+            upgrade.restart(node, "TERM", Release::New);
+        }
+        // Node 3 still runs the old release, and commits each step.
+        upgrade.write_with_leader(1);
+        lose_disk(&mut upgrade.cluster, 2);
+        await_health(&upgrade.cluster);
+        upgrade.write_with_leader(3);
+        assert_eq!(upgrade.status(3, "").members.voters.len(), 3);
+        upgrade.restart(3, "TERM", Release::New);
+        upgrade.check_session();
+    });
+}
+
 fn upgrade_the_store(old: Release) {
+    upgrade_the_store_with(old, Upgrade::run);
+}
+
+fn upgrade_the_store_with(old: Release, run: fn(&mut Upgrade)) {
     let mut upgrade = Upgrade::start(old, Application::Store);
     let load = Load::start(&addresses(&upgrade.cluster), 6, PAUSE);
     load.wait_for_writes(200);
-    upgrade.run();
+    run(&mut upgrade);
     load.wait_for_writes(200);
     let (record, cluster) = (load.stop(), &upgrade.cluster);
     println!("{} writes acknowledged, {} unknown", record.acknowledged.len(), record.unknown.len());

@@ -8,7 +8,8 @@
 //!
 //! So the leader records the incarnation of each member's log in the membership. If a node with the same id
 //! sends another incarnation, the other nodes reject its messages until the member has been removed and added
-//! again. A node does not start elections if the membership records a different incarnation for it.
+//! again, or [repaired](super::lost_disks). A node does not start elections if the membership records a
+//! different incarnation for it.
 //!
 //! After a member was removed and added again, messages from before its removal can still arrive, and the
 //! node can even return with its old data directory. So the leader records an incarnation only after the node
@@ -147,6 +148,8 @@ impl Raft {
     fn is_recorded_in(&self, membership: &Membership) -> bool {
         let own = self.identity.incarnation;
         match membership.incarnation(self.id) {
+            // A node in the repair of its disk may have restarted without `join`, and with a part of the log.
+            0 if self.config.self_repair && own != 0 && !membership.is_voter(self.id) => false,
             0 => !self.identity.is_joining,
             recorded => recorded == own || own == 0,
         }

@@ -332,6 +332,9 @@ pub enum Effect {
     /// Store the current state as a full snapshot that ends at `last`, far beyond the log. Then report
     /// [`Input::IndexesSkipped`]. Only a node of a restored or recovered cluster does this, once.
     SkipIndexes { last: LogId },
+    /// The node has taken a step of [`Config::self_repair`](crate::Config::self_repair). The text begins with
+    /// a verb, and gives the reason.
+    SelfRepair { action: String },
 }
 
 /// Why a node reads old entries from its log.

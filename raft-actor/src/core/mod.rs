@@ -75,6 +75,7 @@ mod eligibility;
 mod eviction;
 mod healing;
 mod identity;
+mod lost_disks;
 mod readiness;
 mod reads;
 mod reconfiguration;

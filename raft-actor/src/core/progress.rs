@@ -73,6 +73,8 @@ pub(super) struct Progress {
     pub(super) readiness: Readiness,
     /// When the leader last received a reply from the peer in this term.
     last_reply: Option<Time>,
+    /// The first and the last time since that reply at which an empty node with the peer's id has replied.
+    pub(super) only_empty: Option<(Time, Time)>,
     /// Whether the link to the peer has broken since that reply.
     pub(super) is_disconnected: bool,
     /// Whether the peer is catching up. This begins when entries for it must be read from disk, and ends when
@@ -141,7 +143,7 @@ impl Progress {
             snapshot.is_asking = true;
             snapshot.retry_at = Time(0);
         }
-        self.last_reply = Some(now);
+        (self.last_reply, self.only_empty) = (Some(now), None);
         self.is_disconnected = false;
     }
 

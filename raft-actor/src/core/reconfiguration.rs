@@ -64,14 +64,16 @@ impl Raft {
                 && self.check_can_vote(**node).is_ok()
         };
         let mut ready = now.pending_promotions().iter().filter(has_caught_up);
-        if let Some(target) = ready.find_map(|node| self.target(&MembershipChange::new().promote(*node)).ok())
-        {
+        let promote =
+            |node: &NodeId| Some((*node, self.target(&MembershipChange::new().promote(*node)).ok()?));
+        if let Some((node, target)) = ready.find_map(promote) {
             self.append_membership(self.with_known_voters(target).enter_joint(now));
+            self.report_repair(format!("promotes node {node}, because it has caught up"));
         }
     }
 
     /// Returns an error if this node cannot start any change now.
-    fn check_can_change(&self) -> Result<(), ChangeError> {
+    pub(super) fn check_can_change(&self) -> Result<(), ChangeError> {
         self.accepts_proposals().map_err(|leader| ChangeError::NotLeader { leader })?;
         if !self.has_committed_in_term() {
             // Ongaro 2015, on single-server changes: an earlier leader may have started a change that is not
@@ -88,7 +90,7 @@ impl Raft {
     }
 
     /// Returns the membership after the change, or an error if the change is not possible.
-    fn target(&self, change: &MembershipChange) -> Result<Membership, ChangeError> {
+    pub(super) fn target(&self, change: &MembershipChange) -> Result<Membership, ChangeError> {
         let now = self.membership();
         let target = now.apply(change)?;
         if target.voters() == now.voters() {

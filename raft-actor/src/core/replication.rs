@@ -186,6 +186,8 @@ impl Raft {
         peer.readiness = reply.readiness;
         if reply.fenced && !peer.is_fenced {
             effects.push(Effect::PeerFenced { peer: from });
+            let action = format!("completes the log of node {from}, because it has lost entries");
+            effects.extend(config.self_repair.then_some(Effect::SelfRepair { action }));
         }
         peer.is_fenced = reply.fenced;
         match reply.outcome {

@@ -542,6 +542,7 @@ impl Raft {
             id: self.id,
             incarnation: self.identity.incarnation,
             election_timeout: Some(self.config.election_timeout_max),
+            self_repair: self.config.self_repair,
             role: self.role(),
             term: self.term(),
             voted_for: self.voted_for(),

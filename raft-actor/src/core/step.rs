@@ -121,6 +121,10 @@ impl Raft {
         self.watch_disk();
         self.continue_change();
         self.record_incarnations();
+        if self.config.self_repair {
+            self.join_if_yielded();
+            self.repair_lost_disk();
+        }
         self.raise_version();
         if !self.membership().pending_promotions().is_empty() {
             self.promote_pending();
@@ -270,8 +274,11 @@ impl Raft {
         }
         let Some(term) = message.term() else { return };
         // No node enters the last term, because there could be no election after that term.
-        if from == self.id || term.0 == u64::MAX || !self.accepts_identity(from, identity) {
+        if from == self.id || term.0 == u64::MAX {
             return;
+        }
+        if !self.accepts_identity(from, identity) {
+            return self.notice_lost_disk(from, identity, &message);
         }
         if term < self.term() {
             return self.reject_stale(from, &message);

@@ -115,6 +115,9 @@ impl Parts {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
         } = recovered;
         self.joins |= self.joins_if_empty && state.last() == LogId::ZERO;
+        // The node has already given up its own first entry. See `Raft::join_if_yielded`.
+        self.joins |=
+            self.config.self_repair && state.last() == LogId::ZERO && state.hard_state.fence.is_some();
         // A storage may write the term before the entry, so a crash can leave half of the first write.
         let is_torn = state.hard_state == FIRST_TERM && state.last() == LogId::ZERO && self.backup.is_none();
         if (state.is_new() || is_torn) && !self.joins {

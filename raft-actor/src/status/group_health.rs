@@ -25,6 +25,11 @@ pub struct GroupHealth {
     pub is_writable: bool,
     /// What the digests of the members show.
     pub comparison: Comparison,
+    /// Whether the leader has [`Config::self_repair`](crate::Config::self_repair).
+    pub self_repair: bool,
+    /// The learners with a pending promotion, if any node has `self_repair`. A voter is such a learner during
+    /// its repair, so the group is not healthy without them.
+    pub awaited_voters: BTreeSet<NodeId>,
 }
 
 impl GroupHealth {
@@ -69,6 +74,13 @@ impl GroupHealth {
         let mut group =
             GroupHealth { leader: leader.map(|it| it.id), members, problems, ..GroupHealth::default() };
 
+        group.self_repair = leader.is_some_and(|leader| leader.self_repair);
+        if all().any(|it| it.self_repair) {
+            group.awaited_voters.clone_from(group.members.pending_promotions());
+        }
+        for node in &group.awaited_voters {
+            group.problems.entry(*node).or_insert(Cause::CatchingUp);
+        }
         let works = |node: &NodeId| group.members.is_voter(*node) && !group.problems.contains_key(node);
         let cut_off: Vec<_> = all().filter(|it| works(&it.id) && it.unreachable.iter().any(works)).collect();
         group.problems.extend(cut_off.into_iter().map(|it| (it.id, Cause::Partitioned)));
@@ -99,7 +111,7 @@ impl GroupHealth {
     /// Returns whether the group is writable, no voter has a problem, no replica differs, and no second
     /// cluster has responded.
     pub fn is_healthy(&self) -> bool {
-        let learners = self.members.learners();
+        let learners = &self.members.learners() - &self.awaited_voters;
         let is_harmless = |node: &NodeId| learners.contains(node) && !self.members.is_voter(*node);
         self.is_writable && self.comparison.divergence.is_none() && self.problems.keys().all(is_harmless)
     }

@@ -356,8 +356,11 @@ impl Invariants {
         ensure(leader == id, ELECTION_SAFETY, || {
             format!("term {term} has two leaders: n{leader} and n{id}")
         })?;
-        // Ignore removed peers: such a node may rejoin with an empty disk.
-        let members = raft.match_indexes().filter(|(peer, _)| raft.membership().contains(*peer));
+        // Ignore removed peers: such a node may rejoin with an empty disk. The same holds for a learner whose
+        // incarnation the leader has cleared.
+        let (members, has_incarnations) = (raft.membership(), raft.identity().incarnation != 0);
+        let is_cleared = |peer| has_incarnations && members.incarnation(peer) == 0 && !members.is_voter(peer);
+        let members = raft.match_indexes().filter(|(peer, _)| members.contains(*peer) && !is_cleared(*peer));
         let matches: BTreeMap<NodeId, LogIndex> = members.collect();
         let before = before.filter(|(led, ..)| *led == term);
         // A leader's log only grows. After the first check, only entries whose commit was observed late

@@ -79,6 +79,8 @@ pub(super) struct Machine {
     pub(super) address: String,
     pub(super) members: BTreeMap<NodeId, String>,
     pub(super) join: bool,
+    pub(super) self_repair: bool,
+    pub(super) append_entries_max: u64,
     pub(super) restore: Option<PathBuf>,
 }
 
@@ -120,6 +122,7 @@ impl Machine {
     pub(super) async fn start(self, is_sharded: bool) {
         let mut config = Config::default();
         (config.snapshot_entries, config.trailing_entries) = (60, 20);
+        (config.self_repair, config.append_entries_max) = (self.self_repair, self.append_entries_max);
         let (inbox, process) = if is_sharded {
             let groups = Groups::new(self.id, self.members.clone(), self.clone(), self.tasks.clone());
             let builder = ShardedNode::builder(&groups, self.clone()).config(config).joins(self.join);

@@ -4,4 +4,5 @@ mod addresses;
 mod bootstrap;
 mod machine;
 mod random;
+mod self_repair;
 mod site;

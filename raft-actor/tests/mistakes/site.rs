@@ -64,6 +64,8 @@ impl Site {
             address: format!("host{id}"),
             members: BTreeMap::new(),
             join: false,
+            self_repair: false,
+            append_entries_max: raft_actor::Config::default().append_entries_max,
             restore: None,
         };
         let machines = RefCell::new((1..=MACHINES).map(|id| (id, machine(id))).collect());
@@ -193,13 +195,17 @@ impl Site {
 
     /// Asks all nodes that run, strays too.
     pub(super) async fn can_lose_one(&self) -> bool {
+        self.health().await.can_lose_a_node()
+    }
+
+    pub(super) async fn health(&self) -> Health {
         let evidence = async |process| match process {
             Process::Plain(node) => node.status().await.into(),
             Process::Sharded(groups, _) => groups.evidence().await,
         };
         let ask = async |id| Some((NodeId(id), self.call(id, evidence).await?));
         let nodes = join_all(self.running().into_iter().map(ask)).await.into_iter().flatten().collect();
-        Health::of(&nodes).can_lose_a_node()
+        Health::of(&nodes)
     }
 
     /// Gives these nodes time to form a cluster, and checks that they serve neither writes nor local reads.
@@ -217,7 +223,7 @@ impl Site {
         }
     }
 
-    async fn describe(&self) -> String {
+    pub(super) async fn describe(&self) -> String {
         let mut text = String::new();
         for group in self.groups() {
             for id in self.running() {

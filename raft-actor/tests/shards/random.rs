@@ -2,7 +2,7 @@
 //! Meanwhile, the operator takes backups, and upgrades the bank to a release with other formats. On most
 //! nodes, the groups share one log. On the others, each has a disk that can fail alone.
 
-use std::{env, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use raft_actor_testkit::{
     FaultKind, Faults, Simulation, seeds,
@@ -11,7 +11,7 @@ use raft_actor_testkit::{
 use raft_storage_file::simulation::SimulatedStorage;
 
 use super::accounts::Customers;
-use crate::replay::assert_replays;
+use crate::{replay::assert_replays, support::first_seed};
 
 fn simulation() -> Simulation<Customers> {
     let faults = Faults::default().with(FaultKind::LostDisk, 6).every(Duration::from_millis(1500));
@@ -20,11 +20,6 @@ fn simulation() -> Simulation<Customers> {
         0 => Arc::new(MemoryDisk::new().with_incarnation(seed | 1)),
         _ => Arc::new(SimulatedStorage::new(seed)),
     })
-}
-
-/// `TEST_FIRST_SEED` repeats a seed, or divides the seeds among several processes.
-fn first_seed() -> u64 {
-    env::var("TEST_FIRST_SEED").map_or(0, |seed| seed.parse().expect("TEST_FIRST_SEED is a number"))
 }
 
 #[test]
@@ -48,6 +43,13 @@ fn no_write_is_lost_or_repeated_and_no_read_is_stale() {
         (coverage::OLD_RETRIES, seeds(10)),
     ];
     assert_eq!(total.below(&minimum), Vec::<String>::new());
+}
+
+#[test]
+fn lost_disks_heal_in_every_group_without_an_operator() {
+    let total = simulation().with_self_repair().sharded().check(first_seed()..first_seed() + seeds(2));
+    println!("{total}");
+    assert_eq!(total.below(&[(coverage::DISKS_HEALED, seeds(1))]), Vec::<String>::new());
 }
 
 #[test]

@@ -35,10 +35,13 @@ use crate::{
     flags::{group, invalid, list, parse_member_address, switch},
     status::print_json,
     table::table,
+    terminal::replace_line,
 };
 
 /// How long the first plan waits for elections, and for nodes that are starting.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it waits while the cluster repairs a node by itself.
+const REPAIR_WAIT_MAX: Duration = Duration::from_secs(300);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) fn commands() -> [Command; 3] {
@@ -67,7 +70,9 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let goal: Goal = goal(command, flags)?;
     let mut observer: Observer = Observer::new(operator);
-    let (layout, plan): (Layout, Plan) = first_plan(&mut observer, &goal)?;
+    let planned: Result<(Layout, Plan), Failure> = first_plan(&mut observer, &goal, json);
+    replace_line("", json);
+    let (layout, plan): (Layout, Plan) = planned?;
     let printed: io::Result<()> = if json { Ok(()) } else { print_plan(&layout, &plan, out) };
     let is_dry_run: bool = flags.get_flag("dry-run");
     let report = |steps: &[Step]| json!({ "steps": steps, "notes": plan.notes, "dry_run": is_dry_run });
@@ -112,12 +117,19 @@ fn goal(command: &str, flags: &ArgMatches) -> Result<Goal, Failure> {
     }
 }
 
-fn first_plan(observer: &mut Observer, goal: &Goal) -> Result<(Layout, Plan), Failure> {
-    let start: Instant = Instant::now();
+fn first_plan(observer: &mut Observer, goal: &Goal, json: bool) -> Result<(Layout, Plan), Failure> {
+    let (began, mut start): (Instant, Instant) = (Instant::now(), Instant::now());
     loop {
         let layout: Layout = observer.observe()?;
         match planner::plan(&layout, goal) {
             Ok(plan) => return Ok((layout, plan)),
+            Err(Refusal::NotNow(cause))
+                if !layout.repairs.is_empty() && began.elapsed() < REPAIR_WAIT_MAX =>
+            {
+                replace_line(&format!("waiting: {cause}"), json);
+                thread::sleep(CHECK_EVERY);
+                start = Instant::now();
+            }
             Err(Refusal::NotNow(_)) if start.elapsed() < TIMEOUT => thread::sleep(CHECK_EVERY),
             Err(refusal) => return Err(Failure::Refused(format!("{refusal}\nnothing was changed"))),
         }

@@ -36,7 +36,13 @@ pub(crate) fn run(
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))
     };
     let replace = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
-        let [add, prioritize, swap] = plan(cluster).map_err(Failure::Refused)?;
+        let [add, prioritize, mut swap] = plan(cluster).map_err(Failure::Refused)?;
+        // A voter is a learner while the cluster repairs its disk.
+        if swap.promote.is_empty()
+            && operator.cluster_health()?.1.awaited_voters.values().any(|it| it.contains(&old))
+        {
+            swap.promote.push(new);
+        }
         operator.change_members(&add)?;
         operator.change_members(&prioritize).map_err(|error| added(error.into()))?;
         progress.wait(operator, new, |cluster| has_caught_up(cluster, new))?;

@@ -94,6 +94,7 @@ fn words(node: NodeId, change: &EventKind) -> String {
         EventKind::FenceLifted { fence } => {
             format!("has a complete log and votes again: the fence of term {fence} is gone")
         }
+        EventKind::SelfRepair { action } => action.clone(),
         EventKind::Stopped { failure: None } => "has stopped".to_owned(),
         EventKind::Stopped { failure: Some(reason) } => format!("has stopped after an error: {reason}"),
         other => format!("{other:?}"),

@@ -19,6 +19,7 @@ use raft_net_http::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    defaults::with_default,
     logging,
     service::{CustomService, Service},
     storage,
@@ -42,7 +43,9 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
 
     /// Returns a builder with the defaults of [`Service::start`].
     pub fn builder(state: S) -> ServiceBuilder<S> {
-        ServiceBuilder::new(SerdeMachine::new(state), |machine| machine)
+        let mut builder: ServiceBuilder<S> = ServiceBuilder::new(SerdeMachine::new(state), |machine| machine);
+        builder.needs_snapshot_files = true;
+        builder
     }
 }
 
@@ -70,9 +73,12 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
     machine: M,
     state: fn(&M) -> &S,
     settings: Option<Settings>,
+    defaults: Vec<Definition>,
     steps: Vec<Step<M>>,
     has_storage: bool,
     has_snapshots: bool,
+    /// Whether the state certainly comes from the default files, so that the node can't start without them.
+    needs_snapshot_files: bool,
     /// Set from the moment that the builder reads the settings of the process.
     early_exit: Option<EarlyExit>,
 }
@@ -83,9 +89,11 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             machine,
             state,
             settings: None,
+            defaults: Vec::new(),
             steps: Vec::new(),
             has_storage: false,
             has_snapshots: false,
+            needs_snapshot_files: false,
             early_exit: None,
         }
     }
@@ -93,6 +101,18 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// Sets the settings. Default: [`Settings::of_this_process`], which exits if they are invalid.
     pub fn settings(mut self, settings: Settings) -> ServiceBuilder<S, M> {
         self.settings = Some(settings);
+        self
+    }
+
+    /// Changes the default of one of the framework's settings, such as `self_repair`. A flag, a variable or
+    /// the file can still set it. Call this before `read_settings`. It has no effect with `settings`.
+    ///
+    /// # Panics
+    ///
+    /// There is no such setting, or it is required.
+    #[track_caller]
+    pub fn default_setting(mut self, name: &str, value: &'static str) -> ServiceBuilder<S, M> {
+        self.defaults.push(with_default(name, value));
         self
     }
 
@@ -128,7 +148,8 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         read: impl FnOnce(&mut Values) -> T,
     ) -> (ServiceBuilder<S, M>, T) {
         self.early_exit = Some(exit_on_early_signal());
-        let (settings, own) = Settings::of_this_process_with_own(own, read, self.check());
+        let (settings, own) =
+            Settings::of_this_process_with_own(&[&self.defaults, own].concat(), read, self.check());
         (self.settings(settings), own)
     }
 
@@ -141,7 +162,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         // A program that passes its own settings may already serve other clients.
         self.settings.take().unwrap_or_else(|| {
             self.early_exit = Some(exit_on_early_signal());
-            Settings::of_this_process_with(self.check())
+            Settings::of_this_process_with_own(&self.defaults, |_| (), self.check()).0
         })
     }
 
@@ -159,13 +180,15 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
 
     /// Sets the transport for Raft messages. Deliver incoming messages to [`Node::inbox`]. The admin routes
     /// still reach the other nodes over HTTP. Default: [`Settings::transport`].
-    pub fn transport(self, transport: impl Transport) -> ServiceBuilder<S, M> {
-        self.configure(|node| node.transport(transport))
+    pub fn transport(mut self, transport: impl Transport) -> ServiceBuilder<S, M> {
+        self.steps.push(Box::new(|node| node.transport(transport)));
+        self
     }
 
     /// Sets the runtime of the actors. Default: an actix arbiter with its own thread.
-    pub fn runtime(self, runtime: impl Runtime) -> ServiceBuilder<S, M> {
-        self.configure(|node| node.runtime(runtime))
+    pub fn runtime(mut self, runtime: impl Runtime) -> ServiceBuilder<S, M> {
+        self.steps.push(Box::new(|node| node.runtime(runtime)));
+        self
     }
 
     /// Changes the builder of the node after the settings have been applied, for example to add an observer.
@@ -175,6 +198,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         mut self,
         change: impl FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send + 'static,
     ) -> ServiceBuilder<S, M> {
+        self.needs_snapshot_files = false;
         self.steps.push(Box::new(change));
         self
     }
@@ -197,6 +221,11 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         let mut builder = settings
             .configure(Node::builder(settings.node_id, Sessions::new(self.machine)))?
             .transport(settings.transport().with_sharding(false));
+        if self.needs_snapshot_files {
+            storage::repair(&settings);
+        } else if !self.has_storage {
+            storage::repair_log(&settings);
+        }
         if !self.has_storage {
             builder = builder.storage(storage::open_log(&settings)?);
         }

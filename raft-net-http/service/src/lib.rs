@@ -5,6 +5,7 @@
 mod axum_server;
 mod builder;
 mod client;
+mod defaults;
 mod embedding;
 mod error;
 mod event_stream;

@@ -17,6 +17,7 @@ use raft_net_http::{
 
 use crate::{
     builder::exit,
+    defaults::with_default,
     logging,
     sharded::{CustomShardedService, ShardedService},
     storage,
@@ -70,6 +71,7 @@ pub struct ShardedServiceBuilder<S, M: Sharded = SerdeMachine<S>> {
     initial_groups: u32,
     shards: u32,
     settings: Option<Settings>,
+    defaults: Vec<Definition>,
     runtime: Option<SharedRuntime>,
     transport: Option<WithTransport>,
     storage: Option<WithStorage<M>>,
@@ -84,6 +86,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             initial_groups: INITIAL_GROUPS,
             shards: SHARDS,
             settings: None,
+            defaults: Vec::new(),
             runtime: None,
             transport: None,
             storage: None,
@@ -109,6 +112,17 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         ShardedServiceBuilder { settings: Some(settings), ..self }
     }
 
+    /// Does the same as [`ServiceBuilder::default_setting`](crate::ServiceBuilder::default_setting).
+    ///
+    /// # Panics
+    ///
+    /// There is no such setting, or it is required.
+    #[track_caller]
+    pub fn default_setting(mut self, name: &str, value: &'static str) -> ShardedServiceBuilder<S, M> {
+        self.defaults.push(with_default(name, value));
+        self
+    }
+
     /// Does the same as [`ServiceBuilder::read_settings`](crate::ServiceBuilder::read_settings).
     ///
     /// # Panics
@@ -121,7 +135,8 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     ) -> (ShardedServiceBuilder<S, M>, T) {
         self.early_exit = Some(exit_on_early_signal());
         let check = |settings: &Settings| storage::check_sharded(settings, self.storage.is_none());
-        let (settings, own) = Settings::of_this_process_with_own(own, read, check);
+        let (settings, own) =
+            Settings::of_this_process_with_own(&[&self.defaults, own].concat(), read, check);
         (self.settings(settings), own)
     }
 
@@ -158,7 +173,8 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         let _early_exit = self.settings.is_none().then(exit_on_early_signal);
         let uses_files: bool = self.storage.is_none();
         let settings: Settings = self.settings.unwrap_or_else(|| {
-            Settings::of_this_process_with(|settings| storage::check_sharded(settings, uses_files))
+            let check = |settings: &Settings| storage::check_sharded(settings, uses_files);
+            Settings::of_this_process_with_own(&self.defaults, |_| (), check).0
         });
         logging::start();
         let runtime: SharedRuntime = match self.runtime {
@@ -171,7 +187,10 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         };
         let builder: ShardedNodeBuilder<M> = match self.storage {
             Some(with_storage) => with_storage(&groups),
-            None => ShardedNode::<M>::builder(&groups, storage::group_storage(&settings)?),
+            None => {
+                storage::repair(&settings);
+                ShardedNode::<M>::builder(&groups, storage::group_storage(&settings)?)
+            }
         };
         let builder: ShardedNodeBuilder<M> =
             settings.configure_sharded(builder.initial_groups(self.initial_groups).shards(self.shards))?;

@@ -7,7 +7,9 @@ use std::{
 };
 
 use raft_net_http::{Settings, settings::SettingsError};
-use raft_storage_file::{FileLog, FileSnapshots, Identity, SharedGroupStorage, layout::is_foreign};
+use raft_storage_file::{
+    FileLog, FileSnapshots, Identity, SharedGroupStorage, layout::is_foreign, repair::self_repair,
+};
 
 /// The log of the shard map, which every sharded node has.
 const MAP_LOG: &str = "group0/raft";
@@ -35,6 +37,21 @@ fn all_problems(
     let mut problems: Vec<String> = settings.err().map(|error| error.problems).unwrap_or_default();
     problems.extend(data.err().map(|error| format!("data: {error}")));
     if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
+}
+
+/// Repairs the log and the snapshots, which must both have their default storage.
+pub(crate) fn repair(settings: &Settings) {
+    if settings.raft.self_repair {
+        self_repair(&settings.data, identity(settings));
+    }
+}
+
+/// Repairs only if the log itself is damaged. A database may start without its snapshot, and a program may
+/// keep its snapshots elsewhere.
+pub(crate) fn repair_log(settings: &Settings) {
+    if settings.raft.self_repair {
+        self_repair(&settings.data.join("raft"), identity(settings));
+    }
 }
 
 pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {

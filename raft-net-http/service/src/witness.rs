@@ -33,6 +33,7 @@ async fn serve(settings: &Settings) -> ExitCode {
 }
 
 async fn start(settings: &Settings) -> Result<Node<Witness>, Box<dyn Error>> {
+    storage::repair(settings);
     let builder = settings
         .configure(Node::witness(settings.node_id))?
         .transport(settings.transport().with_sharding(false))

@@ -15,6 +15,7 @@ mod public_routes;
 mod remote;
 #[cfg(target_os = "linux")]
 mod scheduling;
+mod self_repair;
 mod sharded;
 mod sharded_data;
 mod shutdown;

@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, ArgMatches};
 
 use super::{
     DEFINITIONS, Definition, Settings, SettingsError, Sources, Values, command_with_settings,
-    table::{in_effect, is_taken},
+    table::{in_effect, is_ours, is_taken},
 };
 use crate::{LogWriter, run::EXIT_REFUSED};
 
@@ -50,7 +50,7 @@ pub(super) fn read(
 /// Refuses a name of the framework, because the node would take the value, and the program would get none.
 fn with_own(own: &[Definition]) -> Vec<Definition> {
     let all: Vec<Definition> = [DEFINITIONS, own].concat();
-    for Definition { name, .. } in own {
+    for Definition { name, .. } in own.iter().filter(|it| !is_ours(it)) {
         let is_setting: bool = DEFINITIONS.iter().any(|it| it.name == *name) && !is_taken(&all, name);
         assert!(
             !is_setting && !OPTIONS.contains(name),
@@ -66,9 +66,10 @@ fn parse_arguments(own: &[Definition]) -> ArgMatches {
         .action(ArgAction::SetTrue)
         .help("Check the configuration, list every problem, and exit");
     // `--help` keeps this order, and the framework's settings fill several screens.
-    let definitions: Vec<Definition> = [own, DEFINITIONS].concat();
+    let (defaults, own): (Vec<Definition>, Vec<Definition>) = own.iter().partition(|it| is_ours(it));
+    let definitions: Vec<Definition> = [&own, DEFINITIONS, &defaults].concat();
     let mut command = command_with_settings(command_with_version().arg(only_check), &definitions);
-    for setting in in_effect(own).filter(|it| it.required) {
+    for setting in in_effect(&own).filter(|it| it.required) {
         command = command.mut_arg(setting.name, |flag| flag.help(format!("{} [required]", setting.about)));
     }
     command.try_get_matches().unwrap_or_else(|error| {

@@ -18,10 +18,10 @@ use crate::{Tls, Tokens};
 const HTTP_WORKERS_MAX: usize = 256;
 
 /// The settings that are newer than a release. A program may have one of its own with such a name.
-const ADDED: [&str; 3] = ["apply_inline", "drain_period_ms", "idle_timeout_ms"];
+const ADDED: &[&str] = &["apply_inline", "drain_period_ms", "idle_timeout_ms", "self_repair"];
 
 /// Returns whether this is a row of the table, perhaps with another default.
-fn is_ours(definition: &Definition) -> bool {
+pub(super) fn is_ours(definition: &Definition) -> bool {
     DEFINITIONS.iter().any(|row| (row.name, row.about) == (definition.name, definition.about))
 }
 
@@ -144,6 +144,10 @@ table! {
          grows without limit. By default, there is no trace.";
 
     [Config]
+    new("self_repair", "false") => self_repair: values.flag(name),
+        "Heal without an operator. A member that returns with an empty disk gets its data and its role\n\
+         back. A node repairs damaged files when it starts, if the other voters have the data. Use the same\n\
+         value on every node.";
     new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
         "Time between heartbeats of a busy leader, in milliseconds. An idle leader sends a heartbeat every\n\
          election_timeout_min_ms / 3.";

@@ -58,11 +58,9 @@ impl Consensus {
                 reports::log_lost_entries(&self.raft, leader, acknowledged, fenced);
             }
             Effect::PeerFenced { peer } => reports::log_fenced_peer(&self.raft, peer),
-            Effect::FenceLifted { fence } => {
-                tracing::info!(
-                    target: LOG_TARGET,
-                    node = %self.raft.id(), %fence, "the log is complete; this node votes again"
-                );
+            Effect::FenceLifted { fence } => self.log_lifted_fence(fence),
+            Effect::SelfRepair { action } => {
+                tracing::warn!(target: LOG_TARGET, node = %self.raft.id(), "self-repair: this node {action}");
             }
             Effect::SkipIndexes { last } => self.replace_state(ToApplier::SkipTo(last), now),
             Effect::TakeSnapshot => self.take_snapshot(false, now),
@@ -85,6 +83,11 @@ impl Consensus {
             Effect::FinishSnapshot { snapshot } => self.send_to_snapshotter(ToSnapshotter::Finish(snapshot)),
             Effect::RetainSnapshots { ids } => self.send_to_snapshotter(ToSnapshotter::Retain(ids)),
         }
+    }
+
+    fn log_lifted_fence(&self, fence: Term) {
+        let node = self.raft.id();
+        tracing::info!(target: LOG_TARGET, %node, %fence, "the log is complete; this node votes again");
     }
 
     fn send_to_snapshotter(&self, message: ToSnapshotter) {

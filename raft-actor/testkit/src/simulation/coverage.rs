@@ -60,6 +60,8 @@ pub const PRIORITIES: &str = "priority changes";
 pub const REPAIRED_LOGS: &str = "repaired logs";
 /// Nodes that vote again after they have received the entries that they had lost.
 pub const FENCES_LIFTED: &str = "fences lifted";
+/// Nodes that have got their roles back without an operator, after they had lost their disks.
+pub const DISKS_HEALED: &str = "lost disks healed";
 /// Shards that have arrived in another group.
 pub const MOVES: &str = "shards moved";
 /// Data groups that have joined a sharded cluster.

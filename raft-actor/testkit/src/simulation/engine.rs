@@ -3,6 +3,7 @@
 //!
 //! It serves the clusters with one group and the sharded ones. Each supplies its [`Process`].
 
+mod lost_disks;
 mod machine_faults;
 mod network_faults;
 
@@ -135,6 +136,7 @@ pub(super) struct Engine<P> {
     pub(super) faults_in_progress: AtomicU64,
     machines: Mutex<Vec<Machine<P>>>,
     launch: Launch<P>,
+    initial_nodes: u64,
     next_id: AtomicU64,
     new_disk: NewDisk,
     disks: AtomicU64,
@@ -161,6 +163,7 @@ impl<P: Process> Engine<P> {
             faults_in_progress: AtomicU64::new(0),
             machines: Mutex::new(Vec::new()),
             launch,
+            initial_nodes: setup.nodes,
             next_id: AtomicU64::new(setup.nodes + 1),
             new_disk: setup.disks,
             disks: AtomicU64::new(0),

@@ -546,7 +546,7 @@ fn describe_disk_fault(fault: &Fault, node: &dyn Fn(&Target, &str) -> String) ->
         Fault::BitFlip { target, .. } => node(target, "has flipped bits on its disk after a shutdown"),
         Fault::LostDisk { target, same_id } => {
             let id = if *same_id { "the same id" } else { "another id" };
-            node(target, &format!("loses its disk, and is replaced by a node with {id}"))
+            node(target, &format!("loses its disk, and heals or is replaced by a node with {id}"))
         }
         Fault::OldCopy { target, after, .. } => {
             node(target, &format!("restarts with a copy of its disk that is {} old", time(*after)))

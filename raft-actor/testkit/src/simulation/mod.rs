@@ -92,6 +92,7 @@ pub struct Simulation<W: Workload> {
     config: Option<Config>,
     has_databases: bool,
     has_default_disks: bool,
+    has_self_repair: bool,
 }
 
 impl<W: Workload> Clone for Simulation<W> {
@@ -167,6 +168,7 @@ impl<W: Workload> Simulation<W> {
             config: None,
             has_databases: false,
             has_default_disks: true,
+            has_self_repair: false,
         }
     }
 
@@ -227,6 +229,21 @@ impl<W: Workload> Simulation<W> {
         self
     }
 
+    /// Turns [`Config::self_repair`] on. A node that [loses its disk](FaultKind::LostDisk) then restarts with
+    /// its old id, and must get its roles back without an operator. Sometimes two disks are lost at once, or
+    /// the old disk returns for a while. Your own [`Disk`] needs incarnations for this.
+    pub fn with_self_repair(mut self) -> Simulation<W> {
+        self.has_self_repair = true;
+        self.with_incarnations()
+    }
+
+    fn with_incarnations(mut self) -> Simulation<W> {
+        if self.has_default_disks {
+            self.disks = Arc::new(|seed| Arc::new(MemoryDisk::new().with_incarnation(seed | 1)));
+        }
+        self
+    }
+
     /// Runs one seed.
     ///
     /// # Errors
@@ -278,13 +295,15 @@ impl<W: Workload> Simulation<W> {
     }
 
     fn setup(&self, chance: &mut Chance) -> Setup {
-        Setup {
+        let mut setup = Setup {
             nodes: *chance.pick(&self.sizes),
             disk_time: chance.millis(0, 6),
             config: self.config_of(chance),
             disks: self.disks.clone(),
             is_upgraded: self.workload.previous_machine().is_none(),
-        }
+        };
+        setup.config.self_repair |= self.has_self_repair;
+        setup
     }
 
     fn config_of(&self, chance: &mut Chance) -> Config {

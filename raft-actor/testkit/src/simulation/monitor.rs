@@ -46,7 +46,7 @@ struct Verdict {
 struct State {
     invariants: Invariants,
     nodes: BTreeMap<NodeId, NodeState>,
-    /// The lost disks of a sharded cluster. An empty node can start there before its predecessor is removed,
+    /// The lost disks. With shards or self-repair, an empty node can start before its predecessor is removed,
     /// so a leader can still count what the predecessor has acknowledged.
     former_nodes: Vec<(NodeId, NodeState)>,
     /// A digest of each entry's output on the first node that applied it.
@@ -229,6 +229,23 @@ impl Monitor {
         state.former_nodes.extend(former.map(|former| (id, former)));
         state.invariants.forget(id);
         state.groups.values().for_each(|group| group.forget(id));
+    }
+
+    /// Forgets a node that has lost its disk, and stays a member.
+    pub(super) fn disk_was_lost(&self, id: NodeId) {
+        let mut state = self.lock();
+        let former = state.nodes.remove(&id);
+        state.former_nodes.extend(former.map(|former| (id, former)));
+        drop(state);
+        self.forget(id);
+    }
+
+    /// Records that a lost disk returns.
+    pub(super) fn disk_returns(&self, id: NodeId) {
+        self.disk_was_lost(id);
+        let mut state = self.lock();
+        state.nodes.entry(id).or_default().is_replaced = true;
+        state.groups.values().for_each(|group| group.disk_returns(id));
     }
 
     /// Records that an old copy replaces a node's disk.

@@ -20,10 +20,8 @@ mod run;
 mod server;
 mod upgrades;
 
-use std::sync::Arc;
-
 pub use self::releases::{Releases, ShardedWorkload};
-use super::{Coverage, Failure, MemoryDisk, Report, Simulation, seeds};
+use super::{Coverage, Failure, Report, Simulation, seeds};
 
 /// A simulation of sharded clusters, from [`Simulation::sharded`]. Cheap to clone.
 ///
@@ -61,11 +59,8 @@ impl<W: ShardedWorkload> Simulation<W> {
     ///
     /// With the `SimulatedStorage` of `raft-storage-file` as [disks](Simulation::disks), the groups of a node
     /// share one log, as they do in production. With disks in memory, each replica has its own.
-    pub fn sharded(mut self) -> ShardedSimulation<W> {
-        if self.has_default_disks {
-            self.disks = Arc::new(|seed| Arc::new(MemoryDisk::new().with_incarnation(seed | 1)));
-        }
-        ShardedSimulation { simulation: self, shards: 8, groups: 2 }
+    pub fn sharded(self) -> ShardedSimulation<W> {
+        ShardedSimulation { simulation: self.with_incarnations(), shards: 8, groups: 2 }
     }
 }
 

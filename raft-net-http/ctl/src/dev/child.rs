@@ -134,6 +134,9 @@ fn spawn(plan: &Plan, node: u16) -> io::Result<process::Child> {
         // With its own process group, the node does not receive Ctrl-C. This process receives it and shuts
         // the node down.
         .process_group(0);
+    if std::env::var_os("RAFT_SELF_REPAIR").is_none() {
+        command.env("RAFT_SELF_REPAIR", "true");
+    }
     if plan.trace {
         command.env("RAFT_TRACE", directory.join("trace"));
     }

@@ -19,12 +19,16 @@ pub(super) struct Layout {
     pub(super) map_change: Option<String>,
     /// Whether a restore or a recovery is unfinished.
     pub(super) awaits_backup: bool,
+    /// The nodes that the cluster is repairing by itself, each with a description.
+    pub(super) repairs: BTreeMap<NodeId, String>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Group {
     /// Without a quorum, the roles are unknown, and every possible member counts as a voter.
     pub(super) voters: BTreeSet<NodeId>,
+    /// The learners that get their vote once they have caught up, as after a lost disk.
+    pub(super) awaited: BTreeSet<NodeId>,
     /// The state of each member, including learners and placeholders.
     pub(super) replicas: BTreeMap<NodeId, Replica>,
     /// The election priorities that are not 1.
@@ -91,9 +95,11 @@ impl Group {
         self.replicas.contains_key(&node)
     }
 
-    /// Returns whether a member is a voter, or the placeholder of one.
+    /// Returns whether a member is a voter, an awaited one, or the placeholder of one.
     pub(super) fn has_vote(&self, member: NodeId) -> bool {
-        self.voters.contains(&member) || Placeholder::of(member).is_some_and(|it| it.is_voter)
+        self.voters.contains(&member)
+            || self.awaited.contains(&member)
+            || Placeholder::of(member).is_some_and(|it| it.is_voter)
     }
 
     /// Returns the priority of a member, or of the node that it is a placeholder for.

@@ -135,6 +135,13 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
     for finding in health.problems.iter().filter(|it| UNFIT.iter().any(|cause| cause.name() == it.name)) {
         layout.unfit.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
     }
+    for finding in health.problems.iter().filter(|it| it.name == "self_repair") {
+        layout.repairs.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
+    }
+    layout.unfit.extend(layout.repairs.clone());
+    for (id, group) in &mut layout.groups {
+        group.awaited = health.awaited_voters.get(id).cloned().unwrap_or_default();
+    }
     layout.former_groups.clone_from(&map.former_groups);
     layout.awaits_backup = map.awaiting_backup().next().is_some();
     layout.map_change = (!map.is_settled()).then(|| shards::progress(map));

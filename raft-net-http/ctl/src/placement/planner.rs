@@ -43,11 +43,32 @@ pub(super) enum Refusal {
 }
 
 pub(super) fn plan(layout: &Layout, goal: &Goal) -> Result<Plan, Refusal> {
+    check_repairs(layout, goal)?;
     match goal {
         Goal::Spread(new) => spread(layout, new),
         Goal::Drain(nodes) => drain(layout, nodes),
         Goal::Rebuild(nodes) => rebuild(layout, nodes),
     }
+}
+
+/// Refuses to plan around a node that lacks its vote for now, unless the plan removes or rebuilds it.
+fn check_repairs(layout: &Layout, goal: &Goal) -> Result<(), Refusal> {
+    let is_drained = |node: &NodeId| matches!(goal, Goal::Drain(nodes) if nodes.contains(node));
+    if let Some((_, repair)) = layout.repairs.iter().find(|(node, _)| !is_drained(node)) {
+        return Err(Refusal::NotNow(repair.clone()));
+    }
+    for (id, group) in &layout.groups {
+        let is_rebuilt = |node: &NodeId| {
+            matches!(goal, Goal::Rebuild(nodes) if nodes.contains(node))
+                && group.replicas.get(node) == Some(&Replica::Lost)
+        };
+        if let Some(node) = group.awaited.iter().find(|node| !is_drained(node) && !is_rebuilt(node)) {
+            return Err(Refusal::NotNow(format!(
+                "node {node} awaits its vote in group {id}; wait for it, start it, or drain it"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn spread(layout: &Layout, new: &BTreeMap<NodeId, String>) -> Result<Plan, Refusal> {
@@ -178,7 +199,7 @@ fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
                 (group.placeholder_for(node), group.voters.contains(&node));
             if group.replicas.get(&node) == Some(&Replica::Lost) {
                 let placeholder: Option<NodeId> =
-                    existing.or(Placeholder::id(node, is_voter, group.priority(node)));
+                    existing.or(Placeholder::id(node, group.has_vote(node), group.priority(node)));
                 let placeholder: NodeId = placeholder.ok_or_else(|| {
                     Refusal::Impossible(format!(
                         "the id {node} has over nine digits; use `raftctl member replace`"

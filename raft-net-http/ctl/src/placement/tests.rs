@@ -90,6 +90,7 @@ impl Model {
             let (working, leader) = (self.working_voters(id), self.leaders[&id]);
             let group = Group {
                 voters: members.voters(),
+                awaited: members.pending_promotions().clone(),
                 replicas: members.nodes().map(|node| (node, self.replica(id, node))).collect(),
                 priorities: members.priorities(),
                 leadership: working
@@ -110,11 +111,12 @@ impl Model {
         }
     }
 
-    /// Returns the number of voters of a group, including those that placeholders stand for.
+    /// Returns the number of voters of a group, including awaited ones, and those that placeholders stand
+    /// for.
     fn size(&self, id: GroupId) -> usize {
         let reserved =
             self.groups[&id].nodes().filter(|it| Placeholder::of(*it).is_some_and(|it| it.is_voter));
-        self.groups[&id].voters().len() + reserved.count()
+        self.groups[&id].voters().len() + self.groups[&id].pending_promotions().len() + reserved.count()
     }
 
     /// Applies a request, and checks that it costs no fault tolerance. Returns whether it was accepted.
@@ -236,6 +238,28 @@ fn an_interrupted_drain_moves_only_the_replicas_of_its_nodes_even_if_one_is_down
         model.finish(&goal, random);
         assert_eq!((model.layout().nodes(), model.moves), (&nodes - &drained, replicas));
         assert!(model.groups.values().all(|members| members.nodes().all(|it| !drained.contains(&it))));
+    });
+}
+
+#[test]
+fn a_node_that_dies_during_its_repair_costs_no_group_a_voter() {
+    for_each_seed(|random| {
+        let mut model = Model::new(random, 3);
+        let nodes = model.layout().nodes();
+        let dead = *model.groups[&GroupId(1)].voters().first().unwrap();
+        for members in model.groups.values_mut().filter(|members| members.is_voter(dead)) {
+            *members = members.apply(&MembershipChange::new().demote(dead).promote_when_ready(dead)).unwrap();
+        }
+        let other = *nodes.iter().find(|node| **node != dead).unwrap();
+        for goal in [spread_with(20..21), Goal::Drain([other].into())] {
+            assert!(plan(&model.layout(), &goal).unwrap_err().to_string().contains("awaits its vote"));
+        }
+        model.down.insert(dead);
+        if nodes.len() == 3 {
+            return assert!(plan(&model.layout(), &Goal::Drain([dead].into())).is_err());
+        }
+        model.finish(&Goal::Drain([dead].into()), random);
+        assert!(model.groups.values().all(|members| members.voters().len() == 3 && !members.contains(dead)));
     });
 }
 

@@ -27,8 +27,32 @@ pub(crate) fn detail(cause: Cause, status: &Status) -> Option<String> {
     }
 }
 
-/// `can_replace` says whether the groups of the node can commit a membership change.
-pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool, is_sharded: bool) -> String {
+/// Returns whether the leader of the group removes this cause. `status` is that of the node's replica.
+pub(crate) fn heals_by_itself(
+    cause: Cause,
+    node: NodeId,
+    group: &GroupHealth,
+    status: Option<&Status>,
+) -> bool {
+    let is_repaired: bool = match cause {
+        Cause::LostData => status.is_none_or(|status| status.last_log_id.index.0 == 0),
+        Cause::Fenced | Cause::CatchingUp => group.awaited_voters.contains(&node),
+        _ => false,
+    };
+    group.self_repair && group.is_writable && is_repaired
+}
+
+/// What an operator does about a lost disk.
+#[derive(Clone, Copy)]
+pub(crate) enum Replacement {
+    /// The groups of the node can't commit a membership change.
+    Impossible,
+    SelfRepair,
+    Sharded,
+    Plain,
+}
+
+pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> String {
     if let Some(Placeholder { node, .. }) = Placeholder::of(node).filter(|_| cause == Cause::Silent) {
         return format!(
             "It is a placeholder for node {node}. Run `raftctl shard rebuild {node}`, unless that command \
@@ -59,14 +83,18 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, can_replace: bool, is_sharded
         _ => "Keep the other nodes running",
     };
     let mut advice = format!("{step}. Then run `raftctl health --wait 5m`.");
-    if can_replace && matches!(cause, Cause::Silent | Cause::LostData) {
-        advice += &match is_sharded {
-            true => format!(
+    if matches!(cause, Cause::Silent | Cause::LostData) {
+        advice += &match replacement {
+            Replacement::Impossible => String::new(),
+            Replacement::SelfRepair => {
+                " If its data is lost, start it with an empty directory, and it heals by itself.".to_owned()
+            }
+            Replacement::Sharded => format!(
                 " If its data is lost, start it with an empty directory and `--join`, and run `raftctl shard \
                  rebuild {node}`. For a node with a new id, run `raftctl member replace {node} NEW_ID \
                  ADDRESS`. To continue without it, run `raftctl shard drain {node}`."
             ),
-            false => format!(
+            Replacement::Plain => format!(
                 " If its data is lost, start a new node with `--join`, and run `raftctl member replace \
                  {node} NEW_ID ADDRESS`."
             ),

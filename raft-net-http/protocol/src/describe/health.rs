@@ -1,6 +1,6 @@
 //! The verdict of the [health model](Health) as JSON, with the next step for each problem.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft_actor::{
     shards::MAP_GROUP,
@@ -38,13 +38,17 @@ pub struct HealthReport {
     /// 0.1.3. Empty if the node that has collected the responses is that old, because it drops the versions.
     #[serde(default)]
     pub framework_versions: BTreeMap<NodeId, Option<String>>,
+    /// The [awaited voters](raft_actor::status::GroupHealth::awaited_voters) of each group that has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub awaited_voters: BTreeMap<GroupId, BTreeSet<NodeId>>,
 }
 
 /// A problem, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The name of a [`Cause`] or of an alarm, `no_quorum`, or `not_compared`.
+    /// The name of a [`Cause`] or of an alarm, `no_quorum`, `not_compared`, or `self_repair` for a cause that
+    /// heals by itself.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
@@ -82,26 +86,15 @@ impl HealthReport {
             problems.push(Finding::new("no_quorum", Vec::new(), &message));
         }
         problems.extend(comparisons(health));
-        let is_sharded: bool = evidence.values().any(|node| node.layout.is_some());
-        for ((cause, node), groups) in
-            causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged)
-        {
-            let status = evidence.get(&node).and_then(|evidence| evidence.groups.get(&groups[0]));
-            let can_replace =
-                health.groups.values().all(|it| it.is_writable || !it.problems.contains_key(&node));
-            let detail = status.and_then(|status| advice::detail(cause, status));
-            let detail =
-                detail.map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
-            let advice = advice::for_node(cause, node, can_replace, is_sharded);
-            let message = format!("Node {node} {}{detail}. {advice}", phrases(cause).0);
-            problems.push(Finding::new(cause.name(), vec![node], &message));
-        }
+        let causes = causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged);
+        problems.extend(causes.map(|(problem, groups)| finding(problem, &groups, health, evidence)));
         for (alarm, nodes) in &health.alarms {
             let nodes = Vec::from_iter(nodes.iter().copied());
             let subject = if nodes.len() == 1 { "Node" } else { "Nodes" };
             let message = format!("{subject} {}: {}", list(&nodes), alarm.message);
             problems.push(Finding::new(&alarm.name, nodes, &message));
         }
+        let awaited = health.groups.iter().map(|(id, group)| (*id, group.awaited_voters.clone()));
         HealthReport {
             summary,
             is_healthy: health.is_healthy(),
@@ -111,6 +104,7 @@ impl HealthReport {
             groups,
             // Evidence that was derived from statuses has no version, whatever the node runs.
             framework_versions: BTreeMap::new(),
+            awaited_voters: awaited.filter(|(_, nodes)| !nodes.is_empty()).collect(),
         }
     }
 }
@@ -152,6 +146,33 @@ impl Cluster {
         (self.is_healthy, self.summary) = (health.is_healthy(), summary.to_string());
         summary
     }
+}
+
+/// Describes the cause that a node has in these groups.
+fn finding(
+    (cause, node): (Cause, NodeId),
+    groups: &[GroupId],
+    health: &Health,
+    evidence: &BTreeMap<NodeId, Evidence>,
+) -> Finding {
+    let status = |group: &GroupId| evidence.get(&node).and_then(|evidence| evidence.groups.get(group));
+    if groups.iter().all(|id| advice::heals_by_itself(cause, node, &health.groups[id], status(id))) {
+        // With the name of its cause, `raftctl shard rebuild` of an earlier release would interfere.
+        let problem: &str = if cause == Cause::LostData { "has lost its data" } else { phrases(cause).0 };
+        let message = format!("Node {node} {problem}. This heals by itself. Keep the other nodes running.");
+        return Finding::new("self_repair", vec![node], &message);
+    }
+    let affected = || health.groups.values().filter(|it| it.problems.contains_key(&node));
+    let replacement: advice::Replacement = match () {
+        () if affected().any(|group| !group.is_writable) => advice::Replacement::Impossible,
+        () if affected().all(|group| group.self_repair) => advice::Replacement::SelfRepair,
+        () if evidence.values().any(|node| node.layout.is_some()) => advice::Replacement::Sharded,
+        () => advice::Replacement::Plain,
+    };
+    let detail = status(&groups[0]).and_then(|status| advice::detail(cause, status));
+    let detail = detail.map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
+    let advice = advice::for_node(cause, node, replacement);
+    Finding::new(cause.name(), vec![node], &format!("Node {node} {}{detail}. {advice}", phrases(cause).0))
 }
 
 /// Returns one finding for each group whose replicas differ, and says which builds are not compared.

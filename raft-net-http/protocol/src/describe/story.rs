@@ -159,6 +159,7 @@ impl Teller {
             EventKind::DiskStalled { .. } => format!("The disk of node {node} does not respond."),
             EventKind::DiskRecovered => format!("The disk of node {node} responds again."),
             EventKind::FenceLifted { .. } => format!("Node {node} has a complete log again, and votes."),
+            EventKind::SelfRepair { action } => format!("Node {node} {action}."),
             EventKind::Stopped { failure: None } => format!("Node {node} was shut down."),
             EventKind::Stopped { failure: Some(reason) } => {
                 format!("Node {node} has stopped after an error: {reason}")

@@ -29,6 +29,7 @@ const RETIRED: &str = "it has formed a second cluster in the meantime, so keep i
 
 pub(crate) struct Rejections {
     valid_for: Duration,
+    self_repair: bool,
     /// The peers that this node rejects, and why.
     sent: BTreeMap<NodeId, IdentityMismatch>,
     received: Option<Received>,
@@ -46,7 +47,20 @@ struct Received {
 impl Rejections {
     pub(crate) fn new(config: &Config) -> Rejections {
         let valid_for: Duration = config.election_timeout_max.saturating_mul(TIMEOUTS_VALID);
-        Rejections { valid_for, sent: BTreeMap::new(), received: None, has_yielded: false }
+        let self_repair: bool = config.self_repair;
+        Rejections { valid_for, self_repair, sent: BTreeMap::new(), received: None, has_yielded: false }
+    }
+
+    fn explain(&self, reason: &IdentityMismatch) -> String {
+        match reason {
+            IdentityMismatch::ReplacedDisk { node } if self.self_repair => format!(
+                "the data directory of node {node} is not the one that the cluster has recorded; if it is \
+                 empty, this heals by itself while the other voters are a quorum, but a removed node needs \
+                 `raftctl member add`; if it has other data, start the node with its own directory, or with \
+                 an empty one"
+            ),
+            _ => reason.to_string(),
+        }
     }
 
     /// Called when the members have changed. Earlier results of identity checks may be outdated.
@@ -58,7 +72,8 @@ impl Rejections {
     /// Logs why this node rejects a peer, if the reason is new.
     pub(crate) fn sent(&mut self, peer: NodeId, reason: &IdentityMismatch, raft: &Raft) {
         if self.sent.get(&peer) != Some(reason) && self.sent.len() < REJECTED_MAX {
-            tracing::warn!(target: LOG_TARGET, node = %raft.id(), %peer, "rejected another node: {reason}");
+            let text: String = self.explain(reason);
+            tracing::warn!(target: LOG_TARGET, node = %raft.id(), %peer, "rejected another node: {text}");
             self.sent.insert(peer, reason.clone());
         }
     }
@@ -72,7 +87,7 @@ impl Rejections {
         if self.received.is_none() {
             tracing::error!(
                 target: LOG_TARGET,
-                node = %raft.id(), peer = %from, "another node rejects this one: {reason}"
+                node = %raft.id(), peer = %from, "another node rejects this one: {}", self.explain(&reason)
             );
         }
         let until: Option<Time> = raft.leader().map(|_| now.after(self.valid_for));
@@ -100,7 +115,8 @@ impl Rejections {
 
     /// Returns whether even a local read would pass off an empty state as that of the cluster.
     pub(crate) fn bars_reads(&self, raft: &Raft) -> bool {
-        raft.has_yielded() || (self.received.is_some() && !raft.has_history())
+        let has_evidence: bool = self.received.is_some() || (self.self_repair && raft.fence().is_some());
+        raft.has_yielded() || (has_evidence && !raft.has_history())
     }
 
     pub(crate) fn is_disk_replaced(&self, node: NodeId) -> bool {
@@ -109,7 +125,7 @@ impl Rejections {
 
     /// Returns why this node cannot take part in the cluster, and what to do about it.
     pub(crate) fn refusal(&self, raft: &Raft) -> Option<String> {
-        let reason: Option<String> = self.received.as_ref().map(|received| received.reason.to_string());
+        let reason: Option<String> = self.received.as_ref().map(|received| self.explain(&received.reason));
         if !raft.has_yielded() {
             return reason;
         }

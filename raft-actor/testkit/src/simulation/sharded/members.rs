@@ -137,6 +137,9 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
     /// Destroys a machine, and gives its roles to an empty one.
     pub(super) async fn lose_disk(&self, target: Target, same_id: bool) -> Option<()> {
         let _lock = self.members_lock.lock().await;
+        if self.config.self_repair {
+            return self.lose_disks(target, &self.all_members().await).await;
+        }
         let (reserved, old, roles) = self.reserve_member(target).await?;
         if roles.values().any(|members| members.is_voter(old) && members.voters().len() < VOTERS_MIN) {
             return None;

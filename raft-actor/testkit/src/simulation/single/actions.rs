@@ -19,7 +19,7 @@ use raft_actor::{
     membership::{ChangeError, MembershipChange},
     runtime::timeout,
     status::Status,
-    types::{LogId, NodeId, Role},
+    types::{GroupId, LogId, NodeId, Role},
 };
 
 /// For how long a membership change with an unknown outcome may still take effect. This is longer than a
@@ -185,6 +185,12 @@ impl<W: Workload> Run<W> {
     pub(super) async fn inject_membership_change(self: &Arc<Self>, fault: Fault) -> Option<()> {
         let guard = self.lock_members()?;
         match fault {
+            Fault::LostDisk { target, .. } if self.config.self_repair => {
+                let members = self.settled_leader().await?.membership;
+                let is_complete = !self.ids().keys().any(|id| self.monitor.lacks_state(*id));
+                is_complete.then_some(())?;
+                self.lose_disks(target, &[(GroupId(0), members)].into()).await?;
+            }
             Fault::LostDisk { target, same_id } => {
                 if !self.can_lose_one().await {
                     return None;

@@ -205,7 +205,7 @@ async fn start<W: Workload>(
     engine: Arc<Engine<SimulatedNode<W>>>,
     index: usize,
 ) -> Result<SimulatedNode<W>, StartError> {
-    let Machine { disk, database, is_upgraded, .. } = engine.machine(index);
+    let Machine { disk, database, is_upgraded, joins, .. } = engine.machine(index);
     let context = engine.context(index);
     let (id, runtime) = (context.node, context.runtime.clone());
     let storages = context.watch(disk.open(id, &runtime)?);
@@ -215,7 +215,8 @@ async fn start<W: Workload>(
     let database = simulation.has_databases.then_some(database);
     let builder = Node::builder(id, MonitoredStateMachine::<W>::new(machine, database, context));
     let members = (1..=nodes).map(|number| (NodeId(number), Network::address(NodeId(number))));
-    let builder = if id.0 <= nodes { builder.members(members) } else { builder.join() };
+    let joins = id.0 > nodes || (joins && engine.config.self_repair);
+    let builder = if joins { builder.join() } else { builder.members(members) };
     builder
         .storages(storages)
         .transport(engine.network.transport(id))

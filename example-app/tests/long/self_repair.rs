@@ -1,0 +1,178 @@
+//! With `self_repair`, real processes heal lost disks and damaged files. The tests only start them again, as
+//! a supervisor would, and run no command that changes anything.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+
+use actix_web::rt::System;
+use example_app::sharded::Store;
+use raft_actor::{ClientConfig, NodeId};
+use raft_actor_client::{Operator, changes::MembersChange, connect_sharded};
+
+use super::{
+    PROGRAM,
+    harness::{Cluster, load::Load, wait_until},
+};
+use crate::{
+    placement::{roles, through},
+    sharded::{addresses, raftctl, repeat, use_store},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const PAUSE: Duration = Duration::from_millis(20);
+
+fn start(nodes: usize, subcommand: &'static str, flags: &str) -> Cluster {
+    let mut cluster = Cluster::new(PROGRAM, nodes);
+    cluster.subcommand = subcommand;
+    cluster.flags = flags.split_whitespace().chain(["--self-repair"]).map(str::to_owned).collect();
+    cluster.nodes().for_each(|node| cluster.start(node));
+    await_health(&cluster);
+    cluster
+}
+
+pub(super) fn await_health(cluster: &Cluster) {
+    repeat(cluster, "health --wait 60s");
+}
+
+pub(super) fn lose_disk(cluster: &mut Cluster, node: usize) {
+    cluster.kill(node);
+    fs::remove_dir_all(cluster.data(node)).unwrap();
+    cluster.start(node);
+}
+
+fn first_file(directory: &Path, extension: &str) -> PathBuf {
+    let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|file| file.extension().is_some_and(|it| it == extension)).min().unwrap()
+}
+
+/// Flips a bit in the header of a frame in the middle of the log. Returns the file with its new content.
+fn damage_log(log: &Path) -> (PathBuf, Vec<u8>) {
+    let file = first_file(&log.join("log"), "seg");
+    let mut bytes = fs::read(&file).unwrap();
+    let blocks = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 4096;
+    bytes[blocks * 2 / 3 * 4096 + 20] ^= 1;
+    fs::write(&file, &bytes).unwrap();
+    (file, bytes)
+}
+
+/// Each node loses its disk, and then gets a damaged segment in the directory `log`.
+fn break_each_node(cluster: &mut Cluster, log: &str) {
+    for node in cluster.nodes() {
+        lose_disk(cluster, node);
+        await_health(cluster);
+        assert!(cluster.log(node).contains("self-repair: this node joins the cluster"));
+    }
+    for node in cluster.nodes() {
+        cluster.kill(node);
+        damage_log(&cluster.data(node).join(log));
+        cluster.start(node);
+        cluster.wait_for_log(node, "self-repair: repaired the files");
+        await_health(cluster);
+    }
+}
+
+fn assert_needs_an_operator(cluster: &mut Cluster, node: usize, reason: &str) {
+    cluster.kill(node);
+    let (file, damaged) = damage_log(&cluster.data(node).join("raft"));
+    cluster.start(node);
+    assert_eq!(cluster.wait_for_end(node, TIMEOUT), Ok(Some(70)));
+    assert!(cluster.log(node).contains(reason), "{}", cluster.log(node));
+    assert!(fs::read(file).unwrap() == damaged, "the files are unchanged");
+}
+
+#[test]
+fn each_node_heals_under_load_and_no_write_is_lost() {
+    let mut cluster = start(3, "serve", "");
+    let load = Load::start(&addresses(&cluster), 3, PAUSE);
+    load.wait_for_writes(50);
+    break_each_node(&mut cluster, "raft");
+    load.wait_for_writes(50);
+    let record = load.stop();
+    for node in cluster.nodes() {
+        let audit = cluster.audit(node, &record);
+        assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]), "node {node}");
+        assert_eq!(cluster.status(node).unwrap().members.voters.len(), 3);
+    }
+    assert_eq!(record.stale_reads, Vec::<String>::new());
+    assert_needs_an_operator(&mut cluster, 3, "the last repair is less than a day old");
+}
+
+#[test]
+fn each_sharded_node_heals_under_load_and_no_write_is_lost() {
+    let (mut cluster, system) = (start(3, "serve-sharded", "--groups 2 --shards 4"), System::new());
+    let before = roles(&cluster, 1);
+    let config = ClientConfig::default().with_deadline(TIMEOUT);
+    let client = system.block_on(connect_sharded::<Store>(addresses(&cluster), config)).unwrap();
+    let (puts, applied) = thread::scope(|scope| {
+        let faults = scope.spawn(|| break_each_node(&mut cluster, "wal"));
+        system.block_on(use_store(client, 5 * PAUSE, || faults.is_finished()))
+    });
+    assert_eq!((applied, roles(&cluster, 1)), (puts, before));
+}
+
+#[test]
+fn health_and_rebuild_leave_the_repair_to_the_cluster() {
+    // With this timeout, the leader waits 12 seconds before it begins.
+    let mut cluster = start(
+        3,
+        "serve-sharded",
+        "--groups 1 --shards 4 --election-timeout-max-ms 6000 --request-timeout-ms 6000",
+    );
+    let before = roles(&cluster, 1);
+    lose_disk(&mut cluster, 3);
+    wait_until(TIMEOUT, "the advice", || {
+        raftctl(&cluster, "health")
+            .is_err_and(|text| text.contains("Node 3 has lost its data. This heals by itself"))
+    });
+    assert!(repeat(&cluster, "shard rebuild 3").contains("there is nothing to do"));
+    assert_eq!(roles(&cluster, 1), before, "the command has waited");
+}
+
+#[test]
+fn a_node_that_replaces_a_voter_in_repair_gets_its_vote() {
+    let mut cluster = Cluster::new(PROGRAM, 4);
+    (cluster.first_members, cluster.flags) = (3, vec!["--self-repair".to_owned()]);
+    cluster.nodes().for_each(|node| cluster.start(node));
+    let ask = |command: &str| through(&cluster.address(1), command);
+    wait_until(TIMEOUT, "health", || ask("health").is_ok());
+    // This leaves node 3 as the first step of a repair does.
+    wait_until(TIMEOUT, "the removal", || ask("member remove 3").is_ok());
+    let (address, operator) = (cluster.address(3), Operator::new([cluster.address(1)], TIMEOUT));
+    cluster.kill(3);
+    let change = MembersChange { voters: [(NodeId(3), address)].into(), ..MembersChange::default() };
+    wait_until(TIMEOUT, "the addition", || operator.change_members(&change).is_ok());
+    assert!(through(&cluster.address(1), "health").is_err());
+    through(&cluster.address(1), &format!("member replace 3 4 {}", cluster.address(4))).unwrap();
+    assert_eq!(operator.cluster().unwrap().members.voters, [1, 2, 4].map(NodeId));
+}
+
+#[test]
+fn a_damaged_snapshot_heals_after_the_log_was_compacted() {
+    let mut cluster = start(3, "serve", "--trailing-entries 0");
+    assert_eq!(cluster.put(1, "key", "value").0, 200);
+    await_health(&cluster);
+    repeat(&cluster, "snapshot");
+    wait_until(TIMEOUT, "log compaction", || cluster.status(3).is_some_and(|it| it.first_index.0 > 3));
+    cluster.kill(3);
+    let file = first_file(&cluster.data(3).join("snapshots"), "snap");
+    let mut bytes = fs::read(&file).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(file, bytes).unwrap();
+    cluster.start(3);
+    cluster.wait_for_log(3, "self-repair: repaired the files");
+    await_health(&cluster);
+    assert_eq!(cluster.get(3, "key").as_deref(), Some("value"));
+}
+
+#[test]
+fn damage_stays_untouched_if_the_other_voters_are_no_quorum() {
+    for voters in [1, 2] {
+        let mut cluster = start(voters, "serve", "");
+        (0..20).for_each(|key| assert_eq!(cluster.put(1, &key.to_string(), "value").0, 200));
+        assert_needs_an_operator(&mut cluster, 1, "no quorum of other voters");
+    }
+}

@@ -1,0 +1,96 @@
+//! Gives a member that has lost its disk its role back, if [`Config::self_repair`](crate::Config) is on.
+//!
+//! The node has forgotten its vote and its acknowledgements, so the others reject its new
+//! [incarnation](super::identity). The leader takes the steps that an operator would take:
+//!
+//! 1. It demotes the member, and records a pending promotion. The old voters commit this without the node.
+//! 2. Once the member is a learner in a committed membership, it clears the incarnation and the progress.
+//! 3. As for any new member, it records the new incarnation, and promotes the node when it has caught up.
+//!
+//! So an incarnation changes only while it is in no quorum. Each step follows from the membership, so the
+//! next leader continues. The demotion never costs a quorum, because the node already counts as failed.
+//!
+//! Only a node that sends no genesis is repaired: its own log does not list it as a member with this disk.
+//! Any other directory stays rejected, because it may be an old copy, or belong to a second cluster.
+
+use std::time::Duration;
+
+use super::{interface::Effect, progress::Progress, state::Raft};
+use crate::{
+    membership::MembershipChange,
+    message::Message,
+    types::{LogIndex, NodeId, SenderIdentity},
+};
+
+/// For this long, and for two election timeouts, only the new incarnation must respond. The recorded one may
+/// just be restarting, while a stray process has its id.
+const WAIT_MIN: Duration = Duration::from_secs(5);
+
+impl Raft {
+    /// Lets a node without `join` do the same as one with it, once it has evidence that the cluster exists.
+    /// Its first entry is its own guess at the initial members, which the leader would not replace.
+    pub(super) fn join_if_yielded(&mut self) {
+        let is_guess = self.log.last().index == LogIndex(1) && self.commit_index == LogIndex(0);
+        if is_guess && self.has_yielded() && !self.is_retired() {
+            self.log.truncate(LogIndex(1));
+            self.identity.is_joining = true;
+            self.report_repair("joins the cluster, because it is empty and the cluster exists".to_owned());
+        }
+    }
+
+    /// Called for each message that this node rejects because of its sender's identity.
+    pub(super) fn notice_lost_disk(&mut self, from: NodeId, sender: SenderIdentity, message: &Message) {
+        // An earlier term could be a late message of an incarnation that has been replaced since.
+        let is_reply = matches!(message, Message::AppendEntriesReply(reply) if reply.term >= self.term());
+        let (now, wait) = (self.now, self.repair_wait());
+        if let Some(peer) = self.leadership_mut().and_then(|it| it.peers.get_mut(&from))
+            && is_reply
+            && sender.genesis == 0
+        {
+            let ongoing = peer.only_empty.filter(|(_, last)| now.since(*last) < wait);
+            peer.only_empty = Some((ongoing.map_or(now, |(first, _)| first), now));
+        }
+    }
+
+    /// Takes step 1 or 2 for one member, if this node leads and can change the members.
+    pub(super) fn repair_lost_disk(&mut self) {
+        let Some(leadership) = self.leadership() else { return };
+        let timeout = self.config.election_timeout_max;
+        let is_lost = |peer: &Progress| {
+            peer.only_empty.is_some_and(|(first, last)| {
+                last.since(first) >= self.repair_wait() && self.now.since(last) < timeout
+            })
+        };
+        let (log_id, members) = self.log.membership();
+        let lost = leadership.peers.iter().find(|(node, peer)| is_lost(peer) && members.contains(**node));
+        let Some((&node, _)) = lost else { return };
+        if log_id.index > self.commit_index || self.check_can_change().is_err() {
+            return;
+        }
+        if members.is_voter(node) {
+            let change = MembershipChange::new().demote(node).promote_when_ready(node);
+            let Ok(target) = self.target(&change) else { return };
+            self.append_membership(self.with_known_voters(target).enter_joint(members));
+            self.report_repair(format!(
+                "demotes node {node} for now, because it has returned without its data"
+            ));
+        } else {
+            let target = members.clone().with_incarnation(node, 0);
+            if let Some(leadership) = self.leadership_mut() {
+                leadership.peers.remove(&node);
+            }
+            self.append_membership(target);
+            self.report_repair(format!("sends node {node} the data again, because it has a new disk"));
+        }
+    }
+
+    fn repair_wait(&self) -> Duration {
+        WAIT_MIN.max(self.config.election_timeout_max.saturating_mul(2))
+    }
+
+    pub(super) fn report_repair(&mut self, action: String) {
+        if self.config.self_repair {
+            self.effects.push(Effect::SelfRepair { action });
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A service repairs its damaged files when it starts.
+
+use std::{fs, time::Duration};
+
+use raft_service::{
+    Service, Settings, ShardedService,
+    raft_actor::{GroupId, NodeId},
+    testing::Cluster,
+};
+use raft_storage_file::{FileSnapshots, Identity};
+
+use crate::support::{Counters, add, patient};
+
+/// Damages the log of a node that restarts.
+fn damaged(mut settings: Settings, log: &str) -> Settings {
+    for file in fs::read_dir(settings.data.join(log).join("log")).into_iter().flatten() {
+        let file = file.unwrap().path();
+        if file.extension().is_some_and(|it| it == "seg") {
+            let mut bytes = fs::read(&file).unwrap();
+            let blocks = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 4096;
+            bytes[(blocks - 5) * 4096 + 20] ^= 1;
+            fs::write(&file, bytes).unwrap();
+        }
+    }
+    settings.raft.self_repair = true;
+    patient(settings)
+}
+
+#[tokio::test]
+async fn a_node_with_a_damaged_log_starts_and_gets_its_entries_back() {
+    let mut cluster = Cluster::start(async |settings| {
+        let raft = Service::builder(Counters::default()).settings(damaged(settings, "raft")).start().await?;
+        tokio::spawn(raft.clone().serve(|_| {}));
+        Ok(raft)
+    });
+    let leader = cluster.leader().await;
+    for _ in 0..20 {
+        cluster.node(leader).write(add("a", 1)).await.unwrap();
+    }
+    cluster.restart(leader);
+    assert!(cluster.node(leader).settings().data.join(".self-repair").exists());
+    cluster.node(leader).wait_for(|it| (it.0.get("a") == Some(&20)).then_some(())).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_sharded_node_with_a_damaged_log_starts() {
+    let mut cluster = Cluster::start(async |settings| {
+        let builder = ShardedService::<Counters>::builder().settings(damaged(settings, "wal"));
+        let raft = builder.initial_groups(1).shards(1).start().await?;
+        tokio::spawn(raft.clone().serve(|_| {}));
+        Ok(raft)
+    });
+    let leader = cluster.leader_of(GroupId(1)).await;
+    for _ in 0..20 {
+        cluster.node(leader).write(add("a", 1)).await.unwrap();
+    }
+    cluster.restart(leader);
+    assert!(cluster.node(leader).settings().data.join(".self-repair").exists());
+}
+
+/// The default directory for snapshots is empty, as if the snapshot of the compacted log were missing.
+#[tokio::test]
+async fn a_program_that_keeps_its_snapshots_elsewhere_keeps_its_log() {
+    let mut cluster = Cluster::start(async |mut settings| {
+        (settings.raft.self_repair, settings.raft.trailing_entries) = (true, 0);
+        let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
+        fs::create_dir_all(settings.data.join("other"))?;
+        let snapshots = FileSnapshots::open(settings.data.join("other/snapshots"), identity)?;
+        let builder = Service::builder(Counters::default()).settings(patient(settings));
+        let raft = builder.configure(|node| node.snapshots(snapshots)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| {}));
+        Ok(raft)
+    });
+    let leader = cluster.leader().await;
+    let node = cluster.node(leader).node().clone();
+    node.snapshot().await.unwrap();
+    while node.status().await.first_index.0 < 2 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    // With a membership in the log, a repair would know that the other voters have the data.
+    node.set_priority(NodeId(leader), 2).await.unwrap();
+    cluster.restart(leader);
+    let data = &cluster.node(leader).settings().data;
+    assert!(!data.join(".self-repair").exists() && !data.join("raft/.self-repair").exists());
+}

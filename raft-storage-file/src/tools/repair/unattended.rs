@@ -1,0 +1,82 @@
+//! Repairs a data directory without an operator, before its node starts.
+
+use std::{
+    fs::{self, File},
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use raft_actor::storage::StorageError;
+
+use super::{Repaired, refuse, repair};
+use crate::{
+    Identity,
+    disk::{Disk, RealDisk},
+    tools::inspect::{Verdict, inspect},
+};
+
+/// An empty file, whose time is that of the last repair. Nodes and tools ignore hidden names.
+const LAST_REPAIR: &str = ".self-repair";
+
+/// Damage that repeats sooner suggests a failing disk.
+const INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Checks the data directory of a node that is about to start, and [repairs](repair) any damage. Returns
+/// whether it has repaired something.
+///
+/// If the state is in a database, or the snapshots are elsewhere, pass the directory of the log instead. Then
+/// only damage in the log counts, because the node may start without an intact snapshot in its files.
+///
+/// It changes nothing if the other voters of a group could not elect a leader without this node, if the last
+/// such repair is less than a day old, or if [`repair`] refuses. It logs the reason, and the start then fails
+/// as it would without this call.
+pub fn self_repair(folder: &Path, node: Identity) -> bool {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    // The node itself reports all other problems, such as a directory that is in use or has another owner.
+    let Ok(report) = inspect(&disk, folder) else { return false };
+    let is_own = report.logs.iter().all(|log| log.owner.is_none_or(|owner| owner == node.into()));
+    let (Verdict::Damaged { file, .. }, true) = (report.verdict(), is_own) else { return false };
+    let (node, file) = (node.node_id, file.display());
+    match repair_if_replicated(&disk, folder) {
+        Ok(Repaired { losses, put_aside, .. }) => {
+            let rest = if losses.is_empty() { "nothing is lost" } else { "the leader sends what is lost" };
+            let reason = format!("{file} is damaged; {rest}");
+            tracing::warn!(%node, ?put_aside, "self-repair: repaired the files, because {reason}");
+            true
+        }
+        Err(error) => {
+            tracing::error!(%node, "self-repair: {file} is damaged, and needs an operator: {error}");
+            false
+        }
+    }
+}
+
+fn repair_if_replicated(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Repaired, StorageError> {
+    let record = folder.join(LAST_REPAIR);
+    let last = fs::metadata(&record).and_then(|file| file.modified());
+    // After a step of the clock, the record can be in the future.
+    let age = |last: SystemTime| last.elapsed().unwrap_or_else(|ahead| ahead.duration());
+    if last.is_ok_and(|last| age(last) < INTERVAL_MIN) {
+        return refuse(format!(
+            "the last repair is less than a day old, so the disk may be failing; replace it, or delete {} to \
+             allow another repair",
+            record.display()
+        ));
+    }
+    if let Some(loss) = repair(disk, folder, false)?.losses.iter().find(|loss| !loss.is_replicated) {
+        return refuse(format!(
+            "{} would lose entries or a vote, and its readable files show no quorum of other voters",
+            loss.folder.display()
+        ));
+    }
+    let repaired = repair(disk, folder, true)?;
+    let recorded = File::create(&record).and_then(|file| {
+        file.set_modified(SystemTime::now())?;
+        file.sync_all()
+    });
+    if let Err(error) = recorded {
+        tracing::warn!("self-repair: cannot write {}: {error}", record.display());
+    }
+    Ok(repaired)
+}
