@@ -13,6 +13,10 @@ create_readme_project() {
     cp docs/examples/counter.rs "$1/src/main.rs"
     printf '[package]\nname = "readme-counter"\nedition = "2024"\n\n[dependencies]\n%s\n' \
         "${dependencies//"git = \"$placeholder\""/$2}" >"$1/Cargo.toml"
+    # The S3 client of the tests enables these features. Without them, cargo would build actix-web again.
+    # The other names keep the program from using the crates.
+    printf '%s\n' 'shared-slab = { package = "slab", version = "*" }' \
+        'shared-tokio = { package = "tokio", version = "*", features = ["fs"] }' >>"$1/Cargo.toml"
     # The same versions as the workspace, so that the shared target directory has most dependencies.
     cp Cargo.lock "$1"
 }
@@ -59,6 +63,14 @@ step_packages() {
     done
 }
 
+# The tests of the workspace always have the feature `s3`, so only this program shows a build without it.
+refuses_a_bucket() {
+    local output
+    ! output=$(AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=key AWS_ENDPOINT_URL_S3=http://127.0.0.1:1 \
+        "$1" --check-config --backup-to s3://bucket 2>&1) && [[ $output = *'feature `s3`'* ]] ||
+        fail "a build without the feature s3 must name it: $output"
+}
+
 step_outside() {
     echo "    from a git URL"
     cached "$scratch/repository" create_repository
@@ -68,6 +80,7 @@ step_outside() {
     cached "$scratch/packages" create_packages
     cargo build --quiet --manifest-path "$outside/from-packages/Cargo.toml"
     $only_compile && return
+    refuses_a_bucket "$CARGO_TARGET_DIR/debug/readme-counter"
     need_program ip iproute2
     README_PROGRAM=$CARGO_TARGET_DIR/debug/readme-counter long_tests --quiet the_program_of_the_readme
 }

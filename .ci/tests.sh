@@ -83,6 +83,7 @@ step_long_tests() {
     need_program strace strace
     need_program haproxy haproxy
     need_etcd_clients
+    need_rclone
     GIT_DIR=$scratch/none \
         long_tests -- --include-ignored --skip "$root_filter" --skip "$upgrade_filter" "$many_threads"
 }

@@ -60,6 +60,16 @@ install_etcd_clients() {
     "$PYTHON" -m pip install --quiet --disable-pip-version-check "${python_packages[@]}"
 }
 
+# Sets `RCLONE` to a program that has `serve s3`. That of Debian 12 is too old.
+need_rclone() {
+    local version=1.73.3
+    local root=$cache/rclone-$version
+    export RCLONE=$root/conda/bin/rclone
+    [ -e "$root/complete" ] || command -v micromamba >/dev/null || fail "micromamba is missing; install it"
+    cached "$root" micromamba create --quiet --yes --prefix "$root/conda" \
+        --override-channels --channel conda-forge "rclone=$version"
+}
+
 compile_tools() {
     need_releases
     need_semver_checks

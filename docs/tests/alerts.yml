@@ -152,6 +152,16 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="RaftBackupOld"}', value: 1 }
+  - name: a scheduled backup is overdue
+    interval: 1m
+    input_series:
+      - { series: 'raft_has_leader{job="a",instance="1"}', values: 1x20 }
+      - { series: 'raft_alarm{job="a",instance="1",alarm="backup_overdue"}', values: 1x20 }
+    promql_expr_test:
+      - expr: count by (alertname, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RaftAlarm",alarm="backup_overdue"}', value: 1 }
   - name: a replica has diverged
     interval: 1m
     input_series:

@@ -37,10 +37,8 @@ fn every_deployment_heals_by_itself() {
 }
 
 #[test]
-fn state_and_backups_are_private() {
-    for unit in ["raft.service", "raft-backup.service"] {
-        assert_has(unit, &["StateDirectoryMode=0700", "UMask=0077"]);
-    }
+fn the_state_is_private() {
+    assert_has("raft.service", &["StateDirectoryMode=0700", "UMask=0077"]);
 }
 
 #[test]

@@ -83,8 +83,11 @@ impl Settings {
     /// backup is sharded.
     pub(crate) fn check(&self) -> Result<(), SettingsError> {
         let map_log: PathBuf = self.node.data.join("group0").join(LOG_DIRECTORY);
-        let has_shards =
-            |file: &PathBuf| BackupReader::open(file).is_ok_and(|backup| backup.shards().is_some());
+        let has_shards = |file: &PathBuf| match BackupReader::open(file) {
+            Ok(backup) => backup.shards().is_some(),
+            // Only the check itself can read a URL.
+            Err(_) => self.node.check_sharded(true).is_ok(),
+        };
         let is_sharded: bool = FileLog::is_new(self.log_directory())
             && (!FileLog::is_new(&map_log) || self.node.restore.as_ref().is_some_and(has_shards));
         let (checked, log): (Result<(), SettingsError>, PathBuf) = match is_sharded {

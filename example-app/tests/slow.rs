@@ -16,6 +16,7 @@ mod membership;
 mod operate;
 mod placement;
 mod removed_node;
+mod scheduled_backups;
 mod second_cluster;
 mod setting_forms;
 mod sharded;

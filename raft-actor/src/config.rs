@@ -107,6 +107,15 @@ pub struct Config {
     /// Give a member that returns with an empty disk its data and its role back. A `Service` also repairs
     /// damaged files when it starts. Use the same value on every node. Default: false.
     pub self_repair: bool,
+    /// Where the server of `raft-net-http` saves scheduled backups: a directory, or `s3://bucket/path` with
+    /// its feature `s3`. The node itself ignores this. The server gets it only from `Settings` or
+    /// `Listen::with_config`. Default: None.
+    pub backup_to: Option<String>,
+    /// Time between two scheduled backups, in whole seconds. Use the same value on every node. Default:
+    /// 86,400 s.
+    pub backup_interval: Duration,
+    /// Number of intervals whose scheduled backups stay. At least 1. Default: 7.
+    pub backup_keep: u64,
 }
 
 impl Default for Config {
@@ -142,6 +151,9 @@ impl Default for Config {
             scrub_bytes_per_second: 4 << 20,
             digest_interval: Duration::from_secs(300),
             self_repair: false,
+            backup_to: None,
+            backup_interval: Duration::from_secs(86_400),
+            backup_keep: 7,
         }
     }
 }
@@ -209,6 +221,11 @@ impl Config {
         rule(self.snapshot_entries > 0, "snapshot_entries must be at least 1");
         rule(self.snapshot_bytes > 0, "snapshot_bytes must be at least 1");
         rule(self.snapshot_chunk_bytes > 0, "snapshot_chunk_bytes must be at least 1");
+        rule(
+            self.backup_interval.as_secs() > 0 && self.backup_interval.subsec_nanos() == 0,
+            "backup_interval must be a whole number of seconds, and at least one",
+        );
+        rule(self.backup_keep > 0, "backup_keep must be at least 1");
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
     }
 }

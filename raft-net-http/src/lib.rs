@@ -27,6 +27,7 @@
 // directory of a layer sets its own `LOG_TARGET`.
 pub mod api;
 mod auth;
+mod backups;
 mod common;
 mod compat;
 mod nodes;

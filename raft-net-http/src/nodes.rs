@@ -128,6 +128,11 @@ pub trait Served: Clone + Send + Sync + 'static {
     fn accepts_peer(&self, peer: NodeId) -> bool;
     fn stopped(&self) -> impl Future<Output = Option<String>>;
     fn shutdown(&self) -> impl Future<Output = ShutdownOutcome>;
+    /// Returns what scheduled backups save. This method is public only for `raft-service`.
+    #[doc(hidden)]
+    fn backup_source(&self) -> Option<Nodes> {
+        None
+    }
 }
 
 impl<S: BatchStateMachine> Served for Node<S> {
@@ -146,6 +151,10 @@ impl<S: BatchStateMachine> Served for Node<S> {
     fn shutdown(&self) -> impl Future<Output = ShutdownOutcome> {
         Node::shutdown(self)
     }
+
+    fn backup_source(&self) -> Option<Nodes> {
+        Some(Nodes::Single(self.into()))
+    }
 }
 
 impl Served for Groups {
@@ -163,5 +172,9 @@ impl Served for Groups {
 
     fn shutdown(&self) -> impl Future<Output = ShutdownOutcome> {
         Groups::shutdown(self)
+    }
+
+    fn backup_source(&self) -> Option<Nodes> {
+        Some(Nodes::Groups(self.clone()))
     }
 }

@@ -30,6 +30,7 @@
 //! # assert_eq!((settings.node.node_id.0, settings.jobs_max), (1, 1000));
 //! ```
 
+mod backups;
 mod check;
 mod definition;
 mod file;
@@ -55,7 +56,7 @@ use raft_actor::{
     runtime::Runtime,
     shards::{Sharded, ShardedNodeBuilder},
     state_machine::BatchStateMachine,
-    types::{ClusterId, NodeId},
+    types::{ClusterId, GroupId, NodeId},
 };
 use raft_actor_protocol::Address;
 
@@ -82,7 +83,7 @@ pub struct Settings {
     pub peer_address: Option<String>,
     /// Whether the node waits until it is added to an existing cluster.
     pub join: bool,
-    /// The backup from which the node starts a new cluster, if there is one.
+    /// The backup from which the node starts a new cluster, if there is one: a file or a URL.
     pub restore: Option<PathBuf>,
     /// The initial members of the cluster, with their addresses for peers.
     pub members: BTreeMap<NodeId, String>,
@@ -184,7 +185,8 @@ impl Settings {
     ///
     /// # Errors
     ///
-    /// The trace file can't be written.
+    /// The trace file can't be written, `backup_to` is invalid, or the URL in `restore` can't be downloaded.
+    /// This method blocks during the download.
     pub fn configure<S: BatchStateMachine>(
         &self,
         mut builder: NodeBuilder<S>,
@@ -201,8 +203,7 @@ impl Settings {
         if self.join {
             builder = builder.join();
         }
-        if let Some(file) = self.restore.as_ref().map(own_file) {
-            self.warn_about_cluster_id(&file);
+        if let Some(file) = self.prepare_backups(group)? {
             builder = builder.restore(file);
         }
         if let Some(file) = self.trace.as_ref().map(own_file) {
@@ -235,19 +236,32 @@ impl Settings {
     ///
     /// # Errors
     ///
-    /// A sharded node does not support one of the settings.
+    /// A sharded node does not support one of the settings. [`Settings::configure`] names the other errors.
     pub fn configure_sharded<S: Sharded>(
         &self,
         mut builder: ShardedNodeBuilder<S>,
     ) -> Result<ShardedNodeBuilder<S>, Box<dyn Error>> {
-        if let Some(file) = &self.restore {
-            self.warn_about_cluster_id(file);
+        if let Some(file) = self.prepare_backups(None)? {
             builder = builder.restore(file);
         }
         match self.unsupported_by_shards().into_iter().next() {
             Some(problem) => Err(problem.into()),
             None => Ok(builder.joins(self.join).config(self.raft.clone())),
         }
+    }
+
+    /// Checks `backup_to`, and returns the file to restore. `group` is set in a program with several groups.
+    fn prepare_backups(&self, group: Option<GroupId>) -> Result<Option<PathBuf>, Box<dyn Error>> {
+        let backup_to = self.check_backup_to().map_err(|problem| format!("backup_to: {problem}"))?;
+        let mut restore: Option<PathBuf> = self.restore.clone();
+        if let Some(group) = group {
+            if backup_to.is_some() {
+                return Err("backup_to: scheduled backups need one Raft group or a sharded cluster".into());
+            }
+            restore = restore.map(|file| file.with_added_extension(group.to_string()));
+        }
+        let has_data: bool = restore.is_some() && check::has_snapshot(&self.data);
+        Ok(self.fetch_restore(restore, has_data)?.inspect(|file| self.warn_about_cluster_id(file)))
     }
 
     fn warn_about_cluster_id(&self, backup: &Path) {

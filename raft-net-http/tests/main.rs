@@ -1,6 +1,7 @@
 //! The integration tests of raft-net-http, in one binary. They use real connections.
 
 mod api;
+mod backup_settings;
 mod certificate_files;
 mod endpoint;
 mod fuzz;

@@ -252,6 +252,9 @@ async fn each_group_keeps_its_members_and_has_its_own_trace_and_backup() {
         matches!(&error, StartError::Backup { file, .. } if file.ends_with("missing.backup.8")),
         "{error}"
     );
+
+    settings.raft.backup_to = Some("backups".to_owned());
+    assert!(settings.configure(builder(9)).is_err_and(|it| it.to_string().contains("one Raft group")));
     groups.shutdown().await;
 }
 

@@ -9,7 +9,7 @@ type Layers = &'static [&'static [&'static str]];
 #[rustfmt::skip]
 const SERVER: Layers = &[
     &["common", "compat", "nodes", "wire"],
-    &["auth"],
+    &["auth", "backups"],
     &["peer"],
     &["server"],
     &["api", "settings"],

@@ -50,6 +50,13 @@ impl Served for Nodes {
             Nodes::Sharded(groups) => groups.shutdown().await,
         }
     }
+
+    fn backup_source(&self) -> Option<raft_net_http::Nodes> {
+        match self {
+            Nodes::Single(node) => Some(raft_net_http::Nodes::Single(node.clone())),
+            Nodes::Sharded(groups) => groups.backup_source(),
+        }
+    }
 }
 
 #[derive(Clone)]

@@ -1,6 +1,7 @@
 //! Helpers that several layers share.
 
 pub(crate) mod close_after;
+pub(crate) mod disk_reserve;
 pub(crate) mod failure;
 pub(crate) mod file_budget;
 pub(crate) mod line_queue;

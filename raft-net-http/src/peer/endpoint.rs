@@ -196,6 +196,7 @@ pub struct Endpoint {
     pub(crate) responder: Arc<OnceLock<Responder>>,
     pub(crate) tls: Arc<OnceLock<Tls>>,
     pub(crate) data: Arc<OnceLock<std::path::PathBuf>>,
+    pub(crate) backups: Arc<crate::backups::progress::Progress>,
 }
 
 impl Endpoint {
@@ -214,6 +215,7 @@ impl Endpoint {
             responder,
             tls,
             data: Arc::default(),
+            backups: Arc::new(crate::backups::progress::Progress::new()),
         }
     }
 

@@ -32,7 +32,10 @@ use super::{
     panics::catch_panics,
     timeouts::Timeouts,
 };
-use crate::{Endpoint, FrameLimits, RequestGuard, Tls, common::file_budget::FileBudget, nodes::Served};
+use crate::{
+    Endpoint, FrameLimits, RequestGuard, Tls, backups::schedule::Schedule, common::file_budget::FileBudget,
+    nodes::Served,
+};
 
 /// The addresses and the limits of the HTTP servers that [`run()`](crate::run()) starts.
 #[derive(Clone)]
@@ -47,6 +50,7 @@ pub struct Listen {
     data: Option<PathBuf>,
     timeouts: Timeouts,
     frame_bytes_min: usize,
+    backups: Option<Schedule>,
     /// Set if a server of the application listens on `address`.
     pub(super) mounted: Option<Arc<Drain>>,
 }
@@ -67,6 +71,7 @@ impl Listen {
             data: None,
             timeouts: Timeouts::default(),
             frame_bytes_min: 0,
+            backups: None,
             mounted: None,
         }
     }
@@ -110,11 +115,12 @@ impl Listen {
     }
 
     /// Takes `drain_period`, `idle_timeout`, `request_timeout` and `shutdown_timeout` from the configuration
-    /// of the node. Also accepts frames from peers that are large enough for its commands. Default:
-    /// [`Config::default`].
+    /// of the node. Also accepts frames from peers that are large enough for its commands, and saves the
+    /// backups that `backup_to` asks for. Default: [`Config::default`].
     pub fn with_config(mut self, config: &Config) -> Listen {
         self.timeouts = Timeouts::of(config);
         self.frame_bytes_min = FrameLimits::bytes_beyond_default(config).unwrap_or(0);
+        self.backups = Schedule::of(config);
         self
     }
 
@@ -183,6 +189,9 @@ pub(super) fn start_servers(
     routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
 ) -> Starting {
     let endpoint: Endpoint = listen.endpoint_for(node, endpoint);
+    if let Some(backups) = &listen.backups {
+        backups.start(node.backup_source(), endpoint.cluster, &endpoint.backups);
+    }
     let routes = Mutex::new(routes);
     let routes = move |config: &mut web::ServiceConfig| {
         let own = routes.lock().unwrap_or_else(PoisonError::into_inner).clone();

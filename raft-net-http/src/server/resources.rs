@@ -1,4 +1,4 @@
-//! What a node can run out of: the validity of its certificates, and disk space.
+//! What a node can run out of: the validity of its certificates, disk space, and recent backups.
 
 use std::{
     path::PathBuf,
@@ -8,16 +8,14 @@ use std::{
 
 use raft_actor::status::{Alarm, Impact};
 
-use crate::{Endpoint, Tls};
+use crate::{Endpoint, Tls, backups::progress::Progress, common::disk_reserve::disk_reserve};
 
-/// A disk is almost full if less than this is free, and less than a tenth of its size.
-const FREE_BYTES_MIN: u64 = 1 << 30;
-
-/// The certificates and the disk of a node, from [`Endpoint::resources`].
+/// The certificates, the disk and the scheduled backups of a node, from [`Endpoint::resources`].
 #[derive(Clone, Debug)]
 pub struct Resources {
     tls: Arc<OnceLock<Tls>>,
     data: Arc<OnceLock<PathBuf>>,
+    backups: Arc<Progress>,
 }
 
 /// The state of the [`Resources`] at one moment.
@@ -28,6 +26,8 @@ pub struct ResourceLevels {
     pub certificate_expiry: Option<SystemTime>,
     /// The free bytes and the size of the file system of the data directory, if they are known.
     pub disk_bytes: Option<(u64, u64)>,
+    /// When the newest scheduled backup that this node has saved or found began.
+    pub last_backup: Option<SystemTime>,
     /// A warning for each resource that runs out.
     pub alarms: Vec<Alarm>,
 }
@@ -35,7 +35,7 @@ pub struct ResourceLevels {
 impl Endpoint {
     /// Returns the resources of this node. They include those that [`run()`](crate::run()) sets later.
     pub fn resources(&self) -> Resources {
-        Resources { tls: self.tls.clone(), data: self.data.clone() }
+        Resources { tls: self.tls.clone(), data: self.data.clone(), backups: self.backups.clone() }
     }
 }
 
@@ -51,13 +51,17 @@ impl Resources {
         ResourceLevels {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,
-            alarms: expiring.into_iter().chain(disk_bytes.and_then(disk_alarm)).collect(),
+            last_backup: self.backups.newest(),
+            alarms: [expiring, disk_bytes.and_then(disk_alarm), self.backups.alarm()]
+                .into_iter()
+                .flatten()
+                .collect(),
         }
     }
 }
 
 fn disk_alarm((free, size): (u64, u64)) -> Option<Alarm> {
-    (free < FREE_BYTES_MIN.min(size / 10)).then(|| {
+    (free < disk_reserve(size)).then(|| {
         let message = format!(
             "The disk has only {} MiB free, and the node stores no writes when it is full. Free space or \
              enlarge the volume.",

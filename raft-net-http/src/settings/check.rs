@@ -6,17 +6,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use raft_actor::{
-    backup::BackupReader,
-    membership::{Membership, MembershipError},
-};
+use raft_actor::membership::{Membership, MembershipError};
 use raft_actor_protocol::Address;
 use rustix::{
     fs::{Access, access},
     io::Errno,
 };
 
-use super::{Settings, SettingsError};
+use super::{Settings, SettingsError, backups::shards_in};
+use crate::backups::location::Location;
 
 /// The deepest files that identify data are `group7/raft/META` and `group7/snapshots/*.snap`.
 const DEPTH_MAX: usize = 3;
@@ -24,7 +22,8 @@ const DEPTH_MAX: usize = 3;
 impl Settings {
     /// Runs the checks of a node's start that have no side effects: who could reach the addresses, whether
     /// the paths are usable, and whether a new cluster can form. It binds no port and reads no log, so you
-    /// can call it while the node runs. It blocks while it resolves the node's own host names.
+    /// can call it while the node runs. It blocks while it resolves the node's own host names,
+    /// and while it reads the header of a URL in `restore`.
     ///
     /// This method does not know the storage of the program. So it checks `restore` and `members` until the
     /// data directory has a snapshot, and accepts the backups of groups, `<restore>.<group>`.
@@ -34,8 +33,7 @@ impl Settings {
     ///
     /// The error lists every problem.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let is_snapshot = |name: &Path| name.extension().is_some_and(|extension| extension == "snap");
-        self.check_start(!contains(&self.data, DEPTH_MAX, &is_snapshot), None)
+        self.check_start(!has_snapshot(&self.data), None)
     }
 
     /// Does the same as [`Settings::check`], for a program with one Raft group. `is_new` says that the node
@@ -76,12 +74,13 @@ impl Settings {
         // A node with data needs neither the backup nor the initial members.
         let backup: Option<&Path> = self.restore.as_deref().filter(|_| is_new);
         let members = if is_new { self.check_members() } else { Ok(()) };
-        let results: [(&str, Result<(), String>); 6] = [
+        let results: [(&str, Result<(), String>); 7] = [
             ("address", self.check_exposure(&self.address)),
             ("peer_address", self.peer_address.as_deref().map_or(Ok(()), |it| self.check_exposure(it))),
             ("data", check_data(&self.data)),
             ("trace", self.trace.as_deref().map_or(Ok(()), check_trace)),
             ("restore", backup.map_or(Ok(()), |it| self.check_backup(it, is_sharded))),
+            ("backup_to", self.check_backup_directory()),
             ("members", members.map_err(|error| error.to_string())),
         ];
         let problem = |(name, result): (&str, Result<(), String>)| Some(format!("{name}: {}", result.err()?));
@@ -118,15 +117,20 @@ impl Settings {
             let group: Option<&str> = name.extension().and_then(|extension| extension.to_str());
             name.file_stem() == file.file_name() && group.is_some_and(|group| group.parse::<u32>().is_ok())
         };
-        match BackupReader::open(file) {
-            Err(error) if !(is_sharded.is_none() && entries(parent(file)).any(is_of_group)) => {
-                Err(format!("cannot restore the backup {}: {error}", file.display()))
-            }
-            Ok(backup) if is_sharded == Some(backup.shards().is_none()) => {
-                let kind: &str =
-                    if backup.shards().is_some() { "a sharded cluster" } else { "one Raft group" };
+        match shards_in(file) {
+            Err(problem) if !(is_sharded.is_none() && entries(parent(file)).any(is_of_group)) => Err(problem),
+            Ok(shards) if is_sharded == Some(shards.is_none()) => {
+                let kind: &str = if shards.is_some() { "a sharded cluster" } else { "one Raft group" };
                 Err(format!("{} is the backup of {kind}, which this program cannot restore", file.display()))
             }
+            _ => Ok(()),
+        }
+    }
+
+    /// Contacts no bucket, so that its outage fails no check before a restart.
+    fn check_backup_directory(&self) -> Result<(), String> {
+        match self.check_backup_to()? {
+            Some(Location::Directory(path)) if !self.witness => check_new_directory(&path),
             _ => Ok(()),
         }
     }
@@ -148,6 +152,10 @@ pub(super) fn has_log(data: &Path) -> bool {
     contains(data, DEPTH_MAX, &|name| name == Path::new("META"))
 }
 
+pub(super) fn has_snapshot(data: &Path) -> bool {
+    contains(data, DEPTH_MAX, &|name| name.extension().is_some_and(|extension| extension == "snap"))
+}
+
 fn contains(directory: &Path, depth: usize, is_wanted: &dyn Fn(&Path) -> bool) -> bool {
     // A repair keeps damaged data in such a directory.
     let is_in_use = |name: &PathBuf| !name.to_string_lossy().contains(".set-aside-");
@@ -156,9 +164,13 @@ fn contains(directory: &Path, depth: usize, is_wanted: &dyn Fn(&Path) -> bool) -
 }
 
 /// The node creates the missing part of the path.
+fn check_new_directory(directory: &Path) -> Result<(), String> {
+    let existing: Option<&Path> = directory.ancestors().find(|path| path.symlink_metadata().is_ok());
+    check_directory(existing.unwrap_or(Path::new(".")))
+}
+
 fn check_data(data: &Path) -> Result<(), String> {
-    let existing: Option<&Path> = data.ancestors().find(|path| path.symlink_metadata().is_ok());
-    check_directory(existing.unwrap_or(Path::new(".")))?;
+    check_new_directory(data)?;
     // Other entries belong to the application or to the operator.
     let is_storage = |name: &str| {
         let is_group: bool = name.strip_prefix("group").is_some_and(|id| id.parse::<u32>().is_ok());

@@ -15,7 +15,9 @@ use config::{Value, ValueKind};
 use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
-use super::{Definition, SettingsError, Values, file, spelling, table, values::is_unset};
+use super::{
+    Definition, SettingsError, Values, backups::printable_value, file, spelling, table, values::is_unset,
+};
 
 /// The sources of the settings.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +63,8 @@ impl Sources {
         Ok(Values::new(self.merge(definitions)?, definitions, kept))
     }
 
-    /// Returns all values as a TOML file, with the source of each value. Does not check them.
+    /// Returns all values as a TOML file, with the source of each value. Does not check them. Hides a
+    /// URL with credentials in `backup_to` and `restore`.
     ///
     /// # Errors
     ///
@@ -75,7 +78,11 @@ impl Sources {
             let _ = match values.get(name).filter(|value| !is_unset(value)) {
                 Some(value) => {
                     let from: &str = value.origin().unwrap_or("default");
-                    writeln!(text, "{name} = {}  # {from}", toml_for(definition, value))
+                    writeln!(
+                        text,
+                        "{name} = {}  # {from}",
+                        toml_for(definition, &printable_value(name, value))
+                    )
                 }
                 None => writeln!(text, "# {name} is not set"),
             };

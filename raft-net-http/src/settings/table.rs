@@ -11,14 +11,22 @@ use raft_actor::{
     types::{ClusterId, NodeId},
 };
 
-use super::{Definition, Settings, Values, check::has_log};
+use super::{Definition, Settings, Values, backups::read_location, check::has_log};
 use crate::{Tls, Tokens};
 
 /// More threads would only compete for the processors, and the operating system may refuse to start them.
 const HTTP_WORKERS_MAX: usize = 256;
 
 /// The settings that are newer than a release. A program may have one of its own with such a name.
-const ADDED: &[&str] = &["apply_inline", "drain_period_ms", "idle_timeout_ms", "self_repair"];
+const ADDED: &[&str] = &[
+    "apply_inline",
+    "backup_interval",
+    "backup_keep",
+    "backup_to",
+    "drain_period_ms",
+    "idle_timeout_ms",
+    "self_repair",
+];
 
 /// Returns whether this is a row of the table, perhaps with another default.
 pub(super) fn is_ours(definition: &Definition) -> bool {
@@ -51,12 +59,12 @@ macro_rules! table {
     (
         |$values:ident, $name:ident|
         [Settings] $($new:ident($key:expr, $sample:expr) => $field:ident: $value:expr, $help:expr;)*
-        [Config] $(new($raft_key:expr, $default:expr) => $raft_field:ident: $raft:expr, $raft_help:expr;)*
+        [Config] $($make:ident($raft_key:expr, $default:expr) => $raft_field:ident: $raft:expr, $about:expr;)*
     ) => {
         /// The definitions of the settings that every program has, in the order of the reference file.
         pub const DEFINITIONS: &[Definition] = &[
             $(Definition::$new($key, $sample, $help),)*
-            $(Definition::new($raft_key, $default, $raft_help),)*
+            $(Definition::$make($raft_key, $default, $about),)*
         ];
 
         /// Reads the rows of `Settings`, and leaves the defaults in its field `raft`.
@@ -104,10 +112,10 @@ table! {
         "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\
          other nodes connect to these addresses. After the first start, the list only supplies addresses.\n\
          In an environment variable or an option, separate the members with commas or spaces.";
-    optional("restore", "orders.backup") => restore: values.path(name),
-        "Backup from `raftctl backup save`. If the data directory is empty, the node starts a new cluster\n\
-         with the data of this file. Use the same file, and a new `cluster_id`, on all initial members.\n\
-         After that, this setting has no effect, so you can leave it on. A sharded node needs the file\n\
+    optional("restore", "orders.backup") => restore: read_location(values, name),
+        "Backup, as a file or as s3://bucket/path/file. If the data directory is empty, the node starts a\n\
+         new cluster with its data. Use the same backup, and a new `cluster_id`, on all initial members.\n\
+         After that, this setting has no effect, so you can leave it on. A sharded node needs the backup\n\
          until `raftctl health` succeeds.";
     new("witness", "false") => witness: values.flag(name),
         "Run as a witness, which votes and keeps the log, but has no state machine. Also list the node in\n\
@@ -227,6 +235,15 @@ table! {
     new("digest_interval_ms", "300000") => digest_interval: values.duration(name),
         "Time between two comparisons of the replicas' states. Use the same value on every node. 0 leaves\n\
          only `raftctl compare`.";
+    optional("backup_to", "/mnt/backups/orders")
+        => backup_to: read_location(values, name).map(|path| path.display().to_string()),
+        "Destination of scheduled backups: a directory, or s3://bucket/path if the program has the Cargo\n\
+         feature `s3`. The credentials come from the variables AWS_*. By default, the node saves no backups.";
+    new("backup_interval", "1d") => backup_interval: values.duration(name),
+        "Time between two scheduled backups, such as 30m, 6h or 1d. Use the same value on every node.";
+    new("backup_keep", "7") => backup_keep: values.number(name, 0),
+        "Number of intervals whose scheduled backups stay. At least 1. The node deletes older backups of\n\
+         its cluster after it has verified a new one.";
 }
 
 fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTreeMap<NodeId, String> {

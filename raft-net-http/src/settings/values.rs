@@ -101,6 +101,12 @@ impl Values {
         converted.ok()
     }
 
+    /// Returns the value of a setting if it is a text that `is_wanted`. Otherwise, leaves it unread.
+    pub(super) fn take_text_if(&mut self, name: &str, is_wanted: fn(&str) -> bool) -> Option<String> {
+        self.values.get(name).filter(|it| matches!(&it.kind, ValueKind::String(text) if is_wanted(text)))?;
+        self.values.remove(name)?.into_string().ok()
+    }
+
     fn report_if_required(&mut self, name: &str) {
         let definition = self.definitions.iter().find(|definition| definition.name == name).copied();
         if let Some(required) = definition.filter(|definition| definition.required) {

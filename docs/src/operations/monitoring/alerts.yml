@@ -98,6 +98,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a problem ({{ $labels.problem }}). `raftctl status` explains it."
       - alert: RaftBackupOld
+        # RaftAlarm reports a failing scheduled backup earlier.
         # A node forgets its last backup when it restarts. Prometheus remembers it.
         expr: time() - max by (job) (max_over_time(raft_backup_timestamp_seconds[30d])) > 2 * 86400
         labels: { severity: warning }

@@ -29,6 +29,7 @@ use crate::state::shared::Shared;
 pub(crate) async fn metrics(shared: web::Data<Shared>, app: Option<web::Data<AppMetrics>>) -> HttpResponse {
     let (survey, levels) = tokio::join!(shared.survey(None), shared.process.alarms.levels());
     let (health, levels) = (Arc::new(survey.health), levels.unwrap_or_default());
+    let scheduled = levels.last_backup.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let reports = shared.process.statuses().await.into_iter().map(async |(node, status)| Report {
         cluster_id: shared.process.cluster_id,
         is_in_groups: shared.process.groups().is_some(),
@@ -36,7 +37,7 @@ pub(crate) async fn metrics(shared: web::Data<Shared>, app: Option<web::Data<App
         health: health.clone(),
         levels: levels.clone(),
         meters: node.meters().await.unwrap_or_default(),
-        last_backup: shared.last_backup.seconds(),
+        last_backup: shared.last_backup.seconds().max(scheduled.map(|since| since.as_secs())),
     });
     let report = Reports(join_all(reports).await);
     let mut registry = Registry::default();
@@ -61,7 +62,7 @@ pub struct Report {
     health: Arc<Health>,
     levels: ResourceLevels,
     meters: Meters,
-    /// When this node has last sent a complete backup, in seconds since 1970.
+    /// When this node has last sent, saved or found a complete backup, in seconds since 1970.
     last_backup: Option<u64>,
 }
 
@@ -313,8 +314,8 @@ pub const METRICS: &[Metric] = &[
     }),
     Metric::gauge(
         "raft_backup_timestamp_seconds",
-        "When the node has last sent a complete backup, in seconds since 1970. Missing if it has sent none \
-         since it started",
+        "The time of the newest backup that the node has sent, or has saved or found in `backup_to`, in \
+         seconds since 1970. Missing if there was none since the node started",
         |node| node.last_backup.iter().map(|seconds| (Vec::new(), *seconds as f64)).collect(),
     )
     .combined(Combined::Shared),

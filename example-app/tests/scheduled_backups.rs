@@ -1,0 +1,250 @@
+//! Scheduled backups with real processes, in a directory and in a bucket.
+
+mod bucket;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use raft_harness::wait_for;
+use serde_json::json;
+
+use crate::{
+    PROGRAM,
+    harness::{Cluster, load::Load, wait_until},
+    sharded::{raftctl, repeat},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SAVED: &str = "saved and verified a backup";
+
+/// A destination.
+struct Place {
+    /// The value of `backup_to`.
+    to: String,
+    /// The directory in which the files end up.
+    files: PathBuf,
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Place {
+    fn directory(files: PathBuf) -> Place {
+        Place { to: files.display().to_string(), files, variables: Vec::new() }
+    }
+
+    /// Returns a cluster that saves a backup every second, once it is started.
+    fn cluster(&self, subcommand: &'static str, nodes: usize, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::new(PROGRAM, nodes);
+        cluster.subcommand = subcommand;
+        let sharding: &[&str] = if subcommand == "serve" { &[] } else { &["--groups=2", "--shards=8"] };
+        let own = ["--backup-to", &self.to, "--backup-interval=1s", "--segment-bytes=2MiB"];
+        cluster.flags = own.iter().chain(sharding).chain(flags).map(|flag| (*flag).to_owned()).collect();
+        cluster.variables = cluster.nodes().map(|node| (node, self.variables.clone())).collect();
+        cluster
+    }
+
+    fn start(&self, subcommand: &'static str, nodes: usize, flags: &[&str]) -> Cluster {
+        let mut cluster = self.cluster(subcommand, nodes, flags);
+        cluster.nodes().for_each(|node| cluster.start(node));
+        repeat(&cluster, "health --ignore-warnings");
+        cluster
+    }
+
+    /// Returns the sorted names that begin with `prefix`.
+    fn names(&self, prefix: &str) -> Vec<String> {
+        let entries = fs::read_dir(&self.files).into_iter().flatten().flatten();
+        let mut names = Vec::from_iter(entries.filter_map(|entry| entry.file_name().into_string().ok()));
+        names.retain(|name| name.starts_with(prefix));
+        names.sort();
+        names
+    }
+
+    /// Returns the output of `check-config` for a new node, as an error if it fails.
+    fn check(&self, restore: &str) -> Result<String, String> {
+        let mut check = Command::new(PROGRAM);
+        check.args(["check-config", "--node-id=1", "--members=1=127.0.0.1:1", "--backup-to", &self.to]);
+        check.args(["--restore", restore, "--data"]).arg(self.files.with_extension("data"));
+        let output = check.envs(self.variables.clone()).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    /// Finds the newest backup as an operator does.
+    fn newest(&self) -> String {
+        let refusal = self.check(&self.to).unwrap_err();
+        let newest = refusal.split_once("the newest of each cluster is: ").expect(&refusal).1.trim();
+        self.check(newest).unwrap();
+        newest.to_owned()
+    }
+}
+
+fn logs(cluster: &Cluster) -> String {
+    cluster.nodes().map(|node| cluster.log(node)).collect()
+}
+
+/// Waits for a backup that begins after this call. Each node may have one in progress.
+fn wait_for_new_backup(cluster: &Cluster) {
+    let saved = |node| cluster.log(node).matches(SAVED).count();
+    let before = Vec::from_iter(cluster.nodes().map(|node| (node, saved(node))));
+    wait_until(TIMEOUT, "a new backup", || before.iter().any(|(node, count)| saved(*node) >= count + 2));
+}
+
+fn metrics(cluster: &Cluster) -> String {
+    let response = cluster.agent.get(format!("http://{}/metrics", cluster.address(1))).call();
+    response.ok().and_then(|mut response| response.body_mut().read_to_string().ok()).unwrap_or_default()
+}
+
+/// Returns the output of `raftctl status`.
+fn wait_for_alarm(cluster: &Cluster, cause: &str) -> String {
+    let is_overdue = |status: &String| status.contains("backup is overdue") && status.contains(cause);
+    let status = wait_for(TIMEOUT, cause, || raftctl(cluster, "status").ok().filter(is_overdue));
+    assert!(raftctl(cluster, "health").is_err());
+    assert!(metrics(cluster).contains("raft_alarm{alarm=\"backup_overdue\"} 1"));
+    status
+}
+
+fn wait_for_no_alarm(cluster: &Cluster) {
+    wait_until(TIMEOUT, "the end of the alarm", || {
+        let metrics = metrics(cluster);
+        metrics.contains("\nraft_backup_timestamp_seconds ") && !metrics.contains("alarm=\"backup_overdue\"")
+    });
+}
+
+fn a_deleted_cluster_returns(place: &Place) {
+    let old = place.start("serve", 3, &[]);
+    let load = Load::start(&old.addresses(), 2, Duration::from_millis(5));
+    load.wait_for_writes(50);
+    let before = load.record();
+    wait_for_new_backup(&old);
+    load.stop();
+    drop(old);
+
+    let (newest, saved) = (place.newest(), place.names("cluster1-"));
+    let mut new = place.start("serve", 3, &["--restore", &newest, "--cluster-id=2", "--backup-keep=1"]);
+    let audit = new.audit(new.wait_for_leader(TIMEOUT), &before);
+    assert!(audit.lost.is_empty() && audit.found >= 40, "{:?} of {}", audit.lost, audit.found);
+    wait_until(TIMEOUT, "a deletion", || {
+        logs(&new).contains("file=\"cluster2-") && logs(&new).contains("deleted")
+    });
+    assert_eq!(place.names("cluster1-"), saved, "the new cluster leaves the backups of the old one alone");
+
+    // The setting can stay, even if the backup is gone.
+    fs::remove_file(place.files.join(Path::new(&newest).file_name().unwrap())).unwrap();
+    new.restart();
+    repeat(&new, "health --ignore-warnings");
+    new.flags = vec!["--cluster-id=2".to_owned()];
+    new.restart();
+    let mut files = fs::read_dir(new.data(1)).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(files.find(|name| name.to_string_lossy().contains("restore")), None);
+}
+
+fn a_deleted_sharded_cluster_returns(place: &Place) {
+    let old = place.start("serve-sharded", 3, &[]);
+    for key in 0..12 {
+        repeat(&old, &format!("write {}", json!({ "put": { "key": format!("k{key}"), "value": "saved" } })));
+    }
+    wait_for_new_backup(&old);
+    drop(old);
+
+    let new = place.start("serve-sharded", 2, &["--restore", &place.newest(), "--cluster-id=2"]);
+    for key in 0..12 {
+        let answer = repeat(&new, &format!("query {}", json!({ "get": { "key": format!("k{key}") } })));
+        assert!(answer.contains("saved"), "{answer}");
+    }
+}
+
+fn only_the_old_backups_of_this_cluster_are_deleted(place: &Place) {
+    let foreign = ["notes.txt", "cluster1-old.backup", "cluster1-20200101T000000Z-index1-node1.backup"];
+    fs::create_dir_all(&place.files).unwrap();
+    foreign.iter().for_each(|name| fs::write(place.files.join(name), "foreign").unwrap());
+    let mut cluster = place.start("serve", 1, &["--backup-keep=2"]);
+    let deletions = |cluster: &Cluster| cluster.log(1).matches("reason=\"backup_keep newer").count();
+    wait_until(TIMEOUT, "two deletions", || deletions(&cluster) >= 2);
+    wait_until(TIMEOUT, "two backups", || place.names("").len() == foreign.len() + 2);
+    cluster.kill(1);
+
+    // The node loses its disk, and forms an empty cluster with the same id.
+    let (before, deleted) = (place.names("cluster"), deletions(&cluster));
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.start(1);
+    wait_until(TIMEOUT, "another deletion", || deletions(&cluster) > deleted);
+    let after = place.names("cluster");
+    assert!(before.iter().all(|name| after.contains(name)), "{before:?} {after:?}");
+    foreign.iter().for_each(|name| assert_eq!(fs::read(place.files.join(name)).unwrap(), b"foreign"));
+}
+
+fn in_directory(test: fn(&Place)) {
+    test(&Place::directory(tempfile::tempdir().unwrap().path().join("backups")));
+}
+
+#[test]
+fn a_deleted_cluster_returns_from_a_directory() {
+    in_directory(a_deleted_cluster_returns);
+}
+
+#[test]
+fn a_deleted_sharded_cluster_returns_from_a_directory() {
+    in_directory(a_deleted_sharded_cluster_returns);
+}
+
+#[test]
+fn a_directory_loses_only_the_old_backups_of_this_cluster() {
+    in_directory(only_the_old_backups_of_this_cluster_are_deleted);
+}
+
+#[test]
+fn an_unusable_directory_raises_an_alarm_until_it_works() {
+    in_directory(|place| {
+        fs::write(&place.files, "a file").unwrap();
+        assert!(place.check("").unwrap_err().contains("is not a directory"));
+        let cluster = place.start("serve", 1, &[]);
+        wait_for_alarm(&cluster, "Not a directory");
+        assert_eq!(cluster.put(1, "key", "value").0, 200);
+        fs::remove_file(&place.files).unwrap();
+        wait_for_no_alarm(&cluster);
+    });
+}
+
+#[test]
+fn neither_a_witness_nor_a_node_without_a_quorum_saves_a_backup() {
+    in_directory(|place| {
+        let mut cluster = place.cluster("serve", 3, &["--request-timeout-ms=2500"]);
+        cluster.witness = Some(3);
+        cluster.nodes().for_each(|node| cluster.start(node));
+        wait_for_new_backup(&cluster);
+        assert!(!cluster.log(3).contains("backups:"), "{}", cluster.log(3));
+        [2, 3].into_iter().for_each(|node| cluster.kill(node));
+        let failures = || cluster.log(1).matches("cannot save a backup").count();
+        let fail_again = || {
+            let before = failures();
+            wait_until(TIMEOUT, "a failed attempt", || failures() > before);
+            place.names("")
+        };
+        assert_eq!(fail_again(), fail_again());
+    });
+}
+
+mod as_root {
+    use raft_harness::small_disk::SmallDisk;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    fn a_backup_neither_fills_a_disk_nor_makes_room_on_it() {
+        in_directory(|place| {
+            let _disk = SmallDisk::new(place.files.clone(), 10).unwrap();
+            let cluster = place.start("serve", 1, &["--backup-keep=2"]);
+            wait_for_new_backup(&cluster);
+            // This leaves less than a tenth free.
+            fs::write(place.files.join("ballast"), vec![7; 9 << 20]).unwrap();
+            wait_for_alarm(&cluster, "1 MiB of it must stay free");
+            assert_eq!(place.names("cluster").len(), 2);
+            fs::remove_file(place.files.join("ballast")).unwrap();
+            wait_for_no_alarm(&cluster);
+        });
+    }
+}

@@ -1,0 +1,122 @@
+//! Saves a backup, verifies it, and only then deletes old ones.
+
+use std::{collections::BTreeSet, io, iter};
+
+use raft_actor::{
+    backup::{BackupReader, Header},
+    membership::Membership,
+    types::ClusterId,
+};
+
+use super::{
+    LOG_TARGET,
+    destination::{Destination, Pieces},
+    lineage::Lineage,
+    name::Name,
+};
+
+/// The backups at one destination, at one moment.
+pub(super) struct Attempt<'a> {
+    pub(super) destination: &'a dyn Destination,
+    /// The destination, for the log.
+    pub(super) to: &'a str,
+    pub(super) cluster: ClusterId,
+    /// The wall clock, in seconds since 1970.
+    pub(super) now: u64,
+    pub(super) interval_seconds: u64,
+    pub(super) keep: u64,
+    /// A backup of this node that may exist, but has not passed the verification. It outlasts the attempt.
+    pub(super) unverified: &'a mut Option<Name>,
+}
+
+impl Attempt<'_> {
+    /// Returns the newest backup of the current interval, or `None` if a backup is due.
+    pub(super) fn current(&mut self, members: &Membership) -> io::Result<Option<Name>> {
+        self.discard_unverified()?;
+        let mut names: Vec<Name> = self.list()?;
+        names.retain(|name| self.interval_of(name.seconds) == self.interval_of(self.now));
+        Ok(Lineage::of(members).select(self.destination, names)?.first().copied())
+    }
+
+    /// `pieces` is the whole file, which begins with `header`.
+    pub(super) fn save(&mut self, header: &Header, pieces: Pieces<'_>) -> io::Result<Name> {
+        let (cluster, index) = (self.cluster, header.snapshot.last.index);
+        let name = Name { cluster, seconds: self.now, index, node: header.node_id };
+        let (file, mut names) = (name.to_string(), self.list()?);
+        if names.contains(&name) {
+            return Err(io::Error::other(format!("{file} exists")));
+        }
+        // An upload can succeed although its last response is lost.
+        *self.unverified = Some(name);
+        let saved = self.destination.save(&file, pieces).inspect_err(|error| {
+            self.unverified.take_if(|_| error.kind() == io::ErrorKind::AlreadyExists);
+        });
+        let verified = saved.and_then(|()| {
+            let bytes = self.destination.open(&file).and_then(|file| BackupReader::new(file)?.verify());
+            bytes.map_err(|error| io::Error::other(format!("cannot verify {file}: {error}")))
+        });
+        let bytes: u64 = verified.inspect_err(|_| _ = self.discard_unverified())?;
+        *self.unverified = None;
+        let reason = "the destination had no backup of the current backup_interval";
+        tracing::info!(target: LOG_TARGET, to = self.to, file, bytes, reason, "saved and verified a backup");
+        names.push(name);
+        if let Err(error) = self.delete_old(&header.snapshot.membership, names) {
+            tracing::warn!(target: LOG_TARGET, to = self.to, %error, "cannot delete old backups");
+        }
+        Ok(name)
+    }
+
+    /// Returns the backups with this cluster id. Those of future intervals neither count nor expire, so a
+    /// wrong clock can't stop the backups.
+    fn list(&self) -> io::Result<Vec<Name>> {
+        let names = self.destination.list()?.into_iter().filter_map(|name| Name::parse(&name));
+        let has_begun = |name: &Name| self.interval_of(name.seconds) <= self.interval_of(self.now);
+        Ok(names.filter(|name| name.cluster == self.cluster && has_begun(name)).collect())
+    }
+
+    fn interval_of(&self, seconds: u64) -> u64 {
+        seconds / self.interval_seconds
+    }
+
+    /// Counts intervals instead of files, so nodes that save at the same time don't shorten the history.
+    fn delete_old(&self, members: &Membership, names: Vec<Name>) -> io::Result<()> {
+        let mut intervals: BTreeSet<u64> = BTreeSet::new();
+        let is_kept = |name: &Name| {
+            intervals.insert(self.interval_of(name.seconds));
+            intervals.len() as u64 <= self.keep
+        };
+        let own: Vec<Name> = Lineage::of(members).select(self.destination, names)?;
+        let old: Vec<Name> = own.into_iter().skip_while(is_kept).collect();
+        // Oldest first, because a newer backup may be the only link between an older one and this cluster.
+        old.iter().rev().try_for_each(|name| self.delete(name, "backup_keep newer intervals have a backup"))
+    }
+
+    fn discard_unverified(&mut self) -> io::Result<()> {
+        let Some(name) = *self.unverified else { return Ok(()) };
+        if self.destination.list()?.contains(&name.to_string()) {
+            let failed = |error| io::Error::other(format!("cannot delete the unverified {name}: {error}"));
+            self.delete(&name, "it has not passed the verification").map_err(failed)?;
+        }
+        *self.unverified = None;
+        Ok(())
+    }
+
+    fn delete(&self, name: &Name, reason: &str) -> io::Result<()> {
+        let file: String = name.to_string();
+        self.destination.delete(&file)?;
+        tracing::info!(target: LOG_TARGET, to = self.to, file, reason, "deleted a backup");
+        Ok(())
+    }
+}
+
+/// Returns the header of a backup, and all its pieces. The first piece must contain the header.
+pub(super) fn with_header(
+    mut pieces: impl Iterator<Item = io::Result<bytes::Bytes>>,
+) -> io::Result<(Header, impl Iterator<Item = io::Result<bytes::Bytes>>)> {
+    let first = pieces.next().transpose()?.unwrap_or_default();
+    let header: Header = BackupReader::new(&*first)?.header().clone();
+    Ok((header, iter::once(Ok(first)).chain(pieces)))
+}
+
+#[cfg(test)]
+mod tests;

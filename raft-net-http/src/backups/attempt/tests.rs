@@ -1,0 +1,170 @@
+use std::{cell::Cell, fs, io::Read};
+
+use raft_actor::{
+    backup::Totals,
+    entry::SnapshotMeta,
+    types::{LogId, NodeId},
+};
+use tempfile::TempDir;
+
+use super::*;
+use crate::backups::directory::Directory;
+
+const DAY: u64 = 86_400;
+
+/// A directory with faults.
+struct Site {
+    path: TempDir,
+    truncates: Cell<bool>,
+    refuses_deletes: Cell<bool>,
+    unverified: Cell<Option<Name>>,
+}
+
+impl Destination for Site {
+    fn list(&self) -> io::Result<Vec<String>> {
+        Directory::new(self.path.path(), "test").list()
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
+        Ok(Box::new(fs::File::open(self.path.path().join(name))?))
+    }
+
+    fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
+        let count = if self.truncates.get() { 1 } else { usize::MAX };
+        Directory::new(self.path.path(), "test").save(name, &mut pieces.take(count))
+    }
+
+    fn delete(&self, name: &str) -> io::Result<()> {
+        match self.refuses_deletes.get() {
+            true => Err(io::Error::other("refused")),
+            false => fs::remove_file(self.path.path().join(name)),
+        }
+    }
+}
+
+fn members(incarnations: &[u64]) -> Membership {
+    let members = Membership::new((1..=3).map(|node| (NodeId(node), format!("a:{node}")))).unwrap();
+    (1..).zip(incarnations).fold(members, |members, (node, it)| members.with_incarnation(NodeId(node), *it))
+}
+
+impl Site {
+    fn new() -> Site {
+        let (path, unverified) = (tempfile::tempdir().unwrap(), Cell::default());
+        Site { path, truncates: false.into(), refuses_deletes: false.into(), unverified }
+    }
+
+    fn with<T>(&self, now: u64, act: impl FnOnce(&mut Attempt) -> T) -> T {
+        let (mut unverified, cluster) = (self.unverified.get(), ClusterId(1));
+        let (destination, interval_seconds) = (self, DAY);
+        let result = act(&mut Attempt {
+            destination,
+            to: "test",
+            cluster,
+            now,
+            interval_seconds,
+            keep: 2,
+            unverified: &mut unverified,
+        });
+        self.unverified.set(unverified);
+        result
+    }
+
+    fn is_due(&self, now: u64, incarnations: &[u64]) -> bool {
+        self.with(now, |attempt| attempt.current(&members(incarnations))).unwrap().is_none()
+    }
+
+    fn save(&self, now: u64, incarnations: &[u64]) -> io::Result<Name> {
+        let snapshot = SnapshotMeta {
+            id: 1,
+            last: LogId::ZERO,
+            time: Default::default(),
+            membership: Box::new(members(incarnations)),
+            membership_log_id: LogId::ZERO,
+            size_bytes: 0,
+            without_state: false,
+        };
+        let header = Header { cluster_id: ClusterId(1), node_id: NodeId(1), snapshot };
+        let pieces = [header.encode().unwrap(), Totals::default().footer().encode(1).to_vec()];
+        self.with(now, |attempt| attempt.save(&header, &mut pieces.into_iter().map(|piece| Ok(piece.into()))))
+    }
+
+    fn days(&self) -> Vec<u64> {
+        let names = self.list().unwrap();
+        let mut days = Vec::from_iter(names.iter().filter_map(|name| Some(Name::parse(name)?.seconds / DAY)));
+        days.sort();
+        days
+    }
+}
+
+#[test]
+fn the_newest_intervals_stay_however_many_backups_they_have() {
+    let site = Site::new();
+    for now in [DAY, 5 * DAY, 9 * DAY, 9 * DAY + 1, 9 * DAY + 2] {
+        site.save(now, &[7]).unwrap();
+    }
+    assert_eq!(site.days(), [5, 9, 9, 9]);
+    assert!(!site.is_due(10 * DAY - 1, &[7]) && site.is_due(10 * DAY, &[7]));
+    assert!(site.save(9 * DAY, &[7]).unwrap_err().to_string().ends_with("exists"));
+    assert_eq!(site.days(), [5, 9, 9, 9]);
+}
+
+#[test]
+fn a_wrong_clock_neither_stops_backups_nor_deletes_the_newest() {
+    let site = Site::new();
+    for day in [100, 9000, 1, 2, 3, 101] {
+        assert!(site.is_due(day * DAY, &[7]), "{day}");
+        site.save(day * DAY, &[7]).unwrap();
+    }
+    assert_eq!(site.days(), [100, 101, 9000]);
+}
+
+#[test]
+fn another_cluster_with_the_same_id_neither_counts_nor_loses_its_backups() {
+    let site = Site::new();
+    site.save(DAY, &[7, 8]).unwrap();
+    assert!(site.is_due(DAY + 1, &[5, 6]));
+    for day in 1..5 {
+        site.save(day * DAY + 1, &[5, 6]).unwrap();
+    }
+    assert_eq!(site.days(), [1, 3, 4]);
+}
+
+#[test]
+fn backups_expire_although_all_disks_were_replaced() {
+    let site = Site::new();
+    for day in 1..5 {
+        site.save(day * DAY, &[day, day + 1]).unwrap();
+    }
+    assert_eq!(site.days(), [3, 4]);
+}
+
+#[test]
+fn a_foreign_file_with_the_name_of_a_backup_neither_counts_nor_expires() {
+    let site = Site::new();
+    fs::write(site.path.path().join(site.save(DAY, &[7]).unwrap().to_string()), "notes").unwrap();
+    assert!(site.is_due(DAY, &[7]));
+    for day in 2..5 {
+        site.save(day * DAY, &[7]).unwrap();
+    }
+    assert_eq!(site.days(), [1, 3, 4]);
+}
+
+#[test]
+fn a_backup_that_fails_the_verification_neither_counts_nor_replaces_one() {
+    let site = Site::new();
+    for day in 1..3 {
+        site.save(day * DAY, &[7]).unwrap();
+    }
+    site.truncates.set(true);
+    let error = site.save(3 * DAY, &[7]).unwrap_err().to_string();
+    assert!(error.contains("cannot verify") && error.contains("the end of the file is missing"), "{error}");
+    assert_eq!(site.days(), [1, 2]);
+
+    site.refuses_deletes.set(true);
+    site.save(3 * DAY, &[7]).unwrap_err();
+    let error = site.with(3 * DAY, |attempt| attempt.current(&members(&[7]))).unwrap_err();
+    assert!(error.to_string().contains("cannot delete the unverified"), "{error}");
+    site.refuses_deletes.set(false);
+    assert!(site.is_due(3 * DAY, &[7]));
+    assert_eq!(site.days(), [1, 2]);
+}

@@ -1,0 +1,22 @@
+//! What scheduled backups need from a directory or a bucket.
+
+use std::io::{self, Read};
+
+use bytes::Bytes;
+
+/// The pieces of a file. An error means that the file is incomplete.
+pub(crate) type Pieces<'a> = &'a mut dyn Iterator<Item = io::Result<Bytes>>;
+
+/// A flat set of files. Every method blocks, and no error contains a secret.
+pub(crate) trait Destination {
+    /// Returns the names of the files. It may omit those that don't begin like a backup.
+    fn list(&self) -> io::Result<Vec<String>>;
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>>;
+
+    /// Stores a file under a new name. The name appears only when the file is complete and durable.
+    fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()>;
+
+    /// Also succeeds if the file is missing.
+    fn delete(&self, name: &str) -> io::Result<()>;
+}

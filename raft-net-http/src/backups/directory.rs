@@ -1,0 +1,137 @@
+//! Backups in a directory.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, ErrorKind, Read, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+};
+
+use super::destination::{Destination, Pieces};
+use crate::common::disk_reserve::disk_reserve;
+
+/// How much to write between two fsyncs. If a log uses the same disk, a large fsync would delay its writes.
+const SYNC_BYTES: usize = 8 << 20;
+
+pub(crate) struct Directory {
+    path: PathBuf,
+    /// The unfinished file. Its name is fixed, so the next attempt removes what a crash has left.
+    part: PathBuf,
+}
+
+impl Directory {
+    pub(crate) fn new(path: &Path, writer: &str) -> Directory {
+        Directory { path: path.to_owned(), part: path.join(format!(".{writer}.part")) }
+    }
+
+    fn write_part(&self, pieces: Pieces<'_>) -> io::Result<()> {
+        let mut file: File = File::options().write(true).create_new(true).mode(0o600).open(&self.part)?;
+        let mut unsynced: usize = 0;
+        for piece in pieces {
+            let piece = piece?;
+            check_space(&file, piece.len())?;
+            file.write_all(&piece)?;
+            unsynced += piece.len();
+            if unsynced >= SYNC_BYTES {
+                unsynced = 0;
+                file.sync_data()?;
+            }
+        }
+        file.sync_all()
+    }
+
+    /// Some network file systems have neither hard links nor `RENAME_NOREPLACE`. A plain rename is enough,
+    /// because no other process chooses this name.
+    fn publish(&self, file: &Path) -> io::Result<()> {
+        if file.symlink_metadata().is_ok() {
+            return Err(io::Error::new(ErrorKind::AlreadyExists, format!("{} exists", file.display())));
+        }
+        fs::rename(&self.part, file)?;
+        sync(&self.path)
+    }
+}
+
+impl Destination for Directory {
+    fn list(&self) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut names: Vec<String> = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            if entry.file_type().is_ok_and(|kind| kind.is_file()) {
+                names.extend(entry.file_name().into_string());
+            }
+        }
+        Ok(names)
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
+        Ok(Box::new(File::open(self.path.join(name))?))
+    }
+
+    fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
+        create(&self.path)?;
+        remove(&self.part)?;
+        let saved = self.write_part(pieces).and_then(|()| self.publish(&self.path.join(name)));
+        saved.inspect_err(|_| _ = remove(&self.part))
+    }
+
+    fn delete(&self, name: &str) -> io::Result<()> {
+        remove(&self.path.join(name))
+    }
+}
+
+/// A log may share the file system, so a backup must not fill it.
+fn check_space(file: &File, bytes: usize) -> io::Result<()> {
+    let Ok(disk) = rustix::fs::fstatvfs(file) else { return Ok(()) };
+    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    let reserve: u64 = disk_reserve(size);
+    if free.saturating_sub(bytes as u64) >= reserve {
+        return Ok(());
+    }
+    let problem = format!("the disk is too full, because {} MiB of it must stay free", reserve >> 20);
+    Err(io::Error::new(ErrorKind::StorageFull, problem))
+}
+
+/// Creates the missing part of the path durably, and only for its owner.
+fn create(path: &Path) -> io::Result<()> {
+    let missing: usize = path.ancestors().take_while(|it| *it != Path::new("") && !it.exists()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    path.ancestors().skip(1).take(missing).try_for_each(sync)
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory.join("."))?.sync_all()
+}
+
+fn remove(file: &Path) -> io::Result<()> {
+    fs::remove_file(file)
+        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_name_appears_only_for_a_complete_file_and_is_never_overwritten() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("a/b");
+        let directory = Directory::new(&path, "writer");
+        let broken = [Ok("half".into()), Err(io::Error::other("broken"))];
+        assert_eq!(directory.save("file", &mut broken.into_iter()).unwrap_err().to_string(), "broken");
+        assert_eq!(directory.list().unwrap(), [""; 0]);
+
+        fs::write(&directory.part, "from a crash").unwrap();
+        directory.save("file", &mut [Ok("one".into())].into_iter()).unwrap();
+        let again = directory.save("file", &mut [Ok("two".into())].into_iter());
+        assert_eq!(again.unwrap_err().kind(), ErrorKind::AlreadyExists);
+        assert_eq!(directory.list().unwrap(), ["file"]);
+        assert_eq!(fs::read(path.join("file")).unwrap(), b"one");
+        assert_eq!(fs::metadata(path.join("file")).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+}

@@ -1,0 +1,87 @@
+//! The syntax of `backup_to`: a directory, or a URL such as `s3://bucket/prefix`.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+};
+
+use super::{destination::Destination, directory::Directory};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Location {
+    Directory(PathBuf),
+    /// `path` has no slash at either end, and may be empty.
+    Bucket {
+        bucket: String,
+        path: String,
+    },
+}
+
+impl Location {
+    /// Also true for `s3:/bucket`, which would otherwise become a directory on the node's own disk.
+    pub(crate) fn is_url(text: &str) -> bool {
+        text.split_once(':').is_some_and(|(scheme, rest)| {
+            let is_scheme: bool = scheme.chars().all(|it| it.is_ascii_alphanumeric() || it == '+');
+            scheme.eq_ignore_ascii_case("s3") || (is_scheme && rest.starts_with("//"))
+        })
+    }
+
+    /// Whether a URL has a part that can hold credentials.
+    pub(crate) fn may_have_secret(url: &str) -> bool {
+        url.contains(['@', '?', '#'])
+    }
+
+    /// An error never repeats the URL, because it may contain a secret.
+    pub(crate) fn parse(text: &str) -> Result<Location, &'static str> {
+        if !Location::is_url(text) {
+            return Ok(Location::Directory(Path::new(text).to_owned()));
+        }
+        if Location::may_have_secret(text) {
+            return Err("the URL must not contain `@`, `?` or `#`; pass credentials in the environment \
+                        variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+        }
+        let rest: &str = text.strip_prefix("s3://").ok_or(
+            "the URL must begin with s3://; write a directory as a plain path, and the address of an \
+             S3-compatible server into the environment variable AWS_ENDPOINT_URL",
+        )?;
+        let rest: &str = rest.strip_suffix('/').unwrap_or(rest);
+        let is_plain = |part: &str| {
+            !["", ".", ".."].contains(&part)
+                && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.=".contains(it))
+        };
+        if !rest.split('/').all(is_plain) {
+            return Err("the URL must have the form s3://bucket/path, with only letters, digits and `-_.=` \
+                        between the slashes");
+        }
+        if !cfg!(feature = "s3") {
+            return Err(LACKS_FEATURE);
+        }
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+        Ok(Location::Bucket { bucket: bucket.to_owned(), path: path.to_owned() })
+    }
+
+    /// Contacts no server yet. Don't call this in async code. `writer` names the unfinished file in a
+    /// directory, so it must differ between processes that share the directory.
+    pub(crate) fn open(&self, writer: &str) -> io::Result<Box<dyn Destination>> {
+        match self {
+            Location::Directory(path) => Ok(Box::new(Directory::new(path, writer))),
+            #[cfg(feature = "s3")]
+            Location::Bucket { bucket, path } => Ok(Box::new(super::bucket::Bucket::new(bucket, path)?)),
+            #[cfg(not(feature = "s3"))]
+            Location::Bucket { .. } => Err(io::Error::other(LACKS_FEATURE)),
+        }
+    }
+}
+
+const LACKS_FEATURE: &str =
+    "this build has no object storage; enable the Cargo feature `s3` of raft-service or raft-net-http";
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Location::Directory(path) => path.display().fmt(f),
+            Location::Bucket { bucket, path } if path.is_empty() => write!(f, "s3://{bucket}"),
+            Location::Bucket { bucket, path } => write!(f, "s3://{bucket}/{path}"),
+        }
+    }
+}

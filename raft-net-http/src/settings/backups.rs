@@ -1,0 +1,171 @@
+//! Reads and checks `backup_to`, and fetches a `restore` that is a URL.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, ErrorKind, Read},
+    iter,
+    path::{Path, PathBuf},
+    thread,
+};
+
+use bytes::Bytes;
+use config::{Value, ValueKind};
+use crc_fast::{CrcAlgorithm, checksum};
+use raft_actor::backup::{BackupReader, CHUNK_BYTES};
+
+use super::{Settings, Values};
+use crate::backups::{
+    LOG_TARGET, destination::Destination, directory::Directory, location::Location, name::Name,
+};
+
+/// The settings that can be a URL.
+const URL_SETTINGS: [&str; 2] = ["backup_to", "restore"];
+
+/// The name of a downloaded backup begins with this. The storage ignores hidden files.
+const COPY_PREFIX: &str = ".restore-";
+
+/// Returns a path or a URL. Unlike [`Values::path`], it never repeats an invalid URL.
+pub(super) fn read_location(values: &mut Values, name: &str) -> Option<PathBuf> {
+    let Some(url) = values.take_text_if(name, |text| Location::is_url(unquoted(text))) else {
+        return values.path(name);
+    };
+    let location = Location::parse(unquoted(&url)).map_err(|it| values.report(format!("{name}: {it}")));
+    location.ok().map(|location| location.to_string().into())
+}
+
+fn unquoted(text: &str) -> &str {
+    text.trim_matches(|it: char| it.is_whitespace() || "\"'\u{feff}".contains(it))
+}
+
+/// Returns the value of a setting without credentials. A URL that had some is still invalid.
+pub(super) fn printable_value(name: &str, value: &Value) -> Value {
+    let is_secret = |text: &str| Location::is_url(unquoted(text)) && Location::may_have_secret(text);
+    match &value.kind {
+        ValueKind::String(text) if URL_SETTINGS.contains(&name) && is_secret(text) => "s3://[hidden]@".into(),
+        _ => value.clone(),
+    }
+}
+
+impl Settings {
+    /// Checks what a node needs to start. A destination that is unavailable must not keep it from serving.
+    pub(super) fn check_backup_to(&self) -> Result<Option<Location>, String> {
+        let Some(text) = &self.raft.backup_to else { return Ok(None) };
+        let location: Location = Location::parse(text)?;
+        if let Location::Directory(path) = &location
+            && let (Ok(path), Ok(data)) = (std::path::absolute(path), std::path::absolute(&self.data))
+            && path.starts_with(data)
+        {
+            return Err(format!(
+                "{location} is in the data directory, and would be lost with it; use another one"
+            ));
+        }
+        on_thread(|| location.open("").map(drop)).map_err(|error| error.to_string())?;
+        Ok(Some(location))
+    }
+
+    /// Returns the local file for the value of `restore`. Downloads a URL into the data directory, where the
+    /// copy stays until a start without the setting, because a sharded node reads it after its start.
+    pub(super) fn fetch_restore(
+        &self,
+        restore: Option<PathBuf>,
+        has_data: bool,
+    ) -> Result<Option<PathBuf>, String> {
+        let Some(restore) = restore else {
+            let files = fs::read_dir(&self.data).into_iter().flatten().flatten();
+            for copy in files.filter(|it| it.file_name().to_string_lossy().starts_with(COPY_PREFIX)) {
+                let (file, reason) = (copy.path().display().to_string(), "the setting `restore` is gone");
+                if fs::remove_file(&file).is_ok() {
+                    tracing::info!(target: LOG_TARGET, file, reason, "deleted a downloaded backup");
+                }
+            }
+            return Ok(None);
+        };
+        let Some(url) = as_url(&restore) else {
+            return match newest_in(&Location::Directory(restore.clone())).filter(|_| !has_data) {
+                Some(advice) => Err(format!("restore: {advice}")),
+                None => Ok(Some(restore)),
+            };
+        };
+        let name = format!("{COPY_PREFIX}{:08x}.backup", checksum(CrcAlgorithm::Crc32Iscsi, url.as_bytes()));
+        let copy: PathBuf = self.data.join(&name);
+        if !(has_data && copy.exists()) {
+            match read_url(url, &|source| self.download(url, source, &name)) {
+                Err(error) if !has_data && !copy.exists() => return Err(format!("restore: {error}")),
+                Err(error) => {
+                    tracing::warn!(target: LOG_TARGET, error, "the node continues with its own data")
+                }
+                Ok(()) => {}
+            }
+        }
+        Ok(Some(copy))
+    }
+
+    fn download(&self, url: &str, source: &mut dyn Read, name: &str) -> io::Result<()> {
+        tracing::info!(target: LOG_TARGET, url, "downloading the backup in `restore`");
+        let data = Directory::new(&self.data, &format!("{}download", &COPY_PREFIX[1..]));
+        let mut pieces = iter::from_fn(|| {
+            let mut piece: Vec<u8> = Vec::new();
+            let count = (&mut *source).take(CHUNK_BYTES as u64).read_to_end(&mut piece);
+            count.map(|count| (count > 0).then(|| Bytes::from(piece))).transpose()
+        });
+        data.delete(name).and_then(|()| data.save(name, &mut pieces))
+    }
+}
+
+/// Returns the number of shards in the backup that `restore` names, or `None` for one group.
+pub(super) fn shards_in(restore: &Path) -> Result<Option<u32>, String> {
+    if let Some(url) = as_url(restore) {
+        return read_url(url, &|source| Ok(BackupReader::new(source)?.shards()));
+    }
+    BackupReader::open(restore).map(|backup| backup.shards()).map_err(|error| {
+        newest_in(&Location::Directory(restore.to_owned()))
+            .unwrap_or_else(|| format!("cannot restore the backup {}: {error}", restore.display()))
+    })
+}
+
+fn as_url(restore: &Path) -> Option<&str> {
+    restore.to_str().filter(|text| Location::is_url(text))
+}
+
+fn read_url<T: Send>(url: &str, read: &(dyn Fn(&mut dyn Read) -> io::Result<T> + Sync)) -> Result<T, String> {
+    let location: Location = Location::parse(url)?;
+    let url: String = location.to_string();
+    let parent = url.rsplit_once('/').and_then(|(parent, name)| Some((Location::parse(parent).ok()?, name)));
+    let result: io::Result<T> = match parent {
+        Some((parent, name)) => on_thread(|| read(&mut parent.open("")?.open(name)?)),
+        None => Err(io::Error::new(ErrorKind::NotFound, "the URL names only a bucket")),
+    };
+    result.map_err(|error| {
+        let may_be_prefix: bool = [ErrorKind::NotFound, ErrorKind::PermissionDenied].contains(&error.kind());
+        let advice: Option<String> = may_be_prefix.then(|| newest_in(&location)).flatten();
+        advice.unwrap_or_else(|| format!("cannot restore the backup {url}: {error}"))
+    })
+}
+
+/// If `location` holds scheduled backups, returns an error text that names the newest one of each cluster.
+fn newest_in(location: &Location) -> Option<String> {
+    let files: Vec<String> = on_thread(|| location.open("")?.list()).ok()?;
+    let mut names = Vec::from_iter(files.iter().filter_map(|file| Name::parse(file)));
+    names.sort();
+    let newest = BTreeMap::from_iter(names.into_iter().map(|name| (name.cluster, name)));
+    let place: String = location.to_string();
+    let newest =
+        Vec::from_iter(newest.values().map(|name| format!("{}/{name}", place.trim_end_matches('/'))));
+    (!newest.is_empty()).then(|| {
+        format!(
+            "{place} holds backups, so name one of them; the newest of each cluster is: {}",
+            newest.join(" ")
+        )
+    })
+}
+
+/// A bucket has a runtime of its own, which can't run on a thread of the caller's runtime.
+fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    thread::scope(|scope| {
+        let joined = thread::Builder::new().spawn_scoped(scope, work)?.join();
+        joined.unwrap_or_else(|_| {
+            Err(io::Error::other("the S3 client has panicked; check the variables AWS_*"))
+        })
+    })
+}
