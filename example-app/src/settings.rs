@@ -86,7 +86,10 @@ impl Settings {
         let has_shards = |file: &PathBuf| match BackupReader::open(file) {
             Ok(backup) => backup.shards().is_some(),
             // Only the check itself can read a URL.
-            Err(_) => self.node.check_sharded(true).is_ok(),
+            Err(_) => {
+                let problems = self.node.check_sharded(true).err().map(|it| it.problems).unwrap_or_default();
+                !problems.iter().any(|problem| problem.starts_with("restore:"))
+            }
         };
         let is_sharded: bool = FileLog::is_new(self.log_directory())
             && (!FileLog::is_new(&map_log) || self.node.restore.as_ref().is_some_and(has_shards));

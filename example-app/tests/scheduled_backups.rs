@@ -87,6 +87,8 @@ fn logs(cluster: &Cluster) -> String {
 
 /// Waits for a backup that begins after this call. Each node may have one in progress.
 fn wait_for_new_backup(cluster: &Cluster) {
+    // Within a second, an earlier backup can have the later name.
+    std::thread::sleep(Duration::from_secs(1));
     let saved = |node| cluster.log(node).matches(SAVED).count();
     let before = Vec::from_iter(cluster.nodes().map(|node| (node, saved(node))));
     wait_until(TIMEOUT, "a new backup", || before.iter().any(|(node, count)| saved(*node) >= count + 2));
@@ -133,8 +135,14 @@ fn a_deleted_cluster_returns(place: &Place) {
 
     // The setting can stay, even if the backup is gone.
     fs::remove_file(place.files.join(Path::new(&newest).file_name().unwrap())).unwrap();
+    let is_copy = |file: &PathBuf| file.to_string_lossy().contains(".restore-");
+    let files = fs::read_dir(new.data(2)).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(is_copy).for_each(|copy| fs::remove_file(copy).unwrap());
     new.restart();
     repeat(&new, "health --ignore-warnings");
+    assert!(
+        new.log(2).matches("the backup in `restore`").count() <= 1 && !logs(&new).contains("cannot restore")
+    );
     new.flags = vec!["--cluster-id=2".to_owned()];
     new.restart();
     let mut files = fs::read_dir(new.data(1)).unwrap().map(|entry| entry.unwrap().file_name());
@@ -245,6 +253,10 @@ mod as_root {
             assert_eq!(place.names("cluster").len(), 2);
             fs::remove_file(place.files.join("ballast")).unwrap();
             wait_for_no_alarm(&cluster);
+            // Such a backup fits, but a snapshot would not fit beside it.
+            let value = "v".repeat(1 << 20);
+            (0..5).for_each(|key| assert_eq!(cluster.put(1, &key.to_string(), &value).0, 200));
+            wait_for_alarm(&cluster, "and room for a snapshot");
         });
     }
 }

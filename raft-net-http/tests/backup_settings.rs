@@ -29,6 +29,19 @@ fn an_invalid_value_is_refused_with_its_cause() {
 }
 
 #[test]
+fn the_advice_skips_future_dates_and_names_an_older_backup_with_more_entries() {
+    let directory = tempfile::tempdir().unwrap();
+    for (year, index) in [(2020, 900), (2021, 3), (2999, 4)] {
+        let name = format!("cluster1-{year}0101T000000Z-index{index}-node1.backup");
+        std::fs::write(directory.path().join(name), "").unwrap();
+    }
+    let settings = load(SMALLEST, &[], &[("restore", directory.path().to_str().unwrap())]).unwrap();
+    let advice = settings.check().unwrap_err().to_string();
+    assert!(advice.contains("index900-node1.backup has more log entries"), "{advice}");
+    assert!(advice.trim_end().ends_with("20210101T000000Z-index3-node1.backup"), "{advice}");
+}
+
+#[test]
 fn credentials_in_a_url_are_never_printed() {
     for url in ["s3://id:sesame@bucket", "s3://id:a/sesame${x}@bucket", "https://host/file?signature=sesame"]
     {

@@ -18,6 +18,7 @@ fn bucket_at(address: &str, root: &Path) -> Place {
         ("AWS_ENDPOINT_URL_S3", &format!("http://{address}")),
         ("AWS_ALLOW_HTTP", "true"),
         ("NO_PROXY", "127.0.0.1"),
+        ("AWS_PROXY_URL", ""),
     ];
     let variables = variables.map(|(name, value)| (name, value.to_owned())).into();
     Place { to: "s3://bucket/orders".to_owned(), files: root.join("bucket/orders"), variables }
@@ -111,6 +112,12 @@ fn no_secret_reaches_the_log_the_status_or_an_error() {
     refuses(&place, &format!("s3://{KEY_ID}:{SECRET_KEY}@bucket/one.backup"), "must not contain `@`");
     place.variables.push(("AWS_ENDPOINT_URL_S3", format!("http://user:a-token@{address}")));
     refuses(&place, "", "the endpoint in AWS_ENDPOINT_URL must not contain `@`");
+    // Without a URL in `restore`, the check sends no request.
+    let mut keyless = bucket_at(&address, root.path());
+    keyless
+        .variables
+        .extend(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, String::new())));
+    refuses(&keyless, "", "is set without credentials");
     for secret in [KEY_ID, SECRET_KEY, "a-token"] {
         assert_eq!(outputs.iter().flat_map(|output| output.lines()).find(|line| line.contains(secret)), None);
     }

@@ -11,7 +11,7 @@ use raft_actor::{
 use super::{
     LOG_TARGET,
     destination::{Destination, Pieces},
-    lineage::Lineage,
+    lineage::{Lineage, is_foreign},
     name::Name,
 };
 
@@ -30,12 +30,29 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Returns the newest backup of the current interval, or `None` if a backup is due.
+    /// Returns the newest intact backup of the current interval, or `None` if a backup is due. Its writer may
+    /// have stopped before it has verified the file.
     pub(super) fn current(&mut self, members: &Membership) -> io::Result<Option<Name>> {
         self.discard_unverified()?;
         let mut names: Vec<Name> = self.list()?;
         names.retain(|name| self.interval_of(name.seconds) == self.interval_of(self.now));
-        Ok(Lineage::of(members).select(self.destination, names)?.first().copied())
+        for name in Lineage::of(members).select(self.destination, names)? {
+            match self.verify(&name) {
+                Ok(_) => return Ok(Some(name)),
+                Err(error) if is_foreign(&error) => {
+                    tracing::warn!(target: LOG_TARGET, to = self.to, %error, "ignoring a backup");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the header and the size of a backup.
+    fn verify(&self, name: &Name) -> io::Result<(Header, u64)> {
+        let reader = self.destination.open(&name.to_string()).and_then(BackupReader::new);
+        let verified = reader.and_then(|reader| Ok((reader.header().clone(), reader.verify()?)));
+        verified.map_err(|error| io::Error::new(error.kind(), format!("cannot verify {name}: {error}")))
     }
 
     /// `pieces` is the whole file, which begins with `header`.
@@ -51,9 +68,9 @@ impl Attempt<'_> {
         let saved = self.destination.save(&file, pieces).inspect_err(|error| {
             self.unverified.take_if(|_| error.kind() == io::ErrorKind::AlreadyExists);
         });
-        let verified = saved.and_then(|()| {
-            let bytes = self.destination.open(&file).and_then(|file| BackupReader::new(file)?.verify());
-            bytes.map_err(|error| io::Error::other(format!("cannot verify {file}: {error}")))
+        let verified = saved.and_then(|()| match self.verify(&name)? {
+            (stored, bytes) if stored.snapshot.id == header.snapshot.id => Ok(bytes),
+            _ => Err(io::Error::other(format!("another cluster with the same id has written {file}"))),
         });
         let bytes: u64 = verified.inspect_err(|_| _ = self.discard_unverified())?;
         *self.unverified = None;

@@ -152,11 +152,25 @@ fn check_endpoint(builder: &AmazonS3Builder) -> Result<(), &'static str> {
     let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
     let Some(endpoint) = keys.iter().find_map(|key| builder.get_config_value(key)) else { return Ok(()) };
     let allows_http = builder.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
+    let sources = [
+        AmazonS3ConfigKey::AccessKeyId,
+        AmazonS3ConfigKey::WebIdentityTokenFile,
+        AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
+        AmazonS3ConfigKey::ContainerCredentialsFullUri,
+        AmazonS3ConfigKey::MetadataEndpoint,
+    ];
+    let has_credentials: bool = sources.iter().any(|key| builder.get_config_value(key).is_some());
     match endpoint.split_once("://") {
         _ if endpoint.contains(['@', '?', '#']) => Err("the endpoint in AWS_ENDPOINT_URL must not contain \
              `@`, `?` or `#`; pass credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
         Some(("http", _)) if allows_http.is_none_or(|it| it == "false") => {
             Err("the endpoint in AWS_ENDPOINT_URL has no TLS; use https://, or set AWS_ALLOW_HTTP=true")
+        }
+        // The library would send the credentials of this machine's role to that server.
+        Some(("http" | "https", _)) if !has_credentials => {
+            Err("AWS_ENDPOINT_URL is set without credentials; \
+             set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_METADATA_ENDPOINT for the role of this \
+             machine")
         }
         Some(("http" | "https", _)) => Ok(()),
         _ => Err("the endpoint in AWS_ENDPOINT_URL must begin with https:// or http://"),

@@ -26,10 +26,11 @@ impl Directory {
 
     fn write_part(&self, pieces: Pieces<'_>) -> io::Result<()> {
         let mut file: File = File::options().write(true).create_new(true).mode(0o600).open(&self.part)?;
-        let mut unsynced: usize = 0;
+        let (mut unsynced, mut written): (usize, usize) = (0, 0);
         for piece in pieces {
             let piece = piece?;
-            check_space(&file, piece.len())?;
+            written += piece.len();
+            check_space(&file, piece.len() + written)?;
             file.write_all(&piece)?;
             unsynced += piece.len();
             if unsynced >= SYNC_BYTES {
@@ -83,7 +84,8 @@ impl Destination for Directory {
     }
 }
 
-/// A log may share the file system, so a backup must not fill it.
+/// A node may share the file system. So a backup leaves room for its log, and for a snapshot of the same
+/// size.
 fn check_space(file: &File, bytes: usize) -> io::Result<()> {
     let Ok(disk) = rustix::fs::fstatvfs(file) else { return Ok(()) };
     let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
@@ -91,7 +93,10 @@ fn check_space(file: &File, bytes: usize) -> io::Result<()> {
     if free.saturating_sub(bytes as u64) >= reserve {
         return Ok(());
     }
-    let problem = format!("the disk is too full, because {} MiB of it must stay free", reserve >> 20);
+    let problem = format!(
+        "the disk is too full, because {} MiB of it must stay free, and room for a snapshot",
+        reserve >> 20
+    );
     Err(io::Error::new(ErrorKind::StorageFull, problem))
 }
 

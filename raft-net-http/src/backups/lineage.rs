@@ -12,18 +12,17 @@ use raft_actor::{backup::BackupReader, membership::Membership};
 
 use super::{destination::Destination, name::Name};
 
-/// The random incarnations of the data directories that a cluster has had.
-pub(super) struct Lineage(BTreeSet<u64>);
+pub(super) struct Lineage {
+    /// A recovery keeps the data directory, but changes this.
+    genesis: u64,
+    /// The random incarnations of the data directories that the cluster has had, if its storage has any.
+    incarnations: BTreeSet<u64>,
+}
 
 impl Lineage {
-    /// Falls back on the genesis for a storage without incarnations.
     pub(super) fn of(members: &Membership) -> Lineage {
-        match has_incarnations(members) {
-            true => {
-                Lineage(members.nodes().map(|it| members.incarnation(it)).filter(|it| *it != 0).collect())
-            }
-            false => Lineage([members.genesis()].into()),
-        }
+        let incarnations = members.nodes().map(|it| members.incarnation(it)).filter(|it| *it != 0).collect();
+        Lineage { genesis: members.genesis(), incarnations }
     }
 
     /// Returns the backups of this cluster, newest first. A backup belongs to it if it shares a data
@@ -41,8 +40,9 @@ impl Lineage {
                 Err(error) if is_foreign(&error) => continue,
                 Err(error) => return Err(error),
             };
-            if !self.0.is_disjoint(&other.0) {
-                self.0.extend(other.0);
+            let (ours, theirs) = (&self.incarnations, &other.incarnations);
+            if self.genesis == other.genesis && (ours == theirs || !ours.is_disjoint(theirs)) {
+                self.incarnations.extend(other.incarnations);
                 own.push(name);
             }
         }
@@ -54,7 +54,7 @@ pub(super) fn has_incarnations(members: &Membership) -> bool {
     members.nodes().any(|node| members.incarnation(node) != 0)
 }
 
-/// Whether the file is no backup, belongs to another user, or has just been deleted.
-fn is_foreign(error: &io::Error) -> bool {
+/// Whether the file is no intact backup, belongs to another user, or has just been deleted.
+pub(super) fn is_foreign(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied | ErrorKind::NotFound)
 }

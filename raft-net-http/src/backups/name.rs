@@ -13,8 +13,8 @@ pub(super) const PREFIX: &str = "cluster";
 pub(crate) struct Name {
     pub(crate) cluster: ClusterId,
     /// When the backup began, in seconds since 1970.
-    pub(super) seconds: u64,
-    pub(super) index: LogIndex,
+    pub(crate) seconds: u64,
+    pub(crate) index: LogIndex,
     pub(super) node: NodeId,
 }
 

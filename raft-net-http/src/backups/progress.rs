@@ -35,6 +35,10 @@ impl Progress {
         self.state().overdue_at.get_or_insert(Instant::now() + grace);
     }
 
+    pub(super) fn is_expected(&self) -> bool {
+        self.state().overdue_at.is_some()
+    }
+
     pub(super) fn fail(&self, error: String) {
         self.state().error = Some(error);
     }

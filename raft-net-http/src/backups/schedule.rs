@@ -29,7 +29,7 @@ use super::{
 };
 use crate::nodes::Nodes;
 
-/// A backup is overdue this long after the node's turn, or after one interval if that is shorter.
+/// A backup is overdue this long after the first attempt, or after one interval if that is shorter.
 const GRACE: Duration = Duration::from_secs(3600);
 
 /// The limits of the backoff. Each attempt can copy the whole state.
@@ -85,8 +85,9 @@ impl Schedule {
             let Some(node) = is_open.then(|| source.node()).flatten() else { continue };
             let members: Membership = source.runtime.block_on(node.membership());
             match self.has_turn(&members, node.id(), now) {
-                Some(true) => progress.expect_within(GRACE.min(self.interval)),
-                Some(false) => continue,
+                // A node that has missed the last interval does not wait for its turn.
+                Some(false) if !progress.is_expected() => continue,
+                Some(_) => progress.expect_within(GRACE.min(self.interval)),
                 None => {
                     progress.settle(None);
                     continue;

@@ -1,12 +1,12 @@
 //! Reads and checks `backup_to`, and fetches a `restore` that is a URL.
 
 use std::{
-    collections::BTreeMap,
     fs,
     io::{self, ErrorKind, Read},
     iter,
     path::{Path, PathBuf},
     thread,
+    time::SystemTime,
 };
 
 use bytes::Bytes;
@@ -73,7 +73,7 @@ impl Settings {
     ) -> Result<Option<PathBuf>, String> {
         let Some(restore) = restore else {
             let files = fs::read_dir(&self.data).into_iter().flatten().flatten();
-            for copy in files.filter(|it| it.file_name().to_string_lossy().starts_with(COPY_PREFIX)) {
+            for copy in files.filter(|it| is_copy(&it.file_name().to_string_lossy())) {
                 let (file, reason) = (copy.path().display().to_string(), "the setting `restore` is gone");
                 if fs::remove_file(&file).is_ok() {
                     tracing::info!(target: LOG_TARGET, file, reason, "deleted a downloaded backup");
@@ -89,19 +89,17 @@ impl Settings {
         };
         let name = format!("{COPY_PREFIX}{:08x}.backup", checksum(CrcAlgorithm::Crc32Iscsi, url.as_bytes()));
         let copy: PathBuf = self.data.join(&name);
-        if !(has_data && copy.exists()) {
-            match read_url(url, &|source| self.download(url, source, &name)) {
-                Err(error) if !has_data && !copy.exists() => return Err(format!("restore: {error}")),
-                Err(error) => {
-                    tracing::warn!(target: LOG_TARGET, error, "the node continues with its own data")
-                }
+        if !has_data {
+            match read_url(url, &|source| self.download(url, source, &copy)) {
+                Err(error) if !copy.exists() => return Err(format!("restore: {error}")),
+                Err(error) => tracing::warn!(target: LOG_TARGET, error, "using the earlier download"),
                 Ok(()) => {}
             }
         }
         Ok(Some(copy))
     }
 
-    fn download(&self, url: &str, source: &mut dyn Read, name: &str) -> io::Result<()> {
+    fn download(&self, url: &str, source: &mut dyn Read, copy: &Path) -> io::Result<()> {
         tracing::info!(target: LOG_TARGET, url, "downloading the backup in `restore`");
         let data = Directory::new(&self.data, &format!("{}download", &COPY_PREFIX[1..]));
         let mut pieces = iter::from_fn(|| {
@@ -109,8 +107,18 @@ impl Settings {
             let count = (&mut *source).take(CHUNK_BYTES as u64).read_to_end(&mut piece);
             count.map(|count| (count > 0).then(|| Bytes::from(piece))).transpose()
         });
-        data.delete(name).and_then(|()| data.save(name, &mut pieces))
+        let name: String = format!("{COPY_PREFIX}download.backup");
+        data.delete(&name).and_then(|()| data.save(&name, &mut pieces))?;
+        fs::rename(self.data.join(name), copy)?;
+        fs::File::open(&self.data)?.sync_all()
     }
+}
+
+fn is_copy(name: &str) -> bool {
+    let rest = name.strip_prefix(COPY_PREFIX).and_then(|rest| rest.split_once('.'));
+    rest.is_some_and(|(id, extension)| {
+        ["backup", "part"].contains(&extension) && (id == "download" || u32::from_str_radix(id, 16).is_ok())
+    })
 }
 
 /// Returns the number of shards in the backup that `restore` names, or `None` for one group.
@@ -148,14 +156,26 @@ fn newest_in(location: &Location) -> Option<String> {
     let files: Vec<String> = on_thread(|| location.open("")?.list()).ok()?;
     let mut names = Vec::from_iter(files.iter().filter_map(|file| Name::parse(file)));
     names.sort();
-    let newest = BTreeMap::from_iter(names.into_iter().map(|name| (name.cluster, name)));
     let place: String = location.to_string();
-    let newest =
-        Vec::from_iter(newest.values().map(|name| format!("{}/{name}", place.trim_end_matches('/'))));
-    (!newest.is_empty()).then(|| {
+    let path = |name: &Name| format!("{}/{name}", place.trim_end_matches('/'));
+    let now: u64 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let (mut newest, mut warnings): (Vec<String>, String) = Default::default();
+    for of_cluster in names.chunk_by(|one, other| one.cluster == other.cluster) {
+        let last: &Name = of_cluster.iter().rfind(|name| name.seconds <= now).or(of_cluster.last())?;
+        newest.push(path(last));
+        let furthest = of_cluster.iter().max_by_key(|name| name.index).filter(|it| it.index > last.index);
+        if let Some(furthest) = furthest {
+            let furthest: String = path(furthest);
+            warnings += &format!(
+                "{furthest} has more log entries than the newest, so its cluster may have started again \
+                 empty, or a clock was wrong; "
+            );
+        }
+    }
+    let newest: String = newest.join(" ");
+    (!names.is_empty()).then(|| {
         format!(
-            "{place} holds backups, so name one of them; the newest of each cluster is: {}",
-            newest.join(" ")
+            "{place} holds backups, so name one of them; {warnings}the newest of each cluster is: {newest}"
         )
     })
 }

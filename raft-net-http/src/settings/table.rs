@@ -115,8 +115,8 @@ table! {
     optional("restore", "orders.backup") => restore: read_location(values, name),
         "Backup, as a file or as s3://bucket/path/file. If the data directory is empty, the node starts a\n\
          new cluster with its data. Use the same backup, and a new `cluster_id`, on all initial members.\n\
-         After that, this setting has no effect, so you can leave it on. A sharded node needs the backup\n\
-         until `raftctl health` succeeds.";
+         After that, it has no effect on a node with data, but keeps a lost disk from healing by itself. A\n\
+         sharded node needs the backup until `raftctl health` succeeds.";
     new("witness", "false") => witness: values.flag(name),
         "Run as a witness, which votes and keeps the log, but has no state machine. Also list the node in\n\
          `witnesses`, or add it with `raftctl member add --witness`.";

@@ -130,6 +130,14 @@ fn another_cluster_with_the_same_id_neither_counts_nor_loses_its_backups() {
 }
 
 #[test]
+fn a_recovered_copy_of_a_disk_is_another_cluster() {
+    let site = Site::new();
+    site.save(DAY, &[7]).unwrap();
+    let recovered = members(&[7]).with_genesis(9);
+    assert_eq!(site.with(DAY, |attempt| attempt.current(&recovered)).unwrap(), None);
+}
+
+#[test]
 fn backups_expire_although_all_disks_were_replaced() {
     let site = Site::new();
     for day in 1..5 {
@@ -164,6 +172,10 @@ fn a_backup_that_fails_the_verification_neither_counts_nor_replaces_one() {
     site.save(3 * DAY, &[7]).unwrap_err();
     let error = site.with(3 * DAY, |attempt| attempt.current(&members(&[7]))).unwrap_err();
     assert!(error.to_string().contains("cannot delete the unverified"), "{error}");
+    // A restart forgets the file, and other nodes have never known it.
+    let unverified = site.unverified.take();
+    assert!(site.is_due(3 * DAY, &[7]));
+    site.unverified.set(unverified);
     site.refuses_deletes.set(false);
     assert!(site.is_due(3 * DAY, &[7]));
     assert_eq!(site.days(), [1, 2]);
