@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     placement::{roles, through},
-    sharded::{addresses, raftctl, repeat, use_store},
+    sharded::{addresses, repeat, use_store},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -49,12 +49,18 @@ fn first_file(directory: &Path, extension: &str) -> PathBuf {
     files.filter(|file| file.extension().is_some_and(|it| it == extension)).min().unwrap()
 }
 
-/// Flips a bit in the header of a frame in the middle of the log. Returns the file with its new content.
-fn damage_log(log: &Path) -> (PathBuf, Vec<u8>) {
-    let file = first_file(&log.join("log"), "seg");
-    let mut bytes = fs::read(&file).unwrap();
-    let blocks = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 4096;
-    bytes[blocks * 2 / 3 * 4096 + 20] ^= 1;
+fn used_blocks(file: &Path) -> usize {
+    fs::read(file).unwrap().iter().rposition(|byte| *byte != 0).unwrap() / 4096
+}
+
+/// Kills a node, and flips bits in the middle of its log. Some frames have no entries, so this damages
+/// several blocks. Returns the file with its new content.
+fn damage_log(cluster: &mut Cluster, node: usize, log: &str) -> (PathBuf, Vec<u8>) {
+    let file = first_file(&cluster.data(node).join(log).join("log"), "seg");
+    wait_until(TIMEOUT, "a longer log", || used_blocks(&file) >= 20);
+    cluster.kill(node);
+    let (mut bytes, first) = (fs::read(&file).unwrap(), used_blocks(&file) * 2 / 3);
+    (first..first + 3).for_each(|block| bytes[block * 4096 + 20] ^= 1);
     fs::write(&file, &bytes).unwrap();
     (file, bytes)
 }
@@ -67,8 +73,7 @@ fn break_each_node(cluster: &mut Cluster, log: &str) {
         assert!(cluster.log(node).contains("self-repair: this node joins the cluster"));
     }
     for node in cluster.nodes() {
-        cluster.kill(node);
-        damage_log(&cluster.data(node).join(log));
+        damage_log(cluster, node, log);
         cluster.start(node);
         cluster.wait_for_log(node, "self-repair: repaired the files");
         await_health(cluster);
@@ -76,8 +81,8 @@ fn break_each_node(cluster: &mut Cluster, log: &str) {
 }
 
 fn assert_needs_an_operator(cluster: &mut Cluster, node: usize, reason: &str) {
-    cluster.kill(node);
-    let (file, damaged) = damage_log(&cluster.data(node).join("raft"));
+    (0..30).for_each(|key| wait_until(TIMEOUT, "a write", || cluster.put(1, &key.to_string(), "v").0 == 200));
+    let (file, damaged) = damage_log(cluster, node, "raft");
     cluster.start(node);
     assert_eq!(cluster.wait_for_end(node, TIMEOUT), Ok(Some(70)));
     assert!(cluster.log(node).contains(reason), "{}", cluster.log(node));
@@ -125,8 +130,9 @@ fn health_and_rebuild_leave_the_repair_to_the_cluster() {
     let before = roles(&cluster, 1);
     lose_disk(&mut cluster, 3);
     wait_until(TIMEOUT, "the advice", || {
-        raftctl(&cluster, "health")
-            .is_err_and(|text| text.contains("Node 3 has lost its data. This heals by itself"))
+        let report = Operator::new([cluster.address(1)], TIMEOUT).groups_health().ok().flatten();
+        let advice = "Node 3 has lost its data. This heals by itself";
+        report.is_some_and(|(_, health)| health.problems.iter().any(|it| it.message.starts_with(advice)))
     });
     assert!(repeat(&cluster, "shard rebuild 3").contains("there is nothing to do"));
     assert_eq!(roles(&cluster, 1), before, "the command has waited");
@@ -172,7 +178,6 @@ fn a_damaged_snapshot_heals_after_the_log_was_compacted() {
 fn damage_stays_untouched_if_the_other_voters_are_no_quorum() {
     for voters in [1, 2] {
         let mut cluster = start(voters, "serve", "");
-        (0..20).for_each(|key| assert_eq!(cluster.put(1, &key.to_string(), "value").0, 200));
         assert_needs_an_operator(&mut cluster, 1, "no quorum of other voters");
     }
 }

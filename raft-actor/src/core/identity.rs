@@ -67,7 +67,7 @@ use super::{
 };
 use crate::{
     membership::Membership,
-    message::{AppendEntries, AppendOutcome, IdentityMismatch},
+    message::{AppendEntries, AppendOutcome, IdentityMismatch, Message},
     types::{LogIndex, NodeId, SenderIdentity},
 };
 
@@ -91,6 +91,13 @@ impl Raft {
 
     /// Returns why this node rejects messages from `peer` with this identity, or `None` if it accepts them.
     pub fn identity_mismatch(&self, peer: NodeId, identity: SenderIdentity) -> Option<IdentityMismatch> {
+        let has_vouched = || self.identity.vouched.get(&peer) == Some(&identity.incarnation);
+        let is_excused =
+            |reason: &_| matches!(reason, IdentityMismatch::ReplacedDisk { .. }) && has_vouched();
+        self.differs_from_records(peer, identity).filter(|reason| !is_excused(reason))
+    }
+
+    fn differs_from_records(&self, peer: NodeId, identity: SenderIdentity) -> Option<IdentityMismatch> {
         if !self.is_recorded() {
             // The leader would not replace a first entry that this node has written itself, because the ids
             // match. Without the mark, this node would misread the commands that follow.
@@ -114,8 +121,20 @@ impl Raft {
 
     /// Returns whether this node accepts a message from `peer` with this identity. If not, also reports the
     /// reason, at most once per election timeout.
-    pub(super) fn accepts_identity(&mut self, peer: NodeId, identity: SenderIdentity) -> bool {
-        let Some(reason) = self.identity_mismatch(peer, identity) else { return true };
+    pub(super) fn accepts_identity(
+        &mut self,
+        peer: NodeId,
+        identity: SenderIdentity,
+        message: &Message,
+    ) -> bool {
+        let mismatch = match message {
+            // These count towards quorums.
+            Message::RequestVoteReply(_)
+            | Message::AppendEntriesReply(_)
+            | Message::InstallSnapshotReply(_) => self.differs_from_records(peer, identity),
+            _ => self.identity_mismatch(peer, identity),
+        };
+        let Some(reason) = mismatch else { return true };
         let (now, pause) = (self.now, self.config.election_timeout_min);
         let rejected = &mut self.identity.rejected;
         rejected.retain(|_, reported| now.since(*reported) < pause);

@@ -12,13 +12,20 @@
 //!
 //! Only a node that sends no genesis is repaired: its own log does not list it as a member with this disk.
 //! Any other directory stays rejected, because it may be an old copy, or belong to a second cluster.
+//!
+//! # Members that have missed a repair
+//!
+//! A member with an older log still expects the old incarnation, and can't tell the new one from a node of a
+//! second cluster. But only its own cluster has recorded *its* incarnation. So a rejected node that has this
+//! record *vouches* for itself, and the member then handles its requests. The member still counts none of its
+//! votes and acknowledgements, because its own membership is outdated.
 
 use std::time::Duration;
 
 use super::{interface::Effect, progress::Progress, state::Raft};
 use crate::{
     membership::MembershipChange,
-    message::Message,
+    message::{IdentityMismatch, Message},
     types::{LogIndex, NodeId, SenderIdentity},
 };
 
@@ -82,6 +89,29 @@ impl Raft {
             self.append_membership(target);
             self.report_repair(format!("sends node {node} the data again, because it has a new disk"));
         }
+    }
+
+    /// Returns whether this node can vouch for itself to a peer that has rejected its incarnation.
+    pub(crate) fn can_vouch(&self, peer: NodeId, identity: SenderIdentity) -> bool {
+        let recorded = self.membership().incarnation(peer);
+        self.config.self_repair && recorded != 0 && recorded == identity.incarnation && self.is_recorded()
+    }
+
+    pub(super) fn note_voucher(&mut self, from: NodeId, sender: SenderIdentity, message: &Message) {
+        if *message == Message::IdentityMismatch(IdentityMismatch::ReplacedDisk { node: from })
+            && self.membership().contains(from)
+            && self.membership().genesis() == sender.genesis
+        {
+            self.identity.vouched.insert(from, sender.incarnation);
+        }
+    }
+
+    /// Returns whether a node that joins has the id of a voter whose incarnation this node does not know. A
+    /// promotion records the incarnation, so that voter may have lost its disk, and its vote must not count.
+    pub(super) fn is_unknown_joiner(&self, from: NodeId, sender: SenderIdentity) -> bool {
+        let members = self.membership();
+        let joins = sender.genesis == 0 && sender.incarnation != 0 && members.genesis() != 0;
+        self.config.self_repair && joins && members.incarnation(from) == 0
     }
 
     fn repair_wait(&self) -> Duration {

@@ -339,6 +339,8 @@ pub(super) struct Identity {
     pub(super) rejected: BTreeMap<NodeId, Time>,
     /// Since when the leader has known an incarnation that it has not recorded yet.
     pub(super) unrecorded_since: Option<Time>,
+    /// The members that have [vouched](super::lost_disks) for another incarnation than the recorded one.
+    pub(super) vouched: BTreeMap<NodeId, u64>,
 }
 
 impl Raft {

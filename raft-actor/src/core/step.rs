@@ -272,12 +272,12 @@ impl Raft {
         if !self.check_evidence(from, identity, &message) {
             return;
         }
-        let Some(term) = message.term() else { return };
+        let Some(term) = message.term() else { return self.note_voucher(from, identity, &message) };
         // No node enters the last term, because there could be no election after that term.
         if from == self.id || term.0 == u64::MAX {
             return;
         }
-        if !self.accepts_identity(from, identity) {
+        if !self.accepts_identity(from, identity, &message) {
             return self.notice_lost_disk(from, identity, &message);
         }
         if term < self.term() {
@@ -289,6 +289,7 @@ impl Raft {
         match message {
             Message::RequestVote(request) if request.pre_vote => self.answer_pre_vote(from, request),
             Message::RequestVote(request) => self.answer_vote(from, request),
+            Message::RequestVoteReply(_) if self.is_unknown_joiner(from, identity) => {}
             Message::RequestVoteReply(reply) => self.handle_vote(from, reply),
             Message::AppendEntries(request) => self.handle_append(from, request),
             Message::AppendEntriesReply(reply) => self.handle_append_reply(from, identity, reply),

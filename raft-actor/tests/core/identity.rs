@@ -8,8 +8,8 @@ use raft_actor::{
     core::{Effect, Input},
     entry::{Entry, Payload},
     membership::MembershipChange,
-    message::{IdentityMismatch, Message, RequestVote},
-    types::{NodeId, SenderIdentity, Term},
+    message::{IdentityMismatch, Message, RequestVote, RequestVoteReply},
+    types::{NodeId, Role, SenderIdentity, Term},
 };
 use raft_actor_testkit::bare_cores::{BareCores, Disk};
 
@@ -72,6 +72,23 @@ fn the_leader_waits_for_a_silent_member_for_one_election_timeout() {
     hold(cores.restart(THREE));
     pass(&mut cores, 500);
     assert_eq!(recorded(&cores), [11, 12, 13]);
+}
+
+/// The voter may have lost entries, which a candidate without its incarnation can't see.
+#[test]
+fn with_self_repair_the_vote_of_a_node_that_joins_needs_its_recorded_incarnation() {
+    for (genesis, role) in [(0, Role::PreCandidate), (5, Role::Candidate)] {
+        let mut config = Config::default();
+        config.self_repair = true;
+        let mut cores = start(&voters(3).with_genesis(5), &config);
+        hold(cores.input(ONE, Input::StartElection));
+        let term = cores.raft(ONE).unwrap().term().next().unwrap();
+        let message =
+            Message::RequestVoteReply(RequestVoteReply { term, vote_granted: true, pre_vote: true });
+        let identity = SenderIdentity { incarnation: 12, genesis };
+        hold(cores.input(ONE, Input::Receive { from: TWO, identity, message }));
+        assert_eq!(cores.raft(ONE).unwrap().role(), role);
+    }
 }
 
 #[test]

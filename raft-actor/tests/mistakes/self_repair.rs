@@ -213,6 +213,52 @@ fn nothing_heals_without_a_quorum_of_the_other_voters() {
     });
 }
 
+/// A repair of its log can leave a member in the same state.
+#[test]
+fn a_member_that_has_missed_the_repair_of_all_other_voters_catches_up() {
+    plain_and_sharded(&ALL, async |site| {
+        site.add(4).await;
+        site.turn_self_repair_on().await;
+        for group in site.groups() {
+            site.change(group, MembershipChange::new().demote(NodeId(4)), |it| !it.is_voter(NodeId(4))).await;
+        }
+        site.sleep(1000).await;
+        site.stop(&[4]);
+        for id in ALL {
+            site.unmount(&[id]);
+            site.start(&[id]).await;
+            site.await_health().await;
+        }
+        let term = site.status(1, GroupId(0)).await.unwrap().term;
+        site.start(&[4]).await;
+        site.assert_serve(&[4]).await;
+        site.sleep(5000).await;
+        let health = site.health().await;
+        assert!(health.groups.values().all(|group| group.problems.is_empty()), "{}", site.describe().await);
+        assert_eq!(site.status(1, GroupId(0)).await.unwrap().term, term, "no leader has to step down");
+    });
+}
+
+/// The old disk vouches for itself, because it has the incarnations of the others.
+#[test]
+fn an_old_disk_counts_for_no_quorum() {
+    plain(&ALL, async |site| {
+        site.turn_self_repair_on().await;
+        let volume = site.unmount(&[3]);
+        site.start(&[3]).await;
+        site.await_health().await;
+        site.mount(volume).await;
+        site.sleep(3000).await;
+        site.stop(&[2]);
+        site.sleep(10_000).await;
+        assert!(!site.write(1, 0).await && !site.write(3, 0).await);
+        assert_ne!(site.status(1, GroupId(0)).await.unwrap().role, raft_actor::Role::Leader);
+        let term = site.status(1, GroupId(0)).await.unwrap().term;
+        site.sleep(10_000).await;
+        assert_eq!(site.status(1, GroupId(0)).await.unwrap().term, term, "no pre-vote succeeds");
+    });
+}
+
 #[test]
 fn a_removed_node_does_not_come_back() {
     plain(&[1, 2, 3, 4], async |site| {

@@ -73,6 +73,17 @@ impl Peers {
         inputs: &mut Vec<Input>,
         now: Time,
     ) {
+        // To vouch for itself, a node returns the reason why it was rejected.
+        if reason == (IdentityMismatch::ReplacedDisk { node: from }) {
+            return inputs.push(Input::Receive {
+                from,
+                identity,
+                message: Message::IdentityMismatch(reason),
+            });
+        }
+        if reason == (IdentityMismatch::ReplacedDisk { node: raft.id() }) && raft.can_vouch(from, identity) {
+            self.send(from, Message::IdentityMismatch(reason.clone()));
+        }
         self.rejections.received(from, reason.clone(), raft, now);
         if let Some(to) = self.outdated_members.successor(from, identity, &reason, raft, now) {
             inputs.push(Input::Transfer { to: Some(to) });

@@ -2,7 +2,8 @@
 //!
 //! Its log still has the old incarnation of the leader, so it rejects the entries that contain the new one.
 //! It must, because it can't tell this leader from that of a second cluster. So the leader transfers
-//! leadership, and the member catches up with the successor.
+//! leadership, and the member catches up with the successor. With `self_repair`, the leader first
+//! vouches for itself, so only a member with an older release needs this.
 
 use std::time::Duration;
 
@@ -21,12 +22,20 @@ pub(super) struct OutdatedMembers {
     first_pause: Duration,
     transfers: u32,
     not_before: Time,
+    vouches: bool,
+    last_rejection: Option<Time>,
 }
 
 impl OutdatedMembers {
     pub(super) fn new(config: &Config) -> OutdatedMembers {
         let first_pause: Duration = config.election_timeout_max.saturating_mul(2);
-        OutdatedMembers { first_pause, transfers: 0, not_before: Time(0) }
+        OutdatedMembers {
+            first_pause,
+            transfers: 0,
+            not_before: Time(0),
+            vouches: config.self_repair,
+            last_rejection: None,
+        }
     }
 
     /// Called when a peer rejects this node. Returns the voter that should lead instead, if any.
@@ -44,7 +53,15 @@ impl OutdatedMembers {
             && members.is_changed()
             && members.contains(from)
             && raft.identity_mismatch(from, identity).is_none();
-        if raft.role() != Role::Leader || !is_outdated || now < self.not_before {
+        if raft.role() != Role::Leader || !is_outdated {
+            return None;
+        }
+        let is_first: bool =
+            self.last_rejection.replace(now).is_none_or(|last| now.since(last) > self.first_pause);
+        if self.vouches && is_first {
+            self.not_before = self.not_before.max(now.after(self.first_pause));
+        }
+        if now < self.not_before {
             return None;
         }
         let silent: Vec<NodeId> = raft.unresponsive_peers(now);

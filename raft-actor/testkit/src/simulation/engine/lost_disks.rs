@@ -16,6 +16,7 @@ impl<P: Process> Engine<P> {
     ) -> Option<()> {
         let mut chance = Chance::stream(target, "lost disks", 0);
         let mut lost: Vec<(NodeId, Reserved<P>)> = Vec::new();
+        let needs_join: bool = !self.all_know_incarnations().await;
         for target in [target, chance.number()] {
             let Some(reserved) = self.reserve(target) else { break };
             let id = self.machine(reserved.index).id?;
@@ -33,7 +34,7 @@ impl<P: Process> Engine<P> {
         let old: Machine<P> = self.machine(first.index);
         for (place, (id, reserved)) in lost.iter().enumerate() {
             // Two empty nodes without `join` could be a quorum of the initial members.
-            self.boot_without_data(reserved.index, *id, place > 0 || chance.once_in(2)).await;
+            self.boot_without_data(reserved.index, *id, chance.once_in(2) || place > 0 || needs_join).await;
         }
         if chance.once_in(3) {
             let id: NodeId = old.id?;
@@ -55,6 +56,19 @@ impl<P: Process> Engine<P> {
             self.await_roles(id, groups).await;
         }
         Some(())
+    }
+
+    /// Without `join`, an empty node passes for an initial member wherever its incarnation is unknown.
+    async fn all_know_incarnations(&self) -> bool {
+        let replicas: Vec<_> = self.running().iter().flat_map(P::replicas).collect();
+        let mut all_know: bool = self.running().len() == self.ids().len();
+        for replica in replicas {
+            let status = timeout(&*self.runtime, Duration::from_millis(1), replica.status()).await;
+            all_know &= status.is_some_and(|it| {
+                it.membership.unrecorded().count() == 0 && it.membership_log_id.index <= it.flushed_index
+            });
+        }
+        all_know
     }
 
     async fn boot_without_data(self: &Arc<Self>, index: usize, id: NodeId, joins: bool) {
