@@ -1,6 +1,6 @@
 //! Checks the settings in `docs/deploy` on which the availability and the privacy of a cluster depend.
 
-use raft_net_http::run::EXIT_REFUSED;
+use raft_net_http::run::{EXIT_FAILED, EXIT_REFUSED};
 
 use crate::figure_2::read;
 
@@ -24,7 +24,7 @@ fn kubernetes_stops_no_pod_for_an_update_or_a_slow_start() {
 
 #[test]
 fn systemd_restarts_a_node_unless_that_cannot_help() {
-    let permanent = format!("RestartPreventExitStatus={EXIT_REFUSED} TimeoutStopSec=45");
+    let permanent = format!("RestartPreventExitStatus={EXIT_REFUSED} {EXIT_FAILED} TimeoutStopSec=45");
     let reload = "ExecReload=/bin/kill -HUP $MAINPID";
     assert_has("raft.service", &["Restart=always", "StartLimitIntervalSec=0", &permanent, reload]);
 }

@@ -140,9 +140,7 @@ fn a_deleted_cluster_returns(place: &Place) {
     files.filter(is_copy).for_each(|copy| fs::remove_file(copy).unwrap());
     new.restart();
     repeat(&new, "health --ignore-warnings");
-    assert!(
-        new.log(2).matches("the backup in `restore`").count() <= 1 && !logs(&new).contains("cannot restore")
-    );
+    assert!(!logs(&new).contains("without a new download"), "a node with data needs no backup");
     new.flags = vec!["--cluster-id=2".to_owned()];
     new.restart();
     let mut files = fs::read_dir(new.data(1)).unwrap().map(|entry| entry.unwrap().file_name());

@@ -203,7 +203,7 @@ impl Settings {
         if self.join {
             builder = builder.join();
         }
-        if let Some(file) = self.prepare_backups(group)? {
+        if let Some(file) = self.prepare_backups(group, false)? {
             builder = builder.restore(file);
         }
         if let Some(file) = self.trace.as_ref().map(own_file) {
@@ -241,7 +241,7 @@ impl Settings {
         &self,
         mut builder: ShardedNodeBuilder<S>,
     ) -> Result<ShardedNodeBuilder<S>, Box<dyn Error>> {
-        if let Some(file) = self.prepare_backups(None)? {
+        if let Some(file) = self.prepare_backups(None, true)? {
             builder = builder.restore(file);
         }
         match self.unsupported_by_shards().into_iter().next() {
@@ -251,7 +251,11 @@ impl Settings {
     }
 
     /// Checks `backup_to`, and returns the file to restore. `group` is set in a program with several groups.
-    fn prepare_backups(&self, group: Option<GroupId>) -> Result<Option<PathBuf>, Box<dyn Error>> {
+    fn prepare_backups(
+        &self,
+        group: Option<GroupId>,
+        is_sharded: bool,
+    ) -> Result<Option<PathBuf>, Box<dyn Error>> {
         let backup_to = self.check_backup_to().map_err(|problem| format!("backup_to: {problem}"))?;
         let mut restore: Option<PathBuf> = self.restore.clone();
         if let Some(group) = group {
@@ -261,7 +265,9 @@ impl Settings {
             restore = restore.map(|file| file.with_added_extension(group.to_string()));
         }
         let has_data: bool = restore.is_some() && check::has_snapshot(&self.data);
-        Ok(self.fetch_restore(restore, has_data)?.inspect(|file| self.warn_about_cluster_id(file)))
+        Ok(self
+            .fetch_restore(restore, has_data, is_sharded)?
+            .inspect(|file| self.warn_about_cluster_id(file)))
     }
 
     fn warn_about_cluster_id(&self, backup: &Path) {

@@ -146,12 +146,16 @@ fn a_node_that_replaces_a_voter_in_repair_gets_its_vote() {
     let ask = |command: &str| through(&cluster.address(1), command);
     wait_until(TIMEOUT, "health", || ask("health").is_ok());
     // This leaves node 3 as the first step of a repair does.
-    wait_until(TIMEOUT, "the removal", || ask("member remove 3").is_ok());
+    wait_until(TIMEOUT, "the removal", || {
+        ask("member remove 3").err().is_none_or(|(_, error)| error.contains("is not a member"))
+    });
     let (address, operator) = (cluster.address(3), Operator::new([cluster.address(1)], TIMEOUT));
     cluster.kill(3);
     let change = MembersChange { voters: [(NodeId(3), address)].into(), ..MembersChange::default() };
     wait_until(TIMEOUT, "the addition", || operator.change_members(&change).is_ok());
     assert!(through(&cluster.address(1), "health").is_err());
+    let refusal = through(&cluster.address(1), &format!("member replace 2 3 {}", cluster.address(3)));
+    assert!(refusal.unwrap_err().1.contains("already awaits a vote"));
     through(&cluster.address(1), &format!("member replace 3 4 {}", cluster.address(4))).unwrap();
     assert_eq!(operator.cluster().unwrap().members.voters, [1, 2, 4].map(NodeId));
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::ArgMatches;
 use raft_actor::{shards::MAP_GROUP, types::NodeId};
 use raft_actor_client::{
-    Cluster, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
+    Cluster, HealthReport, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
 };
 
 use crate::{
@@ -30,18 +30,23 @@ pub(crate) fn run(
             "the new node needs another id, but it can have the address of node {old}"
         )));
     }
+    let health = operator.groups_health().ok().flatten().map(|(_, health)| health);
+    if health.or_else(|| Some(operator.cluster_health().ok()?.1)).is_some_and(|it| is_awaited(&it, new)) {
+        return Err(Failure::Refused(format!(
+            "node {new} already awaits a vote of its own; use another node"
+        )));
+    }
     let progress = Progress::new(json);
     let plan = |cluster: &Cluster| plan(&cluster.members, old, new, &address);
     let added = |failure: Failure| {
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))
     };
-    let replace = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
-        let [add, prioritize, mut swap] = plan(cluster).map_err(Failure::Refused)?;
-        // A voter is a learner while the cluster repairs its disk.
-        if swap.promote.is_empty()
-            && operator.cluster_health()?.1.awaited_voters.values().any(|it| it.contains(&old))
-        {
-            swap.promote.push(new);
+    let replace = |operator: &Operator, _: &Cluster| -> Result<Members, Failure> {
+        // A voter is a learner while the cluster repairs its disk, so both facts must be from one moment.
+        let (cluster, health) = operator.cluster_health()?;
+        let [add, prioritize, mut swap] = plan(&cluster).map_err(Failure::Refused)?;
+        if is_awaited(&health, old) {
+            swap.promote = vec![new];
         }
         operator.change_members(&add)?;
         operator.change_members(&prioritize).map_err(|error| added(error.into()))?;
@@ -68,6 +73,10 @@ pub(crate) fn run(
         return print_json(&members, out);
     }
     Ok(writeln!(out, "node {new} has replaced node {old}{place}")?)
+}
+
+fn is_awaited(health: &HealthReport, node: NodeId) -> bool {
+    health.awaited_voters.values().any(|nodes| nodes.contains(&node))
 }
 
 /// Returns the changes that add the new node as a learner, give it the priority of the old node, and swap the

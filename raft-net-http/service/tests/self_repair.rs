@@ -74,7 +74,11 @@ async fn a_program_that_keeps_its_snapshots_elsewhere_keeps_its_log() {
     let leader = cluster.leader().await;
     let node = cluster.node(leader).node().clone();
     node.snapshot().await.unwrap();
-    while node.status().await.first_index.0 < 2 {
+    for attempt in 0.. {
+        if node.status().await.first_index.0 >= 2 {
+            break;
+        }
+        assert!(attempt < 6000, "the log is not compacted");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     // With a membership in the log, a repair would know that the other voters have the data.
@@ -82,4 +86,17 @@ async fn a_program_that_keeps_its_snapshots_elsewhere_keeps_its_log() {
     cluster.restart(leader);
     let data = &cluster.node(leader).settings().data;
     assert!(!data.join(".self-repair").exists() && !data.join("raft/.self-repair").exists());
+}
+
+#[tokio::test]
+async fn a_file_of_the_application_is_no_damaged_snapshot() {
+    let mut cluster = Cluster::start(async |mut settings| {
+        settings.raft.self_repair = true;
+        let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| {}));
+        Ok(raft)
+    });
+    fs::write(cluster.node(1).settings().data.join("index.snap"), "of the application").unwrap();
+    cluster.restart(1);
+    assert!(cluster.node(1).settings().data.join("index.snap").exists());
 }

@@ -11,7 +11,7 @@ use raft_actor::{
 use super::{
     LOG_TARGET,
     destination::{Destination, Pieces},
-    lineage::{Lineage, is_foreign},
+    lineage::Lineage,
     name::Name,
 };
 
@@ -39,10 +39,7 @@ impl Attempt<'_> {
         for name in Lineage::of(members).select(self.destination, names)? {
             match self.verify(&name) {
                 Ok(_) => return Ok(Some(name)),
-                Err(error) if is_foreign(&error) => {
-                    tracing::warn!(target: LOG_TARGET, to = self.to, %error, "ignoring a backup");
-                }
-                Err(error) => return Err(error),
+                Err(error) => tracing::warn!(target: LOG_TARGET, to = self.to, %error, "ignoring a backup"),
             }
         }
         Ok(None)

@@ -54,7 +54,7 @@ pub(super) fn has_incarnations(members: &Membership) -> bool {
     members.nodes().any(|node| members.incarnation(node) != 0)
 }
 
-/// Whether the file is no intact backup, belongs to another user, or has just been deleted.
-pub(super) fn is_foreign(error: &io::Error) -> bool {
+/// Whether the file is no backup, belongs to another user, or has just been deleted.
+fn is_foreign(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied | ErrorKind::NotFound)
 }

@@ -70,6 +70,7 @@ impl Settings {
         &self,
         restore: Option<PathBuf>,
         has_data: bool,
+        is_sharded: bool,
     ) -> Result<Option<PathBuf>, String> {
         let Some(restore) = restore else {
             let files = fs::read_dir(&self.data).into_iter().flatten().flatten();
@@ -89,10 +90,11 @@ impl Settings {
         };
         let name = format!("{COPY_PREFIX}{:08x}.backup", checksum(CrcAlgorithm::Crc32Iscsi, url.as_bytes()));
         let copy: PathBuf = self.data.join(&name);
-        if !has_data {
+        // A sharded node has data before it has copied all shards.
+        if !has_data || (is_sharded && !copy.exists()) {
             match read_url(url, &|source| self.download(url, source, &copy)) {
-                Err(error) if !copy.exists() => return Err(format!("restore: {error}")),
-                Err(error) => tracing::warn!(target: LOG_TARGET, error, "using the earlier download"),
+                Err(error) if !has_data && !copy.exists() => return Err(format!("restore: {error}")),
+                Err(error) => tracing::warn!(target: LOG_TARGET, error, "continuing without a new download"),
                 Ok(()) => {}
             }
         }

@@ -57,7 +57,8 @@ impl Source {
         if after < end {
             let known = (self.fetch)(Some(end), false).await?.after;
             let mut tail = self.tail();
-            if known != end && tail.end() == end {
+            // A page from before the recovery may have extended the tail in the meantime.
+            if known != end && (tail.start..=tail.end()).contains(&end) {
                 tail.restart(known);
             }
         }

@@ -13,6 +13,7 @@ use super::{Repaired, refuse, repair};
 use crate::{
     Identity,
     disk::{Disk, RealDisk},
+    error::io_error,
     tools::inspect::{Verdict, inspect},
 };
 
@@ -35,7 +36,10 @@ pub fn self_repair(folder: &Path, node: Identity) -> bool {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     // The node itself reports all other problems, such as a directory that is in use or has another owner.
     let Ok(report) = inspect(&disk, folder) else { return false };
-    let is_own = report.logs.iter().all(|log| log.owner.is_none_or(|owner| owner == node.into()));
+    // An application can have files of its own with the extension of a snapshot.
+    let is_snapshot = |file: &Path| file.parent().is_some_and(|it| it.ends_with("snapshots"));
+    let is_own = report.logs.iter().all(|log| log.owner.is_none_or(|owner| owner == node.into()))
+        && report.snapshots.iter().all(|snapshot| is_snapshot(&snapshot.file));
     let (Verdict::Damaged { file, .. }, true) = (report.verdict(), is_own) else { return false };
     let (node, file) = (node.node_id, file.display());
     match repair_if_replicated(&disk, folder) {
@@ -70,13 +74,11 @@ fn repair_if_replicated(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Repaired,
             loss.folder.display()
         ));
     }
-    let repaired = repair(disk, folder, true)?;
+    // A repair that fails must not repeat at every start either.
     let recorded = File::create(&record).and_then(|file| {
         file.set_modified(SystemTime::now())?;
         file.sync_all()
     });
-    if let Err(error) = recorded {
-        tracing::warn!("self-repair: cannot write {}: {error}", record.display());
-    }
-    Ok(repaired)
+    recorded.map_err(io_error("write", &record))?;
+    repair(disk, folder, true)
 }
