@@ -44,9 +44,9 @@ pub(super) fn lose_disk(cluster: &mut Cluster, node: usize) {
     cluster.start(node);
 }
 
-fn first_file(directory: &Path, extension: &str) -> PathBuf {
+fn last_file(directory: &Path, extension: &str) -> PathBuf {
     let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    files.filter(|file| file.extension().is_some_and(|it| it == extension)).min().unwrap()
+    files.filter(|file| file.extension().is_some_and(|it| it == extension)).max().unwrap()
 }
 
 fn used_blocks(file: &Path) -> usize {
@@ -56,7 +56,7 @@ fn used_blocks(file: &Path) -> usize {
 /// Kills a node, and flips bits in the middle of its log. Some frames have no entries, so this damages
 /// several blocks. Returns the file with its new content.
 fn damage_log(cluster: &mut Cluster, node: usize, log: &str) -> (PathBuf, Vec<u8>) {
-    let file = first_file(&cluster.data(node).join(log).join("log"), "seg");
+    let file = last_file(&cluster.data(node).join(log).join("log"), "seg");
     wait_until(TIMEOUT, "a longer log", || used_blocks(&file) >= 20);
     cluster.kill(node);
     let (mut bytes, first) = (fs::read(&file).unwrap(), used_blocks(&file) * 2 / 3);
@@ -168,7 +168,7 @@ fn a_damaged_snapshot_heals_after_the_log_was_compacted() {
     repeat(&cluster, "snapshot");
     wait_until(TIMEOUT, "log compaction", || cluster.status(3).is_some_and(|it| it.first_index.0 > 3));
     cluster.kill(3);
-    let file = first_file(&cluster.data(3).join("snapshots"), "snap");
+    let file = last_file(&cluster.data(3).join("snapshots"), "snap");
     let mut bytes = fs::read(&file).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(file, bytes).unwrap();
