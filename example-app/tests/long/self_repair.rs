@@ -103,7 +103,7 @@ fn each_node_heals_under_load_and_no_write_is_lost() {
         assert_eq!(cluster.status(node).unwrap().members.voters.len(), 3);
     }
     assert_eq!(record.stale_reads, Vec::<String>::new());
-    assert_needs_an_operator(&mut cluster, 3, "the last repair is less than a day old");
+    assert_needs_an_operator(&mut cluster, 3, "the last attempt is less than a day old");
 }
 
 #[test]

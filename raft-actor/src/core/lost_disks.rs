@@ -16,16 +16,17 @@
 //! # Members that have missed a repair
 //!
 //! A member with an older log still expects the old incarnation, and can't tell the new one from a node of a
-//! second cluster. But only its own cluster has recorded *its* incarnation. So a rejected node that has this
-//! record *vouches* for itself, and the member then handles its requests. The member still counts none of its
-//! votes and acknowledgements, because its own membership is outdated.
+//! second cluster. But a second cluster has no record of the member's own incarnation, because the member
+//! rejects it. So a rejected node that has this record *vouches* for itself, and the member then handles its
+//! requests. The member still counts none of its votes and acknowledgements, because its own membership is
+//! outdated.
 
 use std::time::Duration;
 
 use super::{interface::Effect, progress::Progress, state::Raft};
 use crate::{
     membership::MembershipChange,
-    message::{IdentityMismatch, Message},
+    message::{IdentityMismatch, Message, RequestVoteReply},
     types::{LogIndex, NodeId, SenderIdentity},
 };
 
@@ -94,11 +95,14 @@ impl Raft {
     /// Returns whether this node can vouch for itself to a peer that has rejected its incarnation.
     pub(crate) fn can_vouch(&self, peer: NodeId, identity: SenderIdentity) -> bool {
         let recorded = self.membership().incarnation(peer);
-        self.config.self_repair && recorded != 0 && recorded == identity.incarnation && self.is_recorded()
+        // A second cluster can record a node that joins, but a repair has changed the members.
+        let was_repaired = self.config.self_repair && self.is_settled_member();
+        was_repaired && recorded != 0 && recorded == identity.incarnation
     }
 
     pub(super) fn note_voucher(&mut self, from: NodeId, sender: SenderIdentity, message: &Message) {
         if *message == Message::IdentityMismatch(IdentityMismatch::ReplacedDisk { node: from })
+            && self.config.self_repair
             && self.membership().contains(from)
             && self.membership().genesis() == sender.genesis
         {
@@ -106,12 +110,23 @@ impl Raft {
         }
     }
 
-    /// Returns whether a node that joins has the id of a voter whose incarnation this node does not know. A
+    /// Returns whether a vote comes from a node that joins, and whose incarnation this node does not know. A
     /// promotion records the incarnation, so that voter may have lost its disk, and its vote must not count.
-    pub(super) fn is_unknown_joiner(&self, from: NodeId, sender: SenderIdentity) -> bool {
+    pub(super) fn is_unknown_voter(
+        &self,
+        from: NodeId,
+        sender: SenderIdentity,
+        reply: RequestVoteReply,
+    ) -> bool {
         let members = self.membership();
         let joins = sender.genesis == 0 && sender.incarnation != 0 && members.genesis() != 0;
-        self.config.self_repair && joins && members.incarnation(from) == 0
+        self.config.self_repair && reply.vote_granted && joins && members.incarnation(from) == 0
+    }
+
+    pub(super) fn report_ignored_vote(&mut self, from: NodeId) {
+        if self.membership().is_voter(from) && self.identity.ignored_voters.insert(from) {
+            self.report_repair(format!("ignores the vote of node {from}, because it may have lost its disk"));
+        }
     }
 
     fn repair_wait(&self) -> Duration {

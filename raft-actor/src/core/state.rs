@@ -1,7 +1,7 @@
 //! Everything that a node remembers (Raft Figure 2, "State"), and the methods that read it.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -341,6 +341,8 @@ pub(super) struct Identity {
     pub(super) unrecorded_since: Option<Time>,
     /// The members that have [vouched](super::lost_disks) for another incarnation than the recorded one.
     pub(super) vouched: BTreeMap<NodeId, u64>,
+    /// The voters whose ignored vote has been reported.
+    pub(super) ignored_voters: BTreeSet<NodeId>,
 }
 
 impl Raft {

@@ -289,7 +289,10 @@ impl Raft {
         match message {
             Message::RequestVote(request) if request.pre_vote => self.answer_pre_vote(from, request),
             Message::RequestVote(request) => self.answer_vote(from, request),
-            Message::RequestVoteReply(_) if self.is_unknown_joiner(from, identity) => {}
+            // A denial counts in any case, because it keeps empty nodes from forming a second cluster.
+            Message::RequestVoteReply(reply) if self.is_unknown_voter(from, identity, reply) => {
+                self.report_ignored_vote(from);
+            }
             Message::RequestVoteReply(reply) => self.handle_vote(from, reply),
             Message::AppendEntries(request) => self.handle_append(from, request),
             Message::AppendEntriesReply(reply) => self.handle_append_reply(from, identity, reply),

@@ -92,6 +92,22 @@ fn with_self_repair_the_vote_of_a_node_that_joins_needs_its_recorded_incarnation
 }
 
 #[test]
+fn with_self_repair_a_denial_of_a_node_that_joins_counts() {
+    let mut config = Config::default();
+    config.self_repair = true;
+    let mut cores = start(&voters(3).with_genesis(5), &config);
+    hold(cores.input(ONE, Input::StartElection));
+    let term = cores.raft(ONE).unwrap().term();
+    for from in [TWO, THREE] {
+        let message =
+            Message::RequestVoteReply(RequestVoteReply { term, vote_granted: false, pre_vote: true });
+        let identity = SenderIdentity { incarnation: 10 + from.0, genesis: 0 };
+        hold(cores.input(ONE, Input::Receive { from, identity, message }));
+    }
+    assert_eq!(cores.raft(ONE).unwrap().role(), Role::Follower);
+}
+
+#[test]
 fn a_change_can_start_while_incarnations_are_being_recorded() {
     let mut cores = start_with_incarnations();
     hold(cores.input(ONE, Input::StartElection));

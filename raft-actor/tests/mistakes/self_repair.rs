@@ -239,11 +239,34 @@ fn a_member_that_has_missed_the_repair_of_all_other_voters_catches_up() {
     });
 }
 
+#[test]
+fn a_voter_that_has_missed_a_repair_votes_for_the_repaired_node() {
+    plain(&[1, 2, 3, 4, 5], async |site| {
+        site.turn_self_repair_on().await;
+        site.stop(&[5]);
+        site.unmount(&[1]);
+        site.start(&[1]).await;
+        site.sleep(20_000).await;
+        assert!(site.members(1, GroupId(0)).await.is_voter(NodeId(1)));
+        // Only node 1 may lead, and it needs the vote of node 5.
+        let priority = MembershipChange::new().set_priority(NodeId(2), 0);
+        site.change(GroupId(0), priority, |it| it.priority(NodeId(2)) == 0).await;
+        site.sleep(1000).await;
+        site.stop(&[3, 4]);
+        site.sleep(3000).await;
+        site.start(&[5]).await;
+        site.assert_serve(&[1, 2, 5]).await;
+    });
+}
+
 /// The old disk vouches for itself, because it has the incarnations of the others.
 #[test]
 fn an_old_disk_counts_for_no_quorum() {
     plain(&ALL, async |site| {
         site.turn_self_repair_on().await;
+        let priority = MembershipChange::new().set_priority(NodeId(1), 2);
+        site.change(GroupId(0), priority, |it| it.priority(NodeId(1)) == 2).await;
+        site.sleep(1000).await;
         let volume = site.unmount(&[3]);
         site.start(&[3]).await;
         site.await_health().await;

@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::ArgMatches;
 use raft_actor::{shards::MAP_GROUP, types::NodeId};
 use raft_actor_client::{
-    Cluster, HealthReport, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
+    Cluster, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
 };
 
 use crate::{
@@ -30,23 +30,16 @@ pub(crate) fn run(
             "the new node needs another id, but it can have the address of node {old}"
         )));
     }
-    let health = operator.groups_health().ok().flatten().map(|(_, health)| health);
-    if health.or_else(|| Some(operator.cluster_health().ok()?.1)).is_some_and(|it| is_awaited(&it, new)) {
-        return Err(Failure::Refused(format!(
-            "node {new} already awaits a vote of its own; use another node"
-        )));
-    }
     let progress = Progress::new(json);
     let plan = |cluster: &Cluster| plan(&cluster.members, old, new, &address);
     let added = |failure: Failure| {
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))
     };
-    let replace = |operator: &Operator, _: &Cluster| -> Result<Members, Failure> {
-        // A voter is a learner while the cluster repairs its disk, so both facts must be from one moment.
-        let (cluster, health) = operator.cluster_health()?;
-        let [add, prioritize, mut swap] = plan(&cluster).map_err(Failure::Refused)?;
-        if is_awaited(&health, old) {
-            swap.promote = vec![new];
+    let replace = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
+        let [add, prioritize, mut swap] = plan(cluster).map_err(Failure::Refused)?;
+        check_new(operator, cluster, new)?;
+        if swap.promote.is_empty() && is_due_a_vote(operator, old)? {
+            swap.promote.push(new);
         }
         operator.change_members(&add)?;
         operator.change_members(&prioritize).map_err(|error| added(error.into()))?;
@@ -60,6 +53,7 @@ pub(crate) fn run(
             let (map, others): (Groups, Groups) =
                 groups.into_iter().partition(|(group, _)| *group == MAP_GROUP);
             change_each(operator, &map, |operator, map| {
+                check_new(operator, map, new)?;
                 Ok(operator.change_members(&plan(map).map_err(Failure::Refused)?[0])?)
             })?;
             let partial = |failure| if map.is_empty() { failure } else { added(failure) };
@@ -75,8 +69,22 @@ pub(crate) fn run(
     Ok(writeln!(out, "node {new} has replaced node {old}{place}")?)
 }
 
-fn is_awaited(health: &HealthReport, node: NodeId) -> bool {
-    health.awaited_voters.values().any(|nodes| nodes.contains(&node))
+/// A voter is a learner while the cluster repairs its disk. The repair can end at any time, so both facts
+/// come from one response.
+fn is_due_a_vote(operator: &Operator, learner: NodeId) -> Result<bool, Failure> {
+    let (cluster, health) = operator.cluster_health()?;
+    let is_awaited: bool = health.awaited_voters.values().any(|nodes| nodes.contains(&learner));
+    Ok(is_awaited || cluster.members.voters.contains(&learner))
+}
+
+/// Adding such a node again would cancel its promotion.
+fn check_new(operator: &Operator, cluster: &Cluster, new: NodeId) -> Result<(), Failure> {
+    match cluster.members.learners.contains(&new) && is_due_a_vote(operator, new)? {
+        true => {
+            Err(Failure::Refused(format!("node {new} already awaits a vote of its own; use another node")))
+        }
+        false => Ok(()),
+    }
 }
 
 /// Returns the changes that add the new node as a learner, give it the priority of the old node, and swap the

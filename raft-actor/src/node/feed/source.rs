@@ -56,10 +56,8 @@ impl Source {
         let end = self.tail().end();
         if after < end {
             let known = (self.fetch)(Some(end), false).await?.after;
-            let mut tail = self.tail();
-            // A page from before the recovery may have extended the tail in the meantime.
-            if known != end && (tail.start..=tail.end()).contains(&end) {
-                tail.restart(known);
+            if known != end {
+                self.tail().restart(known);
             }
         }
         Ok(())

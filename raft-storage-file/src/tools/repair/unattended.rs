@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -36,12 +36,18 @@ pub fn self_repair(folder: &Path, node: Identity) -> bool {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     // The node itself reports all other problems, such as a directory that is in use or has another owner.
     let Ok(report) = inspect(&disk, folder) else { return false };
-    // An application can have files of its own with the extension of a snapshot.
-    let is_snapshot = |file: &Path| file.parent().is_some_and(|it| it.ends_with("snapshots"));
-    let is_own = report.logs.iter().all(|log| log.owner.is_none_or(|owner| owner == node.into()))
-        && report.snapshots.iter().all(|snapshot| is_snapshot(&snapshot.file));
+    let is_own = report.logs.iter().all(|log| log.owner.is_none_or(|owner| owner == node.into()));
     let (Verdict::Damaged { file, .. }, true) = (report.verdict(), is_own) else { return false };
     let (node, file) = (node.node_id, file.display());
+    // An application can have files of its own with the extension of a snapshot.
+    let is_foreign = |file: &&PathBuf| {
+        file.extension().is_some_and(|it| it == "snap")
+            && !file.parent().is_some_and(|it| it.ends_with("snapshots"))
+    };
+    if let Some(other) = report.snapshots.iter().map(|snapshot| &snapshot.file).find(is_foreign) {
+        tracing::warn!(%node, "self-repair: repairs nothing, because it would rename {}", other.display());
+        return false;
+    }
     match repair_if_replicated(&disk, folder) {
         Ok(Repaired { losses, put_aside, .. }) => {
             let rest = if losses.is_empty() { "nothing is lost" } else { "the leader sends what is lost" };
@@ -63,8 +69,8 @@ fn repair_if_replicated(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Repaired,
     let age = |last: SystemTime| last.elapsed().unwrap_or_else(|ahead| ahead.duration());
     if last.is_ok_and(|last| age(last) < INTERVAL_MIN) {
         return refuse(format!(
-            "the last repair is less than a day old, so the disk may be failing; replace it, or delete {} to \
-             allow another repair",
+            "the last attempt is less than a day old, so the disk may be failing; replace it, or delete {} \
+             to allow another repair",
             record.display()
         ));
     }

@@ -23,7 +23,8 @@ impl<P: Process> Engine<P> {
             let remains = |node: NodeId| node != id && lost.iter().all(|(other, _)| *other != node);
             // Only incarnations let a group tell the empty node from its predecessor.
             let is_survivable = groups.values().all(|members| {
-                members.has_quorum(remains) && (!members.contains(id) || members.incarnation(id) != 0)
+                members.has_quorum(|node| remains(node) && members.incarnation(node) != 0)
+                    && (!members.contains(id) || members.incarnation(id) != 0)
             });
             if !is_survivable || !groups.values().any(|members| members.contains(id)) {
                 break;
