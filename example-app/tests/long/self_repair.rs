@@ -53,13 +53,18 @@ fn used_blocks(file: &Path) -> usize {
     fs::read(file).unwrap().iter().rposition(|byte| *byte != 0).unwrap() / 4096
 }
 
-/// Kills a node, and flips bits in the middle of its log. Some frames have no entries, so this damages
-/// several blocks. Returns the file with its new content.
-fn damage_log(cluster: &mut Cluster, node: usize, log: &str) -> (PathBuf, Vec<u8>) {
+/// Kills a node, and flips bits in its log, between entries that `write` adds. The memberships come before
+/// those, and stay readable. Some frames have no entries, so this damages several blocks. Returns the file
+/// with its new content.
+fn damage_log(cluster: &mut Cluster, node: usize, log: &str, write: fn(&Cluster)) -> (PathBuf, Vec<u8>) {
     let file = last_file(&cluster.data(node).join(log).join("log"), "seg");
-    wait_until(TIMEOUT, "a longer log", || used_blocks(&file) >= 20);
+    let first = used_blocks(&file) + 5;
+    wait_until(TIMEOUT, "a longer log", || {
+        write(cluster);
+        used_blocks(&file) >= first + 12
+    });
     cluster.kill(node);
-    let (mut bytes, first) = (fs::read(&file).unwrap(), used_blocks(&file) * 2 / 3);
+    let mut bytes = fs::read(&file).unwrap();
     (first..first + 3).for_each(|block| bytes[block * 4096 + 20] ^= 1);
     fs::write(&file, &bytes).unwrap();
     (file, bytes)
@@ -73,7 +78,7 @@ fn break_each_node(cluster: &mut Cluster, log: &str) {
         assert!(cluster.log(node).contains("self-repair: this node joins the cluster"));
     }
     for node in cluster.nodes() {
-        damage_log(cluster, node, log);
+        damage_log(cluster, node, log, |_| ());
         cluster.start(node);
         cluster.wait_for_log(node, "self-repair: repaired the files");
         await_health(cluster);
@@ -81,8 +86,7 @@ fn break_each_node(cluster: &mut Cluster, log: &str) {
 }
 
 fn assert_needs_an_operator(cluster: &mut Cluster, node: usize, reason: &str) {
-    (0..30).for_each(|key| wait_until(TIMEOUT, "a write", || cluster.put(1, &key.to_string(), "v").0 == 200));
-    let (file, damaged) = damage_log(cluster, node, "raft");
+    let (file, damaged) = damage_log(cluster, node, "raft", |cluster| drop(cluster.put(1, "key", "value")));
     cluster.start(node);
     assert_eq!(cluster.wait_for_end(node, TIMEOUT), Ok(Some(70)));
     assert!(cluster.log(node).contains(reason), "{}", cluster.log(node));
