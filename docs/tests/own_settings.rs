@@ -117,7 +117,8 @@ fn a_sharded_program_reads_its_setting_from_each_source_by_the_same_rules() {
 
 #[test]
 fn a_default_of_the_program_counts_unless_the_operator_sets_another_value() {
-    for (flags, expected) in [(&[][..], true), (&["--self-repair=false"][..], false)] {
+    for (flags, expected) in [(&[][..], true), (&["--self-repair"], true), (&["--self-repair=false"], false)]
+    {
         let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
         let mut template = Command::new(env!("CARGO_BIN_EXE_template"));
         template.args(node("counter", directory.path(), &address).get_args()).args(flags);

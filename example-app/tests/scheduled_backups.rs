@@ -258,3 +258,14 @@ mod as_root {
         });
     }
 }
+
+#[test]
+fn saved_and_deleted_backups_are_events() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Place::directory(directory.path().join("backups")).start("serve", 1, &["--backup-keep=1"]);
+    let events = raft_actor_client::Operator::new([cluster.address(1)], TIMEOUT).events().unwrap();
+    let mut texts = events.map(|event| format!("{event:?}"));
+    for action in ["saves the backup cluster1-", "deletes the backup cluster1-"] {
+        assert!(texts.by_ref().take(50).any(|text| text.contains(action) && text.contains(", because ")));
+    }
+}

@@ -29,8 +29,6 @@ use crate::{
 pub const FORMAT_MAJOR: u16 = 1;
 /// The minor version of the format. Older programs ignore what it adds.
 pub const FORMAT_MINOR: u16 = 0;
-/// The minor version of a file whose membership has a pending promotion.
-const PROMOTIONS_MINOR: u16 = 1;
 
 /// The length of a header is a multiple of this.
 pub const BLOCK_BYTES: u64 = 4096;
@@ -325,9 +323,7 @@ impl Header {
         let mut header = Vec::with_capacity(header_bytes as usize);
         header.extend_from_slice(&MAGIC.to_le_bytes());
         header.extend_from_slice(&FORMAT_MAJOR.to_le_bytes());
-        let minor: u16 =
-            if snapshot.membership.pending_promotions().is_empty() { FORMAT_MINOR } else { PROMOTIONS_MINOR };
-        header.extend_from_slice(&minor.to_le_bytes());
+        header.extend_from_slice(&snapshot.membership.format_minor().to_le_bytes());
         header.extend_from_slice(&(header_bytes as u32).to_le_bytes());
         header.extend_from_slice(&(body.len() as u32).to_le_bytes());
         let checksum = checksum_of([&header, &body]);

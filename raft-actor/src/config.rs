@@ -104,9 +104,17 @@ pub struct Config {
     /// Time between two comparisons of the replicas' states, if the state machine has a digest. Use the same
     /// value on every node. 0 leaves only the comparisons on request. Default: 300 s.
     pub digest_interval: Duration,
-    /// Give a member that returns with an empty disk its data and its role back. A `Service` also repairs
-    /// damaged files when it starts. Use the same value on every node. Default: false.
+    /// Give a member that returns with an empty disk its data and its role back, accept new nodes as
+    /// learners, and record new addresses. A `Service` also repairs damaged files when it starts. Use the
+    /// same value on every node. Default: false.
     pub self_repair: bool,
+    /// The wanted number of voters. The leader promotes spares to reach it, and to replace dead voters. A
+    /// spare is a learner with a priority above 0. This needs `self_repair`. With several groups, it applies
+    /// to group 0. Use the same value on every node. 0 turns this off. Default: 0.
+    pub voters: u64,
+    /// How long a voter must be silent before a spare replaces it. At least `election_timeout_max`. Default:
+    /// 600 s.
+    pub voter_timeout: Duration,
     /// Where the server of `raft-net-http` saves scheduled backups: a directory, or `s3://bucket/path` with
     /// its feature `s3`. The node itself ignores this. The server gets it only from `Settings` or
     /// `Listen::with_config`. Default: None.
@@ -151,6 +159,8 @@ impl Default for Config {
             scrub_bytes_per_second: 4 << 20,
             digest_interval: Duration::from_secs(300),
             self_repair: false,
+            voters: 0,
+            voter_timeout: Duration::from_secs(600),
             backup_to: None,
             backup_interval: Duration::from_secs(86_400),
             backup_keep: 7,
@@ -224,6 +234,11 @@ impl Config {
         rule(
             self.backup_interval.as_secs() > 0 && self.backup_interval.subsec_nanos() == 0,
             "backup_interval must be a whole number of seconds, and at least one",
+        );
+        rule(self.voters == 0 || self.self_repair, "voters needs self_repair");
+        rule(
+            self.voters == 0 || self.voter_timeout >= self.election_timeout_max,
+            "voter_timeout must be at least election_timeout_max",
         );
         rule(self.backup_keep > 0, "backup_keep must be at least 1");
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }

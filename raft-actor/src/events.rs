@@ -132,7 +132,8 @@ pub enum EventKind {
         /// ended.
         failure: Option<String>,
     },
-    /// The node has taken a step of [`Config::self_repair`](crate::Config::self_repair).
+    /// The node has acted without an operator: it has taken a step of
+    /// [`Config::self_repair`](crate::Config::self_repair), or has saved or deleted a scheduled backup.
     SelfRepair {
         /// What the node does and why, beginning with a verb.
         action: String,

@@ -137,7 +137,7 @@ impl Groups {
             .members(self.addresses())
             .transport(GroupTransport(self.transport.clone()))
             .runtime(GroupRuntime::new(self.runtime.clone(), group))
-            .in_groups(self.running.clone());
+            .in_groups(self.running.clone(), self.addresses().remove(&self.id));
         match (self.observers)(group) {
             Some(observer) => builder.observer(observer),
             None => builder,

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    compat::membership::promotion::Pending,
+    compat::membership::promotion::Uncompared,
     types::{LogIndex, NodeId},
 };
 
+mod joining;
 mod promotion;
 
 pub use crate::transfer_error::TransferError;
@@ -32,7 +33,10 @@ pub struct Membership {
     pub(crate) changed: bool,
     /// See [`Membership::version`]. 0 until it is raised for the first time. Also marks the first layout.
     pub(crate) version: u32,
-    pub(crate) pending: Pending,
+    /// See [`Membership::pending_promotions`].
+    pub(crate) pending: Uncompared,
+    /// See [`Membership::removed`].
+    pub(crate) removed: Uncompared,
 }
 
 /// A member of a cluster.
@@ -109,6 +113,10 @@ pub enum MembershipError {
         what(*.started_as_witness)
     )]
     RoleMismatch { node: NodeId, started_as_witness: bool },
+    /// The node has asked to join, but an operator has removed a member with its id.
+    /// What to do: Give the node a new id, or add it with `raftctl member add`.
+    #[error("node {0} was removed from the cluster; give it a new id, or add it with `raftctl member add`")]
+    Removed(NodeId),
 }
 
 /// Why a membership change failed.
@@ -313,7 +321,7 @@ impl TransferError {
 }
 
 impl Member {
-    fn new(address: String, role: MemberRole) -> Member {
+    pub(crate) fn new(address: String, role: MemberRole) -> Member {
         let (is_outgoing_voter, priority, is_witness) = (false, PRIORITY_DEFAULT, false);
         Member { address, role, is_outgoing_voter, priority, is_witness, incarnation: 0 }
     }
@@ -457,6 +465,7 @@ impl Membership {
                     Some(_) => return Err(MembershipError::AlreadyAMember(node)),
                     None => drop(self.members.insert(node, new)),
                 }
+                self.removed.0.remove(&node);
             }
             (_, None) => return Err(MembershipError::NotAMember(node)),
             (MembershipStep::Promote { .. }, Some(member)) => member.role = MemberRole::Voter,

@@ -141,6 +141,10 @@ pub struct Status {
     /// [`Config::self_repair`](crate::Config::self_repair).
     #[serde(default)]
     pub self_repair: bool,
+    /// The learners with which this leader would replace a dead voter. See
+    /// [`Config::voters`](crate::Config::voters).
+    #[serde(default)]
+    pub spares: BTreeSet<NodeId>,
     /// Set if this node can't decode a command or restore a snapshot that the leader has sent. Contains the
     /// reason, and what to do about it. The node keeps running with the data that it has.
     #[serde(default)]

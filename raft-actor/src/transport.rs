@@ -36,6 +36,7 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Opens a second connection to `peer`. A process with several Raft groups sends its messages about
     /// elections on it, so that they never wait for large messages. Neither connection may close the other.
+    /// With `self_repair`, a node also calls this to test whether the logged address of a peer still works.
     ///
     /// The default implementation calls [`Transport::connect`].
     async fn connect_for_elections(

@@ -105,3 +105,18 @@ fn the_last_release_reads_a_pending_promotion_as_a_learner() {
         assert_eq!((&read, read.pending_promotions()), (&members, &[NEW].into()));
     }
 }
+
+#[test]
+fn earlier_releases_skip_the_record_of_removed_nodes() {
+    let (voter, learner) = ([1, 1, b'a', 0, 0, 1, 0, 0], [4, 1, b'b', 1, 0, 1, 0, 0]);
+    let record = [&[1, 12][..], b"removed: 2 3", &[2, 0, 1, 0, 0]].concat();
+    let stored = [&[4][..], &record, &voter, &learner, &learner, &[0, 1, 0]].concat();
+    let members = Membership::from_stored(&stored).unwrap();
+    assert_eq!((members.address(NodeId(1)), members.voters()), (Some("a"), [NodeId(1)].into()));
+    assert_eq!(postcard::to_allocvec(&members).unwrap(), stored);
+    let released = postcard::take_from_bytes::<(BTreeMap<NodeId, Member>, u64, bool, u32)>(&stored);
+    assert_eq!(released, Ok(((members.members().clone(), 0, true, 0), &[][..])));
+    for read in [serde_json::from_value(serde_json::json!(members)).unwrap(), members] {
+        assert_eq!((read.removed(), read.pending_promotions()), (&[2, 3].map(NodeId).into(), &[NEW].into()));
+    }
+}

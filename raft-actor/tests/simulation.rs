@@ -225,6 +225,15 @@ fn lost_disks_heal_without_an_operator_under_any_combination_of_faults() {
 }
 
 #[test]
+fn spares_replace_dead_voters_under_any_combination_of_faults() {
+    let faults = Faults::default().with(FaultKind::Members, 20).every(Duration::from_secs(1));
+    let simulation = simulation(Bug::None).with_self_repair().faults(faults).clients(2);
+    let total = simulation.check((first_seed()..first_seed() + seeds(4)).map(|seed| 2 * seed + 1));
+    assert_covered(&total, &[(coverage::ACKNOWLEDGED, 50)]);
+    assert_eq!(total.below(&[(coverage::VOTERS_REPLACED, seeds(1))]), [""; 0]);
+}
+
+#[test]
 fn no_rule_is_broken_if_the_state_is_in_a_database() {
     // With a short log, a node that was away needs a snapshot.
     let mut config = Config::default();

@@ -108,6 +108,14 @@ impl Nodes {
         }
     }
 
+    /// Returns the only group, or group 0. With shards, that group has every node as a member.
+    pub(crate) fn main_group(&self) -> Option<Arc<dyn AnyNode>> {
+        match self {
+            Nodes::Single(node) => Some(node.clone()),
+            nodes => nodes.all().remove(&GroupId(0)),
+        }
+    }
+
     /// Returns the input of the health model, without alarms.
     pub async fn evidence(&self) -> Evidence {
         if let Some(groups) = self.groups() {
@@ -128,9 +136,9 @@ pub trait Served: Clone + Send + Sync + 'static {
     fn accepts_peer(&self, peer: NodeId) -> bool;
     fn stopped(&self) -> impl Future<Output = Option<String>>;
     fn shutdown(&self) -> impl Future<Output = ShutdownOutcome>;
-    /// Returns what scheduled backups save. This method is public only for `raft-service`.
+    /// Returns the nodes for scheduled backups and joins. This method is public only for `raft-service`.
     #[doc(hidden)]
-    fn backup_source(&self) -> Option<Nodes> {
+    fn served_nodes(&self) -> Option<Nodes> {
         None
     }
 }
@@ -152,7 +160,7 @@ impl<S: BatchStateMachine> Served for Node<S> {
         Node::shutdown(self)
     }
 
-    fn backup_source(&self) -> Option<Nodes> {
+    fn served_nodes(&self) -> Option<Nodes> {
         Some(Nodes::Single(self.into()))
     }
 }
@@ -174,7 +182,7 @@ impl Served for Groups {
         Groups::shutdown(self)
     }
 
-    fn backup_source(&self) -> Option<Nodes> {
+    fn served_nodes(&self) -> Option<Nodes> {
         Some(Nodes::Groups(self.clone()))
     }
 }

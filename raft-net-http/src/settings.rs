@@ -66,7 +66,7 @@ pub use self::{
     table::DEFINITIONS,
     values::{SettingsError, Values},
 };
-use crate::{FrameLimits, HttpTransport, RequestGuard, Tls, Tokens, run::Listen};
+use crate::{FrameLimits, HttpTransport, RequestGuard, Tls, Tokens, peer::join::Join, run::Listen};
 
 /// The settings that every program has. [`DEFINITIONS`] describes each of them.
 #[derive(Clone, Debug)]
@@ -340,6 +340,11 @@ impl From<&Settings> for Listen {
         if settings.insecure {
             listen = listen.insecure();
         }
+        let mut members: BTreeMap<NodeId, String> = settings.addresses();
+        let address: Option<String> = members.remove(&settings.node_id);
+        // A witness would join as a full member.
+        let asks: bool = settings.join && !settings.witness && !members.is_empty();
+        listen.join = asks.then_some(Join { address, members });
         match &settings.peer_address {
             Some(address) => listen.with_peer_address(address),
             None => listen,

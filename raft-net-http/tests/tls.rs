@@ -112,6 +112,23 @@ async fn a_node_accepts_only_senders_whose_certificate_proves_their_identity() {
 }
 
 #[tokio::test]
+async fn a_request_to_join_needs_the_certificate_of_that_node() {
+    let server = node_2(Collector::new());
+    let holder =
+        |name| Certificates::read(&certificates(CLUSTER).join(name)).unwrap().client_config().unwrap();
+    // This server runs no node, so it refuses even an authenticated request.
+    for (config, status) in
+        [(anonymous(), 401), (holder("node-3"), 403), (holder("viewer"), 403), (holder("node-1"), 501)]
+    {
+        let (mut stream, mut response) = (connect(&server, config), [0; 12]);
+        let request = "GET /raft/v1/request HTTP/1.1\r\nhost: localhost\r\nraft-join: 127.0.0.1:1";
+        write!(stream, "{request}\r\n{HANDSHAKE}\r\n").unwrap();
+        stream.read_exact(&mut response).unwrap();
+        assert_eq!(String::from_utf8_lossy(&response), format!("HTTP/1.1 {status}"));
+    }
+}
+
+#[tokio::test]
 async fn a_node_rejects_certificates_of_another_authority() {
     let folder = tempfile::tempdir().unwrap();
     create(folder.path(), CLUSTER, &[(ONE, Vec::new())].into()).unwrap();

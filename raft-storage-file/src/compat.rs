@@ -64,8 +64,8 @@ impl GroupStorage for FileGroupStorage {
 
 impl Store {
     /// Older releases ignore the minor version, so elections need not wait for it on a full disk.
-    pub(crate) fn announce_promotions(&mut self) -> Result<(), StorageError> {
-        if_space(self.raise_version(|meta| Meta { has_promotions: true, ..meta })).map(drop)
+    pub(crate) fn announce_minor(&mut self, minor: u16) -> Result<(), StorageError> {
+        if_space(self.raise_version(|meta| Meta { minor: meta.minor.max(minor), ..meta })).map(drop)
     }
 
     pub(crate) fn exclude_older_releases(&mut self) -> Result<(), StorageError> {
@@ -73,7 +73,7 @@ impl Store {
     }
 
     /// Raises the version in META. After a crash, META has either the old version or the new one.
-    fn raise_version(&mut self, raise: fn(Meta) -> Meta) -> Result<(), StorageError> {
+    fn raise_version(&mut self, raise: impl Fn(Meta) -> Meta) -> Result<(), StorageError> {
         let (disk, layout) = (&*self.folder.disk, &self.folder.layout);
         match Meta::read(disk, layout)? {
             Some(meta) if raise(meta) != meta => raise(meta).write(disk, layout),

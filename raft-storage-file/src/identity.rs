@@ -30,8 +30,8 @@ const SHARED_MAJOR: u16 = 3;
 /// The [`Contents`] in a META with this version.
 const RECORDS: u8 = 1;
 const MEMBER: u8 = 2;
-/// The minor version of META if the log can contain a pending promotion.
-const PROMOTIONS_MINOR: u16 = 1;
+/// The highest minor version of META that this release writes.
+const MINOR_MAX: u16 = 2;
 
 /// The node that owns a directory. The owner of a directory never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,14 +133,14 @@ pub(crate) struct Meta {
     pub(crate) contents: Contents,
     /// Whether META has the version [`MIXED_MAJOR`]. For a member of a shared log: whether it has retired.
     pub(crate) is_mixed: bool,
-    /// Whether META has at least the version [`PROMOTIONS_MINOR`].
-    pub(crate) has_promotions: bool,
+    /// The highest minor version among the memberships that the log has had.
+    pub(crate) minor: u16,
 }
 
 impl Meta {
     /// Returns the META of a directory that is being created.
     pub(crate) fn new(identity: Identity, incarnation: u128, contents: Contents) -> Meta {
-        Meta { identity, incarnation, is_complete: false, contents, is_mixed: false, has_promotions: false }
+        Meta { identity, incarnation, is_complete: false, contents, is_mixed: false, minor: FORMAT_MINOR }
     }
 
     /// Returns the incarnation as other nodes know it.
@@ -285,7 +285,7 @@ impl Meta {
                 put(52, &group.0.to_le_bytes());
             }
         }
-        put(10, &if self.has_promotions { PROMOTIONS_MINOR } else { FORMAT_MINOR }.to_le_bytes());
+        put(10, &self.minor.to_le_bytes());
         put(12, &u32::from(self.is_complete).to_le_bytes());
         put(16, &self.incarnation.to_le_bytes());
         put(32, &self.identity.cluster_id.0.to_le_bytes());
@@ -347,7 +347,7 @@ fn decode(bytes: &[u8]) -> Option<Meta> {
             (true, _) => Contents::Member(GroupId(u32_at(bytes, 52))),
         },
         is_mixed: major_of(bytes) == MIXED_MAJOR || (is_shared && bytes[49] != 0),
-        has_promotions: is_later_minor,
+        minor: u16::from_le_bytes([bytes[10], bytes[11]]).min(MINOR_MAX),
     })
 }
 

@@ -11,6 +11,7 @@ mod lost_majority;
 mod rolling_restarts;
 mod self_repair;
 mod simulate;
+mod spares;
 mod torture;
 mod traces;
 mod upgrade;

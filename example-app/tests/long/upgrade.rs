@@ -6,7 +6,7 @@ use std::{env, fs, path::PathBuf, process::Command, sync::Arc, thread, time::Dur
 use actix_web::rt::{System, time::sleep};
 use example_app::sharded::{Query, Store};
 use futures_util::future::join_all;
-use raft_actor::{ClientConfig, FRAMEWORK_VERSION, Position, Role, StateMachine, shards::shard_of};
+use raft_actor::{ClientConfig, FRAMEWORK_VERSION, NodeId, Position, Role, StateMachine, shards::shard_of};
 use raft_actor_client::{NodeStatus, connect_sharded};
 use raft_harness::wait_for;
 use raft_storage_file::{
@@ -341,7 +341,14 @@ fn a_lost_disk_heals_during_a_rolling_upgrade_from_0_1_2() {
         upgrade.write_with_leader(1);
         lose_disk(&mut upgrade.cluster, 2);
         await_health(&upgrade.cluster);
+        // The old release reads a membership that names a removed node.
+        upgrade.write_with_leader(1);
+        repeat(&upgrade.cluster, &format!("member add 9 {} --learner", raft_harness::ports::reserve()));
+        repeat(&upgrade.cluster, "member remove 9");
+        upgrade.restart_behind(3, V0_1_2);
+        assert_eq!(fs::read(upgrade.cluster.data(1).join("raft/META")).unwrap()[10], 2);
         upgrade.write_with_leader(3);
+        assert_eq!(upgrade.status(3, "").members.addresses[&NodeId(1)], upgrade.cluster.address(1));
         assert_eq!(upgrade.status(3, "").members.voters.len(), 3);
         upgrade.restart(3, "TERM", Release::New);
         upgrade.check_session();

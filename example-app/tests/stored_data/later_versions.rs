@@ -1,4 +1,4 @@
-//! Version 1.1 has pending promotions, and version 2.0 also marks a retired node.
+//! Version 1.1 has pending promotions, version 1.2 has removed nodes, and version 2.0 also marks a retired node.
 
 use std::{fs, time::Duration};
 
@@ -57,6 +57,21 @@ fn a_stored_promotion_completes() {
         cluster.start(2);
         wait_for_voters(&cluster, 1, &[1, 2]);
     }
+}
+
+#[test]
+fn a_stored_removal_keeps_the_node_out() {
+    let files = fixture("fourth-removal");
+    assert_eq!(files["/removal/raft/META"][8..12], [1, 0, 2, 0], "the version");
+    let snapshot = below(&files, "/snapshots/").last().unwrap().1;
+    assert_eq!(snapshot[4..8], [1, 0, 2, 0], "the version");
+    let header = BackupReader::new(snapshot).unwrap().header().clone();
+    assert_eq!(*header.snapshot.membership.removed(), [NodeId(2)].into());
+    let mut cluster = open("fourth-removal", "/removal/");
+    cluster.kill(1);
+    cluster.flags = vec!["--self-repair".to_owned(), "--members".to_owned(), cluster.members(2)];
+    cluster.nodes().for_each(|node| cluster.start(node));
+    cluster.wait_for_log(2, "node 2 was removed from the cluster");
 }
 
 #[test]

@@ -14,9 +14,10 @@ use std::{collections::BTreeMap, path::Path};
 
 use crc_fast::CrcAlgorithm;
 
-const CHECKSUMS: [(&str, u32); 15] = [
+const CHECKSUMS: [(&str, u32); 16] = [
     ("first-cluster", 0x4bc6_4448),
     ("first-store", 0xc90e_13e3),
+    ("fourth-removal", 0x6f44_5fa0),
     ("fourth-store", 0xc8ea_a3ab),
     ("later-versions", 0x02ab_301f),
     ("restored-shards", 0x66ce_3537),

@@ -41,7 +41,7 @@ use crate::{
     shutdown::ShutdownState,
     state_machine::MachineType,
     status::Status,
-    types::{Role, Time},
+    types::{NodeId, Role, Time},
 };
 
 /// Users' log filters name this target.
@@ -194,6 +194,8 @@ impl Consensus {
             ToConsensus::ChangeMembership { change, reply } => {
                 inputs.extend(clients.change_membership(change, reply, raft, peers, now));
             }
+            ToConsensus::ProbeFailed { peer, address } => self.probe_failed(peer, &address, now),
+            ToConsensus::Report(action) => reports.events.publish(now, EventKind::SelfRepair { action }),
             ToConsensus::TransferLeadership { to, reply } => {
                 clients.transfers.push(reply);
                 inputs.push(Input::Transfer { to });
@@ -225,11 +227,7 @@ impl Consensus {
             ToConsensus::Applied { index } => self.collect_applied(index, now),
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => peers.connection_refused(peer, raft, inputs, now),
-            ToConsensus::PeerConnected { peer, address } => {
-                peers.connection_opened(peer, address, raft);
-                reports.events.publish(now, EventKind::PeerConnected { peer });
-                clients.peer_connected(peer);
-            }
+            ToConsensus::PeerConnected { peer, address } => self.peer_connected(peer, address, now),
             ToConsensus::WritesNotForwarded { id } => clients.forwarding.writes_not_sent(id),
             ToConsensus::SnapshotRejected { snapshot, reason } => {
                 self.unusable.snapshot_rejected(&snapshot, &reason, raft);
@@ -244,6 +242,19 @@ impl Consensus {
             ToConsensus::Digested(result) => reports.digests.ended(result, raft.id()),
             ToConsensus::Scrubbed(part, found) => inputs.extend(reports.storage.update(raft, part, *found)),
             ToConsensus::Failed { reason } => self.shutdown.fail(reason),
+        }
+    }
+
+    fn peer_connected(&mut self, peer: NodeId, address: String, now: Time) {
+        self.peers.connection_opened(peer, address, &self.raft);
+        self.reports.events.publish(now, EventKind::PeerConnected { peer });
+        self.clients.peer_connected(peer);
+    }
+
+    fn probe_failed(&mut self, peer: NodeId, address: &str, now: Time) {
+        let Consensus { raft, peers, clients, inputs, .. } = self;
+        if let Some((change, reply)) = peers.probe_failed(peer, address, raft, now) {
+            inputs.extend(clients.change_membership(change, reply, raft, peers, now));
         }
     }
 
@@ -295,6 +306,7 @@ impl Consensus {
             }
             Message::ForwardWritesReply(reply) => clients.forwarding.writes_answered(reply),
             Message::ForwardMembershipChange(forward) => {
+                peers.note_join(&forward.change, raft);
                 inputs.extend(clients.receive_change(from, forward, peers, now));
             }
             Message::ForwardMembershipChangeReply(reply) => {
@@ -407,6 +419,12 @@ impl Consensus {
         self.clients.retry(&self.raft, &mut self.inputs);
         self.peers.announce_to_silent(&self.raft, self.config.election_timeout_max, now);
         self.clients.screening.request_builds(&self.raft, &mut self.peers, now);
+        if self.config.self_repair {
+            for action in self.peers.follow_moves(&self.raft, now) {
+                self.log_repair(&action);
+                self.reports.events.publish(now, EventKind::SelfRepair { action });
+            }
+        }
     }
 
     fn continue_shutdown(&mut self, now: Time) {

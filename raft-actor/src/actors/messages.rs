@@ -100,6 +100,13 @@ pub(crate) enum ToConsensus {
         peer: NodeId,
         address: String,
     },
+    /// The peer does not accept a connection at the address of a `ToReplicator::Probe`.
+    ProbeFailed {
+        peer: NodeId,
+        address: String,
+    },
+    /// Another part of the process has acted by itself. The text becomes an event.
+    Report(String),
     /// The peer refuses the connection, because this node is not a member of its cluster.
     NotAMember {
         peer: NodeId,
@@ -254,6 +261,8 @@ pub(crate) enum ToReplicator {
     ChangeAddress(String),
     /// The addresses to try in turn while there is no connection.
     ChangeCandidates(Vec<String>),
+    /// Open a second connection to this address, and report `ToConsensus::ProbeFailed` if that fails.
+    Probe(String),
     /// This node has another identity now, for example because it has joined a cluster.
     ChangeIdentity(SenderIdentity),
     /// Send the remaining messages and stop.

@@ -13,7 +13,7 @@ use crate::{
     core::Input,
     message::{Envelope, Message},
     runtime::{
-        Backoff,
+        Affinity, Backoff, Runtime as _,
         actor::{Actor, Context},
         mailbox::Addr,
     },
@@ -134,6 +134,17 @@ impl Replicator {
         }
     }
 
+    /// An outdated address can take a timeout to fail, so another task waits for it.
+    fn probe(&self, address: String, context: &Context<ToReplicator>) {
+        let (transport, consensus, peer) = (self.transport.clone(), self.consensus.clone(), self.route.to);
+        let probe = async move {
+            if transport.connect_for_elections(peer, &address).await.is_err() {
+                consensus.send(ToConsensus::ProbeFailed { peer, address });
+            }
+        };
+        context.runtime().spawn("probe", Affinity::Group(self.route.group), Box::pin(probe));
+    }
+
     /// Called when the connection is lost. Reconnects at once to find out whether the peer's process still
     /// exists, because writes that wait for a leader should not wait for a dead one. If the connection was
     /// open only briefly, the replicator waits before it reconnects.
@@ -184,6 +195,7 @@ impl Actor for Replicator {
                 }
                 ToReplicator::ChangeIdentity(identity) => self.route.identity = identity,
                 ToReplicator::ChangeCandidates(candidates) => self.candidates = candidates,
+                ToReplicator::Probe(address) => self.probe(address, context),
                 ToReplicator::ChangeAddress(address) if address == self.route.address => {}
                 ToReplicator::ChangeAddress(address) => {
                     self.route.address = address;

@@ -85,6 +85,7 @@ mod retention;
 mod skip;
 mod snapshots;
 mod space;
+mod spares;
 mod stalls;
 mod trailing;
 mod transfer;

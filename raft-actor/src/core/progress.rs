@@ -75,6 +75,8 @@ pub(super) struct Progress {
     last_reply: Option<Time>,
     /// The first and the last time since that reply at which an empty node with the peer's id has replied.
     pub(super) only_empty: Option<(Time, Time)>,
+    /// Since when the leader has waited for the first reply, if it uses [spares](super::spares).
+    pub(super) watched_since: Option<Time>,
     /// Whether the link to the peer has broken since that reply.
     pub(super) is_disconnected: bool,
     /// Whether the peer is catching up. This begins when entries for it must be read from disk, and ends when

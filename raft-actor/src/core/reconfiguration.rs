@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     entry::Payload,
-    membership::{ChangeError, Membership, MembershipChange},
+    membership::{ChangeError, Membership, MembershipChange, MembershipError},
     types::{LogId, NodeId, Time},
 };
 
@@ -29,7 +29,7 @@ use crate::{
 impl Raft {
     /// Starts a membership change.
     pub(super) fn change_membership(&mut self, id: u64, change: &MembershipChange) {
-        let target = match self.check_can_change().and_then(|()| self.target(change)) {
+        let target = match self.check_can_change().and_then(|()| self.requested_target(change)) {
             Ok(target) => target,
             Err(reason) => return self.effects.push(Effect::MembershipRefused { id, reason }),
         };
@@ -49,6 +49,20 @@ impl Raft {
         let done_by = (!is_joint).then_some(entry.index);
         if let Some(leadership) = self.leadership_mut() {
             leadership.change = Some(PendingChange { id, done_by });
+        }
+        if let Some((node, _)) = change.requested_join() {
+            self.report_repair(format!("adds node {node} as a learner, because it has asked to join"));
+        }
+    }
+
+    /// Returns the membership after the change of a caller, or after a node has asked to join.
+    fn requested_target(&self, change: &MembershipChange) -> Result<Membership, ChangeError> {
+        let admits_nodes = self.config.self_repair && self.is_main_group();
+        match change.requested_join() {
+            Some((node, address)) if admits_nodes => Ok(self.membership().admit(node, address)?),
+            Some((node, _)) => Err(MembershipError::NotAMember(node).into()),
+            None if admits_nodes => Ok(self.target(change)?.with_removals_since(self.membership())),
+            None => self.target(change),
         }
     }
 
@@ -111,7 +125,7 @@ impl Raft {
     }
 
     /// Returns an error if the learner `node` cannot become a voter yet.
-    fn check_can_vote(&self, node: NodeId) -> Result<(), ChangeError> {
+    pub(super) fn check_can_vote(&self, node: NodeId) -> Result<(), ChangeError> {
         if !self.responds(node) {
             return Err(ChangeError::Unresponsive { node });
         }
@@ -136,7 +150,7 @@ impl Raft {
     }
 
     /// Returns whether the node has answered this leader within the longest election timeout.
-    fn responds(&self, node: NodeId) -> bool {
+    pub(super) fn responds(&self, node: NodeId) -> bool {
         let peer = self.leadership().and_then(|leadership| leadership.peers.get(&node));
         let timeout = self.config.election_timeout_max;
         node == self.id || peer.is_some_and(|peer| peer.has_responded_within(timeout, self.now))

@@ -547,6 +547,7 @@ impl Raft {
             incarnation: self.identity.incarnation,
             election_timeout: Some(self.config.election_timeout_max),
             self_repair: self.config.self_repair,
+            spares: self.spares().into_iter().collect(),
             role: self.role(),
             term: self.term(),
             voted_for: self.voted_for(),

@@ -124,6 +124,9 @@ impl Raft {
         if self.config.self_repair {
             self.join_if_yielded();
             self.repair_lost_disk();
+            if self.config.voters > 0 {
+                self.keep_voters();
+            }
         }
         self.raise_version();
         if !self.membership().pending_promotions().is_empty() {

@@ -53,7 +53,7 @@ impl Addresses {
         Err(error)
     }
 
-    async fn open(
+    pub(super) async fn open(
         &self,
         channel: Channel,
         peer: NodeId,

@@ -78,6 +78,15 @@ impl Transport for GroupTransport {
         let main = Sender::open(main, address).await?;
         Ok(Box::new(GroupLink { address: main.address(), main, elections }))
     }
+
+    /// A group calls this only to test an address, which the shared connections would ignore.
+    async fn connect_for_elections(
+        &self,
+        to: NodeId,
+        address: &str,
+    ) -> Result<Box<dyn PeerLink>, TransportError> {
+        self.0.addresses.open(Channel::Elections, to, address).await
+    }
 }
 
 /// The part of a group in the connections to a peer.

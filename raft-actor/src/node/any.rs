@@ -48,6 +48,11 @@ pub trait AnyNode: Send + Sync {
     fn start_shutdown(&self);
     /// Returns whether the node has stopped, cleanly or after an error.
     fn has_stopped(&self) -> bool;
+    /// Publishes an event about an automatic action. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    fn report(&self, action: String) {
+        let _ = action;
+    }
 }
 
 /// Hides the type of the state machine. The result compiles faster than `Arc::new(node.clone())`.
@@ -152,5 +157,9 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
 
     fn has_stopped(&self) -> bool {
         self.0.consensus.is_closed()
+    }
+
+    fn report(&self, action: String) {
+        self.0.consensus.send(ToConsensus::Report(action));
     }
 }

@@ -63,8 +63,8 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     }
 
     /// Adds the node to the groups of this process.
-    pub(crate) fn in_groups(mut self, groups: Arc<RunningGroups>) -> NodeBuilder<S> {
-        self.parts.groups = Some(groups);
+    pub(crate) fn in_groups(mut self, groups: Arc<RunningGroups>, address: Option<String>) -> NodeBuilder<S> {
+        (self.parts.groups, self.parts.process_address) = (Some(groups), address);
         self
     }
 

@@ -77,6 +77,8 @@ pub(super) struct Parts {
     pub(super) observers: Vec<Arc<dyn Observer>>,
     /// The other groups of this process, if there are any.
     pub(super) groups: Option<Arc<RunningGroups>>,
+    /// The address of this process in the settings of those groups.
+    pub(super) process_address: Option<String>,
     pub(super) backup: Option<PathBuf>,
     pub(super) first_state: Option<FirstState>,
 }
@@ -311,7 +313,7 @@ impl Parts {
 
         let expected_peers = Arc::new(ExpectedPeers::default());
         let start_replicator = starter.clone().replicators(id, transport, is_alone);
-        let addresses = self.members.into_iter().collect();
+        let addresses = (self.members.into_iter().collect(), self.process_address);
         let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft, &config);
         let actor = Consensus::new(
             (raft, machine_type),

@@ -30,6 +30,8 @@ pub struct GroupHealth {
     /// The learners with a pending promotion, if any node has `self_repair`. A voter is such a learner during
     /// its repair, so the group is not healthy without them.
     pub awaited_voters: BTreeSet<NodeId>,
+    /// The leader's [spares](Status::spares).
+    pub spares: BTreeSet<NodeId>,
 }
 
 impl GroupHealth {
@@ -75,6 +77,7 @@ impl GroupHealth {
             GroupHealth { leader: leader.map(|it| it.id), members, problems, ..GroupHealth::default() };
 
         group.self_repair = leader.is_some_and(|leader| leader.self_repair);
+        group.spares = leader.map(|leader| leader.spares.clone()).unwrap_or_default();
         if all().any(|it| it.self_repair) {
             group.awaited_voters.clone_from(group.members.pending_promotions());
         }

@@ -5,6 +5,7 @@ use std::{
     io,
     path::PathBuf,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -80,6 +81,8 @@ pub(super) struct Machine {
     pub(super) members: BTreeMap<NodeId, String>,
     pub(super) join: bool,
     pub(super) self_repair: bool,
+    pub(super) voters: u64,
+    pub(super) voter_timeout: Duration,
     pub(super) append_entries_max: u64,
     pub(super) restore: Option<PathBuf>,
 }
@@ -123,6 +126,7 @@ impl Machine {
         let mut config = Config::default();
         (config.snapshot_entries, config.trailing_entries) = (60, 20);
         (config.self_repair, config.append_entries_max) = (self.self_repair, self.append_entries_max);
+        (config.voters, config.voter_timeout) = (self.voters, self.voter_timeout);
         let (inbox, process) = if is_sharded {
             let groups = Groups::new(self.id, self.members.clone(), self.clone(), self.tasks.clone());
             let builder = ShardedNode::builder(&groups, self.clone()).config(config).joins(self.join);
@@ -146,7 +150,9 @@ impl Machine {
 
     fn check(&self, peer: NodeId, address: &str) -> Result<(), TransportError> {
         let (address, listener) = (address.to_owned(), self.listeners.lock().unwrap().get(&peer.0).cloned());
-        let accepts = match listener.filter(|(listens_at, _)| *listens_at == address) {
+        // "host1 via proxy" is another route to "host1".
+        let host = address.split(" via ").next().unwrap();
+        let accepts = match listener.filter(|(listens_at, _)| listens_at == host) {
             None => return Err(TransportError::NotListening { peer, address }),
             Some((_, Process::Plain(node))) => node.accepts_peer(self.id),
             Some((_, Process::Sharded(groups, _))) => groups.accepts_peer(self.id),

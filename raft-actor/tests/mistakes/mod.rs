@@ -3,6 +3,8 @@
 mod addresses;
 mod bootstrap;
 mod machine;
+mod moves;
 mod random;
 mod self_repair;
 mod site;
+mod spares;

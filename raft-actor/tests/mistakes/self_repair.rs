@@ -11,13 +11,13 @@ use super::{
 const ALL: [u64; 3] = [1, 2, 3];
 
 impl Site {
-    async fn turn_self_repair_on(&self) {
+    pub(super) async fn turn_self_repair_on(&self) {
         (1..=MACHINES).for_each(|id| self.machine(id).self_repair = true);
         self.start(&self.running()).await;
         self.await_health().await;
     }
 
-    async fn await_health(&self) {
+    pub(super) async fn await_health(&self) {
         for _ in 0..600 {
             if self.health().await.is_healthy() {
                 return self.sleep(1000).await;
@@ -27,11 +27,11 @@ impl Site {
         panic!("the cluster does not heal:{}", self.describe().await);
     }
 
-    async fn members(&self, id: u64, group: GroupId) -> Membership {
+    pub(super) async fn members(&self, id: u64, group: GroupId) -> Membership {
         self.status(id, group).await.unwrap().membership
     }
 
-    async fn leader(&self) -> u64 {
+    pub(super) async fn leader(&self) -> u64 {
         self.health().await.groups[&GroupId(0)].leader.unwrap().0
     }
 }

@@ -65,6 +65,8 @@ impl Site {
             members: BTreeMap::new(),
             join: false,
             self_repair: false,
+            voters: 0,
+            voter_timeout: Duration::from_secs(20),
             append_entries_max: raft_actor::Config::default().append_entries_max,
             restore: None,
         };

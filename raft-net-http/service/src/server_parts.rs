@@ -51,10 +51,10 @@ impl Served for Nodes {
         }
     }
 
-    fn backup_source(&self) -> Option<raft_net_http::Nodes> {
+    fn served_nodes(&self) -> Option<raft_net_http::Nodes> {
         match self {
             Nodes::Single(node) => Some(raft_net_http::Nodes::Single(node.clone())),
-            Nodes::Sharded(groups) => groups.backup_source(),
+            Nodes::Sharded(groups) => groups.served_nodes(),
         }
     }
 }

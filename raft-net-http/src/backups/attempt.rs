@@ -27,6 +27,8 @@ pub(super) struct Attempt<'a> {
     pub(super) keep: u64,
     /// A backup of this node that may exist, but has not passed the verification. It outlasts the attempt.
     pub(super) unverified: &'a mut Option<Name>,
+    /// Publishes an event.
+    pub(super) report: &'a dyn Fn(String),
 }
 
 impl Attempt<'_> {
@@ -73,6 +75,7 @@ impl Attempt<'_> {
         *self.unverified = None;
         let reason = "the destination had no backup of the current backup_interval";
         tracing::info!(target: LOG_TARGET, to = self.to, file, bytes, reason, "saved and verified a backup");
+        (self.report)(format!("saves the backup {file}, because {reason}"));
         names.push(name);
         if let Err(error) = self.delete_old(&header.snapshot.membership, names) {
             tracing::warn!(target: LOG_TARGET, to = self.to, %error, "cannot delete old backups");
@@ -119,6 +122,7 @@ impl Attempt<'_> {
         let file: String = name.to_string();
         self.destination.delete(&file)?;
         tracing::info!(target: LOG_TARGET, to = self.to, file, reason, "deleted a backup");
+        (self.report)(format!("deletes the backup {file}, because {reason}"));
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use raft_actor::{
     backup::Backup,
     node::{AnyNode, Consistency},
-    types::{ClusterId, GroupId},
+    types::ClusterId,
 };
 use tokio::{
     runtime::{Builder, Runtime},
@@ -42,12 +42,8 @@ impl Source {
         Ok(Source { nodes, cluster, runtime: Builder::new_current_thread().enable_all().build()? })
     }
 
-    /// Returns the only group, or that of the shard map, which has every node as a member.
     pub(super) fn node(&self) -> Option<Arc<dyn AnyNode>> {
-        match &self.nodes {
-            Nodes::Single(node) => Some(node.clone()),
-            nodes => nodes.all().remove(&GroupId(0)),
-        }
+        self.nodes.main_group()
     }
 
     /// Waits for this long, and returns whether the node still runs.

@@ -40,6 +40,7 @@ use self::respond::{Responder, respond};
 use crate::{
     auth::{caller::Caller, tls::Tls},
     common::{close_after::close_after, log_limit::LogLimit},
+    nodes::Nodes,
     peer::handshake::{Channel, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, REQUEST_PATH},
     wire::{self, FrameLimits, WireError},
 };
@@ -190,7 +191,9 @@ pub struct Endpoint {
     inbox: Arc<dyn Inbox>,
     pub(crate) limits: FrameLimits,
     peer_filter: Option<PeerFilter>,
-    is_sharded: Option<bool>,
+    pub(super) is_sharded: Option<bool>,
+    /// Set if strangers may [ask to join](super::join) these nodes.
+    pub(crate) joinable: Option<Arc<Nodes>>,
     links: Arc<Mutex<Links>>,
     /// Answers requests of other nodes.
     pub(crate) responder: Arc<OnceLock<Responder>>,
@@ -211,6 +214,7 @@ impl Endpoint {
             limits,
             peer_filter: None,
             is_sharded: None,
+            joinable: None,
             links,
             responder,
             tls,
@@ -285,15 +289,15 @@ impl Endpoint {
         }
     }
 
-    /// Returns the node that sends the request, if it may open a link.
-    fn check(&self, request: &HttpRequest) -> Result<NodeId, HandshakeError> {
+    /// Returns the node that sends the request, if it may open a link or, with `joins`, ask to join.
+    fn check(&self, request: &HttpRequest, joins: bool) -> Result<NodeId, HandshakeError> {
         let handshake = Handshake::read(request.headers());
         let from = handshake.as_ref().map(|handshake| handshake.from).ok();
         let checked = handshake.and_then(|handshake| {
             self.check_certificate(&handshake, request)?;
             handshake.check(self.cluster, self.node)?;
             handshake.check_sharding(request.headers(), self.is_sharded)?;
-            self.accepts_peer(handshake.from).map(|()| handshake.from)
+            if joins { Ok(()) } else { self.accepts_peer(handshake.from) }.map(|()| handshake.from)
         });
         checked.inspect_err(|error| self.log_rejection(from, error, request))
     }
@@ -421,7 +425,7 @@ struct Received {
 /// `GET` [`LINK_PATH`]: accepts a link from [`crate::HttpTransport`].
 async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<Endpoint>) -> HttpResponse {
     let channel = Channel::read(request.headers());
-    let checked = endpoint.check(&request).and_then(|from| Ok((from, channel?)));
+    let checked = endpoint.check(&request, false).and_then(|from| Ok((from, channel?)));
     let (from, channel) = match checked {
         Ok(checked) => checked,
         Err(error) => {

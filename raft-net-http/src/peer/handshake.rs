@@ -30,6 +30,9 @@ pub const REQUEST_HEADER: &str = "raft-request";
 /// Marks a request to [`REQUEST_PATH`] that stays open.
 pub(crate) const STREAM_HEADER: &str = "raft-stream";
 
+/// Marks a request to [`REQUEST_PATH`] with which a node asks to join. It contains the address of that node.
+pub(crate) const JOIN_HEADER: &str = "raft-join";
+
 /// The cluster of the sender, as a decimal number.
 pub const CLUSTER_HEADER: &str = "raft-cluster-id";
 

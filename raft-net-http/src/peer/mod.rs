@@ -2,5 +2,6 @@
 
 pub mod endpoint;
 pub mod handshake;
+pub(crate) mod join;
 pub mod requests;
 pub mod transport;

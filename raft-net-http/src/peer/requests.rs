@@ -67,7 +67,16 @@ impl Endpoint {
         address: &str,
         request: &str,
     ) -> Result<Answers, TransportError> {
-        self.send_request(peer, address, &[(REQUEST_HEADER, request)], &OPEN).await
+        self.request_with(peer, address, (REQUEST_HEADER, request)).await
+    }
+
+    pub(super) async fn request_with(
+        &self,
+        peer: NodeId,
+        address: &str,
+        header: (&'static str, &str),
+    ) -> Result<Answers, TransportError> {
+        self.send_request(peer, address, &[header], &OPEN).await
     }
 
     /// Does the same as [`Endpoint::request`] for answers that keep coming. Both nodes limit such streams
@@ -100,6 +109,9 @@ impl Endpoint {
         let mut transport = HttpTransport::new(self.cluster, self.node);
         if let Some(tls) = self.tls.get() {
             transport = transport.with_tls(tls.clone());
+        }
+        if let Some(is_sharded) = self.is_sharded {
+            transport = transport.with_sharding(is_sharded);
         }
         let opened = transport.open(peer, address, REQUEST_PATH, headers, ANSWER_BYTES_MAX).await;
         opened.map(|(socket, _)| Answers { socket, _permit: permit })

@@ -33,8 +33,11 @@ use super::{
     timeouts::Timeouts,
 };
 use crate::{
-    Endpoint, FrameLimits, RequestGuard, Tls, backups::schedule::Schedule, common::file_budget::FileBudget,
-    nodes::Served,
+    Endpoint, FrameLimits, RequestGuard, Tls,
+    backups::schedule::Schedule,
+    common::file_budget::FileBudget,
+    nodes::{Nodes, Served},
+    peer::join::Join,
 };
 
 /// The addresses and the limits of the HTTP servers that [`run()`](crate::run()) starts.
@@ -51,6 +54,9 @@ pub struct Listen {
     timeouts: Timeouts,
     frame_bytes_min: usize,
     backups: Option<Schedule>,
+    self_repair: bool,
+    /// Set if the node may ask to join.
+    pub(crate) join: Option<Join>,
     /// Set if a server of the application listens on `address`.
     pub(super) mounted: Option<Arc<Drain>>,
 }
@@ -72,6 +78,8 @@ impl Listen {
             timeouts: Timeouts::default(),
             frame_bytes_min: 0,
             backups: None,
+            self_repair: false,
+            join: None,
             mounted: None,
         }
     }
@@ -115,12 +123,13 @@ impl Listen {
     }
 
     /// Takes `drain_period`, `idle_timeout`, `request_timeout` and `shutdown_timeout` from the configuration
-    /// of the node. Also accepts frames from peers that are large enough for its commands, and saves the
-    /// backups that `backup_to` asks for. Default: [`Config::default`].
+    /// of the node. Also accepts frames from peers that are large enough for its commands, saves the
+    /// backups that `backup_to` asks for, and lets nodes join with `self_repair`. Default: [`Config::default`].
     pub fn with_config(mut self, config: &Config) -> Listen {
         self.timeouts = Timeouts::of(config);
         self.frame_bytes_min = FrameLimits::bytes_beyond_default(config).unwrap_or(0);
         self.backups = Schedule::of(config);
+        self.self_repair = config.self_repair;
         self
     }
 
@@ -139,10 +148,12 @@ impl Listen {
     pub(super) fn endpoint_for(&self, node: &impl Served, endpoint: &Endpoint) -> Endpoint {
         // Once the node knows the members, only they can connect.
         let member = node.clone();
-        self.configure(endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer)))
+        let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
+        self.configure(endpoint, node.served_nodes())
     }
 
-    fn configure(&self, mut endpoint: Endpoint) -> Endpoint {
+    fn configure(&self, mut endpoint: Endpoint, nodes: Option<Nodes>) -> Endpoint {
+        endpoint.joinable = nodes.filter(|_| self.self_repair).map(Arc::new);
         endpoint.limits.frame_bytes_max = endpoint.limits.frame_bytes_max.max(self.frame_bytes_min);
         if let Some(tls) = &self.tls {
             endpoint.use_tls(tls.clone());
@@ -190,7 +201,7 @@ pub(super) fn start_servers(
 ) -> Starting {
     let endpoint: Endpoint = listen.endpoint_for(node, endpoint);
     if let Some(backups) = &listen.backups {
-        backups.start(node.backup_source(), endpoint.cluster, &endpoint.backups);
+        backups.start(node.served_nodes(), endpoint.cluster, &endpoint.backups);
     }
     let routes = Mutex::new(routes);
     let routes = move |config: &mut web::ServiceConfig| {
@@ -223,6 +234,11 @@ async fn bind_and_start(
 ) -> Result<Servers, ListenError> {
     connections::raise_open_files_limit();
     let (for_clients, for_peers) = listen.bind().await?;
+    if let Some((join, node)) =
+        listen.join.clone().zip(endpoint.joinable.as_ref().and_then(|it| it.main_group()))
+    {
+        tokio::spawn(join.ask(endpoint.clone(), node));
+    }
     let (guard, body_bytes_max) = (listen.guard.clone().for_server(), listen.body_bytes_max);
     let drain: Arc<Drain> = listen.mounted.clone().unwrap_or_default();
     let shared_drain = drain.clone();

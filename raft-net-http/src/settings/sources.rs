@@ -158,8 +158,9 @@ pub fn command_with_settings(command: Command, definitions: &[Definition]) -> Co
         let flag = Arg::new(setting.name).long(setting.name.replace('_', "-")).help(setting.about);
         // Otherwise, the error for `-1` would not name the setting.
         let flag: Arg = flag.allow_negative_numbers(true);
-        // An option that is off by default can be turned on without a value.
-        let is_switch = setting.default == "false";
+        // An option that is off by default can be turned on without a value, also if the program has changed
+        // the default of the framework.
+        let is_switch = table::original(setting).unwrap_or(setting).default == "false";
         command.arg(if is_switch { flag.num_args(0..=1).default_missing_value("true") } else { flag })
     })
 }

@@ -26,11 +26,17 @@ const ADDED: &[&str] = &[
     "drain_period_ms",
     "idle_timeout_ms",
     "self_repair",
+    "voter_timeout",
+    "voters",
 ];
 
-/// Returns whether this is a row of the table, perhaps with another default.
+/// Returns the row of the table that equals this definition, apart from the default.
+pub(super) fn original(definition: &Definition) -> Option<&'static Definition> {
+    DEFINITIONS.iter().find(|row| (row.name, row.about) == (definition.name, definition.about))
+}
+
 pub(super) fn is_ours(definition: &Definition) -> bool {
-    DEFINITIONS.iter().any(|row| (row.name, row.about) == (definition.name, definition.about))
+    original(definition).is_some()
 }
 
 pub(super) fn is_taken(definitions: &[Definition], name: &str) -> bool {
@@ -104,9 +110,9 @@ table! {
         "Address on which the node listens for other nodes, as host:port. By default, the node\n\
          uses `address` for both clients and nodes.";
     new("join", "false") => join: values.flag(name),
-        "Join an existing cluster. The node waits until you add it with `raftctl member add`, and `members`\n\
-         is not needed. Turn it on for all nodes once the cluster is healthy. Then a node that loses its\n\
-         data never forms a second cluster.";
+        "Join an existing cluster. With `self_repair`, an empty node asks the nodes in `members` to add it.\n\
+         Otherwise, it waits for `raftctl member add`, and `members` is not needed. Turn it on for all nodes\n\
+         once the cluster is healthy. Then a node that loses its data never forms a second cluster.";
     required("members", r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#)
         => members: read_members(values, name, join, &data),
         "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\
@@ -154,8 +160,14 @@ table! {
     [Config]
     new("self_repair", "false") => self_repair: values.flag(name),
         "Heal without an operator. A member that returns with an empty disk gets its data and its role\n\
-         back. A node repairs damaged files when it starts, if the other voters have the data. Use the same\n\
-         value on every node.";
+         back. A node repairs damaged files when it starts, if the other voters have the data. New nodes\n\
+         join as learners, and the cluster records new addresses. Use the same value on every node.";
+    new("voters", "0") => voters: values.number(name, 0),
+        "Wanted number of voters. The leader promotes spares to reach it, and to replace dead voters. A\n\
+         spare is a learner with a priority above 0. This needs `self_repair`. With shards, it applies to\n\
+         the group of the shard map. Use the same value on every node. 0 turns this off.";
+    new("voter_timeout", "10m") => voter_timeout: values.duration(name),
+        "How long a voter must be silent before a spare replaces it, such as 30s or 1h.";
     new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
         "Time between heartbeats of a busy leader, in milliseconds. An idle leader sends a heartbeat every\n\
          election_timeout_min_ms / 3.";

@@ -165,8 +165,8 @@ impl Store {
         if group.truncate_from.is_none() && group.entries.is_empty() {
             return Ok(());
         }
-        if group.has_promotions {
-            self.announce_promotions()?;
+        if group.minor > 0 {
+            self.announce_minor(group.minor)?;
         }
         if group.has_first_layout {
             self.exclude_older_releases()?;
@@ -412,7 +412,8 @@ pub(crate) struct WriteGroup {
     pub(crate) is_urgent: bool,
     /// Whether a membership among the entries announces commands in the first layout.
     has_first_layout: bool,
-    has_promotions: bool,
+    /// The highest minor version of these memberships.
+    minor: u16,
 }
 
 impl WriteGroup {
@@ -450,7 +451,7 @@ impl WriteGroup {
                     if let Payload::Membership(membership) = &entry.payload {
                         group.is_urgent = true;
                         group.has_first_layout |= membership.is_first_layout();
-                        group.has_promotions |= !membership.pending_promotions().is_empty();
+                        group.minor = group.minor.max(membership.format_minor());
                     }
                 }
                 group.entries.push(write.entries.clone());

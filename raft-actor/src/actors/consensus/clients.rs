@@ -137,6 +137,7 @@ impl Clients {
         peers: &mut Peers,
         now: Time,
     ) -> Option<Input> {
+        peers.note_join(&change, raft);
         let deadline = now.after(self.timeout);
         let id = self.forwarding.add_change(ChangeClient::Local(reply), deadline);
         let leader = raft.leader().filter(|leader| *leader != raft.id());

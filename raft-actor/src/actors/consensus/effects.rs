@@ -59,9 +59,7 @@ impl Consensus {
             }
             Effect::PeerFenced { peer } => reports::log_fenced_peer(&self.raft, peer),
             Effect::FenceLifted { fence } => self.log_lifted_fence(fence),
-            Effect::SelfRepair { action } => {
-                tracing::warn!(target: LOG_TARGET, node = %self.raft.id(), "self-repair: this node {action}");
-            }
+            Effect::SelfRepair { action } => self.log_repair(&action),
             Effect::SkipIndexes { last } => self.replace_state(ToApplier::SkipTo(last), now),
             Effect::TakeSnapshot => self.take_snapshot(false, now),
             Effect::TakeFullSnapshot => self.take_snapshot(true, now),
@@ -83,6 +81,10 @@ impl Consensus {
             Effect::FinishSnapshot { snapshot } => self.send_to_snapshotter(ToSnapshotter::Finish(snapshot)),
             Effect::RetainSnapshots { ids } => self.send_to_snapshotter(ToSnapshotter::Retain(ids)),
         }
+    }
+
+    pub(super) fn log_repair(&self, action: &str) {
+        tracing::warn!(target: LOG_TARGET, node = %self.raft.id(), "self-repair: this node {action}");
     }
 
     fn log_lifted_fence(&self, fence: Term) {

@@ -8,6 +8,7 @@
 
 mod addresses;
 mod identity;
+mod moves;
 mod outdated_members;
 mod rejections;
 mod stalled_peers;
@@ -18,7 +19,7 @@ use std::{
 };
 
 use self::{
-    addresses::Addresses, outdated_members::OutdatedMembers, rejections::Rejections,
+    addresses::Addresses, moves::Moves, outdated_members::OutdatedMembers, rejections::Rejections,
     stalled_peers::StalledPeers,
 };
 use crate::{
@@ -41,6 +42,7 @@ pub(crate) struct Peers {
     addresses: Addresses,
     expected: Arc<ExpectedPeers>,
     next_announcement: Time,
+    moves: Moves,
     outdated_members: OutdatedMembers,
     pub(super) rejections: Rejections,
     pub(super) stalled: StalledPeers,
@@ -54,10 +56,11 @@ struct Peer {
 }
 
 impl Peers {
-    /// `configured` contains the addresses that this node was started with.
+    /// `configured` contains the addresses that this node was started with, and `process` the address that it
+    /// shares with other groups.
     pub(crate) fn new(
         start_replicator: StartReplicator,
-        configured: BTreeMap<NodeId, String>,
+        (configured, process): (BTreeMap<NodeId, String>, Option<String>),
         expected: Arc<ExpectedPeers>,
         raft: &Raft,
         config: &Config,
@@ -66,9 +69,10 @@ impl Peers {
             start_replicator,
             identity: raft.identity(),
             connected: BTreeMap::new(),
-            addresses: Addresses::new(configured),
+            addresses: Addresses::new(configured, process.filter(|_| config.self_repair)),
             expected,
             next_announcement: Time(0),
+            moves: Moves::default(),
             outdated_members: OutdatedMembers::new(config),
             rejections: Rejections::new(config),
             stalled: StalledPeers::default(),
@@ -174,7 +178,7 @@ impl Peers {
     /// Sends the addresses of this node to a peer. If the peer rejects this node, it replies with the reason.
     pub(crate) fn announce_address(&mut self, peer: NodeId, raft: &Raft) {
         // Older releases keep only the last one.
-        for address in self.addresses.own(raft).into_iter().rev() {
+        for address in self.addresses.to_announce(raft).into_iter().rev() {
             self.send(peer, Message::AnnounceAddress(AnnounceAddress { address }));
         }
     }

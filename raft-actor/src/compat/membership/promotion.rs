@@ -1,4 +1,4 @@
-//! The encoding of pending promotions.
+//! The encoding of pending promotions, of requests to join, and of removed nodes.
 //!
 //! Release 0.1.1 must read every membership and every change, so neither can have a new field or variant:
 //!
@@ -6,6 +6,9 @@
 //!   ordinary learner. Text formats, which may reject duplicate keys, have a field instead.
 //! * A change requests the promotion with a step for the reserved node 0. A leader of that release rejects
 //!   the whole change with [`MembershipError::ZeroNodeId`](crate::membership::MembershipError::ZeroNodeId).
+//! * A request to join is such a step, too, which releases 0.1.1 and 0.1.2 reject.
+//! * A binary membership with removed nodes begins with an extra record for its first member, whose address
+//!   lists them. Both releases replace that record with the real one, which follows it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,14 +21,30 @@ use serde::{
 };
 
 use crate::{
-    membership::{Member, Membership, MembershipChange, MembershipStep},
+    membership::{Member, MemberRole, Membership, MembershipChange, MembershipStep},
     types::NodeId,
 };
 
 /// The address in the step for node 0. The id of the learner follows.
 const REQUEST: &str = "promote when ready: ";
 
+/// The same for a request to join. The id of the node, a space and its address follow.
+const JOIN: &str = "join: ";
+
+/// The address in the extra record. The ids follow, each after a space.
+const REMOVED: &str = "removed:";
+
 impl MembershipChange {
+    pub(crate) fn with_requested_join(node: NodeId, address: &str) -> MembershipChange {
+        MembershipChange::new().set_address(NodeId(0), format!("{JOIN}{} {address}", node.0))
+    }
+
+    pub(crate) fn requested_join(&self) -> Option<(NodeId, &str)> {
+        let [MembershipStep::SetAddress { node: NodeId(0), address }] = self.steps() else { return None };
+        let (node, address) = address.strip_prefix(JOIN)?.split_once(' ')?;
+        Some((NodeId(node.parse().ok()?), address))
+    }
+
     pub(crate) fn with_requested_promotion(self, node: NodeId) -> MembershipChange {
         self.set_address(NodeId(0), format!("{REQUEST}{}", node.0))
     }
@@ -45,14 +64,33 @@ fn requested_promotion(step: &MembershipStep) -> Option<NodeId> {
     address.strip_prefix(REQUEST)?.parse().ok().map(NodeId)
 }
 
-/// See [`Membership::pending_promotions`].
+/// A part of a membership that older releases drop, and that `==` therefore ignores.
 #[derive(Clone, Debug, Default, Eq)]
-pub(crate) struct Pending(pub(crate) BTreeSet<NodeId>);
+pub(crate) struct Uncompared(pub(crate) BTreeSet<NodeId>);
 
-impl PartialEq for Pending {
-    fn eq(&self, _: &Pending) -> bool {
+impl PartialEq for Uncompared {
+    fn eq(&self, _: &Uncompared) -> bool {
         true
     }
+}
+
+impl Membership {
+    /// Returns the minor version of a file with this membership. This is public only for `raft-storage-file`.
+    #[doc(hidden)]
+    pub fn format_minor(&self) -> u16 {
+        if self.removed().is_empty() { u16::from(!self.pending_promotions().is_empty()) } else { 2 }
+    }
+}
+
+fn record_of_removed(removed: &BTreeSet<NodeId>) -> Member {
+    let address = removed.iter().fold(REMOVED.to_owned(), |text, node| format!("{text} {}", node.0));
+    Member::new(address, MemberRole::Leaving)
+}
+
+fn removed_in(listed: &[(NodeId, Member)]) -> Option<BTreeSet<NodeId>> {
+    let [(first, record), (second, _), ..] = listed else { return None };
+    let ids = record.address.strip_prefix(REMOVED).filter(|_| first == second)?;
+    ids.split_whitespace().map(|id| id.parse().ok().map(NodeId)).collect()
 }
 
 #[derive(Serialize, Deserialize)]
@@ -73,25 +111,30 @@ struct Text {
     version: u32,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pending_promotions: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    removed: BTreeSet<NodeId>,
 }
 
 impl Serialize for Membership {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Membership { members, genesis, changed, version, pending: Pending(pending) } = self.clone();
+        let Membership { members, genesis, changed, version, pending, removed } = self.clone();
+        let (Uncompared(pending), Uncompared(removed)) = (pending, removed);
         if serializer.is_human_readable() {
-            return Text { members, genesis, changed, version, pending_promotions: pending }
+            return Text { members, genesis, changed, version, pending_promotions: pending, removed }
                 .serialize(serializer);
         }
         let copies =
             |(node, member)| std::iter::repeat_n((node, member), 1 + usize::from(pending.contains(&node)));
-        let members = Listed(members.into_iter().flat_map(copies).collect());
+        let first = members.keys().next().filter(|_| !removed.is_empty());
+        let extra = first.map(|first| (*first, record_of_removed(&removed)));
+        let members = Listed(extra.into_iter().chain(members.into_iter().flat_map(copies)).collect());
         Binary { members, genesis, changed, version }.serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Membership {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
-        let Text { members, genesis, changed, version, pending_promotions } =
+        let Text { members, genesis, changed, version, pending_promotions, removed } =
             if deserializer.is_human_readable() {
                 Text::deserialize(deserializer)?
             } else {
@@ -99,9 +142,12 @@ impl<'de> Deserialize<'de> for Membership {
                     Binary::deserialize(deserializer)?;
                 let twice = listed.windows(2).filter(|pair| pair[0] == pair[1]);
                 let pending_promotions = twice.map(|pair| pair[0].0).collect();
-                Text { members: listed.into_iter().collect(), genesis, changed, version, pending_promotions }
+                let removed = removed_in(&listed).unwrap_or_default();
+                let members = listed.into_iter().collect();
+                Text { members, genesis, changed, version, pending_promotions, removed }
             };
-        let mut membership = Membership { members, genesis, changed, version, pending: Pending::default() };
+        let (pending, removed) = (Uncompared::default(), Uncompared(removed));
+        let mut membership = Membership { members, genesis, changed, version, pending, removed };
         membership.add_promotions(pending_promotions.into_iter());
         Ok(membership)
     }

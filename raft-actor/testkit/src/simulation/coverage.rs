@@ -62,6 +62,8 @@ pub const REPAIRED_LOGS: &str = "repaired logs";
 pub const FENCES_LIFTED: &str = "fences lifted";
 /// Nodes that have got their roles back without an operator, after they had lost their disks.
 pub const DISKS_HEALED: &str = "lost disks healed";
+/// Voters that have stopped for good, and that a spare has replaced without an operator.
+pub const VOTERS_REPLACED: &str = "dead voters replaced";
 /// Shards that have arrived in another group.
 pub const MOVES: &str = "shards moved";
 /// Data groups that have joined a sharded cluster.

@@ -232,6 +232,9 @@ impl<W: Workload> Simulation<W> {
     /// Turns [`Config::self_repair`] on. A node that [loses its disk](FaultKind::LostDisk) then restarts with
     /// its old id, and must get its roles back without an operator. Sometimes two disks are lost at once, or
     /// the old disk returns for a while. Your own [`Disk`] needs incarnations for this.
+    ///
+    /// Unless the cluster is sharded, or has your own [`config`](Simulation::config), the odd seeds also
+    /// set [`Config::voters`]. New nodes then join as spares, and replace voters that are dead or cut off.
     pub fn with_self_repair(mut self) -> Simulation<W> {
         self.has_self_repair = true;
         self.with_incarnations()

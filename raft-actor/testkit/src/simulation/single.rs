@@ -7,6 +7,7 @@ mod deadlines;
 pub(super) mod misbehaviour;
 mod producers;
 mod run;
+mod spares;
 mod state_machine;
 mod upgrades;
 

@@ -47,6 +47,8 @@ pub(crate) fn heals_by_itself(
 pub(crate) enum Replacement {
     /// The groups of the node can't commit a membership change.
     Impossible,
+    /// The node is a voter, and each of its groups has a spare.
+    Spare,
     SelfRepair,
     Sharded,
     Plain,
@@ -86,6 +88,10 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
     if matches!(cause, Cause::Silent | Cause::LostData) {
         advice += &match replacement {
             Replacement::Impossible => String::new(),
+            Replacement::Spare => {
+                " If it stays silent for `voter_timeout`, this heals by itself: a spare replaces it."
+                    .to_owned()
+            }
             Replacement::SelfRepair => {
                 " If its data is lost, start it with an empty directory, and it heals by itself.".to_owned()
             }

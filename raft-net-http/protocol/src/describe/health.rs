@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_actor::{
     shards::MAP_GROUP,
-    status::{Cause, Evidence, Health},
+    status::{Cause, Evidence, GroupHealth, Health},
     types::{ClusterId, GroupId, NodeId},
 };
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cluster::{Cluster, NodeReport},
     describe::{
-        advice, comparison,
+        advice::{self, Replacement},
+        comparison,
         phrases::{describe_group, list, phrases},
         summary::{Summary, summarize},
     },
@@ -163,11 +164,17 @@ fn finding(
         return Finding::new("self_repair", vec![node], &message);
     }
     let affected = || health.groups.values().filter(|it| it.problems.contains_key(&node));
-    let replacement: advice::Replacement = match () {
-        () if affected().any(|group| !group.is_writable) => advice::Replacement::Impossible,
-        () if affected().all(|group| group.self_repair) => advice::Replacement::SelfRepair,
-        () if evidence.values().any(|node| node.layout.is_some()) => advice::Replacement::Sharded,
-        () => advice::Replacement::Plain,
+    let has_spare = |group: &GroupHealth| group.members.is_voter(node) && !group.spares.is_empty();
+    let replacement = if affected().any(|group| !group.is_writable) {
+        Replacement::Impossible
+    } else if cause == Cause::Silent && affected().all(has_spare) {
+        Replacement::Spare
+    } else if affected().all(|group| group.self_repair) {
+        Replacement::SelfRepair
+    } else if evidence.values().any(|node| node.layout.is_some()) {
+        Replacement::Sharded
+    } else {
+        Replacement::Plain
     };
     let detail = status(&groups[0]).and_then(|status| advice::detail(cause, status));
     let detail = detail.map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();

@@ -64,6 +64,7 @@ impl Site {
             interval_seconds,
             keep: 2,
             unverified: &mut unverified,
+            report: &drop,
         });
         self.unverified.set(unverified);
         result

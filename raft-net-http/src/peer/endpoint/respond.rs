@@ -13,11 +13,17 @@ use tokio::{sync::mpsc, time::timeout};
 use super::{Endpoint, rejection};
 use crate::{
     common::close_after::close_after,
-    peer::handshake::{FROM_HEADER, REQUEST_HEADER},
+    peer::{
+        handshake::{FROM_HEADER, JOIN_HEADER, REQUEST_HEADER},
+        join,
+    },
 };
 
 /// If the other node reads no answer for this long, its connection is closed.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
+
+const NO_REQUESTS: &str = "the program of this node does not answer requests of other nodes";
+const NO_JOINS: &str = "it lacks `self_repair`; turn that on, or use `raftctl member add`";
 
 /// Returns the answers to a request. The connection is closed when the sender of this channel is dropped.
 pub(crate) type Responder = Box<dyn Fn(String) -> mpsc::Receiver<String> + Send + Sync>;
@@ -28,20 +34,26 @@ pub(crate) async fn respond(
     body: web::Payload,
     endpoint: web::Data<Endpoint>,
 ) -> HttpResponse {
-    if let Err(error) = endpoint.check(&request) {
-        return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner()));
-    }
-    let text = request.headers().get(REQUEST_HEADER).and_then(|value| value.to_str().ok());
-    let (Some(text), Some(respond)) = (text, endpoint.responder.get()) else {
-        let words = "the program of this node does not answer requests of other nodes";
-        return HttpResponse::NotImplemented().content_type("text/plain; charset=utf-8").body(words);
+    let joins: bool = request.headers().contains_key(JOIN_HEADER);
+    let from = match endpoint.check(&request, joins) {
+        Ok(from) => from,
+        Err(error) => return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner())),
+    };
+    let admit = endpoint.joinable.as_ref().map(|nodes| move |address| join::admit(nodes, from, address));
+    let (header, respond, refusal): (&str, Option<&dyn Fn(String) -> _>, &str) = match joins {
+        true => (JOIN_HEADER, admit.as_ref().map(|it| it as _), NO_JOINS),
+        false => (REQUEST_HEADER, endpoint.responder.get().map(|it| it as _), NO_REQUESTS),
+    };
+    let text = request.headers().get(header).and_then(|value| value.to_str().ok());
+    let (Some(text), Some(respond)) = (text, respond) else {
+        return HttpResponse::NotImplemented().content_type("text/plain; charset=utf-8").body(refusal);
     };
     let (mut response, session, mut stream) = match actix_ws::handle(&request, body) {
         Ok(upgraded) => upgraded,
         Err(error) => return error.as_response_error().error_response(),
     };
     response.headers_mut().insert(HeaderName::from_static(FROM_HEADER), HeaderValue::from(endpoint.node.0));
-    let mut answers = respond(text.to_owned());
+    let mut answers: mpsc::Receiver<String> = respond(text.to_owned());
     rt::spawn(async move {
         let mut sender = session.clone();
         let sent = async {

@@ -20,6 +20,9 @@ const REJECTIONS_MAX: u32 = 4;
 pub(super) struct Addresses {
     /// The addresses from the settings, including that of this node.
     configured: BTreeMap<NodeId, String>,
+    /// The address in the settings of a process with several groups. The shard map gives a data group the
+    /// addresses that group 0 uses, which are outdated right after a move.
+    process: Option<String>,
     nodes: BTreeMap<NodeId, Known>,
 }
 
@@ -39,8 +42,8 @@ struct Known {
 }
 
 impl Addresses {
-    pub(super) fn new(configured: BTreeMap<NodeId, String>) -> Addresses {
-        Addresses { configured, nodes: BTreeMap::new() }
+    pub(super) fn new(configured: BTreeMap<NodeId, String>, process: Option<String>) -> Addresses {
+        Addresses { configured, process, nodes: BTreeMap::new() }
     }
 
     /// Reads the addresses in the log. Returns the peers that a membership change has moved.
@@ -73,8 +76,23 @@ impl Addresses {
     }
 
     /// Returns the addresses at which this node may be reachable, the more likely one first.
-    pub(super) fn own(&self, raft: &Raft) -> Vec<String> {
+    fn own(&self, raft: &Raft) -> Vec<String> {
         self.listed(raft.id(), raft.membership().address(raft.id()), raft)
+    }
+
+    /// Returns the addresses that this node tells its peers, the more likely one first.
+    pub(super) fn to_announce(&self, raft: &Raft) -> Vec<String> {
+        let own: Vec<String> = self.own(raft);
+        distinct(own.first().into_iter().chain(self.process.as_ref().or(own.last())).map(String::as_str))
+    }
+
+    /// Returns the logged and the current address of each peer that this node reaches elsewhere than the log
+    /// says. The peer must have named that address itself, because a route in the settings can be private.
+    pub(super) fn moved(&self) -> impl Iterator<Item = (NodeId, &String, &String)> {
+        self.nodes.iter().filter_map(|(node, known)| {
+            let (logged, in_use) = (known.logged.as_ref()?, known.in_use.as_ref()?);
+            (logged != in_use && known.announced.contains(in_use)).then_some((*node, logged, in_use))
+        })
     }
 
     /// Returns the addresses to try for a node, the most likely one first.

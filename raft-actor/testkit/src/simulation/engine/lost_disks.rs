@@ -23,7 +23,10 @@ impl<P: Process> Engine<P> {
             let remains = |node: NodeId| node != id && lost.iter().all(|(other, _)| *other != node);
             // Only incarnations let a group tell the empty node from its predecessor.
             let is_survivable = groups.values().all(|members| {
-                members.has_quorum(|node| remains(node) && members.incarnation(node) != 0)
+                // A spare can be a voter by now.
+                let is_minority = self.config.voters == 0 || 2 * (lost.len() + 1) < members.voters().len();
+                is_minority
+                    && members.has_quorum(|node| remains(node) && members.incarnation(node) != 0)
                     && (!members.contains(id) || members.incarnation(id) != 0)
             });
             if !is_survivable || !groups.values().any(|members| members.contains(id)) {
@@ -110,9 +113,15 @@ impl<P: Process> Engine<P> {
                 return false;
             };
             let now: &Membership = &status.membership;
-            let role = |members: &Membership| (members.is_voter(id), members.priority(id));
+            // With spares, the leader decides who votes.
+            let role = |it: &Membership| (self.config.voters > 0 || it.is_voter(id), it.priority(id));
+            let is_awaited: bool = self.config.voters > 0 && now.pending_promotions().contains(&id);
             let is_committed = !now.is_joint() && status.membership_log_id.index <= status.commit_index;
-            if !is_committed || now.incarnation(id) != status.incarnation || role(now) != role(before) {
+            if !is_committed
+                || is_awaited
+                || now.incarnation(id) != status.incarnation
+                || role(now) != role(before)
+            {
                 return false;
             }
         }

@@ -139,7 +139,7 @@ impl<W: Workload> Run<W> {
 
     /// Returns the status of a leader that has confirmed its leadership and whose membership is committed.
     /// Returns `None` if there is no such leader, or if an earlier change may still take effect.
-    async fn settled_leader(&self) -> Option<Status> {
+    pub(super) async fn settled_leader(&self) -> Option<Status> {
         if self.runtime.now().0 < self.change_pending_until.load(Ordering::Relaxed) {
             return None;
         }
@@ -163,8 +163,11 @@ impl<W: Workload> Run<W> {
     }
 
     /// Repeats a membership change through different nodes until it succeeds.
-    async fn change_until_done<F>(self: &Arc<Self>, what: &str, attempt: impl Fn(SimulatedNode<W>) -> F)
-    where
+    pub(super) async fn change_until_done<F>(
+        self: &Arc<Self>,
+        what: &str,
+        attempt: impl Fn(SimulatedNode<W>) -> F,
+    ) where
         F: Future<Output = Result<LogId, ChangeError>>,
     {
         let mut last = None;
@@ -199,6 +202,7 @@ impl<W: Workload> Run<W> {
                 self.crash(reserved.index, 0);
                 self.replace(&reserved, same_id, false).await;
             }
+            Fault::Join if self.config.voters > 0 => self.lose_machine(self.runtime.now().0).await?,
             Fault::Join => self.join().await?,
             Fault::Leave { target } => self.leave(target).await?,
             Fault::Exchange { target } => self.exchange(target).await?,

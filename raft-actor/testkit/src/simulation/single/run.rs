@@ -57,6 +57,9 @@ pub(in crate::simulation) fn run<W: Workload>(
 
 async fn simulate<W: Workload>(run: Arc<Run<W>>, plan: &[PlannedFault]) -> Result<(), Violation> {
     run.boot_all().await;
+    if run.config.voters > 0 {
+        run.add_spare().await;
+    }
     let history: History<W> = Arc::default();
     let clients = run.simulation.clients;
     run.clients.store(clients, Ordering::Relaxed);
@@ -170,7 +173,11 @@ impl<W: Workload> Run<W> {
         simulator: &SimRuntime,
         monitor: Arc<Monitor>,
     ) -> Arc<Run<W>> {
-        let setup = simulation.setup(&mut Chance::stream(seed, "cluster", 0));
+        let mut setup = simulation.setup(&mut Chance::stream(seed, "cluster", 0));
+        if simulation.has_self_repair && simulation.config.is_none() && seed % 2 == 1 {
+            // Many crashes and partitions last longer, and so look like dead machines.
+            (setup.config.voters, setup.config.voter_timeout) = (setup.nodes, Duration::from_millis(1500));
+        }
         let (launched, nodes) = (simulation.clone(), setup.nodes);
         let launch: Launch<SimulatedNode<W>> =
             Box::new(move |engine, index| Box::pin(start(launched.clone(), nodes, engine, index)));

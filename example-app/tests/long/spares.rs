@@ -1,0 +1,133 @@
+//! With `self_repair`, real processes join, replace dead machines, and move to new addresses by themselves.
+
+use std::{fs, time::Duration};
+
+use raft_actor::{ClusterId, NodeId};
+use raft_actor_client::{Operator, certificates::create_for};
+
+use super::{
+    PROGRAM,
+    harness::{Cluster, load::Load, wait_until},
+    self_repair::{await_health, lose_disk},
+};
+use crate::{
+    placement::{roles, through},
+    sharded::repeat,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Starts the first three nodes.
+fn start(nodes: usize, subcommand: &'static str, flags: &str) -> Cluster {
+    let mut cluster = Cluster::new(PROGRAM, nodes);
+    (cluster.subcommand, cluster.first_members) = (subcommand, 3);
+    cluster.flags = flags.split_whitespace().chain(["--self-repair"]).map(str::to_owned).collect();
+    (1..=3).for_each(|node| cluster.start(node));
+    await_health(&cluster);
+    cluster
+}
+
+/// Starts a node with `join`, which knows only the address of one member.
+fn join(cluster: &mut Cluster, node: usize, member: usize) {
+    let members = format!("{member}={}", cluster.address(member));
+    cluster.variables.entry(node).or_default().push(("RAFT_MEMBERS", members));
+    cluster.start(node);
+}
+
+fn await_voters(cluster: &Cluster, voters: [usize; 3]) {
+    let voters = voters.map(|node| NodeId(node as u64));
+    wait_until(TIMEOUT, &format!("the voters {voters:?}"), || {
+        cluster.status(voters[0].0 as usize).is_some_and(|it| it.members.voters == voters)
+    });
+    await_health(cluster);
+}
+
+fn await_address(cluster: &Cluster, node: usize) {
+    wait_until(TIMEOUT, "the new address in the log", || {
+        let logs = String::from_iter((1..=4).map(|it| cluster.log(it)));
+        logs.contains(&format!("records the address {} of node {node}", cluster.address(node)))
+    });
+}
+
+#[test]
+fn a_spare_replaces_each_node_in_turn_under_load_and_no_write_is_lost() {
+    let mut cluster = start(6, "serve", "--voters 3 --voter-timeout 6s");
+    let load = Load::start(&cluster.addresses(), 3, Duration::from_millis(20));
+    for dead in 1..=3 {
+        join(&mut cluster, dead + 3, dead + 1);
+        cluster.wait_until_caught_up(dead + 3, TIMEOUT);
+        load.wait_for_writes(20);
+        cluster.kill(dead);
+        let operator = Operator::new([cluster.address(dead + 1)], TIMEOUT);
+        wait_until(TIMEOUT, "the advice or the replacement", || {
+            let Ok((now, health)) = operator.cluster_health() else { return false };
+            let is_announced = health.problems.iter().any(|it| it.message.contains("a spare replaces it"));
+            is_announced || !now.members.voters.contains(&NodeId(dead as u64))
+        });
+        await_voters(&cluster, [dead + 1, dead + 2, dead + 3]);
+    }
+    load.wait_for_writes(20);
+    let record = load.stop();
+    for node in 4..=6 {
+        let audit = cluster.audit(node, &record);
+        assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]), "node {node}");
+    }
+    assert_eq!(record.stale_reads, Vec::<String>::new());
+}
+
+#[test]
+fn a_node_can_move_with_or_without_its_disk_but_does_not_return_after_its_removal() {
+    let mut cluster = start(4, "serve", "--voters 4");
+    assert_eq!(cluster.put(1, "key", "value").0, 200);
+    join(&mut cluster, 4, 2);
+    wait_until(TIMEOUT, "a fourth voter", || {
+        cluster.status(4).is_some_and(|it| it.members.voters.len() == 4)
+    });
+    for keeps_disk in [true, false] {
+        await_health(&cluster);
+        cluster.kill(4);
+        cluster.change_address(4);
+        if !keeps_disk {
+            fs::remove_dir_all(cluster.data(4)).unwrap();
+        }
+        cluster.start(4);
+        await_address(&cluster, 4);
+    }
+    await_health(&cluster);
+    assert_eq!(cluster.get(4, "key").as_deref(), Some("value"));
+
+    wait_until(TIMEOUT, "the removal", || {
+        let removal = through(&cluster.address(1), "member remove 4");
+        removal.err().is_none_or(|(_, error)| error.contains("is not a member"))
+    });
+    lose_disk(&mut cluster, 4);
+    cluster.wait_for_log(4, "node 4 was removed from the cluster; give it a new id");
+    assert_eq!(cluster.status(1).unwrap().members.addresses.len(), 3);
+}
+
+#[test]
+fn a_sharded_node_joins_the_map_and_gets_data_from_spread() {
+    let mut cluster = start(4, "serve-sharded", "--groups 2 --shards 4 --voters 3");
+    let before = roles(&cluster, 1);
+    join(&mut cluster, 4, 1);
+    wait_until(TIMEOUT, "the new learner", || roles(&cluster, 1)[&0] == (vec![1, 2, 3], vec![4]));
+    assert_eq!(roles(&cluster, 1).split_off(&1), before.clone().split_off(&1));
+    repeat(&cluster, "shard spread");
+    assert!(roles(&cluster, 1).values().any(|(voters, _)| voters.contains(&4)));
+}
+
+#[test]
+fn a_node_joins_with_its_certificate_once_the_cluster_has_self_repair() {
+    let (certs, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(PROGRAM, 2));
+    let nodes = [1, 2].map(|node| (NodeId(node), Vec::new())).into();
+    create_for(Duration::from_secs(90 * 86_400), certs.path(), ClusterId(1), &nodes).unwrap();
+    let with_certs = |node| vec![("RAFT_CERTS", format!("{}/node-{node}", certs.path().display()))];
+    (cluster.first_members, cluster.variables) = (1, [1, 2].map(|node| (node, with_certs(node))).into());
+    cluster.start(1);
+    cluster.flags = vec!["--self-repair".to_owned()];
+    join(&mut cluster, 2, 1);
+    cluster.wait_for_log(2, "it lacks `self_repair`");
+    cluster.kill(1);
+    cluster.start(1);
+    cluster.wait_for_log(1, "adds node 2 as a learner, because it has asked to join");
+}

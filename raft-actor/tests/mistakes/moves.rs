@@ -1,0 +1,84 @@
+//! With `self_repair`, the cluster records new addresses, but no route that only one node may have.
+
+use raft_actor::{GroupId, MembershipChange, NodeId};
+
+use super::site::{Site, plain_and_sharded};
+
+const ALL: [u64; 3] = [1, 2, 3];
+
+async fn assert_logged(site: &Site, id: u64, address: &str) {
+    for group in site.groups() {
+        assert_eq!(site.members(1, group).await.address(NodeId(id)), Some(address), "group {group}");
+    }
+}
+
+#[test]
+fn the_log_follows_each_node_and_all_nodes_at_once() {
+    plain_and_sharded(&ALL, async |site| {
+        site.turn_self_repair_on().await;
+        for moved in [&[3][..], &[1], &[2], &ALL] {
+            site.move_nodes(moved, &ALL).await;
+            site.sleep(30_000).await;
+            for id in ALL {
+                assert_logged(&site, id, &site.address(id)).await;
+            }
+            site.assert_serve(&ALL).await;
+        }
+    });
+}
+
+#[test]
+fn a_member_that_has_lost_its_disk_and_its_address_heals() {
+    plain_and_sharded(&ALL, async |site| {
+        site.turn_self_repair_on().await;
+        site.stop(&[3]);
+        site.assert_any_serves().await;
+        site.machine(3).address.push('x');
+        site.ask_to_join(3, 1).await.unwrap();
+        site.await_health().await;
+        site.sleep(30_000).await;
+        assert_logged(&site, 3, "host3x").await;
+        assert!(site.can_lose_one().await);
+    });
+}
+
+/// After a restart of the node, a peer can reach it at either address.
+#[test]
+fn a_logged_address_stays_while_it_works() {
+    plain_and_sharded(&ALL, async |site| {
+        site.turn_self_repair_on().await;
+        let (node, alias) = (NodeId(3), "host3 via name");
+        for group in site.groups() {
+            let change = MembershipChange::new().set_address(node, alias);
+            site.change(group, change, |it| it.address(node) == Some(alias)).await;
+        }
+        let mut uses_other = false;
+        for pause in 0..8 {
+            site.start(&ALL[..2]).await;
+            site.stop(&[3]);
+            site.sleep(1000 + 37 * pause).await;
+            site.start(&[3]).await;
+            site.sleep(15_000).await;
+            let leader = site.status(site.leader().await, GroupId(0)).await.unwrap();
+            uses_other |= leader.id != node && leader.addresses[&node] != alias;
+            assert_logged(&site, 3, alias).await;
+        }
+        assert!(uses_other, "the leader has never used another address");
+    });
+}
+
+#[test]
+fn a_route_from_the_settings_of_another_node_is_not_recorded() {
+    plain_and_sharded(&ALL, async |site| {
+        site.turn_self_repair_on().await;
+        site.stop(&ALL);
+        site.machine(3).address.push('x');
+        for id in [1, 2] {
+            site.machine(id).members.insert(NodeId(3), format!("host3x via proxy{id}"));
+        }
+        site.start(&ALL).await;
+        site.sleep(30_000).await;
+        site.assert_serve(&ALL).await;
+        assert_logged(&site, 3, "host3").await;
+    });
+}

@@ -1,0 +1,195 @@
+//! With `self_repair`, new nodes join by themselves. With `voters`, they replace dead voters.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use raft_actor::{
+    GroupId, MembershipChange, NodeId,
+    events::EventKind,
+    membership::{ChangeError, MembershipError},
+};
+
+use super::site::{MACHINES, Site, plain, plain_and_sharded};
+
+const ALL: [u64; 3] = [1, 2, 3];
+const MAIN: GroupId = GroupId(0);
+
+impl Site {
+    async fn want_voters(&self, voters: u64) {
+        (1..=MACHINES).for_each(|id| self.machine(id).voters = voters);
+        self.turn_self_repair_on().await;
+    }
+
+    /// Starts an empty node, and passes its request on through another node, as the HTTP server does.
+    pub(super) async fn ask_to_join(&self, id: u64, through: u64) -> Result<(), ChangeError> {
+        self.unmount(&[id]);
+        self.machine(id).join = true;
+        self.list(&[id], &[id, through]);
+        self.start(&[id]).await;
+        let change = MembershipChange::join(NodeId(id), &self.address(id));
+        let ask = self.call(through, async |it| it.replicas()[&MAIN].change_membership(change).await);
+        let result = ask.await.unwrap().map(drop);
+        self.sleep(3000).await;
+        result
+    }
+
+    async fn voters(&self) -> Vec<u64> {
+        self.members(self.leader().await, MAIN).await.voters().iter().map(|node| node.0).collect()
+    }
+
+    async fn move_leader_to(&self, id: u64) {
+        while self.leader().await != id {
+            let transfer = async move |it: super::machine::Process| {
+                it.replicas()[&MAIN].transfer_leadership(Some(NodeId(id))).await
+            };
+            self.call(self.leader().await, transfer).await;
+            self.sleep(500).await;
+        }
+    }
+}
+
+#[test]
+fn a_spare_replaces_a_dead_voter_in_one_change_and_that_voter_returns_as_a_spare() {
+    plain_and_sharded(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.move_leader_to(1).await;
+        site.ask_to_join(4, 2).await.unwrap();
+        assert_eq!(site.health().await.groups[&MAIN].spares, [NodeId(4)].into());
+        let mut events = site.call(1, async |it| it.replicas()[&MAIN].events(1000)).await.unwrap();
+        site.stop(&[3]);
+        site.sleep(19_000).await;
+        assert_eq!(site.voters().await, ALL);
+        site.sleep(2000).await;
+        assert_eq!(site.voters().await, [1, 2, 4]);
+
+        let (mut sizes, mut actions) = (Vec::new(), Vec::new());
+        while let Some(Some(event)) = tokio::task::unconstrained(events.next()).now_or_never() {
+            match event.change {
+                EventKind::MembershipChanged { membership, .. } => sizes.push(membership.voters().len()),
+                EventKind::SelfRepair { action } => actions.push(action),
+                _ => {}
+            }
+        }
+        assert_eq!(sizes, [3, 3]);
+        assert_eq!(actions, ["replaces node 3 with node 4, because it has been silent for 20 s"]);
+        for group in site.groups().skip(1) {
+            assert_eq!(site.members(1, group).await.voters(), ALL.map(NodeId).into());
+        }
+        site.start(&[3]).await;
+        site.assert_serve(&[1, 2, 3, 4]).await;
+        assert_eq!(site.voters().await, [1, 2, 4]);
+        site.stop(&[1]);
+        site.sleep(25_000).await;
+        assert_eq!(site.voters().await, [2, 3, 4]);
+        site.assert_serve(&[2, 3, 4]).await;
+    });
+}
+
+#[test]
+fn a_dead_voter_keeps_its_vote_until_there_is_a_spare_that_works() {
+    plain(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        site.ask_to_join(5, 1).await.unwrap();
+        let reads_only = MembershipChange::new().set_priority(NodeId(4), 0);
+        site.change(MAIN, reads_only, |it| it.priority(NodeId(4)) == 0).await;
+        site.sleep(1000).await;
+        site.stop(&[3, 5]);
+        site.sleep(60_000).await;
+        assert_eq!(site.voters().await, ALL);
+        site.start(&[5]).await;
+        site.sleep(2000).await;
+        assert_eq!(site.voters().await, [1, 2, 5]);
+        assert!(site.can_lose_one().await);
+    });
+}
+
+#[test]
+fn a_new_leader_measures_the_silence_again() {
+    plain(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.move_leader_to(1).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        site.stop(&[3]);
+        site.sleep(15_000).await;
+        site.move_leader_to(2).await;
+        site.sleep(15_000).await;
+        assert_eq!(site.voters().await, ALL);
+        site.sleep(10_000).await;
+        assert_eq!(site.voters().await, [1, 2, 4]);
+    });
+}
+
+#[test]
+fn a_cluster_grows_by_two_voters_and_never_beside_a_silent_one() {
+    plain(&[1], async |site| {
+        site.want_voters(5).await;
+        site.ask_to_join(2, 1).await.unwrap();
+        assert_eq!(site.voters().await, [1]);
+        site.ask_to_join(3, 2).await.unwrap();
+        assert_eq!(site.voters().await, ALL);
+        site.stop(&[3]);
+        for id in [4, 5, 6] {
+            site.ask_to_join(id, 1).await.unwrap();
+        }
+        assert_eq!(site.voters().await, ALL);
+        site.start(&[3]).await;
+        site.sleep(2000).await;
+        assert_eq!(site.voters().await, [1, 2, 3, 4, 5]);
+        site.assert_serve(&[1, 2, 3, 4, 5, 6]).await;
+    });
+}
+
+#[test]
+fn a_voter_in_repair_keeps_its_place_unless_it_dies() {
+    plain(&ALL, async |site| {
+        (1..=4).for_each(|id| site.machine(id).voter_timeout = Duration::from_secs(2));
+        site.want_voters(3).await;
+        site.move_leader_to(1).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        site.unmount(&[3]);
+        site.start(&[3]).await;
+        site.await_health().await;
+        assert_eq!(site.voters().await, ALL);
+
+        site.unmount(&[3]);
+        site.start(&[3]).await;
+        let mut events = site.call(1, async |it| it.replicas()[&MAIN].events(1000)).await.unwrap();
+        while !matches!(events.next().await.unwrap().change, EventKind::SelfRepair { .. }) {}
+        site.stop(&[3]);
+        site.await_health().await;
+        site.start(&[3]).await;
+        site.assert_serve(&[3]).await;
+        assert_eq!(site.voters().await, [1, 2, 4]);
+    });
+}
+
+#[test]
+fn a_removed_node_cannot_join_with_an_empty_disk_until_an_operator_adds_it() {
+    plain_and_sharded(&[1, 2, 3, 4], async |site| {
+        site.turn_self_repair_on().await;
+        site.remove(4).await;
+        site.start(&ALL).await;
+        site.await_health().await;
+        assert_eq!(site.ask_to_join(4, 1).await, Err(MembershipError::Removed(NodeId(4)).into()));
+        site.add(4).await;
+        assert_eq!(site.members(4, MAIN).await.removed().len(), 0);
+    });
+}
+
+#[test]
+fn a_request_to_join_needs_self_repair_and_changes_no_member() {
+    plain(&ALL, async |site| {
+        assert_eq!(site.ask_to_join(4, 1).await, Err(MembershipError::NotAMember(NodeId(4)).into()));
+        site.stop(&[4]);
+        site.turn_self_repair_on().await;
+        let add =
+            MembershipChange::new().add_learner(NodeId(4), site.address(4)).promote_when_ready(NodeId(4));
+        site.change(MAIN, add, |it| it.contains(NodeId(4))).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        assert_eq!(site.voters().await, [1, 2, 3, 4]);
+        site.ask_to_join(5, 1).await.unwrap();
+        site.assert_serve(&[5]).await;
+        assert_eq!(site.voters().await, [1, 2, 3, 4], "without `voters`, a new node stays a learner");
+    });
+}
