@@ -377,7 +377,8 @@ impl Membership {
     pub fn only(&self, node: NodeId) -> Option<Membership> {
         let member = Member::new(self.address(node)?.to_owned(), MemberRole::Voter);
         let members = BTreeMap::from([(node, member)]);
-        Some(Membership { members, changed: true, version: self.version, ..Membership::default() })
+        let (version, removed) = (self.version, self.removed.clone());
+        Some(Membership { members, changed: true, version, removed, ..Membership::default() })
     }
 
     /// Returns this membership with another [`genesis`](Membership::genesis).

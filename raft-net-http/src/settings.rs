@@ -262,6 +262,9 @@ impl Settings {
             if backup_to.is_some() {
                 return Err("backup_to: scheduled backups need one Raft group or a sharded cluster".into());
             }
+            if restore.as_deref().and_then(backups::as_url).is_some() {
+                return Err("restore: a URL needs one Raft group or a sharded cluster; use files".into());
+            }
             restore = restore.map(|file| file.with_added_extension(group.to_string()));
         }
         let has_data: bool = restore.is_some() && check::has_snapshot(&self.data);

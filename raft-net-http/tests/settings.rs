@@ -253,8 +253,10 @@ async fn each_group_keeps_its_members_and_has_its_own_trace_and_backup() {
         "{error}"
     );
 
+    settings.restore = Some("s3://bucket/orders.backup".into());
+    assert!(settings.configure(builder(9)).is_err_and(|it| it.to_string().contains("restore: a URL needs")));
     settings.raft.backup_to = Some("backups".to_owned());
-    assert!(settings.configure(builder(9)).is_err_and(|it| it.to_string().contains("one Raft group")));
+    assert!(settings.configure(builder(9)).is_err_and(|it| it.to_string().contains("backup_to: ")));
     groups.shutdown().await;
 }
 

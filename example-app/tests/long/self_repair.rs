@@ -4,6 +4,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
     thread,
     time::Duration,
 };
@@ -12,6 +13,10 @@ use actix_web::rt::System;
 use example_app::sharded::Store;
 use raft_actor::{ClientConfig, NodeId};
 use raft_actor_client::{Operator, changes::MembersChange, connect_sharded};
+use raft_storage_file::{
+    convert::{Direction, convert},
+    disk::RealDisk,
+};
 
 use super::{
     PROGRAM,
@@ -180,6 +185,22 @@ fn a_damaged_snapshot_heals_after_the_log_was_compacted() {
     cluster.wait_for_log(3, "self-repair: repaired the files");
     await_health(&cluster);
     assert_eq!(cluster.get(3, "key").as_deref(), Some("value"));
+}
+
+#[test]
+fn a_sharded_node_with_a_log_per_group_repairs_its_damage() {
+    let mut cluster = start(3, "serve-sharded", "--groups 1 --shards 2");
+    repeat(&cluster, "snapshot --group 0");
+    let snapshots = cluster.data(3).join("group0/snapshots");
+    assert!(cluster.signal(3, "TERM").success());
+    convert(&(Arc::new(RealDisk) as _), &cluster.data(3), Direction::ToSeparate, true).unwrap();
+    let file = last_file(&snapshots, "snap");
+    let mut bytes = fs::read(&file).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(file, bytes).unwrap();
+    cluster.start(3);
+    cluster.wait_for_log(3, "self-repair: repaired the files");
+    await_health(&cluster);
 }
 
 #[test]

@@ -58,12 +58,6 @@ fn a_spare_replaces_each_node_in_turn_under_load_and_no_write_is_lost() {
         cluster.wait_until_caught_up(dead + 3, TIMEOUT);
         load.wait_for_writes(20);
         cluster.kill(dead);
-        let operator = Operator::new([cluster.address(dead + 1)], TIMEOUT);
-        wait_until(TIMEOUT, "the advice or the replacement", || {
-            let Ok((now, health)) = operator.cluster_health() else { return false };
-            let is_announced = health.problems.iter().any(|it| it.message.contains("a spare replaces it"));
-            is_announced || !now.members.voters.contains(&NodeId(dead as u64))
-        });
         await_voters(&cluster, [dead + 1, dead + 2, dead + 3]);
     }
     load.wait_for_writes(20);
@@ -127,7 +121,46 @@ fn a_node_joins_with_its_certificate_once_the_cluster_has_self_repair() {
     cluster.flags = vec!["--self-repair".to_owned()];
     join(&mut cluster, 2, 1);
     cluster.wait_for_log(2, "it lacks `self_repair`");
-    cluster.kill(1);
-    cluster.start(1);
+    for (flag, line) in [("--self-repair", "it needs the setting `join`"), ("--join", "is a member")] {
+        cluster.kill(1);
+        cluster.flags.push(flag.to_owned());
+        cluster.start(1);
+        cluster.wait_for_log(2, line);
+    }
     cluster.wait_for_log(1, "adds node 2 as a learner, because it has asked to join");
+}
+
+#[test]
+fn health_names_the_spare_and_member_replace_uses_it() {
+    let mut cluster = start(4, "serve", "--voters 3");
+    join(&mut cluster, 4, 1);
+    cluster.wait_until_caught_up(4, TIMEOUT);
+    cluster.kill(3);
+    let operator = Operator::new([cluster.address(1)], TIMEOUT);
+    wait_until(TIMEOUT, "the advice", || {
+        let problems = operator.cluster_health().map(|it| it.1.problems).unwrap_or_default();
+        problems.iter().any(|it| it.message.ends_with("this heals by itself: a spare replaces it."))
+    });
+    repeat(&cluster, &format!("member replace 3 4 {}", cluster.address(4)));
+    await_voters(&cluster, [1, 2, 4]);
+}
+
+/// The leader adds the node to its own log alone, and the next leader drops that entry.
+#[test]
+fn a_node_asks_again_if_its_admission_is_lost() {
+    let mut cluster = start(4, "serve", "--election-timeout-min-ms 4000 --election-timeout-max-ms 5000");
+    assert_eq!(cluster.put(1, "key", "value").0, 200);
+    let leader = cluster.wait_for_leader(TIMEOUT);
+    let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    others.iter().for_each(|node| cluster.kill(*node));
+    cluster.variables.insert(4, vec![("RAFT_MEMBERS", cluster.members(3))]);
+    cluster.start(4);
+    wait_until(TIMEOUT, "the admission, or the end of the leadership", || {
+        cluster.status(4).is_some_and(|it| it.members.learners == [NodeId(4)]) || cluster.leader().is_none()
+    });
+    cluster.kill(leader);
+    others.iter().for_each(|node| cluster.start(*node));
+    wait_until(TIMEOUT, "the second admission", || {
+        cluster.status(others[0]).is_some_and(|it| it.members.learners == [NodeId(4)])
+    });
 }

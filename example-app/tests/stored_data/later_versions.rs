@@ -1,4 +1,4 @@
-//! Version 1.1 has pending promotions, version 1.2 has removed nodes, and version 2.0 also marks a retired node.
+//! Version 1.1 has pending promotions, version 1.2 removed nodes, and version 2.0 marks a retired node.
 
 use std::{fs, time::Duration};
 

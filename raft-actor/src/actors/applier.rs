@@ -387,7 +387,7 @@ struct Machine {
     /// The last applied entry, and the member list at that entry. Both are stored in snapshots.
     applied: (LogId, ClusterTime),
     membership: (LogId, Box<Membership>),
-    /// When the applier has received the last applied entry. After a snapshot, the first read sets it.
+    /// The local time at which the last applied entry arrived. After a restore, the first read sets it.
     applied_at: Option<Time>,
     /// The time of the cluster for `reads`.
     read_time: ClusterTime,

@@ -19,6 +19,8 @@ mod unusable;
 
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
 use self::{
     clients::Clients, peers::Peers, reports::Reports, restart::Restart, shutdown::Shutdown,
     snapshot_limits::SnapshotShare, unusable::UnusableData,
@@ -253,8 +255,20 @@ impl Consensus {
 
     fn probe_failed(&mut self, peer: NodeId, address: &str, now: Time) {
         let Consensus { raft, peers, clients, inputs, .. } = self;
-        if let Some((change, reply)) = peers.probe_failed(peer, address, raft, now) {
+        if let Some(report) = peers.probe_failed(peer, address, now) {
+            inputs.extend(clients.change_membership(report, oneshot::channel().0, raft, peers, now));
+        }
+    }
+
+    fn follow_moves(&mut self, now: Time) {
+        let Consensus { raft, peers, clients, inputs, .. } = self;
+        peers.probe_moved(now);
+        if let Some((change, reply)) = peers.agreed_move(raft, now) {
             inputs.extend(clients.change_membership(change, reply, raft, peers, now));
+        }
+        if let Some(action) = peers.recorded_move() {
+            self.log_repair(&action);
+            self.reports.events.publish(now, EventKind::SelfRepair { action });
         }
     }
 
@@ -306,7 +320,7 @@ impl Consensus {
             }
             Message::ForwardWritesReply(reply) => clients.forwarding.writes_answered(reply),
             Message::ForwardMembershipChange(forward) => {
-                peers.note_join(&forward.change, raft);
+                peers.note_change(from, &forward.change, raft, now);
                 inputs.extend(clients.receive_change(from, forward, peers, now));
             }
             Message::ForwardMembershipChangeReply(reply) => {
@@ -420,10 +434,7 @@ impl Consensus {
         self.peers.announce_to_silent(&self.raft, self.config.election_timeout_max, now);
         self.clients.screening.request_builds(&self.raft, &mut self.peers, now);
         if self.config.self_repair {
-            for action in self.peers.follow_moves(&self.raft, now) {
-                self.log_repair(&action);
-                self.reports.events.publish(now, EventKind::SelfRepair { action });
-            }
+            self.follow_moves(now);
         }
     }
 

@@ -59,11 +59,30 @@ impl Raft {
     fn requested_target(&self, change: &MembershipChange) -> Result<Membership, ChangeError> {
         let admits_nodes = self.config.self_repair && self.is_main_group();
         match change.requested_join() {
-            Some((node, address)) if admits_nodes => Ok(self.membership().admit(node, address)?),
-            Some((node, _)) => Err(MembershipError::NotAMember(node).into()),
+            Some((node, _)) if !admits_nodes || !self.may_change_unasked() => {
+                Err(MembershipError::NotAMember(node).into())
+            }
+            Some((node, address)) if self.is_id_in_use(node, address) => {
+                Err(MembershipError::AlreadyAMember(node).into())
+            }
+            Some((node, address)) => Ok(self.membership().admit(node, address)?),
             None if admits_nodes => Ok(self.target(change)?.with_removals_since(self.membership())),
             None => self.target(change),
         }
+    }
+
+    /// Returns whether the members may change without an operator. After its first change, a second cluster
+    /// no longer yields to the real one. With `join`, the operator has confirmed this cluster.
+    pub(crate) fn may_change_unasked(&self) -> bool {
+        self.identity.is_joining || !self.may_be_second_cluster()
+    }
+
+    /// Returns whether this leader is in contact with a member that has this id, but another address.
+    pub(crate) fn is_id_in_use(&self, node: NodeId, address: &str) -> bool {
+        let peer = self.leadership().and_then(|leadership| leadership.peers.get(&node));
+        self.membership().address(node).is_some_and(|logged| logged != address)
+            && self.responds(node)
+            && peer.is_none_or(|peer| !peer.is_disconnected)
     }
 
     /// Promotes a learner whose promotion is pending, once it has stored the current membership.

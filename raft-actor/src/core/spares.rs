@@ -32,6 +32,8 @@ impl Raft {
         let counted: BTreeSet<NodeId> = &members.voters() | members.pending_promotions();
         let is_dead = |node: &NodeId| {
             (members.is_voter(*node) || counted.len() <= wanted)
+                // A witness has a place of its own, such as a third site, and would never get it back.
+                && !members.is_witness(*node)
                 && self.silence_of(*node) >= self.config.voter_timeout
         };
         if let Some(dead) = counted.iter().copied().find(is_dead) {

@@ -13,8 +13,13 @@ impl MembershipChange {
     /// server of `raft-net-http` sends it by itself. With another transport, authenticate the node first.
     ///
     /// If `node` is a member, the change succeeds and has no effect, so the node can repeat it. The leader
-    /// refuses if it lacks [`Config::self_repair`](crate::Config::self_repair), or if the node was
-    /// [removed](Membership::removed).
+    /// refuses with these errors:
+    ///
+    /// * `Removed` if the node was [removed](Membership::removed).
+    /// * `AlreadyAMember` if a member with this id responds at another address.
+    /// * `NotAMember` if the leader lacks [`Config::self_repair`](crate::Config::self_repair), or may lead a
+    ///   second cluster. That is a cluster without `join` that has never had another member, or that has
+    ///   neither a write nor all its initial members.
     pub fn join(node: NodeId, address: &str) -> MembershipChange {
         MembershipChange::with_requested_join(node, address)
     }

@@ -275,3 +275,17 @@ fn the_first_change_records_the_voters_that_have_responded() {
     change(&mut cores, ONE, 1, MembershipChange::new().add_learner(NodeId(4), "d:4"));
     assert_eq!(recorded(&cores), [11, 12, 0, 0]);
 }
+
+#[test]
+fn a_spare_replaces_a_full_voter_but_no_witness() {
+    let mut config = Config::default();
+    (config.self_repair, config.voters, config.voter_timeout) = (true, 3, Duration::from_secs(2));
+    let (spare, full) = (NodeId(4), voters(3));
+    for (members, is_replaced) in [(full.clone().with_witness(THREE).unwrap(), false), (full, true)] {
+        let mut cores = start(&members.with_learner(spare, "spare".to_owned()), &config);
+        elect(&mut cores, ONE);
+        cores.crash(THREE);
+        pass(&mut cores, 5000);
+        assert_eq!(cores.leader().unwrap().membership().is_voter(spare), is_replaced);
+    }
+}

@@ -79,6 +79,8 @@ pub(super) struct Machine {
     pub(super) volume: Arc<Mutex<Volume>>,
     pub(super) address: String,
     pub(super) members: BTreeMap<NodeId, String>,
+    /// The addresses that this machine can't reach.
+    pub(super) blocked: Vec<String>,
     pub(super) join: bool,
     pub(super) self_repair: bool,
     pub(super) voters: u64,
@@ -151,7 +153,7 @@ impl Machine {
     fn check(&self, peer: NodeId, address: &str) -> Result<(), TransportError> {
         let (address, listener) = (address.to_owned(), self.listeners.lock().unwrap().get(&peer.0).cloned());
         // "host1 via proxy" is another route to "host1".
-        let host = address.split(" via ").next().unwrap();
+        let host = address.split(" via ").next().filter(|_| !self.blocked.contains(&address)).unwrap_or("");
         let accepts = match listener.filter(|(listens_at, _)| listens_at == host) {
             None => return Err(TransportError::NotListening { peer, address }),
             Some((_, Process::Plain(node))) => node.accepts_peer(self.id),

@@ -1,6 +1,6 @@
 //! With `self_repair`, the cluster records new addresses, but no route that only one node may have.
 
-use raft_actor::{GroupId, MembershipChange, NodeId};
+use raft_actor::{GroupId, MembershipChange, NodeId, membership::MembershipError};
 
 use super::site::{Site, plain_and_sharded};
 
@@ -80,5 +80,46 @@ fn a_route_from_the_settings_of_another_node_is_not_recorded() {
         site.sleep(30_000).await;
         site.assert_serve(&ALL).await;
         assert_logged(&site, 3, "host3").await;
+    });
+}
+
+#[test]
+fn a_logged_address_stays_while_one_member_needs_it() {
+    plain_and_sharded(&ALL, async |site| {
+        let (node, outer) = (NodeId(3), "host3 via gateway");
+        site.machine(1).blocked = vec![outer.to_owned()];
+        site.machine(2).blocked = vec!["host3".to_owned()];
+        for group in site.groups() {
+            let change = MembershipChange::new().set_address(node, outer);
+            site.change(group, change, |it| it.address(node) == Some(outer)).await;
+        }
+        site.turn_self_repair_on().await;
+        let before = site.status(1, GroupId(0)).await.unwrap().membership_log_id;
+        for leader in ALL {
+            site.move_leader_to(leader).await;
+            site.sleep(25_000).await;
+        }
+        assert_logged(&site, 3, outer).await;
+        assert_eq!(site.status(1, GroupId(0)).await.unwrap().membership_log_id, before);
+    });
+}
+
+#[test]
+fn a_node_with_the_id_of_a_working_member_is_refused_and_forgotten() {
+    plain_and_sharded(&ALL, async |site| {
+        site.turn_self_repair_on().await;
+        let leader = site.leader().await;
+        for id in ALL.map(NodeId) {
+            let join = MembershipChange::join(id, "elsewhere");
+            let ask = site.call(leader, async |it| it.replicas()[&GroupId(0)].change_membership(join).await);
+            assert_eq!(ask.await.unwrap(), Err(MembershipError::AlreadyAMember(id).into()));
+        }
+        let other = leader % 3 + 1;
+        site.unmount(&[other]);
+        site.machine(other).address = "elsewhere".to_owned();
+        site.machine(other).join = true;
+        site.start(&[other]).await;
+        site.sleep(10_000).await;
+        assert_eq!(site.status(other, GroupId(0)).await.unwrap().leader, None);
     });
 }

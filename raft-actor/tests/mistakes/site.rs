@@ -63,6 +63,7 @@ impl Site {
             volume: Arc::default(),
             address: format!("host{id}"),
             members: BTreeMap::new(),
+            blocked: Vec::new(),
             join: false,
             self_repair: false,
             voters: 0,

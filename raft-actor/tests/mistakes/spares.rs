@@ -37,7 +37,7 @@ impl Site {
         self.members(self.leader().await, MAIN).await.voters().iter().map(|node| node.0).collect()
     }
 
-    async fn move_leader_to(&self, id: u64) {
+    pub(super) async fn move_leader_to(&self, id: u64) {
         while self.leader().await != id {
             let transfer = async move |it: super::machine::Process| {
                 it.replicas()[&MAIN].transfer_leadership(Some(NodeId(id))).await
@@ -123,6 +123,7 @@ fn a_new_leader_measures_the_silence_again() {
 #[test]
 fn a_cluster_grows_by_two_voters_and_never_beside_a_silent_one() {
     plain(&[1], async |site| {
+        site.machine(1).join = true;
         site.want_voters(5).await;
         site.ask_to_join(2, 1).await.unwrap();
         assert_eq!(site.voters().await, [1]);
@@ -172,6 +173,8 @@ fn a_removed_node_cannot_join_with_an_empty_disk_until_an_operator_adds_it() {
         site.start(&ALL).await;
         site.await_health().await;
         assert_eq!(site.ask_to_join(4, 1).await, Err(MembershipError::Removed(NodeId(4)).into()));
+        let recovered = site.members(1, MAIN).await.only(NodeId(1)).unwrap();
+        assert_eq!(*recovered.removed(), [NodeId(4)].into());
         site.add(4).await;
         assert_eq!(site.members(4, MAIN).await.removed().len(), 0);
     });
@@ -191,5 +194,24 @@ fn a_request_to_join_needs_self_repair_and_changes_no_member() {
         site.ask_to_join(5, 1).await.unwrap();
         site.assert_serve(&[5]).await;
         assert_eq!(site.voters().await, [1, 2, 3, 4], "without `voters`, a new node stays a learner");
+    });
+}
+
+/// Node 1 has lost its disk, and starts before the others.
+#[test]
+fn a_second_cluster_admits_nobody_and_so_still_yields() {
+    plain(&[1], async |site| {
+        site.add(2).await;
+        site.add(3).await;
+        site.want_voters(3).await;
+        site.stop(&ALL);
+        site.unmount(&[1]);
+        site.start(&[1]).await;
+        site.sleep(3000).await;
+        assert_eq!(site.ask_to_join(4, 1).await, Err(MembershipError::NotAMember(NodeId(4)).into()));
+        site.start(&[2, 3]).await;
+        site.assert_serve(&[2, 3]).await;
+        site.sleep(3000).await;
+        assert!(site.refusal(1).await.contains("has formed a second cluster"));
     });
 }

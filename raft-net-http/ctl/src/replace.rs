@@ -38,12 +38,12 @@ pub(crate) fn run(
     let replace = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
         let [add, prioritize, mut swap] = plan(cluster).map_err(Failure::Refused)?;
         check_new(operator, cluster, new)?;
-        if swap.promote.is_empty() && is_due_a_vote(operator, old)? {
-            swap.promote.push(new);
-        }
         operator.change_members(&add)?;
         operator.change_members(&prioritize).map_err(|error| added(error.into()))?;
-        progress.wait(operator, new, |cluster| has_caught_up(cluster, new))?;
+        let members: Members = progress.wait(operator, new, |cluster| has_caught_up(cluster, new))?;
+        // In the meantime, a spare may have got the vote of the old node.
+        let has_vote: bool = members.voters.contains(&old) || is_due_a_vote(operator, old).map_err(added)?;
+        swap.promote = Vec::from_iter(has_vote.then_some(new));
         operator.change_members(&swap).map_err(|error| added(error.into()))
     };
     let check = |group: &Cluster| check_changes(group, &plan(group)?);

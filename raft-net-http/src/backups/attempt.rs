@@ -108,9 +108,14 @@ impl Attempt<'_> {
         old.iter().rev().try_for_each(|name| self.delete(name, "backup_keep newer intervals have a backup"))
     }
 
+    /// Deletes that backup only if it is damaged, because other nodes may have verified it in the meantime.
     fn discard_unverified(&mut self) -> io::Result<()> {
         let Some(name) = *self.unverified else { return Ok(()) };
-        if self.destination.list()?.contains(&name.to_string()) {
+        let exists: bool = self.destination.list()?.contains(&name.to_string());
+        if let Some(error) = exists.then(|| self.verify(&name).err()).flatten() {
+            if error.kind() != io::ErrorKind::InvalidData {
+                return Err(error);
+            }
             let failed = |error| io::Error::other(format!("cannot delete the unverified {name}: {error}"));
             self.delete(&name, "it has not passed the verification").map_err(failed)?;
         }

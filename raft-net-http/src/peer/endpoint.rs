@@ -9,6 +9,7 @@
 //! node is overloaded. While the task is busy, the connection fills up, so a sender that is too fast has to
 //! wait.
 
+mod admit;
 mod respond;
 
 use std::{
@@ -36,6 +37,7 @@ use raft_actor::{
 };
 use tracing::{debug, error, info, warn};
 
+pub(crate) use self::admit::Admission;
 use self::respond::{Responder, respond};
 use crate::{
     auth::{caller::Caller, tls::Tls},

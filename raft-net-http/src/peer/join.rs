@@ -1,34 +1,29 @@
 //! Lets a new node join by itself, if `self_repair` is on.
 //!
-//! While its log is empty, a node with `join` asks the nodes in `members` to add it. This is the only request
-//! that a member accepts from a stranger. It has the handshake of a link, so with TLS, the stranger needs the
-//! certificate for its id. The leader decides, see [`MembershipChange::join`].
+//! An empty node with `join` asks the nodes in `members` to add it. This is the only request that a member
+//! accepts from a stranger. It has the handshake of a link, so with TLS, the stranger needs the certificate
+//! for its id. The leader decides, see [`MembershipChange::join`](raft_actor::MembershipChange::join).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use raft_actor::{
-    membership::{ChangeError, MembershipChange, MembershipError},
     node::AnyNode,
+    status::Status,
     types::{LogIndex, NodeId},
 };
-use raft_actor_protocol::Address;
-use tokio::{
-    sync::mpsc,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
-use super::{endpoint::Endpoint, handshake::JOIN_HEADER};
-use crate::nodes::Nodes;
+use super::{
+    endpoint::{Admission, Endpoint},
+    handshake::JOIN_HEADER,
+};
 
 const LOG_TARGET: &str = "raft_net_http::join";
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The response of a member.
-type Outcome = Result<(), String>;
 
 /// The settings with which a node asks.
 #[derive(Clone)]
@@ -39,72 +34,78 @@ pub(crate) struct Join {
 }
 
 impl Join {
-    /// Asks until the node has received an entry, or has stopped.
+    /// Asks until the cluster has committed the node's incarnation, because a new leader can drop the entry
+    /// that adds the node.
     pub(crate) async fn ask(self, endpoint: Endpoint, node: Arc<dyn AnyNode>) {
-        let mut logged: Option<Outcome> = None;
-        while !node.has_stopped() && node.status().await.last_log_id.index == LogIndex(0) {
-            let outcome: Outcome = self.ask_members(&endpoint).await;
-            if logged.as_ref() != Some(&outcome) {
-                self.log(node.id(), &outcome);
+        let (mut status, mut logged): (Status, Option<Admission>) = (node.status().await, None);
+        if !is_new(&status) {
+            return;
+        }
+        while !node.has_stopped() && !is_recorded(&status) {
+            if status.leader.is_none() {
+                let admission: Admission = self.ask_members(&endpoint).await;
+                if logged.as_ref() != Some(&admission) {
+                    self.log(status.id, &admission);
+                }
+                if let Admission::Never(_) = logged.insert(admission) {
+                    return;
+                }
             }
-            logged = Some(outcome);
             sleep(ASK_EVERY).await;
+            status = node.status().await;
         }
     }
 
     /// Asks all at once, so that a dead member causes no delay for the others.
-    async fn ask_members(&self, endpoint: &Endpoint) -> Outcome {
-        let own: &String = self
-            .address
-            .as_ref()
-            .ok_or("the others can't reach it at a wildcard address or port 0; list it in `members`, too")?;
-        let ask = async |member: NodeId, address: &String| -> Outcome {
-            let opened = endpoint.request_with(member, address, (JOIN_HEADER, own)).await;
-            let response = timeout(RESPONSE_TIMEOUT, opened.map_err(|error| error.to_string())?.next()).await;
-            let outcome: Option<Outcome> =
-                response.ok().flatten().and_then(|it| serde_json::from_str(&it).ok());
-            let outcome: Outcome = outcome.ok_or_else(|| format!("node {member} has not responded"))?;
-            outcome
-                .map_err(|reason| format!("node {member} refuses: {}", reason.replace(char::is_control, " ")))
+    async fn ask_members(&self, endpoint: &Endpoint) -> Admission {
+        let Some(own) = &self.address else {
+            let cause = "nobody can reach it at a wildcard address or port 0; list it in `members`, too";
+            return Admission::Never(cause.to_owned());
         };
-        let outcomes = join_all(Vec::from_iter(self.members.iter().map(|it| ask(*it.0, it.1)))).await;
-        if outcomes.contains(&Ok(())) {
-            return Ok(());
+        let ask = async |member: NodeId, address: &String| -> Admission {
+            let mut responses = match endpoint.request_with(member, address, (JOIN_HEADER, own)).await {
+                Ok(responses) => responses,
+                Err(error) => return Admission::NotYet(error.to_string()),
+            };
+            let response: Option<String> = timeout(RESPONSE_TIMEOUT, responses.next()).await.ok().flatten();
+            let admission: Option<Admission> = response.and_then(|text| serde_json::from_str(&text).ok());
+            admission.unwrap_or_else(|| Admission::NotYet(format!("node {member} has not responded")))
+        };
+        let mut causes: Vec<String> = Vec::new();
+        for admission in join_all(Vec::from_iter(self.members.iter().map(|it| ask(*it.0, it.1)))).await {
+            let Admission::NotYet(cause) = admission else { return admission };
+            causes.push(cause);
         }
-        Err(Vec::from_iter(outcomes.into_iter().filter_map(Result::err)).join("; "))
+        causes.dedup();
+        Admission::NotYet(causes.join("; "))
     }
 
-    fn log(&self, node: NodeId, outcome: &Outcome) {
-        match outcome {
-            Ok(()) => tracing::info!(
+    fn log(&self, node: NodeId, admission: &Admission) {
+        let printable = |cause: &str| cause.replace(char::is_control, " ");
+        match admission {
+            Admission::Member => tracing::info!(
                 target: LOG_TARGET,
                 %node, address = self.address, "this node is a member, and waits for the leader to connect"
             ),
-            Err(cause) => tracing::warn!(target: LOG_TARGET, %node, "this node can't join yet: {cause}"),
+            Admission::NotYet(cause) => {
+                tracing::warn!(target: LOG_TARGET, %node, "this node can't join yet: {}", printable(cause));
+            }
+            Admission::Never(cause) => {
+                let cause: String = printable(cause);
+                tracing::error!(target: LOG_TARGET, %node, "this node stops asking to join: {cause}");
+            }
         }
     }
 }
 
-/// Passes the request of the authenticated node `from` on to the leader, and returns the response.
-pub(super) fn admit(nodes: &Nodes, from: NodeId, address: String) -> mpsc::Receiver<String> {
-    let (sender, response) = mpsc::channel(1);
-    let node: Option<Arc<dyn AnyNode>> = nodes.main_group();
-    let add = async move {
-        let address = Address::parse(&address).and_then(Address::for_member).map_err(|it| it.to_string())?;
-        let node = node.ok_or("its program has no group 0; use `raftctl member add`")?;
-        match node.change_membership(MembershipChange::join(from, &address.to_string())).await {
-            Ok(_) => Ok(()),
-            // The first error comes from a leader of an older release.
-            Err(ChangeError::Invalid(MembershipError::ZeroNodeId | MembershipError::NotAMember(_))) => {
-                Err("the leader lacks `self_repair`; turn it on, or use `raftctl member add`".to_owned())
-            }
-            Err(error) => Err(error.to_string()),
-        }
-    };
-    actix_web::rt::spawn(async move {
-        let outcome: Outcome = add.await;
-        // The other node may no longer wait. It then asks again.
-        let _ = sender.send(serde_json::json!(outcome).to_string()).await;
-    });
-    response
+/// Any other log may be that of a node that was removed before the cluster recorded removals.
+fn is_new(Status { id, incarnation, membership, last_log_id, .. }: &Status) -> bool {
+    let is_unrecorded: bool = *incarnation != 0 && membership.unrecorded().any(|node| node == *id);
+    last_log_id.index == LogIndex(0) || is_unrecorded
+}
+
+fn is_recorded(Status { id, incarnation, membership, membership_log_id, commit_index, .. }: &Status) -> bool {
+    membership.contains(*id)
+        && membership.incarnation(*id) == *incarnation
+        && membership_log_id.index <= *commit_index
 }

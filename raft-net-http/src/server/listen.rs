@@ -123,8 +123,8 @@ impl Listen {
     }
 
     /// Takes `drain_period`, `idle_timeout`, `request_timeout` and `shutdown_timeout` from the configuration
-    /// of the node. Also accepts frames from peers that are large enough for its commands, saves the
-    /// backups that `backup_to` asks for, and lets nodes join with `self_repair`. Default: [`Config::default`].
+    /// of the node. Also accepts frames from peers that are large enough for its commands, saves the backups
+    /// that `backup_to` asks for, and lets nodes join with `self_repair`. Default: [`Config::default`].
     pub fn with_config(mut self, config: &Config) -> Listen {
         self.timeouts = Timeouts::of(config);
         self.frame_bytes_min = FrameLimits::bytes_beyond_default(config).unwrap_or(0);

@@ -134,7 +134,7 @@ pub(super) fn shards_in(restore: &Path) -> Result<Option<u32>, String> {
     })
 }
 
-fn as_url(restore: &Path) -> Option<&str> {
+pub(super) fn as_url(restore: &Path) -> Option<&str> {
     restore.to_str().filter(|text| Location::is_url(text))
 }
 

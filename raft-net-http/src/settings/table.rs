@@ -111,8 +111,8 @@ table! {
          uses `address` for both clients and nodes.";
     new("join", "false") => join: values.flag(name),
         "Join an existing cluster. With `self_repair`, an empty node asks the nodes in `members` to add it.\n\
-         Otherwise, it waits for `raftctl member add`, and `members` is not needed. Turn it on for all nodes\n\
-         once the cluster is healthy. Then a node that loses its data never forms a second cluster.";
+         Otherwise, it waits for `raftctl member add`, and `members` is not needed. Turn it on for all\n\
+         nodes once the cluster is healthy. Then a node that loses its data never forms a second cluster.";
     required("members", r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#)
         => members: read_members(values, name, join, &data),
         "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\

@@ -114,6 +114,16 @@ pub struct Loss {
 /// [`StorageError::Refused`] if nothing is damaged, if the directory is in use, or if the owner or the vote
 /// of the node is lost. In the last case, use [`set_aside`] instead. Also the errors of [`inspect`].
 pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repaired, StorageError> {
+    repair_with(disk, folder, really, false)
+}
+
+/// With `is_one_node`, the caller has checked that all logs in `folder` belong to the same node.
+fn repair_with(
+    disk: &Arc<dyn Disk>,
+    folder: &Path,
+    really: bool,
+    is_one_node: bool,
+) -> Result<Repaired, StorageError> {
     let disk = &disk_for(disk, really);
     // `.` has neither the name nor the parent that lead to the snapshots next to a log.
     let resolved = if folder.file_name().is_none() { folder.canonicalize().ok() } else { None };
@@ -124,7 +134,7 @@ pub fn repair(disk: &Arc<dyn Disk>, folder: &Path, really: bool) -> Result<Repai
     let refused = |reason: &str| refuse(format!("cannot repair {}: {reason}", folder.display()));
     let is_shared: bool = found.logs.iter().any(|log| shared_log::is_part(disk, log));
     match (&why, &found.logs[..]) {
-        (Verdict::Damaged { .. }, _) if is_shared => {
+        (Verdict::Damaged { .. }, logs) if is_shared || (is_one_node && logs.len() > 1) => {
             if really {
                 // A refusal for a later log must not hide what the repair of an earlier one has dropped.
                 groups::repair(&disk_for(disk, false), DataFolder::find(&**disk, folder)?, &why)?;

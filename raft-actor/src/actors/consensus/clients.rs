@@ -137,7 +137,7 @@ impl Clients {
         peers: &mut Peers,
         now: Time,
     ) -> Option<Input> {
-        peers.note_join(&change, raft);
+        peers.note_change(raft.id(), &change, raft, now);
         let deadline = now.after(self.timeout);
         let id = self.forwarding.add_change(ChangeClient::Local(reply), deadline);
         let leader = raft.leader().filter(|leader| *leader != raft.id());

@@ -6,7 +6,7 @@
 //!   ordinary learner. Text formats, which may reject duplicate keys, have a field instead.
 //! * A change requests the promotion with a step for the reserved node 0. A leader of that release rejects
 //!   the whole change with [`MembershipError::ZeroNodeId`](crate::membership::MembershipError::ZeroNodeId).
-//! * A request to join is such a step, too, which releases 0.1.1 and 0.1.2 reject.
+//! * A request to join and the report of a new address are such steps, too. Release 0.1.2 also rejects them.
 //! * A binary membership with removed nodes begins with an extra record for its first member, whose address
 //!   lists them. Both releases replace that record with the real one, which follows it.
 
@@ -31,6 +31,9 @@ const REQUEST: &str = "promote when ready: ";
 /// The same for a request to join. The id of the node, a space and its address follow.
 const JOIN: &str = "join: ";
 
+/// The same for the report that a member has moved. The id, a space and the new address follow.
+const MOVED: &str = "moved: ";
+
 /// The address in the extra record. The ids follow, each after a space.
 const REMOVED: &str = "removed:";
 
@@ -40,8 +43,21 @@ impl MembershipChange {
     }
 
     pub(crate) fn requested_join(&self) -> Option<(NodeId, &str)> {
+        self.node_and_address(JOIN)
+    }
+
+    /// The core rejects this change, so it only informs the leader.
+    pub(crate) fn with_reported_move(node: NodeId, address: &str) -> MembershipChange {
+        MembershipChange::new().set_address(NodeId(0), format!("{MOVED}{} {address}", node.0))
+    }
+
+    pub(crate) fn reported_move(&self) -> Option<(NodeId, &str)> {
+        self.node_and_address(MOVED)
+    }
+
+    fn node_and_address(&self, prefix: &str) -> Option<(NodeId, &str)> {
         let [MembershipStep::SetAddress { node: NodeId(0), address }] = self.steps() else { return None };
-        let (node, address) = address.strip_prefix(JOIN)?.split_once(' ')?;
+        let (node, address) = address.strip_prefix(prefix)?.split_once(' ')?;
         Some((NodeId(node.parse().ok()?), address))
     }
 

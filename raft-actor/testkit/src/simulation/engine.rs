@@ -69,7 +69,7 @@ pub(super) trait Process: Clone + Send + Sync + 'static {
 pub(super) type Launch<P> =
     Box<dyn Fn(Arc<Engine<P>>, usize) -> BoxFuture<'static, Result<P, StartError>> + Send + Sync>;
 
-/// What a cluster begins with.
+/// The initial members, disks and settings of a cluster.
 #[derive(Clone)]
 pub(super) struct Setup {
     /// The initial members have the ids from 1 to this number.

@@ -73,6 +73,9 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
              in `restore`"
         }
         Cause::DiskStalled => "Check the disk",
+        Cause::NoContact | Cause::Partitioned if matches!(replacement, Replacement::SelfRepair) => {
+            "If this lasts, look for `connection failed` in the logs, and check each node's own address"
+        }
         Cause::NoContact | Cause::Partitioned => {
             "If this lasts, look for `connection failed` in the logs. If a node has a new address, record it \
              with `raftctl member move`"

@@ -17,6 +17,7 @@ struct Site {
     path: TempDir,
     truncates: Cell<bool>,
     refuses_deletes: Cell<bool>,
+    refuses_reads: Cell<bool>,
     unverified: Cell<Option<Name>>,
 }
 
@@ -26,6 +27,9 @@ impl Destination for Site {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
+        if self.refuses_reads.get() {
+            return Err(io::Error::other("refused"));
+        }
         Ok(Box::new(fs::File::open(self.path.path().join(name))?))
     }
 
@@ -50,7 +54,13 @@ fn members(incarnations: &[u64]) -> Membership {
 impl Site {
     fn new() -> Site {
         let (path, unverified) = (tempfile::tempdir().unwrap(), Cell::default());
-        Site { path, truncates: false.into(), refuses_deletes: false.into(), unverified }
+        Site {
+            path,
+            truncates: false.into(),
+            refuses_deletes: false.into(),
+            refuses_reads: false.into(),
+            unverified,
+        }
     }
 
     fn with<T>(&self, now: u64, act: impl FnOnce(&mut Attempt) -> T) -> T {
@@ -180,4 +190,16 @@ fn a_backup_that_fails_the_verification_neither_counts_nor_replaces_one() {
     site.refuses_deletes.set(false);
     assert!(site.is_due(3 * DAY, &[7]));
     assert_eq!(site.days(), [1, 2]);
+}
+
+/// Other nodes may have verified the backup, and may rely on it.
+#[test]
+fn a_backup_that_its_writer_could_not_read_stays_if_it_is_intact() {
+    let site = Site::new();
+    site.refuses_reads.set(true);
+    site.save(DAY, &[7]).unwrap_err();
+    site.with(DAY, |attempt| attempt.current(&members(&[7]))).unwrap_err();
+    site.refuses_reads.set(false);
+    assert!(!site.is_due(DAY, &[7]));
+    assert_eq!((site.days(), site.unverified.get()), (vec![1], None));
 }

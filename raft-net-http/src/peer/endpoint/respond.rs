@@ -10,13 +10,10 @@ use actix_web::{
 use futures_util::future::select;
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{Endpoint, rejection};
+use super::{Endpoint, admit::admit, rejection};
 use crate::{
     common::close_after::close_after,
-    peer::{
-        handshake::{FROM_HEADER, JOIN_HEADER, REQUEST_HEADER},
-        join,
-    },
+    peer::handshake::{FROM_HEADER, JOIN_HEADER, REQUEST_HEADER},
 };
 
 /// If the other node reads no answer for this long, its connection is closed.
@@ -39,9 +36,9 @@ pub(crate) async fn respond(
         Ok(from) => from,
         Err(error) => return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner())),
     };
-    let admit = endpoint.joinable.as_ref().map(|nodes| move |address| join::admit(nodes, from, address));
+    let join = endpoint.joinable.as_ref().map(|nodes| move |address| admit(nodes, from, address));
     let (header, respond, refusal): (&str, Option<&dyn Fn(String) -> _>, &str) = match joins {
-        true => (JOIN_HEADER, admit.as_ref().map(|it| it as _), NO_JOINS),
+        true => (JOIN_HEADER, join.as_ref().map(|it| it as _), NO_JOINS),
         false => (REQUEST_HEADER, endpoint.responder.get().map(|it| it as _), NO_REQUESTS),
     };
     let text = request.headers().get(header).and_then(|value| value.to_str().ok());

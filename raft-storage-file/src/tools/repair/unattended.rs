@@ -9,7 +9,7 @@ use std::{
 
 use raft_actor::storage::StorageError;
 
-use super::{Repaired, refuse, repair};
+use super::{Repaired, refuse, repair_with};
 use crate::{
     Identity,
     disk::{Disk, RealDisk},
@@ -23,15 +23,15 @@ const LAST_REPAIR: &str = ".self-repair";
 /// Damage that repeats sooner suggests a failing disk.
 const INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Checks the data directory of a node that is about to start, and [repairs](repair) any damage. Returns
-/// whether it has repaired something.
+/// Checks the data directory of a node that is about to start, and [repairs](super::repair) any damage.
+/// Returns whether it has repaired something.
 ///
 /// If the state is in a database, or the snapshots are elsewhere, pass the directory of the log instead. Then
 /// only damage in the log counts, because the node may start without an intact snapshot in its files.
 ///
 /// It changes nothing if the other voters of a group could not elect a leader without this node, if the last
-/// such repair is less than a day old, or if [`repair`] refuses. It logs the reason, and the start then fails
-/// as it would without this call.
+/// such repair is less than a day old, or if [`repair`](super::repair) refuses. It logs the reason, and the
+/// start then fails as it would without this call.
 pub fn self_repair(folder: &Path, node: Identity) -> bool {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     // The node itself reports all other problems, such as a directory that is in use or has another owner.
@@ -74,7 +74,8 @@ fn repair_if_replicated(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Repaired,
             record.display()
         ));
     }
-    if let Some(loss) = repair(disk, folder, false)?.losses.iter().find(|loss| !loss.is_replicated) {
+    let repair = |really: bool| repair_with(disk, folder, really, true);
+    if let Some(loss) = repair(false)?.losses.iter().find(|loss| !loss.is_replicated) {
         return refuse(format!(
             "{} would lose entries or a vote, and its readable files show no quorum of other voters",
             loss.folder.display()
@@ -86,5 +87,5 @@ fn repair_if_replicated(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Repaired,
         file.sync_all()
     });
     recorded.map_err(io_error("write", &record))?;
-    repair(disk, folder, true)
+    repair(true)
 }

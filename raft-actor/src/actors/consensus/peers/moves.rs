@@ -1,8 +1,9 @@
 //! Records the new address of a member in the log, if [`Config::self_repair`](crate::Config) is on.
 //!
-//! The leader watches all members, and each follower watches the leader. If such a peer has responded for a
-//! while at an address that it has announced, the node tests the logged address. Only if that fails does it
-//! ask for the change. So the log keeps an address that an operator has chosen, for as long as it works.
+//! If a node has reached a peer for a while at an address that the peer has announced, it tests the logged
+//! address. If that fails, it reports the move to the leader. The leader records the address once all other
+//! members have reported the same one, apart from silent learners. So the log keeps an address for as long as
+//! any member needs it, and never gets one that a member can't reach.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,19 +17,22 @@ use crate::{
     types::{LogId, NodeId, Time},
 };
 
-/// How long a peer must respond at its new address.
-const WAIT: Duration = Duration::from_secs(10);
+/// How long a node waits before each test of a logged address.
+const PROBE_EVERY: Duration = Duration::from_secs(10);
 
-/// The leader refuses a change while another one is in progress.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A report counts until the next one is overdue. A test can take several timeouts of the transport.
+const REPORT_VALID_FOR: Duration = Duration::from_secs(20);
 
 type ChangeResult = Result<LogId, ChangeError>;
 
 #[derive(Default)]
 pub(super) struct Moves {
+    /// The peers that this node reaches elsewhere than the log says.
     peers: BTreeMap<NodeId, Move>,
-    /// The changes in progress, each with the text of its event.
-    changes: Vec<(oneshot::Receiver<ChangeResult>, String)>,
+    /// On the leader: the new address and the time of each report, by the moved node and the sender.
+    reports: BTreeMap<(NodeId, NodeId), (String, Time)>,
+    /// The leader's change in progress, with the text of its event.
+    change: Option<(oneshot::Receiver<ChangeResult>, String)>,
 }
 
 struct Move {
@@ -39,58 +43,82 @@ struct Move {
 }
 
 impl Peers {
-    /// Tests the logged addresses that are due. Returns the events of the changes that have succeeded.
-    pub(crate) fn follow_moves(&mut self, raft: &Raft, now: Time) -> Vec<String> {
+    /// Tests the logged addresses that are due.
+    pub(crate) fn probe_moved(&mut self, now: Time) {
         let mut before: BTreeMap<NodeId, Move> = std::mem::take(&mut self.moves.peers);
         for (node, logged, current) in self.addresses.moved() {
             let Some(peer) = self.connected.get(&node).filter(|peer| peer.is_reachable) else { continue };
-            // The core has checked the identity of such a peer.
-            let responds = raft.leader() == Some(node)
-                || (raft.leader() == Some(raft.id()) && !raft.unresponsive_peers(now).contains(&node));
-            if !responds || !raft.membership().contains(node) {
-                continue;
-            }
             let same = before.remove(&node).filter(|it| (&it.logged, &it.current) == (logged, current));
-            let mut probe_at: Option<Time> = same.map_or(Some(now.after(WAIT)), |it| it.probe_at);
+            let mut probe_at: Option<Time> = same.map_or(Some(now.after(PROBE_EVERY)), |it| it.probe_at);
             if probe_at.take_if(|due| *due <= now).is_some() {
                 peer.replicator.send(ToReplicator::Probe(logged.clone()));
             }
             let (logged, current) = (logged.clone(), current.clone());
             self.moves.peers.insert(node, Move { logged, current, probe_at });
         }
-        let mut actions: Vec<String> = Vec::new();
-        self.moves.changes.retain_mut(|(result, action)| {
-            let result = result.try_recv();
-            actions.extend(matches!(result, Ok(Ok(_))).then(|| action.clone()));
-            result == Err(TryRecvError::Empty)
-        });
-        actions
     }
 
-    /// Returns the change that records the current address of the peer, and the channel for its result.
+    /// Returns the report for the leader.
     pub(crate) fn probe_failed(
         &mut self,
         node: NodeId,
         address: &str,
+        now: Time,
+    ) -> Option<MembershipChange> {
+        let moved: &mut Move = self.moves.peers.get_mut(&node).filter(|it| it.logged == address)?;
+        moved.probe_at = Some(now.after(PROBE_EVERY));
+        Some(MembershipChange::with_reported_move(node, &moved.current))
+    }
+
+    /// Called for each membership change that the node `from` asks for.
+    pub(crate) fn note_change(&mut self, from: NodeId, change: &MembershipChange, raft: &Raft, now: Time) {
+        let is_member = |node: NodeId| raft.leader() == Some(raft.id()) && raft.membership().contains(node);
+        if let Some((node, address)) = change.reported_move().filter(|it| is_member(it.0) && is_member(from))
+        {
+            self.moves.reports.insert((node, from), (address.to_owned(), now));
+        }
+        // An empty node knows no peers to which it could announce its address. So if a member has lost its
+        // disk and its address at once, only its request to join shows where it is.
+        if let Some((node, address)) = change.requested_join()
+            && is_member(node)
+            && !raft.is_id_in_use(node, address)
+        {
+            self.address_announced(node, address.to_owned(), raft);
+        }
+    }
+
+    /// Returns a change that records a new address, and the channel for its result.
+    pub(crate) fn agreed_move(
+        &mut self,
         raft: &Raft,
         now: Time,
     ) -> Option<(MembershipChange, oneshot::Sender<ChangeResult>)> {
-        let is_logged: bool = raft.membership().address(node) == Some(address);
-        let moved: &mut Move =
-            self.moves.peers.get_mut(&node).filter(|it| is_logged && it.logged == address)?;
-        moved.probe_at = Some(now.after(RETRY_AFTER));
-        let (old, new) = (address.escape_debug(), moved.current.escape_debug());
-        let action = format!("records the address {new} of node {node}, because it has left {old}");
+        let (Moves { reports, change, .. }, members) = (&mut self.moves, raft.membership());
+        reports.retain(|(node, _), (address, at)| {
+            let is_new: bool = members.address(*node).is_some_and(|logged| logged != address);
+            is_new && now.since(*at) < REPORT_VALID_FOR && raft.leader() == Some(raft.id())
+        });
+        if reports.is_empty() || change.is_some() || !raft.may_change_unasked() {
+            return None;
+        }
+        // Only the core checks who responds at an address.
+        let silent: Vec<NodeId> = raft.unresponsive_peers(now);
+        let counts = |member: &NodeId| members.is_voter(*member) || !silent.contains(member);
+        let (&(node, _), (address, _)) = reports.iter().find(|((node, _), (address, _))| {
+            let agrees = |other: NodeId| reports.get(&(*node, other)).is_some_and(|it| it.0 == *address);
+            !silent.contains(node) && members.nodes().filter(counts).all(|it| it == *node || agrees(it))
+        })?;
+        let (old, new) = (members.address(node)?.escape_debug(), address.escape_debug());
+        let action = format!("records the address {new} of node {node}, because no member reaches {old}");
         let (reply, result) = oneshot::channel();
-        self.moves.changes.push((result, action));
-        Some((MembershipChange::new().set_address(node, &moved.current), reply))
+        *change = Some((result, action));
+        Some((MembershipChange::new().set_address(node, address), reply))
     }
 
-    /// An empty node knows no peers to which it could announce its address. So if a member has lost its disk
-    /// and its address at once, only its request to join shows where it is.
-    pub(crate) fn note_join(&mut self, change: &MembershipChange, raft: &Raft) {
-        if let Some((node, address)) = change.requested_join().filter(|it| raft.peers().contains_key(&it.0)) {
-            self.address_announced(node, address.to_owned(), raft);
-        }
+    /// Returns the text of the event if that change has succeeded.
+    pub(crate) fn recorded_move(&mut self) -> Option<String> {
+        let result = self.moves.change.as_mut()?.0.try_recv();
+        let (_, action) = self.moves.change.take_if(|_| result != Err(TryRecvError::Empty))?;
+        matches!(result, Ok(Ok(_))).then_some(action)
     }
 }

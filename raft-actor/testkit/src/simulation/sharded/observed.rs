@@ -25,8 +25,8 @@ use raft_actor::{
 
 /// A command with a tag that identifies its write.
 ///
-/// Without a command, it is a *mark*, and the tag is its routing key. The first entry of each shard is a
-/// mark, which tells the wrapper its shard.
+/// The first entry of each shard has no command, and is called a *mark*. Its tag is a routing key, from
+/// which the observed state machine learns which shard it is.
 pub(super) type Tagged<C> = (u64, Option<C>);
 
 /// The output of a [`Tagged`] command. A mark has none.
