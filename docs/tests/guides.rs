@@ -1,8 +1,6 @@
 //! The code that the guides show. Each file belongs to the page of the same name and runs as a test.
 
 mod custom_storage;
-#[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]
-mod database;
 mod feed;
 mod frameworks;
 mod reads;

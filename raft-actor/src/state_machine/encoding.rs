@@ -71,6 +71,21 @@ impl Encoding {
         }
     }
 
+    /// Encodes a value in the store of `raft-service`, like the state in a snapshot.
+    #[doc(hidden)]
+    pub fn encode_row_value(value: &impl Serialize) -> Result<Vec<u8>, StateMachineError> {
+        let mut bytes = message_pack::encode(value)?;
+        // The store has a version of its own, so a row needs no mark. Both marks have the same length.
+        bytes.truncate(bytes.len() - message_pack::STATE_MARK.len());
+        Ok(bytes)
+    }
+
+    /// Decodes such a value. Fails if `T` does not have a field that contains data.
+    #[doc(hidden)]
+    pub fn decode_row_value<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, StateMachineError> {
+        Ok(message_pack::decode_state(bytes)?)
+    }
+
     /// Encodes a command or a query.
     ///
     /// # Errors

@@ -119,7 +119,7 @@ pub struct Outbox<E> {
 }
 
 /// An [`Outbox`] has no room for an event. Refuse the command, so that its client can retry later.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, thiserror::Error)]
 #[error("the outbox is full, because its events are not delivered yet; try again later")]
 #[non_exhaustive]
 pub struct OutboxFull;
@@ -185,7 +185,17 @@ pub struct FeedView<'a> {
     pub(crate) delivered: Option<u64>,
 }
 
-impl FeedView<'_> {
+impl<'a> FeedView<'a> {
+    /// Returns the view of a queue in the store of `raft-service`. `read` visits the encoded events from a
+    /// number on, until the visitor returns `false`.
+    #[doc(hidden)]
+    pub fn of_stored_events<F>(read: &'a F, last: u64, dropped: u64, delivered: Option<u64>) -> FeedView<'a>
+    where
+        F: Fn(u64, &mut dyn FnMut(u64, Vec<u8>) -> bool) -> Result<(), StateMachineError>,
+    {
+        FeedView { queue: read, last, dropped, delivered }
+    }
+
     pub(crate) fn is_outbox(self) -> bool {
         self.delivered.is_some()
     }
@@ -215,6 +225,30 @@ impl<E: Serialize> Queue for Feed<E> {
             }
             encoded.push((*number, bytes));
         }
+        Ok(encoded)
+    }
+}
+
+impl<F: Fn(u64, &mut dyn FnMut(u64, Vec<u8>) -> bool) -> Result<(), StateMachineError>> Queue for F {
+    fn contains(&self, number: u64) -> bool {
+        let mut first = None;
+        let read = self(number, &mut |number, _| {
+            first = Some(number);
+            false
+        });
+        // An error must not move a reader to the end. `encode_after` reports it.
+        read.is_err() || first == Some(number)
+    }
+
+    fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError> {
+        let (mut encoded, mut size) = (Vec::new(), 0);
+        self(number.saturating_add(1), &mut |number, bytes| {
+            size += bytes.len();
+            if size <= PAGE_BYTES_MAX || encoded.is_empty() {
+                encoded.push((number, bytes.into()));
+            }
+            size < PAGE_BYTES_MAX && encoded.len() < PAGE_EVENTS_MAX
+        })?;
         Ok(encoded)
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use raft_actor::{
-    BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine,
+    BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine, StateMachineError,
     runtime::Runtime,
     storage::{LogStorage, SnapshotStorage},
     transport::Transport,
@@ -43,7 +43,8 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
 
     /// Returns a builder with the defaults of [`Service::start`].
     pub fn builder(state: S) -> ServiceBuilder<S> {
-        let mut builder: ServiceBuilder<S> = ServiceBuilder::new(SerdeMachine::new(state), |machine| machine);
+        let mut builder: ServiceBuilder<S> =
+            ServiceBuilder::new(Machine::Ready(SerdeMachine::new(state)), |machine| machine);
         builder.needs_snapshot_files = true;
         builder
     }
@@ -53,7 +54,7 @@ impl<M: BatchStateMachine> CustomService<M> {
     /// Returns a builder that runs `machine` as it is, with its own encoding and snapshots. Use this for a
     /// [`BatchStateMachine`], or for state that serde can't serialize.
     pub fn custom(machine: M) -> ServiceBuilder<M, M> {
-        ServiceBuilder::new(machine, |machine| machine)
+        ServiceBuilder::new(Machine::Ready(machine), |machine| machine)
     }
 }
 
@@ -67,10 +68,17 @@ pub(crate) fn exit(code: ExitCode) -> ! {
 /// A change to the builder of the node. That builder needs the node id, which comes with the settings.
 type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send>;
 
+pub(crate) enum Machine<M> {
+    Ready(M),
+    /// Repairs the log, and then opens a state in the data directory that must match the log.
+    #[cfg_attr(not(feature = "redb"), allow(dead_code))]
+    OnDisk(fn(&Settings) -> Result<M, StateMachineError>),
+}
+
 /// Replaces parts of a [`Service`], and starts it. Each part defaults to that of [`Service::start`].
 #[must_use = "a builder does nothing until you call `start`"]
 pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
-    machine: M,
+    machine: Machine<M>,
     state: fn(&M) -> &S,
     settings: Option<Settings>,
     defaults: Vec<Definition>,
@@ -84,7 +92,7 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
 }
 
 impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
-    fn new(machine: M, state: fn(&M) -> &S) -> ServiceBuilder<S, M> {
+    pub(crate) fn new(machine: Machine<M>, state: fn(&M) -> &S) -> ServiceBuilder<S, M> {
         ServiceBuilder {
             machine,
             state,
@@ -218,12 +226,16 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
                 "the setting `witness` is on, but a witness has no state; call `serve_witness`".into()
             );
         }
+        let (machine, is_repaired) = match self.machine {
+            Machine::Ready(machine) => (machine, false),
+            Machine::OnDisk(open) => (open(&settings).map_err(|error| error as Box<dyn Error>)?, true),
+        };
         let mut builder = settings
-            .configure(Node::builder(settings.node_id, Sessions::new(self.machine)))?
+            .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
             .transport(settings.transport().with_sharding(false));
         if self.needs_snapshot_files {
             storage::repair(&settings);
-        } else if !self.has_storage {
+        } else if !self.has_storage && !is_repaired {
             storage::repair_log(&settings);
         }
         if !self.has_storage {

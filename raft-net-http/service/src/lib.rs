@@ -19,6 +19,8 @@ mod sharded;
 mod sharded_builder;
 mod start_error;
 mod storage;
+#[cfg(feature = "redb")]
+pub mod store;
 mod strict_json;
 #[cfg(feature = "testing")]
 pub mod testing;

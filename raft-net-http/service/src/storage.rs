@@ -17,9 +17,12 @@ const MAP_LOG: &str = "group0/raft";
 /// Runs the checks of `--check-config`: those of every node, and those of [`open_log`].
 pub(crate) fn check(settings: &Settings) -> Result<(), SettingsError> {
     let is_new: bool = FileLog::is_new(settings.data.join("raft"));
-    let data: Result<(), Box<dyn Error>> =
-        log_directory(settings).and_then(|directory| Ok(identity(settings).check_folder(directory)?));
-    all_problems(settings.check_one_group(is_new), data)
+    all_problems(settings.check_one_group(is_new), check_log(settings))
+}
+
+/// Refuses the data directory of another node, or of another kind of program.
+pub(crate) fn check_log(settings: &Settings) -> Result<(), Box<dyn Error>> {
+    Ok(identity(settings).check_folder(log_directory(settings)?)?)
 }
 
 /// Does the same as [`check`] for a sharded node. Without `uses_files`, it leaves out [`group_storage`].

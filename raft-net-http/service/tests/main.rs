@@ -19,6 +19,7 @@ mod self_repair;
 mod sharded;
 mod sharded_data;
 mod shutdown;
+mod store;
 mod support;
 mod testing;
 mod threads;

@@ -12,7 +12,7 @@ use raft_storage_file::{FileSnapshots, Identity};
 use crate::support::{Counters, add, patient};
 
 /// Damages the log of a node that restarts.
-fn damaged(mut settings: Settings, log: &str) -> Settings {
+pub(crate) fn damaged(mut settings: Settings, log: &str) -> Settings {
     for file in fs::read_dir(settings.data.join(log).join("log")).into_iter().flatten() {
         let file = file.unwrap().path();
         if file.extension().is_some_and(|it| it == "seg") {

@@ -1,0 +1,109 @@
+//! A state on disk, in typed tables. Needs the feature `redb`.
+//!
+//! Implement [`Store`], and start the service with [`builder`]. The book's guide *Keep the state in a
+//! database* has a complete program.
+
+mod database;
+mod directory;
+mod error;
+mod key;
+mod machine;
+mod queue;
+mod snapshot;
+mod table;
+mod transaction;
+
+use raft_actor::{ClusterTime, Position};
+use serde::{Serialize, de::DeserializeOwned};
+
+pub use self::{
+    error::StoreError,
+    key::Key,
+    machine::StoreMachine,
+    queue::{FeedTable, OutboxTable},
+    table::{AnyTable, Table},
+    transaction::{Rows, Transaction, View},
+};
+use crate::{Service, ServiceBuilder, builder::Machine};
+
+/// The result of an access to the tables.
+pub type StoreResult<T> = Result<T, StoreError>;
+
+/// A [`Service`] that runs the store `S`. Its reads get a [`View`].
+pub type StoreService<S> = Service<View<'static>, StoreMachine<S>>;
+
+/// Returns a builder with the defaults of [`Service::start`]. The service keeps its database in the directory
+/// `store` of the data directory.
+pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
+    ServiceBuilder::new(Machine::OnDisk(StoreMachine::open), StoreMachine::view)
+}
+
+/// Your tables, and the code that applies commands to them.
+///
+/// The contract of [`StateMachine`](crate::StateMachine) applies. The functions have no `self`, because the
+/// tables are the whole state.
+pub trait Store: 'static {
+    /// A command that clients can submit.
+    type Command: Serialize + DeserializeOwned + Send + 'static;
+
+    /// The result of a command, including any mistake of the client.
+    type Output: Serialize + DeserializeOwned + Send + 'static;
+
+    /// All tables, with at most one [`FeedTable`] and one [`OutboxTable`]. An access to another one fails.
+    const TABLES: &[&dyn AnyTable];
+
+    /// See [`StateMachine::version`](crate::StateMachine::version). Default: 1.
+    const VERSION: u32 = 1;
+
+    /// The size of the database's cache. A node needs two while it installs a snapshot. Default: 64 MiB.
+    const CACHE_BYTES: usize = 64 << 20;
+
+    /// Applies a committed command. Its changes stay whatever the output is, so check before you write.
+    ///
+    /// # Errors
+    ///
+    /// Any error of the transaction stops the node, even if this function ignores it.
+    fn apply(tables: &mut Transaction<'_>, at: Position, command: Self::Command)
+    -> StoreResult<Self::Output>;
+
+    /// See [`StateMachine::since`](crate::StateMachine::since).
+    fn since(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
+
+    /// See [`StateMachine::next_deadline`](crate::StateMachine::next_deadline). Keep the deadlines in a table
+    /// whose keys begin with the time, and return the first one.
+    fn next_deadline(tables: &View<'_>) -> StoreResult<Option<ClusterTime>> {
+        let _ = tables;
+        Ok(None)
+    }
+
+    /// See [`StateMachine::fire`](crate::StateMachine::fire).
+    fn fire(tables: &mut Transaction<'_>, at: Position) -> StoreResult<()> {
+        let _ = (tables, at);
+        Ok(())
+    }
+
+    /// See [`StateMachine::raise_counters`](crate::StateMachine::raise_counters). It must be idempotent.
+    fn raise_counters(tables: &mut Transaction<'_>, floor: u64) -> StoreResult<()> {
+        let _ = (tables, floor);
+        Ok(())
+    }
+}
+
+/// The [`Queries`](crate::Queries) of a store, for [`Service::with_queries`].
+pub trait StoreQueries: Store {
+    /// A query that clients can send.
+    type Query: Serialize + DeserializeOwned + Send + 'static;
+
+    /// The answer to a query.
+    type Answer: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Answers a query at the cluster time `now`.
+    ///
+    /// # Errors
+    ///
+    /// After any error of the view, the query fails, even if this function ignores the error.
+    fn answer(tables: &View<'_>, now: ClusterTime, query: Self::Query) -> StoreResult<Self::Answer>;
+}

@@ -1,0 +1,195 @@
+//! The directory `store`: opens its database, replaces it, and puts a damaged one aside.
+
+use std::{
+    fs::{self, File},
+    io,
+    ops::Bound,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
+
+use raft_actor::{Encoding, StateMachineError, entry::SnapshotMeta, state_machine::Records};
+use raft_net_http::Settings;
+use raft_storage_file::{
+    disk::{Disk, RealDisk},
+    inspect::inspect,
+};
+
+use super::{
+    database::{DAMAGE_NOTE, Database, Health, ROWS, Row, store_records, with_checksum},
+    error::StoreError,
+};
+use crate::storage;
+
+const CURRENT: &str = "state.redb";
+const UNFINISHED: &str = "state.part";
+
+/// A stopped node in the same process may still be closing the file.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Damage that repeats sooner suggests a failing disk.
+const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
+
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    pub(super) cache_bytes: usize,
+}
+
+impl Directory {
+    /// Opens or creates the database, and passes it to `load`. With `self_repair`, replaces an unusable one
+    /// with an empty one, which the log or the leader fills.
+    pub(super) fn open<T>(
+        &self,
+        settings: &Settings,
+        load: impl Fn(Database) -> Result<T, StoreError>,
+    ) -> Result<T, StateMachineError> {
+        storage::repair_log(settings);
+        storage::check_log(settings).map_err(|error| error.to_string())?;
+        let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
+        if current.try_exists().map_err(failed("find", &current))? {
+            if !note.exists() {
+                match self.open_current().and_then(|it| Ok((it.records()?, load(it)?))) {
+                    Ok((records, _)) if settings.raft.self_repair && is_ahead_of_log(&records, settings) => {}
+                    Ok((_, loaded)) => return Ok(loaded),
+                    Err(_) if note.exists() => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            let problem = match fs::read_to_string(&note) {
+                Ok(cause) => format!("is damaged, according to {} ({cause})", note.display()),
+                Err(_) => "contains entries that the repaired log has lost".to_owned(),
+            };
+            self.put_aside(&problem, settings)?;
+        }
+        RealDisk.create_folder(&self.path).map_err(failed("create", &self.path))?;
+        Ok(load(self.replace(&Records::new(), &mut || Ok(None))?)?)
+    }
+
+    fn open_current(&self) -> Result<Database, StoreError> {
+        let (path, health, began) = (self.path.join(CURRENT), Health::new(&self.path, true), Instant::now());
+        let (redb, file) = health.guard(|| {
+            loop {
+                match redb::Builder::new().set_cache_size(self.cache_bytes).open(&path) {
+                    Err(redb::DatabaseError::DatabaseAlreadyOpen) if began.elapsed() < LOCK_TIMEOUT => {
+                        thread::sleep(Duration::from_millis(10));
+                    }
+                    opened => return Ok((opened?, File::options().write(true).open(&path)?)),
+                }
+            }
+        })?;
+        // A crash during an install leaves this file, which only wastes space.
+        let _ = remove(&self.path.join(UNFINISHED));
+        Ok(Database { redb, health, file })
+    }
+
+    fn put_aside(&self, problem: &str, settings: &Settings) -> Result<(), String> {
+        let current = self.path.join(CURRENT);
+        let problem = format!("{} {problem}", current.display());
+        let advice = "if another node has the state, move the database away, and otherwise restore a backup";
+        if !settings.raft.self_repair {
+            return Err(format!("{problem}; {advice}"));
+        }
+        let aside = |number: u32| current.with_added_extension(format!("damaged-{number}"));
+        let mut number = 1;
+        while let Ok(time) = fs::metadata(aside(number)).and_then(|file| file.modified()) {
+            if time.elapsed().unwrap_or_else(|ahead| ahead.duration()) < REPAIR_INTERVAL_MIN {
+                return Err(format!(
+                    "{problem}, less than a day after a self-repair; check the disk; {advice}"
+                ));
+            }
+            number += 1;
+        }
+        let dated =
+            File::options().write(true).open(&current).and_then(|it| it.set_modified(SystemTime::now()));
+        dated.and_then(|()| fs::rename(&current, aside(number))).map_err(failed("rename", &current))?;
+        let (node, put_aside) = (settings.node_id, aside(number));
+        tracing::warn!(%node, ?put_aside, "self-repair: starts with an empty database, because {problem}");
+        Ok(())
+    }
+
+    /// Writes a new database with these ascending rows, and renames it over the current one. After an error,
+    /// such as a full disk, the current one is unchanged and usable.
+    pub(super) fn replace(
+        &self,
+        records: &Records,
+        next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
+    ) -> Result<Database, StateMachineError> {
+        let unfinished = self.path.join(UNFINISHED);
+        let renamed = self.fill(&unfinished, records, next_row).and_then(|database| {
+            fs::rename(&unfinished, self.path.join(CURRENT)).map_err(failed("rename", &unfinished))?;
+            Ok(database)
+        });
+        let mut database = renamed.inspect_err(|_| drop(remove(&unfinished)))?;
+        database.health = Health::new(&self.path, true);
+        // The old file is gone, so an error belongs to the new database, whose next access returns it.
+        let _ = database.health.guard(|| {
+            remove(&self.path.join(DAMAGE_NOTE))?;
+            Ok(RealDisk.sync_folder(&self.path)?)
+        });
+        Ok(database)
+    }
+
+    fn fill(
+        &self,
+        path: &Path,
+        records: &Records,
+        next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
+    ) -> Result<Database, StateMachineError> {
+        let health = Health::new(&self.path, false);
+        let (redb, file) = health.guard(|| {
+            remove(path)?;
+            // redb would make the file readable for other users.
+            RealDisk.create(path)?;
+            let redb = redb::Builder::new().set_cache_size(self.cache_bytes).create(path)?;
+            Ok((redb, File::options().write(true).open(path)?))
+        })?;
+        let mut next = next_row()?;
+        loop {
+            let mut write = health.guard(|| Ok(redb.begin_write()?))?;
+            write.set_quick_repair(true);
+            let mut rows = health.guard(|| Ok(write.open_table(ROWS)?))?;
+            let mut end = health.guard(|| Ok(rows.upper_bound_mut(Bound::<&[u8]>::Unbounded)?))?;
+            let mut bytes = 0;
+            // redb tracks the pages of a transaction in memory, so a large snapshot needs several.
+            while let Some((key, value)) = next.take_if(|_| bytes <= self.cache_bytes / 4) {
+                bytes += key.len() + value.len();
+                health.guard(|| Ok(end.insert_before(&*key, &*with_checksum(&key, value))?))?;
+                next = next_row()?;
+            }
+            health.guard(|| Ok(end.close()?))?;
+            drop(rows);
+            if next.is_none() {
+                let records = records.clone().into_iter().map(|(key, value)| (key, Some(value)));
+                health.guard(|| store_records(&write, records.collect()))?;
+            }
+            health.guard(|| Ok(write.commit()?))?;
+            if next.is_none() {
+                return Ok(Database { redb, health, file });
+            }
+        }
+    }
+}
+
+/// Returns whether a repair has cut off entries that the database contains. The node can't start with both.
+fn is_ahead_of_log(records: &Records, settings: &Settings) -> bool {
+    let position = records.get(&b"position"[..]).map(|it| Encoding::Postcard.decode::<SnapshotMeta>(it));
+    let Some(Ok(position)) = position else { return false };
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    inspect(&disk, &settings.data.join("raft")).is_ok_and(|report| {
+        let mut logs = report.logs.iter().filter_map(|log| log.content);
+        logs.any(|log| log.hard_state.fence.is_some() && log.last.index < position.last.index)
+    })
+}
+
+fn remove(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("cannot {verb} {}: {error}; check the disk and the permissions", path.display())
+}

@@ -1,0 +1,39 @@
+//! The error of an access to the tables.
+
+use std::fmt;
+
+use raft_actor_client::ApiError;
+
+use crate::{Done, Error, ErrorKind};
+
+/// The database has failed, or a table does not match its declaration. Pass it on with `?`.
+///
+/// Only the store creates this error, so it is never the result of a command.
+#[derive(Clone, Debug)]
+pub struct StoreError(pub(super) String);
+
+impl StoreError {
+    pub(super) fn undecodable(table: &str, cause: impl fmt::Display) -> StoreError {
+        StoreError(format!(
+            "cannot decode a row of the table `{table}`: {cause}; run a build whose types match the data"
+        ))
+    }
+}
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for StoreError {}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Error {
+        // The cause can quote paths and stored values, which a client must not see.
+        tracing::error!("a read has failed: {error}");
+        let message = "this node cannot read its database; use another node, and see the log of this one";
+        // The handler may have written before it read.
+        ApiError { done: Done::Maybe, ..ApiError::new(ErrorKind::Unavailable, message) }.into()
+    }
+}

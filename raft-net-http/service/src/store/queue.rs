@@ -1,0 +1,217 @@
+//! The feed and the outbox, with one row per event.
+
+use std::{marker::PhantomData, ops::Bound, sync::Arc};
+
+use raft_actor::{FeedView, OutboxFull, Position, StateMachineError};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{
+    database::Database,
+    error::StoreError,
+    key::{after, row_key},
+    table::{Declared, Kind, Table},
+    transaction::{Transaction, View},
+};
+
+/// The row of a queue that has the empty key. Snapshots contain the names of the fields.
+#[derive(Default, Serialize, Deserialize)]
+struct Head {
+    /// The numbers of the latest event, of the last one that has left, and of the last acknowledged one.
+    last: u64,
+    dropped: u64,
+    delivered: u64,
+    /// How many events the queue has, and how many of them await their delivery.
+    length: u64,
+    pending: u64,
+}
+
+/// A [`Feed`](crate::Feed) on disk, which [`Service::follow`](crate::Service::follow) reads.
+#[derive(Debug)]
+pub struct FeedTable<E> {
+    name: &'static str,
+    capacity: u64,
+    event: PhantomData<fn() -> E>,
+}
+
+impl<E> FeedTable<E> {
+    /// Declares a feed that keeps the latest `capacity` events, but at least one.
+    ///
+    /// All nodes must use the same capacity for an entry. To change it in a release, declare a second
+    /// constant with the same name, and choose between the two by [`Position::version`].
+    pub const fn new(name: &'static str, capacity: u64) -> FeedTable<E> {
+        FeedTable { name, capacity: if capacity == 0 { 1 } else { capacity }, event: PhantomData }
+    }
+
+    fn events(&self) -> Table<u64, E> {
+        Table::new(self.name)
+    }
+}
+
+/// An [`Outbox`](crate::Outbox) on disk, which [`Service::deliver`](crate::Service::deliver) delivers.
+/// Readers follow it if the store has no [`FeedTable`].
+#[derive(Debug)]
+pub struct OutboxTable<E>(FeedTable<E>);
+
+impl<E> OutboxTable<E> {
+    /// Declares an outbox for `capacity` events. The rules of [`FeedTable::new`] apply.
+    pub const fn new(name: &'static str, capacity: u64) -> OutboxTable<E> {
+        OutboxTable(FeedTable::new(name, capacity))
+    }
+}
+
+fn head_of(queue: &'static str) -> Table<(), Head> {
+    Table::new(queue)
+}
+
+impl View<'_> {
+    /// Returns the number of the latest event that readers can follow, or 0. See
+    /// [`Feed::last_number`](crate::Feed::last_number).
+    pub fn last_event_number(&self) -> Result<u64, StoreError> {
+        let queue = self.schema.of_kind(Kind::Feed).or(self.schema.of_kind(Kind::Outbox));
+        queue.map_or(Ok(0), |queue| Ok(self.head(queue.identity().0)?.last))
+    }
+
+    /// Returns how many more events fit into the outbox.
+    pub fn room<E>(&self, outbox: OutboxTable<E>) -> Result<u64, StoreError> {
+        Ok(outbox.0.capacity.saturating_sub(self.head(outbox.0.name)?.pending))
+    }
+
+    fn head(&self, queue: &'static str) -> Result<Head, StoreError> {
+        Ok(self.get(head_of(queue), &())?.unwrap_or_default())
+    }
+}
+
+impl Transaction<'_> {
+    /// Adds an event to the feed, and returns its number. A full feed drops its oldest event.
+    pub fn publish<E: Serialize + DeserializeOwned>(
+        &mut self,
+        feed: FeedTable<E>,
+        at: Position,
+        event: &E,
+    ) -> Result<u64, StoreError> {
+        self.push(self.head(feed.name)?, feed, at, event)
+    }
+
+    /// Adds an event to the outbox, and returns its number, unless the outbox is full. Call this before you
+    /// change other tables.
+    pub fn enqueue<E: Serialize + DeserializeOwned>(
+        &mut self,
+        outbox: OutboxTable<E>,
+        at: Position,
+        event: &E,
+    ) -> Result<Result<u64, OutboxFull>, StoreError> {
+        let head = self.head(outbox.0.name)?;
+        if head.pending >= outbox.0.capacity {
+            return Ok(Err(OutboxFull::default()));
+        }
+        self.push(Head { pending: head.pending + 1, ..head }, outbox.0, at, event).map(Ok)
+    }
+
+    /// Records that the events through `number` are delivered. Call this when you apply the command that you
+    /// have passed to [`Service::deliver`](crate::Service::deliver).
+    pub fn acknowledge<E: Serialize + DeserializeOwned>(
+        &mut self,
+        outbox: OutboxTable<E>,
+        number: u64,
+    ) -> Result<(), StoreError> {
+        let mut head = self.head(outbox.0.name)?;
+        for row in
+            self.range(outbox.0.events(), (Bound::Excluded(head.delivered), Bound::Included(number)))?
+        {
+            (head.delivered, head.pending) = (row?.0, head.pending.saturating_sub(1));
+        }
+        self.insert(head_of(outbox.0.name), &(), &head)
+    }
+
+    fn push<E: Serialize + DeserializeOwned>(
+        &mut self,
+        mut head: Head,
+        queue: FeedTable<E>,
+        at: Position,
+        event: &E,
+    ) -> Result<u64, StoreError> {
+        while head.length >= queue.capacity {
+            let Some(oldest) = self.range(queue.events(), 0..)?.next() else { break };
+            (head.dropped, head.length) = (oldest?.0, head.length - 1);
+            self.remove(queue.events(), &head.dropped)?;
+        }
+        (head.last, head.length) = (head.last.saturating_add(1).max(at.id.index.0), head.length + 1);
+        self.insert(queue.events(), &head.last, event)?;
+        self.insert(head_of(queue.name), &(), &head)?;
+        Ok(head.last)
+    }
+}
+
+impl<E: Serialize + DeserializeOwned> Declared for FeedTable<E> {
+    fn identity(&self) -> (&'static str, Kind) {
+        (self.name, Kind::Feed)
+    }
+
+    fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError> {
+        match key {
+            [] => head_of(self.name).hash_row(key, value),
+            _ => self.events().hash_row(key, value),
+        }
+    }
+
+    fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError> {
+        self.events().transcode(value)
+    }
+}
+
+impl<E: Serialize + DeserializeOwned> Declared for OutboxTable<E> {
+    fn identity(&self) -> (&'static str, Kind) {
+        (self.0.name, Kind::Outbox)
+    }
+
+    fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError> {
+        self.0.hash_row(key, value)
+    }
+
+    fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError> {
+        self.0.transcode(value)
+    }
+}
+
+type Visit<'a> = &'a mut dyn FnMut(u64, Vec<u8>) -> bool;
+type ReadEvents = Box<dyn Fn(u64, Visit<'_>) -> Result<(), StateMachineError> + Send>;
+
+/// The node's access to a queue between two commits.
+pub(super) struct QueueReader {
+    head: Head,
+    kind: Kind,
+    read: ReadEvents,
+}
+
+impl QueueReader {
+    pub(super) fn of(
+        kind: Kind,
+        view: &View<'_>,
+        database: &Arc<Database>,
+    ) -> Result<Option<QueueReader>, StoreError> {
+        let Some(queue) = view.schema.of_kind(kind) else { return Ok(None) };
+        let (name, schema, database) = (queue.identity().0, view.schema, database.clone());
+        let read: ReadEvents = Box::new(move |first, visit| {
+            let view = View::latest(&database, schema)?;
+            for row in view.scan(&row_key(name, &first), Some(&after(row_key(name, &()))))? {
+                let (key, value) = row?;
+                let number = u64::from_be_bytes(*key.last_chunk().ok_or("an event has no number")?);
+                if !visit(number, queue.transcode(&value)?) {
+                    break;
+                }
+            }
+            Ok(())
+        });
+        Ok(Some(QueueReader { head: view.head(name)?, kind, read }))
+    }
+
+    pub(super) fn view(&self) -> FeedView<'_> {
+        let Head { last, dropped, delivered, .. } = self.head;
+        FeedView::of_stored_events(
+            &self.read,
+            last,
+            dropped,
+            (self.kind == Kind::Outbox).then_some(delivered),
+        )
+    }
+}

@@ -1,0 +1,91 @@
+//! The snapshot of a store, and its digest. `docs/src/reference/file-format.md` describes the format.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+
+use raft_actor::StateMachineError;
+
+use super::{database::Row, table::Schema, transaction::View};
+
+/// The last byte is the version of the format.
+const MARK: [u8; 8] = *b"\xC1store\xC1\x01";
+
+pub(super) fn write(view: &View<'_>, writer: &mut dyn Write) -> io::Result<()> {
+    writer.write_all(&MARK)?;
+    for row in view.scan(&[], None).map_err(io::Error::other)? {
+        let (key, value) = row.map_err(io::Error::other)?;
+        write_part(&key, writer)?;
+        write_part(&value, writer)?;
+    }
+    write_part(&[], writer)
+}
+
+/// Writes bytes that are equal for equal states.
+pub(super) fn write_hashes(view: &View<'_>, writer: &mut dyn Write) -> io::Result<()> {
+    for row in view.scan(&[], None).map_err(io::Error::other)? {
+        let (key, value) = row.map_err(io::Error::other)?;
+        writer.write_all(&key)?;
+        writer.write_all(&view.schema.hash_row(&key, &value).map_err(io::Error::other)?.to_le_bytes())?;
+    }
+    Ok(())
+}
+
+fn write_part(bytes: &[u8], writer: &mut dyn Write) -> io::Result<()> {
+    writer.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
+    writer.write_all(bytes)
+}
+
+/// Reads the rows of a snapshot, and checks that this build can decode them.
+pub(super) struct Reader<'a> {
+    bytes: BufReader<&'a mut dyn Read>,
+    schema: Schema,
+    previous_key: Vec<u8>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(bytes: &'a mut dyn Read, schema: Schema) -> Result<Reader<'a>, StateMachineError> {
+        let mut mark = Vec::new();
+        bytes.take(MARK.len() as u64).read_to_end(&mut mark)?;
+        match mark.strip_prefix(&MARK[..7]) {
+            _ if mark == MARK => {
+                Ok(Reader { bytes: BufReader::new(bytes), schema, previous_key: Vec::new() })
+            }
+            Some([version]) => {
+                Err(format!("the snapshot has format {version} of the store; upgrade raft-service").into())
+            }
+            _ => {
+                Err("the snapshot is not that of a store; start the program that has written it, or start a \
+                      new cluster and copy the data with a client"
+                    .into())
+            }
+        }
+    }
+
+    pub(super) fn next_row(&mut self) -> Result<Option<Row>, StateMachineError> {
+        let key = self.part()?;
+        // The storage verifies its last checksum when a reader reaches the end.
+        if key.is_empty() && self.bytes.fill_buf()?.is_empty() {
+            return Ok(None);
+        }
+        if key <= self.previous_key {
+            return Err("the keys in the snapshot do not ascend; use another snapshot or backup".into());
+        }
+        self.previous_key.clone_from(&key);
+        let value = self.part()?;
+        self.schema.hash_row(&key, &value)?;
+        Ok(Some((key, value)))
+    }
+
+    fn part(&mut self) -> Result<Vec<u8>, StateMachineError> {
+        let length = u32::from_le_bytes(self.exactly(4)?[..].try_into()?);
+        self.exactly(length as usize)
+    }
+
+    fn exactly(&mut self, length: usize) -> Result<Vec<u8>, StateMachineError> {
+        // A wrong length must not allocate gigabytes.
+        let mut bytes = Vec::with_capacity(length.min(1 << 20));
+        if self.bytes.by_ref().take(length as u64).read_to_end(&mut bytes)? < length {
+            return Err("the snapshot ends too early; use another snapshot or backup".into());
+        }
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,113 @@
+//! The declarations of tables.
+
+use std::marker::PhantomData;
+
+use raft_actor::{Digest, Encoding, StateMachineError};
+use serde::{Serialize, de::DeserializeOwned};
+
+pub(super) use self::sealed::{Declared, Kind};
+use super::{
+    error::StoreError,
+    key::{Encode, Key},
+};
+
+/// An ordered map on disk. Declare it as a constant, and list it in [`Store::TABLES`](super::Store::TABLES).
+///
+/// Values use MessagePack, so a release can add a field with a default. The name and the type of the keys
+/// must never change.
+#[derive(Debug)]
+pub struct Table<K, V> {
+    pub(super) name: &'static str,
+    types: PhantomData<fn() -> (K, V)>,
+}
+
+impl<K, V> Table<K, V> {
+    /// Declares a table. Every row stores the name, so keep it short.
+    pub const fn new(name: &'static str) -> Table<K, V> {
+        Table { name, types: PhantomData }
+    }
+}
+
+/// A [`Table`], [`FeedTable`](super::FeedTable) or [`OutboxTable`](super::OutboxTable) of any type.
+pub trait AnyTable: Declared {}
+
+impl<T: Declared> AnyTable for T {}
+
+mod sealed {
+    use raft_actor::StateMachineError;
+
+    #[derive(Clone, Copy, PartialEq)]
+    pub enum Kind {
+        Map,
+        Feed,
+        Outbox,
+    }
+
+    pub trait Declared: Sync {
+        fn identity(&self) -> (&'static str, Kind);
+
+        /// Decodes a row, and hashes its value. The bytes of equal values can differ, because of a hash map,
+        /// or because another build has written them.
+        fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError>;
+
+        /// Converts a stored value to the encoding of outputs and events.
+        fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError>;
+    }
+}
+
+impl<K: Key, V: Serialize + DeserializeOwned> Declared for Table<K, V> {
+    fn identity(&self) -> (&'static str, Kind) {
+        (self.name, Kind::Map)
+    }
+
+    fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError> {
+        Ok(Digest::of(&decode_row::<K, V>(key, value)?.1).compute()?.hash)
+    }
+
+    fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError> {
+        Ok(Encoding::MessagePack.encode(&Encoding::decode_row_value::<V>(value)?)?.into())
+    }
+}
+
+/// `key` does not include the name of the table.
+pub(super) fn decode_row<K: Key, V: Serialize + DeserializeOwned>(
+    mut key: &[u8],
+    value: &[u8],
+) -> Result<(K, V), StateMachineError> {
+    let key = K::take_from(&mut key).filter(|_| key.is_empty()).ok_or("its key has another type")?;
+    Ok((key, Encoding::decode_row_value(value)?))
+}
+
+/// The tables of a store.
+#[derive(Clone, Copy)]
+pub(super) struct Schema(pub(super) &'static [&'static dyn AnyTable]);
+
+impl Schema {
+    pub(super) fn check(self) -> Result<(), String> {
+        for (index, (name, kind)) in self.0.iter().map(|table| table.identity()).enumerate() {
+            let earlier = Schema(&self.0[..index]);
+            if earlier.named(name).is_some() {
+                return Err(format!("`Store::TABLES` has two tables named `{name}`; rename the new one"));
+            }
+            if kind != Kind::Map && earlier.of_kind(kind).is_some() {
+                return Err(format!("`{name}` is a second feed or outbox in `Store::TABLES`; merge the two"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn named(self, name: &str) -> Option<&'static dyn AnyTable> {
+        self.0.iter().copied().find(|table| table.identity().0 == name)
+    }
+
+    pub(super) fn of_kind(self, kind: Kind) -> Option<&'static dyn AnyTable> {
+        self.0.iter().copied().find(|table| table.identity().1 == kind)
+    }
+
+    /// Decodes a row of any table, and hashes its value. Returns 0 for a table that this build does not have.
+    pub(super) fn hash_row(self, mut key: &[u8], value: &[u8]) -> Result<u64, StoreError> {
+        let name = String::take_from(&mut key).ok_or_else(|| StoreError("a row names no table".into()))?;
+        let hash = self.named(&name).map_or(Ok(0), |table| table.hash_row(key, value));
+        hash.map_err(|cause| StoreError::undecodable(&name, cause))
+    }
+}

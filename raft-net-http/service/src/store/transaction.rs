@@ -1,0 +1,248 @@
+//! Reads and changes the rows of typed tables.
+
+use std::{
+    borrow::Borrow,
+    fmt,
+    ops::{Bound, Deref, RangeBounds},
+    sync::{Arc, OnceLock},
+};
+
+use raft_actor::Encoding;
+use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable, WriteTransaction};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    database::{Database, Health, ROWS, Raw, Row, verified, verified_row, with_checksum},
+    error::StoreError,
+    key::{Key, after, row_key},
+    table::{Schema, Table, decode_row},
+};
+
+/// Reads the tables at one position in the log.
+pub struct View<'a> {
+    source: Source<'a>,
+    health: Arc<Health>,
+    pub(super) schema: Schema,
+    /// The first error that the application has received.
+    error: OnceLock<StoreError>,
+}
+
+enum Source<'a> {
+    Read(ReadOnlyTable<Raw, Raw>),
+    Write(redb::Table<'a, Raw, Raw>),
+}
+
+impl<'a> View<'a> {
+    /// Returns the value of a key.
+    pub fn get<K: Key + Borrow<Q>, V: Serialize + DeserializeOwned, Q: Key + ?Sized>(
+        &self,
+        table: Table<K, V>,
+        key: &Q,
+    ) -> Result<Option<V>, StoreError> {
+        let value = self.get_raw(&self.key_in(table.name, key)?)?;
+        let decoded = value.map(|value| Encoding::decode_row_value(&value)).transpose();
+        self.noted(decoded.map_err(|cause| StoreError::undecodable(table.name, cause)))
+    }
+
+    /// Returns the rows in a range of keys, in ascending order. `..` selects the whole table.
+    pub fn range<K: Key, V>(
+        &self,
+        table: Table<K, V>,
+        range: impl RangeBounds<K>,
+    ) -> Result<Rows<'_, K, V>, StoreError> {
+        let all = self.key_in(table.name, &())?;
+        let start = match range.start_bound() {
+            Bound::Included(key) => row_key(table.name, key),
+            Bound::Excluded(key) => after(row_key(table.name, key)),
+            Bound::Unbounded => all.clone(),
+        };
+        let end = match range.end_bound() {
+            Bound::Included(key) => after(row_key(table.name, key)),
+            Bound::Excluded(key) => row_key(table.name, key),
+            Bound::Unbounded => after(all),
+        };
+        Ok(Rows::new(table, self.scan(&start, Some(&end))?))
+    }
+
+    /// Returns the rows whose key is a pair that begins with `first`, in ascending order.
+    pub fn with_prefix<A: Key + Borrow<Q>, B: Key, V, Q: Key + ?Sized>(
+        &self,
+        table: Table<(A, B), V>,
+        first: &Q,
+    ) -> Result<Rows<'_, (A, B), V>, StoreError> {
+        let start = self.key_in(table.name, first)?;
+        Ok(Rows::new(table, self.scan(&start, Some(&after(start.clone())))?))
+    }
+
+    fn new(source: Source<'a>, database: &Database, schema: Schema) -> View<'a> {
+        View { source, health: database.health.clone(), schema, error: OnceLock::new() }
+    }
+
+    pub(super) fn latest(database: &Database, schema: Schema) -> Result<View<'a>, StoreError> {
+        let rows = database.health.guard(|| Ok(database.redb.begin_read()?.open_table(ROWS)?))?;
+        Ok(View::new(Source::Read(rows), database, schema))
+    }
+
+    /// Replaces a result of the application with any error that the application has ignored.
+    pub(super) fn confirm<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        self.error.get().map_or(result, |error| Err(error.clone()))
+    }
+
+    pub(super) fn scan(&self, start: &[u8], end: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
+        let bounds =
+            (Bound::Included(start), end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start))));
+        let range = self.noted(self.health.guard(|| match &self.source {
+            Source::Read(rows) => Ok(rows.range(bounds)?),
+            Source::Write(rows) => Ok(rows.range(bounds)?),
+        }))?;
+        Ok(Scan { range: Some(range), health: &self.health, error: &self.error })
+    }
+
+    fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.noted(self.health.guard(|| {
+            let stored = match &self.source {
+                Source::Read(rows) => rows.get(key)?,
+                Source::Write(rows) => rows.get(key)?,
+            };
+            stored.map(|stored| verified(key, stored.value())).transpose()
+        }))
+    }
+
+    fn key_in<K: Key + ?Sized>(&self, table: &str, key: &K) -> Result<Vec<u8>, StoreError> {
+        let unknown = || StoreError(format!("the table `{table}` is unknown; add it to `Store::TABLES`"));
+        self.noted(self.schema.named(table).map(|_| row_key(table, key)).ok_or_else(unknown))
+    }
+
+    fn noted<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        result.inspect_err(|error| drop(self.error.set(error.clone())))
+    }
+}
+
+/// Changes the tables. It is also a [`View`] that includes these changes.
+#[derive(Debug)]
+pub struct Transaction<'a>(View<'a>);
+
+impl<'a> Transaction<'a> {
+    /// Sets the value of a key.
+    pub fn insert<K: Key + Borrow<Q>, V: Serialize, Q: Key + ?Sized>(
+        &mut self,
+        table: Table<K, V>,
+        key: &Q,
+        value: &V,
+    ) -> Result<(), StoreError> {
+        let failed =
+            |cause| StoreError(format!("cannot encode a value for the table `{}`: {cause}", table.name));
+        let value = self.noted(Encoding::encode_row_value(value).map_err(failed))?;
+        self.set(&self.key_in(table.name, key)?, Some(value)).map(drop)
+    }
+
+    /// Removes a key, and returns whether it was there.
+    pub fn remove<K: Key + Borrow<Q>, V, Q: Key + ?Sized>(
+        &mut self,
+        table: Table<K, V>,
+        key: &Q,
+    ) -> Result<bool, StoreError> {
+        self.set(&self.key_in(table.name, key)?, None)
+    }
+
+    pub(super) fn new(
+        write: &'a WriteTransaction,
+        database: &Database,
+        schema: Schema,
+    ) -> Result<Transaction<'a>, StoreError> {
+        let rows = database.health.guard(|| Ok(write.open_table(ROWS)?))?;
+        Ok(Transaction(View::new(Source::Write(rows), database, schema)))
+    }
+
+    fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
+        let Source::Write(rows) = &mut self.0.source else {
+            unreachable!("`new` opens the rows for writing")
+        };
+        let existed = self.0.health.guard(|| match value {
+            Some(value) => Ok(rows.insert(key, &*with_checksum(key, value))?.is_some()),
+            None => Ok(rows.remove(key)?.is_some()),
+        });
+        self.noted(existed)
+    }
+}
+
+impl<'a> Deref for Transaction<'a> {
+    type Target = View<'a>;
+
+    fn deref(&self) -> &View<'a> {
+        &self.0
+    }
+}
+
+/// Rows as bytes.
+pub(super) struct Scan<'a> {
+    /// `None` after an error, so that a loop that ignores errors ends.
+    range: Option<redb::Range<'a, Raw, Raw>>,
+    health: &'a Health,
+    error: &'a OnceLock<StoreError>,
+}
+
+impl Scan<'_> {
+    fn step(&mut self, is_forward: bool) -> Option<Result<Row, StoreError>> {
+        let range = self.range.as_mut()?;
+        let step = || if is_forward { range.next() } else { range.next_back() }.map(verified_row).transpose();
+        self.health.guard(step).map_err(|error| self.end(error)).transpose()
+    }
+
+    fn end(&mut self, error: StoreError) -> StoreError {
+        self.range = None;
+        self.error.get_or_init(|| error.clone());
+        error
+    }
+}
+
+impl Iterator for Scan<'_> {
+    type Item = Result<Row, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.step(true)
+    }
+}
+
+/// Reads keys and values on demand, from either end of a range. It ends after an error.
+pub struct Rows<'a, K, V> {
+    table: Table<K, V>,
+    name_bytes: usize,
+    scan: Scan<'a>,
+}
+
+impl<'a, K: Key, V> Rows<'a, K, V> {
+    fn new(table: Table<K, V>, scan: Scan<'a>) -> Rows<'a, K, V> {
+        Rows { name_bytes: row_key(table.name, &()).len(), table, scan }
+    }
+
+    fn step(&mut self, is_forward: bool) -> Option<Result<(K, V), StoreError>>
+    where
+        V: Serialize + DeserializeOwned,
+    {
+        Some(self.scan.step(is_forward)?.and_then(|(key, value)| {
+            let row = decode_row(&key[self.name_bytes..], &value);
+            row.map_err(|cause| self.scan.end(StoreError::undecodable(self.table.name, cause)))
+        }))
+    }
+}
+
+impl<K: Key, V: Serialize + DeserializeOwned> Iterator for Rows<'_, K, V> {
+    type Item = Result<(K, V), StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.step(true)
+    }
+}
+
+impl<K: Key, V: Serialize + DeserializeOwned> DoubleEndedIterator for Rows<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.step(false)
+    }
+}
+
+impl fmt::Debug for View<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("View")
+    }
+}

@@ -1,0 +1,115 @@
+//! Stores in a cluster of three.
+
+use std::fs;
+
+use raft_service::{
+    ClientConfig, ClusterTime,
+    raft_actor::{Client, NodeId},
+    raft_actor_client,
+    store::{StoreMachine, StoreService},
+    testing::Cluster,
+};
+
+use super::{Command, DATABASE, Shop, add, compact, count, serve, until};
+use crate::{
+    self_repair::damaged,
+    support::{TIMEOUT, settings},
+};
+
+async fn client(cluster: &Cluster<StoreService<Shop>>) -> Client<StoreMachine<Shop>> {
+    raft_actor_client::connect(cluster.addresses(), ClientConfig::default().with_deadline(TIMEOUT))
+        .await
+        .unwrap()
+}
+
+async fn digest(raft: &StoreService<Shop>, apples: u64) -> u64 {
+    until(raft, move |tables| count(tables, "apple") == apples).await;
+    raft.node().digest(ClusterTime(0)).await.unwrap().value.hash
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_write_counts_once_while_leaders_crash_and_lose_unflushed_commits() {
+    let mut cluster = Cluster::start(serve);
+    let (client, data) = (client(&cluster).await, cluster.node(1).settings().data.join(DATABASE));
+    let empty = fs::read(data).unwrap();
+    let writer = tokio::spawn(async move {
+        for expected in 1..=60 {
+            assert_eq!(client.write(add("apple")).await.unwrap(), expected);
+        }
+        assert_eq!(client.query("apple".into()).await.unwrap(), 60);
+    });
+    for apples in [10, 30] {
+        let leader = cluster.leader().await;
+        until(cluster.node(leader), move |tables| count(tables, "apple") >= apples).await;
+        let file = cluster.node(leader).settings().data.join(DATABASE);
+        cluster.kill(leader);
+        if apples == 30 {
+            fs::remove_file(&file).unwrap();
+            fs::write(&file, &empty).unwrap();
+        }
+        cluster.restart(leader);
+    }
+    writer.await.unwrap();
+    for id in 1..=3 {
+        until(cluster.node(id), |tables| count(tables, "apple") == 60).await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_node_and_one_with_a_damaged_database_install_a_snapshot() {
+    let mut cluster = Cluster::start(async |mut settings| {
+        settings.raft.self_repair = true;
+        serve(settings).await
+    });
+    let client = client(&cluster).await;
+    for tag in 0..10 {
+        client.write(Command::Tag("apple".into(), tag.to_string())).await.unwrap();
+    }
+    // With these rows, an install needs several transactions.
+    for name in ["fig", "pear", "plum"] {
+        client.write(Command::Tag(name.into(), "x".repeat(50_000))).await.unwrap();
+    }
+    client.write(add("apple")).await.unwrap();
+    let before = digest(cluster.node(1), 1).await;
+    for id in 1..=3 {
+        compact(cluster.node(id)).await;
+    }
+    let follower = cluster.leader().await % 3 + 1;
+    let file = cluster.node(follower).settings().data.join(DATABASE);
+    cluster.kill(follower);
+    fs::remove_file(&file).unwrap();
+    fs::write(&file, [7; 9000]).unwrap();
+    cluster.restart(follower);
+    assert!(cluster.node(follower).settings().data.join("store/state.redb.damaged-1").exists());
+
+    let data = tempfile::tempdir().unwrap();
+    let mut joining = settings(data.path(), &[]);
+    (joining.node_id, joining.join) = (NodeId(4), true);
+    joining.members.clear();
+    let new = serve(joining).await.unwrap();
+    let leader = cluster.node(cluster.leader().await).node();
+    leader.add_learner(NodeId(4), &new.settings().address).await.unwrap();
+    until(&new, |tables| count(tables, "apple") == 1).await;
+
+    // A node applies this write only if the snapshot has brought the session.
+    assert_eq!(client.write(add("apple")).await.unwrap(), 2);
+    let after = digest(&new, 2).await;
+    assert_ne!(after, before);
+    for id in 1..=3 {
+        assert_eq!(digest(cluster.node(id), 2).await, after);
+    }
+    new.node().shutdown().await;
+}
+
+#[tokio::test]
+async fn self_repair_replaces_a_database_that_is_ahead_of_the_repaired_log() {
+    let mut cluster = Cluster::start(async |settings| serve(damaged(settings, "raft")).await);
+    let (client, leader) = (client(&cluster).await, cluster.leader().await);
+    for apples in 1..=20 {
+        client.write(add("apple")).await.unwrap();
+        until(cluster.node(leader), move |tables| count(tables, "apple") == apples).await;
+    }
+    cluster.restart(leader);
+    assert!(cluster.node(leader).settings().data.join("store/state.redb.damaged-1").exists());
+    until(cluster.node(leader), |tables| count(tables, "apple") == 20).await;
+}
