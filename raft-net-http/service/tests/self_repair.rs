@@ -73,6 +73,7 @@ async fn a_program_that_keeps_its_snapshots_elsewhere_keeps_its_log() {
     });
     let leader = cluster.leader().await;
     let node = cluster.node(leader).node().clone();
+    node.read(|_| ()).await.unwrap();
     node.snapshot().await.unwrap();
     for attempt in 0.. {
         if node.status().await.first_index.0 >= 2 {
