@@ -456,6 +456,15 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         Ok(())
     }
 
+    fn restore_in_one_pass(
+        &mut self,
+        records: &Records,
+        reader: &mut dyn io::Read,
+    ) -> Result<(), StateMachineError> {
+        let (table, records) = read_table(records, reader)?;
+        self.machine.restore_in_one_pass(&records, reader).map(|()| self.table = table)
+    }
+
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         SessionTable::read_from(reader)?;
         S::check_snapshot(reader)

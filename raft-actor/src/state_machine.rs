@@ -275,6 +275,27 @@ pub trait StateMachine: Send + 'static {
         Err(MissingRestore("StateMachine").into())
     }
 
+    /// Tries to restore a snapshot without buffering it. After an error, the state is unchanged, and the node
+    /// opens the snapshot again for [`StateMachine::restore`].
+    #[doc(hidden)]
+    fn restore_in_one_pass(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        let _ = reader;
+        Err(needs_restore())
+    }
+
+    /// Return `Some(self.clone())` if the state is cheap to clone, as with the collections of
+    /// [`imbl`](https://docs.rs/imbl). [`SerdeMachine`] then computes snapshots, backups and digests from the
+    /// clone on another thread, so commands wait only for this method. Default: `None`.
+    ///
+    /// Later commands must not change the clone, so it must not share a `Mutex` or an atomic with the state.
+    /// Your own [`snapshot`](StateMachine::snapshot) and [`digest`](StateMachine::digest) take precedence.
+    fn clone_for_snapshot(&self) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
     /// Checks that [`StateMachine::restore`] can read a new snapshot or backup. Usually, this is
     /// `Self::default().restore(reader)`, which needs memory for a second copy of the state. The node calls
     /// this function on another thread, while it writes the snapshot.
@@ -439,6 +460,10 @@ pub trait Queries: BatchStateMachine {
         let _ = now;
         self.answer(query)
     }
+}
+
+fn needs_restore() -> StateMachineError {
+    "the state machine has its own format of snapshots".into()
 }
 
 /// Does what is due at the time of an entry, before the entry is applied.

@@ -327,10 +327,17 @@ impl Applier {
     /// unchanged.
     async fn restore(&mut self, snapshot: SnapshotMeta, context: &Context<ToApplier>) -> Result<(), Stop> {
         let Some((storage, _)) = self.snapshots.clone() else { return Ok(()) };
-        let reader = self.watchdog.watch(context, storage.open(snapshot.id).as_mut()).await?;
-        let reader = Box::new(ProgressReader(reader, self.watchdog.progress.clone()));
-        let contained = snapshot.clone();
-        let restored = self.on_worker(context, move |machine| machine.restore(contained, reader)).await??;
+        let machine = self.machine.as_ref().ok_or(Stop::Shutdown)?;
+        let mut in_one_pass = machine.state_machine.machine_type().tries_one_pass(&snapshot);
+        let restored = loop {
+            let reader = self.watchdog.watch(context, storage.open(snapshot.id).as_mut()).await?;
+            let reader = Box::new(ProgressReader(reader, self.watchdog.progress.clone()));
+            let contained = snapshot.clone();
+            match self.on_worker(context, move |it| it.restore(contained, reader, in_one_pass)).await?? {
+                Err(_) if in_one_pass => in_one_pass = false,
+                restored => break restored,
+            }
+        };
         if let Err(reason) = restored {
             self.watchdog.watch(context, storage.discard_received(&snapshot).as_mut()).await?;
             let snapshot = Box::new(snapshot);
@@ -568,14 +575,20 @@ impl Machine {
         &mut self,
         snapshot: SnapshotMeta,
         mut reader: Box<dyn io::Read + Send>,
+        in_one_pass: bool,
     ) -> Result<Result<(), String>, StateMachineError> {
         // A failed restore can leave a state in memory half replaced, so keep a view of the current state
         // until the restore succeeds. A database returns to its previous state by itself.
-        let is_atomic: bool = self.is_durable || self.state_machine.machine_type().restores_atomically;
+        let is_atomic =
+            in_one_pass || self.is_durable || self.state_machine.machine_type().restores_atomically;
         let previous = if is_atomic { Ok(None) } else { guarded(|| self.state_machine.snapshot()) };
         let records = Records::from([position_record(&snapshot)]);
         let SnapshotMeta { last, time, membership, membership_log_id, .. } = snapshot;
-        if let Err(error) = self.state_machine.restore(&records, &mut *reader) {
+        let restored = match in_one_pass {
+            true => self.state_machine.restore_in_one_pass(&records, &mut *reader),
+            false => self.state_machine.restore(&records, &mut *reader),
+        };
+        if let Err(error) = restored {
             let returned = if is_atomic { Ok(()) } else { self.return_to(previous) };
             returned.map_err(|why| {
                 format!(

@@ -84,15 +84,7 @@ pub(super) async fn recover(
             refuse_alone(snapshot, &state, contained.last, state_machine.version())?;
             has_lost_state = true;
         } else if let (Some(snapshots), false) = (snapshots, is_complete) {
-            let records = Records::from([position_record(snapshot)]);
-            let mut reader = snapshots.open(snapshot.id).await?;
-            let restore = move |machine: &mut dyn AnyMachine| {
-                machine.restore(&records, &mut *reader)?;
-                machine.sync()
-            };
-            let restored;
-            (state_machine, restored) = call(runtime, state_machine, restore).await?;
-            restored.map_err(StartError::Restore)?;
+            state_machine = restore(state_machine, snapshots, snapshot, runtime).await?;
             contained = snapshot.clone();
         }
         // Change the log only after the restore, because a snapshot that can't be restored must not replace
@@ -112,6 +104,32 @@ pub(super) async fn recover(
         has_lost_state,
         lacks_restore,
     })
+}
+
+async fn restore(
+    mut state_machine: Box<dyn AnyMachine>,
+    snapshots: &dyn SnapshotStorage,
+    snapshot: &SnapshotMeta,
+    runtime: &dyn Runtime,
+) -> Result<Box<dyn AnyMachine>, StartError> {
+    let mut in_one_pass = state_machine.machine_type().tries_one_pass(snapshot);
+    loop {
+        let records = Records::from([position_record(snapshot)]);
+        let mut reader = snapshots.open(snapshot.id).await?;
+        let restore = move |machine: &mut dyn AnyMachine| {
+            match in_one_pass {
+                true => machine.restore_in_one_pass(&records, &mut *reader)?,
+                false => machine.restore(&records, &mut *reader)?,
+            }
+            machine.sync()
+        };
+        let restored;
+        (state_machine, restored) = call(runtime, state_machine, restore).await?;
+        match restored {
+            Err(_) if in_one_pass => in_one_pass = false,
+            restored => return restored.map(|()| state_machine).map_err(StartError::Restore),
+        }
+    }
 }
 
 /// Returns the record of the last applied entry. A node applies only flushed entries, so it fences itself if

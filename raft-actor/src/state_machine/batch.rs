@@ -7,11 +7,11 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Digest, Encoding, FeedView, Position, RecordChange, Records, StateMachine, StateMachineError, encode,
-    fire_if_due, position_in,
+    fire_if_due, needs_restore, position_in,
 };
 use crate::{
     compat::state_machine::restore_probe::{self, MissingRestore},
-    entry::SnapshotView,
+    entry::{SnapshotMeta, SnapshotView},
     types::ClusterTime,
 };
 
@@ -160,6 +160,17 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Err(MissingRestore("BatchStateMachine").into())
     }
 
+    /// See [`StateMachine::restore_in_one_pass`].
+    #[doc(hidden)]
+    fn restore_in_one_pass(
+        &mut self,
+        records: &Records,
+        reader: &mut dyn io::Read,
+    ) -> Result<(), StateMachineError> {
+        let _ = (records, reader);
+        Err(needs_restore())
+    }
+
     /// See [`StateMachine::check_snapshot`]. A state machine that wraps another one must forward it. With a
     /// database, decode the snapshot without storing it.
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
@@ -224,6 +235,13 @@ pub trait BatchStateMachine: Sized + Send + 'static {
 }
 
 #[allow(deprecated, reason = "old releases need these members")]
+fn finish_restore<M: StateMachine>(machine: &mut M, snapshot: &SnapshotMeta) {
+    if snapshot.is_from_backup() || (snapshot.is_backup_before_skip() && !M::REPLACES_START_FROM_BACKUP) {
+        machine.start_from_backup();
+    }
+}
+
+#[allow(deprecated, reason = "old releases need these members")]
 impl<M: StateMachine> BatchStateMachine for M {
     type Command = <M as StateMachine>::Command;
     type Output = <M as StateMachine>::Output;
@@ -272,9 +290,18 @@ impl<M: StateMachine> BatchStateMachine for M {
             true => self.restore_first_layout(reader)?,
             false => <M as StateMachine>::restore(self, reader)?,
         }
-        if snapshot.is_from_backup() || (snapshot.is_backup_before_skip() && !M::REPLACES_START_FROM_BACKUP) {
-            self.start_from_backup();
-        }
+        finish_restore(self, &snapshot);
+        Ok(())
+    }
+
+    fn restore_in_one_pass(
+        &mut self,
+        records: &Records,
+        reader: &mut dyn io::Read,
+    ) -> Result<(), StateMachineError> {
+        let snapshot = position_in(records)?;
+        <M as StateMachine>::restore_in_one_pass(self, reader)?;
+        finish_restore(self, &snapshot);
         Ok(())
     }
 

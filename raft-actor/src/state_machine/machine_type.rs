@@ -6,7 +6,8 @@ use std::{any::TypeId, io};
 
 use bytes::Bytes;
 
-use super::{BatchStateMachine, Encoding, StateMachineError, build_of};
+use super::{BatchStateMachine, Encoding, StateMachineError, build_of, message_pack::snapshot::SMALL_BYTES};
+use crate::entry::SnapshotMeta;
 
 /// The items of a [`BatchStateMachine`] that need no instance.
 pub(crate) struct MachineType {
@@ -26,6 +27,11 @@ pub(crate) struct MachineType {
 pub(crate) type CheckSnapshot = fn(&mut dyn io::Read) -> Result<(), StateMachineError>;
 
 impl MachineType {
+    /// Returns whether [`BatchStateMachine::restore_in_one_pass`] is worth an attempt.
+    pub(crate) fn tries_one_pass(&self, snapshot: &SnapshotMeta) -> bool {
+        self.encoding == Encoding::MessagePack && snapshot.size_bytes > SMALL_BYTES as u64
+    }
+
     pub(crate) fn of<S: BatchStateMachine>() -> &'static MachineType {
         const {
             &MachineType {

@@ -7,6 +7,8 @@ mod decoder;
 mod encoder;
 mod fields;
 mod items;
+pub(super) mod snapshot;
+mod stream;
 mod text;
 mod tokens;
 
@@ -35,6 +37,9 @@ const REQUEST_DEPTH_MAX: usize = 256;
 /// Limits the work that [`encode_request`] spends on finding default values.
 const TRIALS_MAX: usize = 32;
 
+/// How many bytes a snapshot reads or writes at a time.
+const WINDOW_BYTES: usize = 64 << 10;
+
 fn too_deep(limit: usize) -> Error {
     Error::custom(format_args!("the value is nested more than {limit} levels deep"))
 }
@@ -61,7 +66,7 @@ pub(super) fn encode_request<T: Serialize + DeserializeOwned>(value: &T) -> Resu
     finish_request(Encoder::new(REQUEST_DEPTH_MAX).noting_empty_fields().encode(value)?, round_trip::<T>)
 }
 
-fn finish_request(encoded: Encoder, round_trip: RoundTrip) -> Result<Vec<u8>, Error> {
+fn finish_request(encoded: Encoder<'_>, round_trip: RoundTrip) -> Result<Vec<u8>, Error> {
     let Encoder { mut bytes, empty_fields, .. } = encoded;
     check_round_trip(round_trip, &bytes, &bytes)?;
     let mut defaults: Vec<String> = Vec::new();
@@ -98,11 +103,6 @@ fn check_request(read: Read<'_>, value: Value<'_>, round_trip: RoundTrip) -> Res
     read.check_complete(value, round_trip, &|name, value| value.next_is_empty() && defaults.contains(&name))
 }
 
-/// Encodes a snapshot, which follows [`STATE_MARK`].
-pub(super) fn encode_state<T: Serialize>(state: &T) -> Result<Vec<u8>, Error> {
-    Ok(Encoder::new(DEPTH_MAX).encode(state)?.bytes)
-}
-
 /// Fails if `T` does not have a field that contains data.
 pub(super) fn decode_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let (state, read) = read(bytes, DEPTH_MAX)?;
@@ -117,32 +117,28 @@ fn check_restored(read: Read<'_>, value: Value<'_>, round_trip: RoundTrip) -> Re
     read.check_complete(value, round_trip, &|_, value| value.next_has_no_data())
 }
 
-/// Fails unless a snapshot of this build restores a state with the same encoding.
-pub(super) fn check_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), Error> {
-    check_round_trip(round_trip::<T>, bytes, bytes)
-}
-
 /// Encodes a value. With this and [`RoundTrip`], the checks need no type parameter, so an application does
 /// not compile them again for each of its types.
-type Value<'a> = &'a dyn Fn(Encoder) -> Result<Encoder, Error>;
+type Value<'a> = &'a dyn Fn(Encoder<'_>) -> Result<Encoder<'_>, Error>;
 
 /// Decodes a value, and encodes it again.
 type RoundTrip = fn(&[u8]) -> Result<Vec<u8>, Error>;
 
 fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, Error> {
-    encode_state(&read::<T>(bytes, DEPTH_MAX)?.0)
+    Ok(Encoder::new(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX)?.0)?.bytes)
 }
 
 /// Fails unless `bytes` decode to a value whose encoding is `expected`, in any order. Different values can
 /// have the same encoding, such as two `untagged` variants.
 fn check_round_trip(round_trip: RoundTrip, bytes: &[u8], expected: &[u8]) -> Result<(), Error> {
-    if items::are_equal(expected, &round_trip(bytes)?) {
-        return Ok(());
-    }
-    Err(Error::custom(
+    if items::are_equal(expected, &round_trip(bytes)?) { Ok(()) } else { Err(changed()) }
+}
+
+fn changed() -> Error {
+    Error::custom(
         "the value would come back as another one; check `deserialize_with`, `skip_deserializing`, and the \
          order of `untagged` variants",
-    ))
+    )
 }
 
 fn without_mark(bytes: &[u8]) -> Result<&[u8], Error> {

@@ -10,7 +10,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Digest, Encoding, FeedView, Position, Queries, StateMachine, StateMachineError,
-    message_pack::{self, STATE_MARK},
+    message_pack::{self, STATE_MARK, snapshot},
+    needs_restore,
 };
 use crate::{entry::SnapshotView, types::ClusterTime};
 
@@ -18,10 +19,10 @@ use crate::{entry::SnapshotView, types::ClusterTime};
 ///
 /// Commands, outputs, queries and snapshots use [`Encoding::MessagePack`].
 ///
-/// A snapshot encodes the whole state between two commands, and keeps the bytes in memory until they are on
-/// disk. A restore replaces the whole struct, so a field with `#[serde(skip)]` gets its default. If the pause
-/// is too long, implement [`StateMachine::snapshot`] and [`StateMachine::restore`]: the wrapper then uses
-/// them.
+/// A snapshot encodes the whole state between two commands, and frees the bytes while it writes them. To
+/// avoid that pause, implement [`StateMachine::clone_for_snapshot`]. A restore replaces the whole struct, so
+/// a field with `#[serde(skip)]` gets its default. If you implement [`StateMachine::snapshot`] and
+/// [`StateMachine::restore`], the wrapper uses them instead.
 ///
 /// Replicas compare their states with [`Digest::of`], unless you implement [`StateMachine::digest`].
 ///
@@ -77,23 +78,31 @@ impl<S> Deref for SerdeMachine<S> {
     }
 }
 
+/// Reads a snapshot in the application's own format.
+type ReadOwn<'a> = &'a mut dyn FnMut(&mut dyn Read) -> Result<(), StateMachineError>;
+
 /// Returns the encoded state in a snapshot of the wrapper. Passes any other one to `own`, and returns `None`.
-fn read_snapshot(
-    reader: &mut dyn Read,
-    own: &mut dyn FnMut(&mut dyn Read) -> Result<(), StateMachineError>,
-) -> Result<Option<Vec<u8>>, StateMachineError> {
+fn read_snapshot(reader: &mut dyn Read, own: ReadOwn<'_>) -> Result<Option<Vec<u8>>, StateMachineError> {
+    if !read_mark(reader, own)? {
+        return Ok(None);
+    }
+    let mut bytes = Vec::new();
+    reader.read_to_end(&mut bytes)?;
+    Ok(Some(bytes))
+}
+
+/// Skips the mark of a snapshot of the wrapper. Passes any other snapshot to `own`, and returns `false`.
+fn read_mark(reader: &mut dyn Read, own: ReadOwn<'_>) -> Result<bool, StateMachineError> {
     let mut bytes: Vec<u8> = Vec::new();
     let error: Option<io::Error> = reader.take(STATE_MARK.len() as u64).read_to_end(&mut bytes).err();
     if !bytes.starts_with(&STATE_MARK[..STATE_MARK.len() - 1]) {
-        return own(&mut bytes.as_slice().chain(ReadError(error)).chain(reader)).map(|()| None);
+        return own(&mut bytes.as_slice().chain(ReadError(error)).chain(reader)).map(|()| false);
     }
     error.map_or(Ok(()), Err)?;
     if bytes != STATE_MARK {
         return Err("the snapshot has an unknown version of the encoding; upgrade raft-actor".into());
     }
-    bytes.clear();
-    reader.read_to_end(&mut bytes)?;
-    Ok(Some(bytes))
+    Ok(true)
 }
 
 /// Returns an error of the wrapper's own read to the application, at the same place.
@@ -142,13 +151,10 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
 
     fn snapshot(&self) -> Option<SnapshotView> {
         self.state.snapshot().or_else(|| {
-            let bytes: Result<Vec<u8>, _> = message_pack::encode_state(&self.state);
-            Some(Box::new(move |writer| {
-                let bytes: Vec<u8> =
-                    bytes.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-                writer.write_all(&STATE_MARK)?;
-                writer.write_all(&bytes)
-            }))
+            Some(match self.state.clone_for_snapshot() {
+                Some(clone) => Box::new(move |writer| snapshot::write(&clone, writer)),
+                None => snapshot::capture(&self.state),
+            })
         })
     }
 
@@ -159,15 +165,23 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
         Ok(())
     }
 
+    fn restore_in_one_pass(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        read_mark(reader, &mut |_| Err(needs_restore()))?;
+        self.state = snapshot::restore(reader)?;
+        Ok(())
+    }
+
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        match read_snapshot(reader, &mut S::check_snapshot)? {
-            Some(bytes) => Ok(message_pack::check_state::<S>(&bytes)?),
-            None => Ok(()),
-        }
+        if read_mark(reader, &mut S::check_snapshot)? { snapshot::check::<S>(reader) } else { Ok(()) }
     }
 
     fn digest(&self) -> Option<Digest> {
-        self.state.digest().or_else(|| Some(Digest::of(&self.state)))
+        self.state.digest().or_else(|| {
+            Some(match self.state.clone_for_snapshot() {
+                Some(clone) => Digest::later(move || Digest::of(&clone)),
+                None => Digest::of(&self.state),
+            })
+        })
     }
 
     fn start_from_backup(&mut self) {

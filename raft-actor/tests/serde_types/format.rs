@@ -10,7 +10,7 @@ use super::shapes::{Shape, shapes};
 
 /// A state machine whose state is any value.
 #[derive(Default, Serialize, Deserialize)]
-struct Holder<T>(Option<T>);
+pub(super) struct Holder<T>(pub(super) Option<T>);
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> StateMachine for Holder<T> {
     type Command = T;
@@ -73,9 +73,9 @@ fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> R
 /// The usual way to tell "clear this field" from "leave it" in JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "T: Serialize + DeserializeOwned")]
-struct Patch<T> {
+pub(super) struct Patch<T> {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
-    owner: Option<Option<T>>,
+    pub(super) owner: Option<Option<T>>,
 }
 
 #[test]

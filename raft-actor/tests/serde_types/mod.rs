@@ -3,6 +3,7 @@
 mod fields;
 mod format;
 mod paths;
+mod streams;
 mod upgrades;
 
 use raft_harness::shapes;

@@ -29,6 +29,11 @@ pub(crate) trait AnyMachine: Send {
     fn version(&self) -> u32;
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError>;
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError>;
+    fn restore_in_one_pass(
+        &mut self,
+        records: &Records,
+        reader: &mut dyn io::Read,
+    ) -> Result<(), StateMachineError>;
     fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError>;
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError>;
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError>;
@@ -92,6 +97,14 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         self.state.restore(records, reader)
+    }
+
+    fn restore_in_one_pass(
+        &mut self,
+        records: &Records,
+        reader: &mut dyn io::Read,
+    ) -> Result<(), StateMachineError> {
+        self.state.restore_in_one_pass(records, reader)
     }
 
     fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError> {

@@ -1,7 +1,8 @@
 //! Reads serde values from MessagePack.
 
-use std::iter;
+use std::{any::type_name, iter};
 
+use rmp::Marker;
 use serde::{
     Deserialize, Deserializer,
     de::{
@@ -12,6 +13,7 @@ use serde::{
 
 use super::{
     Error,
+    stream::Stream,
     tokens::{Token, Tokens},
     too_deep,
 };
@@ -19,8 +21,13 @@ use super::{
 /// serde_json's `RawValue` asks for a newtype with this name, but writes and expects a map.
 const RAW_JSON: &str = "$serde_json::private::RawValue";
 
+/// Limits what a wrong header can allocate if the length of the input is unknown.
+const STREAM_HINT_MAX: usize = 1 << 24;
+
 pub(super) struct Decoder<'de> {
     tokens: Tokens<'de>,
+    /// If this is set, `tokens` is empty.
+    pub(super) stream: Option<Box<Stream<'de>>>,
     /// Whether the type has skipped a value, accepted one of any kind, or read the key of a flattened map.
     pub(super) may_ignore: bool,
     /// The number of `Some`s around the nulls that the type has not skipped.
@@ -36,11 +43,49 @@ pub(super) struct Decoder<'de> {
 impl<'de> Decoder<'de> {
     pub(super) fn new(bytes: &'de [u8], depth_max: usize, is_flat: bool) -> Decoder<'de> {
         let tokens: Tokens<'de> = Tokens(bytes);
-        Decoder { tokens, may_ignore: false, somes: 0, opened: 0, is_flat, depth: 0, depth_max }
+        Decoder { tokens, stream: None, may_ignore: false, somes: 0, opened: 0, is_flat, depth: 0, depth_max }
     }
 
     pub(super) fn rest(&self) -> &'de [u8] {
         self.tokens.0
+    }
+
+    /// Returns at least the header of the next token.
+    #[inline]
+    fn ahead(&self) -> Tokens<'_> {
+        self.stream.as_ref().map_or(self.tokens, |stream| stream.ahead())
+    }
+
+    #[inline]
+    fn next(&mut self) -> Result<Token<'de>, Error> {
+        match &mut self.stream {
+            None => self.tokens.next(),
+            Some(stream) => stream.next_borrowed(),
+        }
+    }
+
+    /// Returns the next token. A null stays in the input until the type has received all its `Some`s.
+    #[inline]
+    fn next_or_some(&mut self) -> Result<Token<'de>, Error> {
+        match self.tokens.0.first() {
+            Some(&marker) if marker != Marker::FixExt1.to_u8() => self.tokens.next(),
+            _ => self.next_streamed_or_some(),
+        }
+    }
+
+    /// Is separate so that commands, which never stream, don't pay for it.
+    #[inline(never)]
+    fn next_streamed_or_some(&mut self) -> Result<Token<'de>, Error> {
+        match self.ahead().next_null() {
+            None => self.next(),
+            Some(count) if self.open(count) => Ok(Token::SomeNull(count)),
+            Some(_) => self.next().map(|_| Token::Null),
+        }
+    }
+
+    /// Skips a `None`, and returns whether there was one.
+    fn take_none(&mut self) -> Result<bool, Error> {
+        Ok(self.ahead().next_null().is_some() && matches!(self.next_or_some()?, Token::Null))
     }
 
     fn nested<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
@@ -59,13 +104,9 @@ impl<'de> Decoder<'de> {
 
     /// Passes the next value to the visitor. Nested values recurse here, so this frame is small.
     fn visit<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
-        let before: Tokens<'de> = self.tokens;
-        let (token, left): (Token<'de>, usize) = match self.tokens.next()? {
+        let (token, left): (Token<'de>, usize) = match self.next_or_some()? {
             token @ (Token::Array(left) | Token::Map(left)) => (token, left),
-            Token::SomeNull(count) if self.open(count) => {
-                self.tokens = before;
-                return visitor.visit_some(self);
-            }
+            Token::SomeNull(_) => return visitor.visit_some(self),
             token => return visit_leaf(token, visitor),
         };
         let mut items: Items<'_, 'de> = Items { decoder: self, left };
@@ -74,6 +115,18 @@ impl<'de> Decoder<'de> {
             _ => visitor.visit_seq(&mut items),
         }?;
         items.finish().map(|()| value)
+    }
+
+    /// Like [`Decoder::visit`], for a visitor that copies a string, so a stream need not keep it.
+    fn visit_owned<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(stream) = &mut self.stream {
+            match stream.next_transient()? {
+                Some(Token::Str(text)) => return visitor.visit_str(text),
+                Some(Token::Bytes(bytes)) => return visitor.visit_bytes(bytes),
+                _ => {}
+            }
+        }
+        self.visit(visitor)
     }
 
     /// Returns whether the null that comes next has another `Some` around it.
@@ -117,14 +170,25 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
-        deserialize_str() deserialize_string() deserialize_bytes() deserialize_byte_buf()
+        deserialize_str() deserialize_bytes()
         deserialize_unit() deserialize_unit_struct(&'static str) deserialize_identifier()
         deserialize_seq() deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize)
         deserialize_map() deserialize_struct(&'static str, &'static [&'static str])
     }
 
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.visit_owned(visitor)
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.visit_owned(visitor)
+    }
+
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.may_ignore = true;
+        if self.stream.is_some() && type_name::<V::Value>() == type_name::<serde_json::Value>() {
+            return self.visit_owned(visitor);
+        }
         self.visit(visitor)
     }
 
@@ -136,13 +200,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let before: Tokens<'de> = self.tokens;
-        match self.tokens.next()? {
-            Token::Null => return visitor.visit_none(),
-            Token::SomeNull(count) if !self.open(count) => return visitor.visit_none(),
-            _ => self.tokens = before,
-        }
-        visitor.visit_some(self)
+        if self.take_none()? { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -159,7 +217,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match self.tokens.next()? {
+        match self.next()? {
             Token::Str(variant) => visitor.visit_enum(UnitVariant(variant)),
             Token::Map(1) => self.deeper(|decoder| visitor.visit_enum(decoder)),
             _ => Err(Error::custom(format_args!("expected a variant of the enum {name}"))),
@@ -262,7 +320,11 @@ impl<'de> SeqAccess<'de> for Items<'_, 'de> {
 
     /// The header may be wrong, so the hint does not exceed the bytes that are left.
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left.min(self.decoder.rest().len()))
+        Some(self.left.min(if self.decoder.stream.is_some() {
+            STREAM_HINT_MAX
+        } else {
+            self.decoder.rest().len()
+        }))
     }
 }
 
@@ -270,7 +332,7 @@ impl<'de> MapAccess<'de> for Items<'_, 'de> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        self.decoder.may_ignore |= self.decoder.tokens.next_is_flattened_key();
+        self.decoder.may_ignore |= self.decoder.ahead().next_is_flattened_key();
         self.next_element_seed(seed)
     }
 

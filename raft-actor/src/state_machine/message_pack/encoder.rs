@@ -13,14 +13,17 @@ use serde::{
 };
 
 use super::{
-    Error,
+    Error, WINDOW_BYTES,
     items::hash,
     tokens::{I128, SOME_NULL, Token, Tokens, U128},
     too_deep,
 };
 
+/// Receives an encoding in parts. No token spans two parts.
+pub(super) type Sink<'s> = &'s mut dyn FnMut(&[u8]) -> Result<(), Error>;
+
 #[derive(Default)]
-pub(super) struct Encoder {
+pub(super) struct Encoder<'s> {
     pub(super) bytes: Vec<u8>,
     /// The number of `Some`s around nulls.
     pub(super) somes: u64,
@@ -28,42 +31,97 @@ pub(super) struct Encoder {
     pub(super) empty_fields: Option<BTreeMap<String, Vec<Range<usize>>>>,
     /// The hashes of the textual keys that are no names of fields. `None` if nobody needs them.
     pub(super) data_keys: Option<HashSet<u64>>,
+    sink: Option<Sink<'s>>,
+    /// The number of bytes that the sink has received.
+    drained: u64,
+    /// The number of open keys and collections of unknown length. Their bytes can still change.
+    unfinished: usize,
     depth: usize,
     depth_max: usize,
 }
 
-impl Encoder {
-    pub(super) fn new(depth_max: usize) -> Encoder {
+impl<'s> Encoder<'s> {
+    pub(super) fn new(depth_max: usize) -> Self {
         Encoder { bytes: Vec::with_capacity(256), depth_max, ..Encoder::default() }
     }
 
-    pub(super) fn noting_empty_fields(self) -> Encoder {
+    pub(super) fn with_sink(self, sink: Sink<'s>) -> Self {
+        Encoder { sink: Some(sink), ..self }
+    }
+
+    /// Moves the bytes to the sink, if there is one and they are final.
+    pub(super) fn drain(&mut self) -> Result<(), Error> {
+        if let (Some(sink), 0) = (&mut self.sink, self.unfinished) {
+            sink(&self.bytes)?;
+            self.drained += self.bytes.len() as u64;
+            self.bytes.clear();
+        }
+        Ok(())
+    }
+
+    pub(super) fn noting_empty_fields(self) -> Self {
         Encoder { empty_fields: Some(BTreeMap::new()), ..self }
     }
 
-    pub(super) fn noting_data_keys(self) -> Encoder {
+    pub(super) fn noting_data_keys(self) -> Self {
         Encoder { data_keys: Some(HashSet::new()), ..self }
     }
 
-    pub(super) fn encode<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Encoder, Error> {
+    pub(super) fn encode<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Self, Error> {
         value.serialize(&mut self)?;
         Ok(self)
     }
 
     fn nested<T: Serialize + ?Sized>(&mut self, levels: usize, value: &T) -> Result<(), Error> {
+        self.descend(levels)?;
+        value.serialize(&mut *self)?;
+        self.depth -= levels;
+        Ok(())
+    }
+
+    #[inline]
+    fn descend(&mut self, levels: usize) -> Result<(), Error> {
         self.depth += levels;
         if self.depth > self.depth_max {
             return Err(too_deep(self.depth_max));
         }
-        value.serialize(&mut *self)?;
-        self.depth -= levels;
-        Ok(())
+        if self.sink.is_some() && self.bytes.len() >= WINDOW_BYTES { self.drain() } else { Ok(()) }
     }
 
     fn extension(&mut self, kind: i8, data: &[u8]) -> Result<(), Error> {
         written(write::write_ext_meta(&mut self.bytes, length(data.len())?, kind))?;
         self.bytes.extend_from_slice(data);
         Ok(())
+    }
+
+    /// Marks the value at the offset `start` as the content of a `Some`, if it is null or empty.
+    #[inline]
+    fn finish_some(&mut self, start: u64) -> Result<(), Error> {
+        // Only a value with items can begin in the sink.
+        let Some(start) = start.checked_sub(self.drained) else { return Ok(()) };
+        let start = start as usize;
+        match self.bytes[start..] {
+            [marker] => {
+                let longer: &[u8] = match Marker::from_u8(marker) {
+                    Marker::Null => return self.some_null(start, 0),
+                    // With the short header, an old build could ignore `Some` of an empty value.
+                    Marker::FixStr(0) => &[Marker::Str8.to_u8(), 0],
+                    Marker::FixArray(0) => &[Marker::Array16.to_u8(), 0, 0],
+                    Marker::FixMap(0) => &[Marker::Map16.to_u8(), 0, 0],
+                    _ => return Ok(()),
+                };
+                self.bytes.truncate(start);
+                self.bytes.extend_from_slice(longer);
+                Ok(())
+            }
+            [marker, 0] if marker == Marker::Bin8.to_u8() => {
+                self.bytes.truncate(start);
+                self.bytes.extend([Marker::Bin16.to_u8(), 0, 0]);
+                Ok(())
+            }
+            [marker, _, count] if marker == Marker::FixExt1.to_u8() => self.some_null(start, count),
+            _ => Ok(()),
+        }
     }
 
     /// Replaces the null at `start`, which has `inner` `Some`s around it, by one with another `Some`.
@@ -80,7 +138,12 @@ impl Encoder {
         self.serialize_str(name)
     }
 
-    fn begin(&mut self, is_map: bool, announced: Option<usize>, levels: usize) -> Result<Items<'_>, Error> {
+    fn begin(
+        &mut self,
+        is_map: bool,
+        announced: Option<usize>,
+        levels: usize,
+    ) -> Result<Items<'_, 's>, Error> {
         let (start, bytes): (usize, &mut Vec<u8>) = (self.bytes.len(), &mut self.bytes);
         match (announced, is_map) {
             (Some(count), true) => written(write::write_map_len(bytes, length(count)?))?,
@@ -88,6 +151,7 @@ impl Encoder {
             (None, true) => bytes.extend([Marker::Map32.to_u8(), 0, 0, 0, 0]),
             (None, false) => bytes.extend([Marker::Array32.to_u8(), 0, 0, 0, 0]),
         }
+        self.unfinished += usize::from(announced.is_none());
         Ok(Items { encoder: self, start, announced, count: 0, levels, key: 0 })
     }
 
@@ -120,16 +184,16 @@ macro_rules! widen {
     )*};
 }
 
-impl<'a> Serializer for &'a mut Encoder {
+impl<'a, 's> Serializer for &'a mut Encoder<'s> {
     type Ok = ();
     type Error = Error;
-    type SerializeSeq = Items<'a>;
-    type SerializeTuple = Items<'a>;
-    type SerializeTupleStruct = Items<'a>;
-    type SerializeTupleVariant = Items<'a>;
-    type SerializeMap = Items<'a>;
-    type SerializeStruct = Items<'a>;
-    type SerializeStructVariant = Items<'a>;
+    type SerializeSeq = Items<'a, 's>;
+    type SerializeTuple = Items<'a, 's>;
+    type SerializeTupleStruct = Items<'a, 's>;
+    type SerializeTupleVariant = Items<'a, 's>;
+    type SerializeMap = Items<'a, 's>;
+    type SerializeStruct = Items<'a, 's>;
+    type SerializeStructVariant = Items<'a, 's>;
 
     widen!(serialize_u8(u8) => serialize_u64, serialize_u16(u16) => serialize_u64);
     widen!(serialize_i8(i8) => serialize_i64, serialize_i16(i16) => serialize_i64);
@@ -189,30 +253,9 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
-        let start: usize = self.bytes.len();
+        let start: u64 = self.drained + self.bytes.len() as u64;
         value.serialize(&mut *self)?;
-        match self.bytes[start..] {
-            [marker] => {
-                let longer: &[u8] = match Marker::from_u8(marker) {
-                    Marker::Null => return self.some_null(start, 0),
-                    // With the short header, an old build could ignore `Some` of an empty value.
-                    Marker::FixStr(0) => &[Marker::Str8.to_u8(), 0],
-                    Marker::FixArray(0) => &[Marker::Array16.to_u8(), 0, 0],
-                    Marker::FixMap(0) => &[Marker::Map16.to_u8(), 0, 0],
-                    _ => return Ok(()),
-                };
-                self.bytes.truncate(start);
-                self.bytes.extend_from_slice(longer);
-                Ok(())
-            }
-            [marker, 0] if marker == Marker::Bin8.to_u8() => {
-                self.bytes.truncate(start);
-                self.bytes.extend([Marker::Bin16.to_u8(), 0, 0]);
-                Ok(())
-            }
-            [marker, _, count] if marker == Marker::FixExt1.to_u8() => self.some_null(start, count),
-            _ => Ok(()),
-        }
+        self.finish_some(start)
     }
 
     fn serialize_unit(self) -> Result<(), Error> {
@@ -246,15 +289,15 @@ impl<'a> Serializer for &'a mut Encoder {
         self.nested(1, value)
     }
 
-    fn serialize_seq(self, count: Option<usize>) -> Result<Items<'a>, Error> {
+    fn serialize_seq(self, count: Option<usize>) -> Result<Items<'a, 's>, Error> {
         self.begin(false, count, 1)
     }
 
-    fn serialize_tuple(self, count: usize) -> Result<Items<'a>, Error> {
+    fn serialize_tuple(self, count: usize) -> Result<Items<'a, 's>, Error> {
         self.begin(false, Some(count), 1)
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, count: usize) -> Result<Items<'a>, Error> {
+    fn serialize_tuple_struct(self, _: &'static str, count: usize) -> Result<Items<'a, 's>, Error> {
         self.begin(false, Some(count), 1)
     }
 
@@ -264,16 +307,16 @@ impl<'a> Serializer for &'a mut Encoder {
         _: u32,
         variant: &'static str,
         count: usize,
-    ) -> Result<Items<'a>, Error> {
+    ) -> Result<Items<'a, 's>, Error> {
         self.variant(variant)?;
         self.begin(false, Some(count), 2)
     }
 
-    fn serialize_map(self, count: Option<usize>) -> Result<Items<'a>, Error> {
+    fn serialize_map(self, count: Option<usize>) -> Result<Items<'a, 's>, Error> {
         self.begin(true, count, 1)
     }
 
-    fn serialize_struct(self, _: &'static str, count: usize) -> Result<Items<'a>, Error> {
+    fn serialize_struct(self, _: &'static str, count: usize) -> Result<Items<'a, 's>, Error> {
         self.begin(true, Some(count), 1)
     }
 
@@ -283,15 +326,15 @@ impl<'a> Serializer for &'a mut Encoder {
         _: u32,
         variant: &'static str,
         count: usize,
-    ) -> Result<Items<'a>, Error> {
+    ) -> Result<Items<'a, 's>, Error> {
         self.variant(variant)?;
         self.begin(true, Some(count), 2)
     }
 }
 
 /// An array or a map that is being written.
-pub(super) struct Items<'a> {
-    encoder: &'a mut Encoder,
+pub(super) struct Items<'a, 's> {
+    encoder: &'a mut Encoder<'s>,
     /// Where the header begins.
     start: usize,
     announced: Option<usize>,
@@ -302,7 +345,7 @@ pub(super) struct Items<'a> {
     key: usize,
 }
 
-impl Items<'_> {
+impl Items<'_, '_> {
     fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         self.count += 1;
         self.encoder.nested(self.levels, value)
@@ -319,7 +362,10 @@ impl Items<'_> {
     fn finish(self) -> Result<(), Error> {
         let (start, count): (usize, usize) = (self.start, self.count);
         match self.announced {
-            None => self.encoder.bytes[start + 1..start + 5].copy_from_slice(&length(count)?.to_be_bytes()),
+            None => {
+                self.encoder.bytes[start + 1..start + 5].copy_from_slice(&length(count)?.to_be_bytes());
+                self.encoder.unfinished -= 1;
+            }
             Some(announced) if announced == count => {}
             Some(announced) => {
                 return Err(Error::custom(format_args!(
@@ -333,7 +379,7 @@ impl Items<'_> {
 
 macro_rules! items {
     ($($name:ident::$method:ident($($key:ident)?) => $write:ident),*) => {$(
-        impl ser::$name for Items<'_> {
+        impl ser::$name for Items<'_, '_> {
             type Ok = ();
             type Error = Error;
 
@@ -361,13 +407,15 @@ items!(
     SerializeStructVariant::serialize_field(name) => field
 );
 
-impl ser::SerializeMap for Items<'_> {
+impl ser::SerializeMap for Items<'_, '_> {
     type Ok = ();
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.key = self.encoder.bytes.len();
+        self.encoder.unfinished += 1;
         self.encoder.nested(1, key)?;
+        self.encoder.unfinished -= 1;
         // In a struct with `flatten`, serde passes the names of fields as `str`, and the keys of a map as
         // their own type. Another build may have a field for such a key, so the key gets the longest header.
         if self.announced.is_none()

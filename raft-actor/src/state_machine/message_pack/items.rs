@@ -46,6 +46,53 @@ pub(super) fn take_value(tokens: &mut Tokens<'_>, depth: usize) -> Result<u64, E
     Ok(hash((token, is_flattened, sum)))
 }
 
+/// Computes the hash of [`take_value`] from one token at a time.
+#[derive(Default)]
+pub(super) struct ValueHash {
+    open: Vec<Collection>,
+    /// The hash of the first value, as soon as it is complete.
+    pub(super) result: Option<u64>,
+}
+
+struct Collection {
+    header: Token<'static>,
+    left: usize,
+    /// The hash of the key whose value comes next.
+    key: Option<u64>,
+    sum: u64,
+}
+
+impl ValueHash {
+    /// Reads the next token, and adds it to the hash.
+    pub(super) fn take<'a>(&mut self, tokens: &mut Tokens<'a>) -> Result<Token<'a>, Error> {
+        let (is_flattened, token) = (tokens.next_is_flattened_key(), tokens.next()?);
+        let mut begin = |header, left| self.open.push(Collection { header, left, key: None, sum: 0 });
+        match token {
+            Token::Array(left @ 1..) => begin(Token::Array(left), left),
+            Token::Map(left @ 1..) => begin(Token::Map(left), left),
+            _ => self.add(hash((token, is_flattened, 0_u64))),
+        }
+        Ok(token)
+    }
+
+    fn add(&mut self, mut item: u64) {
+        while let Some(inner) = self.open.last_mut() {
+            if let (Token::Map(_), None) = (inner.header, inner.key) {
+                inner.key = Some(item);
+                return;
+            }
+            inner.sum = inner.sum.wrapping_add(inner.key.take().map_or(item, |key| hash((key, item))));
+            inner.left -= 1;
+            if inner.left > 0 {
+                return;
+            }
+            item = hash((inner.header, false, inner.sum));
+            self.open.pop();
+        }
+        self.result.get_or_insert(item);
+    }
+}
+
 /// Where an item is. All items of a list have the same place.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Place<'a> {

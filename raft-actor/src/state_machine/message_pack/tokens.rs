@@ -54,6 +54,29 @@ impl<'a> Tokens<'a> {
         self.0.starts_with(&[Marker::Str32.to_u8()])
     }
 
+    /// If a null comes next, returns the number of `Some`s around it.
+    #[inline]
+    pub(super) fn next_null(self) -> Option<u8> {
+        match *self.0 {
+            [marker, ..] if marker == Marker::Null.to_u8() => Some(0),
+            [marker, kind, count, ..] if marker == Marker::FixExt1.to_u8() && kind == SOME_NULL as u8 => {
+                Some(count)
+            }
+            _ => None,
+        }
+    }
+
+    /// If a string or binary data comes next, returns its length.
+    pub(super) fn next_length(mut self) -> Option<usize> {
+        match Marker::from_u8(*self.0.split_off_first()?) {
+            Marker::FixStr(length) => Some(length.into()),
+            Marker::Str8 | Marker::Bin8 => self.length::<1>().ok(),
+            Marker::Str16 | Marker::Bin16 => self.length::<2>().ok(),
+            Marker::Str32 | Marker::Bin32 => self.length::<4>().ok(),
+            _ => None,
+        }
+    }
+
     pub(super) fn peek(mut self) -> Result<Token<'a>, Error> {
         self.next()
     }
