@@ -74,7 +74,7 @@ fn a_route_from_the_settings_of_another_node_is_not_recorded() {
         site.stop(&ALL);
         site.machine(3).address.push('x');
         for id in [1, 2] {
-            site.machine(id).members.insert(NodeId(3), format!("host3x via proxy{id}"));
+            site.machine(id).members.insert(NodeId(3), "host3x via proxy".to_owned());
         }
         site.start(&ALL).await;
         site.sleep(30_000).await;
