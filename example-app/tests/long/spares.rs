@@ -1,9 +1,10 @@
 //! With `self_repair`, real processes join, replace dead machines, and move to new addresses by themselves.
 
-use std::{fs, time::Duration};
+use std::{fs, thread, time::Duration};
 
 use raft_actor::{ClusterId, NodeId};
 use raft_actor_client::{Operator, certificates::create_for};
+use raft_harness::wait_for;
 
 use super::{
     PROGRAM,
@@ -143,6 +144,41 @@ fn health_names_the_spare_and_member_replace_uses_it() {
     });
     repeat(&cluster, &format!("member replace 3 4 {}", cluster.address(4)));
     await_voters(&cluster, [1, 2, 4]);
+}
+
+#[test]
+fn health_promises_no_spare_for_a_witness() {
+    let mut cluster = Cluster::new(PROGRAM, 4);
+    (cluster.first_members, cluster.witness) = (3, Some(3));
+    cluster.flags = ["--self-repair", "--voters=3"].map(str::to_owned).into();
+    (1..=3).for_each(|node| cluster.start(node));
+    await_health(&cluster);
+    cluster.witness = None;
+    join(&mut cluster, 4, 1);
+    cluster.wait_until_caught_up(4, TIMEOUT);
+    cluster.kill(3);
+    let operator = Operator::new([cluster.address(1)], TIMEOUT);
+    let advice = wait_for(TIMEOUT, "a single problem", || {
+        let [problem] = operator.cluster_health().ok()?.1.problems.try_into().ok()?;
+        Some(problem.message)
+    });
+    assert!(advice.starts_with("Node 3") && !advice.contains("spare"), "{advice}");
+}
+
+/// The new node is a spare in group 0, so it gets that vote while the command changes the data groups.
+#[test]
+fn member_replace_completes_if_the_leader_promotes_the_new_node_first() {
+    let mut cluster = start(4, "serve-sharded", "--groups 1 --shards 2 --voters 3 --voter-timeout 3s");
+    cluster.kill(3);
+    wait_until(TIMEOUT, "the advice", || {
+        let report = Operator::new([cluster.address(1)], TIMEOUT).groups_health().ok().flatten();
+        report.is_some_and(|(_, it)| it.problems.iter().any(|it| it.message.contains("shard drain 3")))
+    });
+    cluster.start(4);
+    // The advice needs a leader in each group, so node 3 counts as dead after this time.
+    thread::sleep(Duration::from_secs(3));
+    through(&cluster.address(1), &format!("member replace 3 4 {}", cluster.address(4))).unwrap();
+    assert_eq!(roles(&cluster, 1), [0, 1].map(|group| (group, (vec![1, 2, 4], vec![]))).into());
 }
 
 /// The leader adds the node to its own log alone, and the next leader drops that entry.

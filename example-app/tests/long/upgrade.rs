@@ -350,7 +350,10 @@ fn a_lost_disk_heals_during_a_rolling_upgrade_from_0_1_2() {
         upgrade.write_with_leader(3);
         assert_eq!(upgrade.status(3, "").members.addresses[&NodeId(1)], upgrade.cluster.address(1));
         assert_eq!(upgrade.status(3, "").members.voters.len(), 3);
-        upgrade.restart(3, "TERM", Release::New);
+        // It also opens a log and a snapshot with that membership.
+        upgrade.restart(1, "TERM", V0_1_2);
+        upgrade.write_with_leader(1);
+        [1, 3].into_iter().for_each(|node| upgrade.restart(node, "TERM", Release::New));
         upgrade.check_session();
     });
 }

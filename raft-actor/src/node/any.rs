@@ -50,7 +50,7 @@ pub trait AnyNode: Send + Sync {
     fn has_stopped(&self) -> bool;
     /// Publishes an event about an automatic action. This is public only for `raft-net-http`.
     #[doc(hidden)]
-    fn report(&self, action: String) {
+    fn publish_self_repair(&self, action: String) {
         let _ = action;
     }
 }
@@ -159,7 +159,7 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
         self.0.consensus.is_closed()
     }
 
-    fn report(&self, action: String) {
+    fn publish_self_repair(&self, action: String) {
         self.0.consensus.send(ToConsensus::Report(action));
     }
 }

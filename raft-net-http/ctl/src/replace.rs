@@ -35,30 +35,34 @@ pub(crate) fn run(
     let added = |failure: Failure| {
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))
     };
-    let replace = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
-        let [add, prioritize, mut swap] = plan(cluster).map_err(Failure::Refused)?;
+    let add = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
+        let [add, ..] = plan(cluster).map_err(Failure::Refused)?;
         check_new(operator, cluster, new)?;
-        operator.change_members(&add)?;
+        Ok(operator.change_members(&add)?)
+    };
+    let swap = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
+        let [_, prioritize, mut swap] = plan(cluster).map_err(Failure::Refused)?;
         operator.change_members(&prioritize).map_err(|error| added(error.into()))?;
-        let members: Members = progress.wait(operator, new, |cluster| has_caught_up(cluster, new))?;
+        // As a spare, the new node can become a voter at any time, and then the leader.
+        let is_ready = |cluster: &Cluster| cluster.leader == Some(new) || has_caught_up(cluster, new);
+        let members: Members = progress.wait(operator, new, is_ready)?;
         // In the meantime, a spare may have got the vote of the old node.
         let has_vote: bool = members.voters.contains(&old) || is_due_a_vote(operator, old).map_err(added)?;
         swap.promote = Vec::from_iter(has_vote.then_some(new));
         operator.change_members(&swap).map_err(|error| added(error.into()))
     };
+    let replace =
+        |operator: &Operator, cluster: &Cluster| add(operator, cluster).and_then(|_| swap(operator, cluster));
     let check = |group: &Cluster| check_changes(group, &plan(group)?);
     let (members, place) = match checked_groups(operator, flags, Scope::WithMember(old), check)? {
         Some(groups) => {
             // In a sharded cluster, a node needs the group of the map for as long as it runs any other group.
             let (map, others): (Groups, Groups) =
                 groups.into_iter().partition(|(group, _)| *group == MAP_GROUP);
-            change_each(operator, &map, |operator, map| {
-                check_new(operator, map, new)?;
-                Ok(operator.change_members(&plan(map).map_err(Failure::Refused)?[0])?)
-            })?;
+            change_each(operator, &map, add)?;
             let partial = |failure| if map.is_empty() { failure } else { added(failure) };
             let mut members = change_each(operator, &others, replace).map_err(partial)?;
-            members.extend(change_each(operator, &map, replace).map_err(partial)?);
+            members.extend(change_each(operator, &map, swap).map_err(partial)?);
             (serde_json::json!(members), format!(" in {}", count_of_groups(members.len())))
         }
         None => (serde_json::json!(replace(operator, &operator.cluster()?)?), String::new()),

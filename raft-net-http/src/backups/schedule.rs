@@ -144,7 +144,7 @@ impl Schedule {
             interval_seconds: self.interval.as_secs(),
             keep: self.keep,
             unverified,
-            report: &|action| node.report(action),
+            report: &|action| node.publish_self_repair(action),
         };
         if let Some(name) = attempt.current(&source.runtime.block_on(node.membership()))? {
             return Ok(name);

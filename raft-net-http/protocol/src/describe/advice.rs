@@ -49,7 +49,9 @@ pub(crate) enum Replacement {
     Impossible,
     /// The node is a voter, and each of its groups has a spare.
     Spare,
-    SelfRepair,
+    SelfRepair {
+        is_sharded: bool,
+    },
     Sharded,
     Plain,
 }
@@ -73,7 +75,7 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
              in `restore`"
         }
         Cause::DiskStalled => "Check the disk",
-        Cause::NoContact | Cause::Partitioned if matches!(replacement, Replacement::SelfRepair) => {
+        Cause::NoContact | Cause::Partitioned if matches!(replacement, Replacement::SelfRepair { .. }) => {
             "If this lasts, look for `connection failed` in the logs, and check each node's own address"
         }
         Cause::NoContact | Cause::Partitioned => {
@@ -95,7 +97,12 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
                 " If it stays silent for `voter_timeout`, this heals by itself: a spare replaces it."
                     .to_owned()
             }
-            Replacement::SelfRepair => {
+            // No spare takes over the data groups.
+            Replacement::SelfRepair { is_sharded: true } => format!(
+                " If its data is lost, start it with an empty directory, and it heals by itself. To continue \
+                 without it, run `raftctl shard drain {node}`."
+            ),
+            Replacement::SelfRepair { .. } => {
                 " If its data is lost, start it with an empty directory, and it heals by itself.".to_owned()
             }
             Replacement::Sharded => format!(

@@ -164,14 +164,17 @@ fn finding(
         return Finding::new("self_repair", vec![node], &message);
     }
     let affected = || health.groups.values().filter(|it| it.problems.contains_key(&node));
-    let has_spare = |group: &GroupHealth| group.members.is_voter(node) && !group.spares.is_empty();
+    let has_spare = |group: &GroupHealth| {
+        group.members.is_voter(node) && !group.members.is_witness(node) && !group.spares.is_empty()
+    };
+    let is_sharded = evidence.values().any(|node| node.layout.is_some());
     let replacement = if affected().any(|group| !group.is_writable) {
         Replacement::Impossible
     } else if cause == Cause::Silent && affected().all(has_spare) {
         Replacement::Spare
     } else if affected().all(|group| group.self_repair) {
-        Replacement::SelfRepair
-    } else if evidence.values().any(|node| node.layout.is_some()) {
+        Replacement::SelfRepair { is_sharded }
+    } else if is_sharded {
         Replacement::Sharded
     } else {
         Replacement::Plain
