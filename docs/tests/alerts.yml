@@ -142,6 +142,17 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="RaftManyElections"}', value: 1 }
+  - name: six transfers for housekeeping
+    interval: 1m
+    input_series:
+      - { series: 'raft_has_leader{job="a",instance="1"}', values: 1x20 }
+      - { series: 'raft_leader_changes_total{job="a",instance="1"}', values: 0x5 6x15 }
+      - { series: 'raft_planned_transfers_total{job="a",instance="1"}', values: 0x5 6x15 }
+      - { series: 'raft_role{job="a",instance="1",role="leader"}', values: 1x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
   - name: an old backup
     interval: 1m
     input_series:

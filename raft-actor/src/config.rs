@@ -104,6 +104,9 @@ pub struct Config {
     /// Time between two comparisons of the replicas' states, if the state machine has a digest. Use the same
     /// value on every node. 0 leaves only the comparisons on request. Default: 300 s.
     pub digest_interval: Duration,
+    /// A snapshot, backup or digest that serializes more than this while commands wait runs in turns, and the
+    /// leader transfers leadership for it. 0 turns this off. Default: 16 MiB.
+    pub large_state_bytes: u64,
     /// Give a member that returns with an empty disk its data and its role back, accept new nodes as
     /// learners, and record new addresses. A `Service` also repairs damaged files when it starts. Use the
     /// same value on every node. Default: false.
@@ -158,6 +161,7 @@ impl Default for Config {
             snapshot_bytes_per_second: 0,
             scrub_bytes_per_second: 4 << 20,
             digest_interval: Duration::from_secs(300),
+            large_state_bytes: 16 << 20,
             self_repair: false,
             voters: 0,
             voter_timeout: Duration::from_secs(600),

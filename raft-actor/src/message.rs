@@ -11,7 +11,7 @@ use crate::{
     entry::{Entries, SnapshotMeta},
     error::WriteError,
     membership::{ChangeError, MembershipChange},
-    types::{GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term},
+    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
 
 /// A message with its sender and receiver. All Raft groups of two nodes share one connection.
@@ -64,6 +64,8 @@ pub enum Message {
     ShardReply(ShardMessage),
     /// A leader finds out whether a member can decode commands. Between consensus actors.
     CommandCheck(CommandCheck),
+    /// Nodes take turns to work on a large state. Between consensus actors.
+    Housekeeping(Housekeeping),
 }
 
 /// The RequestVote RPC of Raft Figure 2.
@@ -297,6 +299,23 @@ pub enum CommandCheck {
         /// The position of each command that the sender cannot decode, with the cause.
         objections: Vec<(u32, String)>,
     },
+}
+
+/// Arranges the turns for snapshots, backups and digests. Only a node with a large state sends these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Housekeeping {
+    /// A follower asks for its turn. The leader responds with `Grant` or `Wait`.
+    Request,
+    Grant,
+    Wait,
+    /// The turn of the sender continues.
+    Busy,
+    Done,
+    /// Like `Done`, from a node that has given up leadership for its turn, and wants it back.
+    Reclaim,
+    /// The sender computes a digest of the entries before this time, and asks the receiver to do the same.
+    Digest(ClusterTime),
 }
 
 /// Why a node rejects all messages of another node.

@@ -16,6 +16,8 @@ use crate::types::NodeId;
 pub struct Meters {
     /// How often this node has learned of a new leader.
     pub leader_changes: u64,
+    /// How many leadership transfers this node has begun for the housekeeping of a large state.
+    pub planned_transfers: u64,
     /// How many elections this node has started.
     pub elections_started: u64,
     /// How many committed entries this node has sent to its state machine.

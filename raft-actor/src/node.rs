@@ -22,7 +22,7 @@ pub(crate) use crate::{
 use crate::{
     actors::{
         consensus::peers::ExpectedPeers,
-        messages::{ToApplier, ToConsensus},
+        messages::{IfLarge, Job, ToApplier, ToConsensus},
     },
     backup::Backup,
     config::Config,
@@ -421,7 +421,7 @@ impl<S: BatchStateMachine> Node<S> {
 
     /// Returns a copy of the whole state, which can be written to a file. [`NodeBuilder::restore`] starts a
     /// new cluster from such a file. The node accepts writes in the meantime. It stores nothing, so it needs
-    /// no snapshot storage.
+    /// no snapshot storage. Above [`Config::large_state_bytes`], it first waits for its turn.
     ///
     /// With [`Consistency::Linearizable`], the copy contains every write that succeeded before this call.
     /// With [`Consistency::Local`], it contains what this node has applied, even if there is no leader. The
@@ -442,17 +442,27 @@ impl<S: BatchStateMachine> Node<S> {
             return Err(SnapshotError::Unsupported);
         }
         // A node that has lost its state serves no reads, so it returns no copy either.
-        match self.read_any(consistency, |_| ()).await {
-            Ok(()) => {}
-            Err(ReadError::Stopped) => return Err(SnapshotError::Stopped),
-            Err(ReadError::Unreachable { reason }) => return Err(SnapshotError::Outdated { reason }),
-            Err(_) if self.status().await.apply_stalled_for.is_some() => return Err(SnapshotError::Busy),
-            Err(error) => return Err(SnapshotError::Unconfirmed(error)),
+        while let Err(error) = self.read_any(consistency, |_| ()).await {
+            let status = self.status().await;
+            return Err(match error {
+                ReadError::Stopped => SnapshotError::Stopped,
+                ReadError::Unreachable { reason } => SnapshotError::Outdated { reason },
+                _ if status.apply_stalled_for.is_some() => SnapshotError::Busy,
+                ReadError::TimedOut if status.is_housekeeping => continue,
+                error => SnapshotError::Unconfirmed(error),
+            });
         }
-        let (reply, view) = oneshot::channel();
-        self.0.applier.send(ToApplier::View(reply));
-        let view = timeout(&self.0.runtime, self.0.config.request_timeout, view).await;
-        let (snapshot, view) = view.ok_or(SnapshotError::Busy)?.unwrap_or(Err(SnapshotError::Stopped))?;
+        let (reply, mut view) = oneshot::channel();
+        self.0.applier.send(ToApplier::Housekeeping(Job::Backup(reply), IfLarge::Defer));
+        let (snapshot, view) = loop {
+            if let Some(view) = timeout(&self.0.runtime, self.0.config.request_timeout, &mut view).await {
+                break view.unwrap_or(Err(SnapshotError::Stopped))?;
+            }
+            let status = self.status().await;
+            if !status.is_housekeeping || status.apply_stalled_for.is_some() {
+                break view.try_recv().unwrap_or(Err(SnapshotError::Busy))?;
+            }
+        };
         Ok(Backup { node_id: self.0.id, snapshot, view })
     }
 
@@ -461,7 +471,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// To compare replicas, pass the same time to all of them, shortly after [`Status::last_log_time`]. A
     /// node that has already passed that time digests its current state. The result also appears in
-    /// [`Status::digests`].
+    /// [`Status::digests`]. Above [`Config::large_state_bytes`], the leader digests a later entry in its turn,
+    /// and so does at least one other node.
     ///
     /// # Errors
     ///

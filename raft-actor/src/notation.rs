@@ -197,7 +197,7 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::Read { id } => format!("reads {}", id.0),
         Input::LeaseRead { id } => format!("reads {} by lease", id.0),
         Input::ReadWithin { id, bound } => format!("reads {} within {bound:?}", id.0),
-        Input::Transfer { to: Some(to) } => format!("transfers to n{to}"),
+        Input::Transfer { to: Some(to) } | Input::PlannedTransfer { to } => format!("transfers to n{to}"),
         Input::Transfer { to: None } => "transfers".to_owned(),
         Input::ChangeMembership { change, .. } => format!("changes members: {:?}", change.steps()),
         Input::StartElection => "starts an election".to_owned(),

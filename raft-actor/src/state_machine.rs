@@ -12,6 +12,7 @@ use crate::{
 };
 
 mod batch;
+mod budget;
 mod digest;
 mod encoding;
 mod feed;
@@ -22,6 +23,7 @@ mod records;
 mod serde_machine;
 
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
+pub(crate) use budget::with_budget;
 pub use digest::Digest;
 pub(crate) use digest::{build_of, executable_id};
 pub use encoding::{Encoding, check_command};

@@ -103,6 +103,9 @@ pub struct Status {
     /// last progress.
     #[serde(default)]
     pub apply_stalled_for: Option<Duration>,
+    /// Whether the node has its turn for a snapshot, backup or digest of a large state, or waits for it.
+    #[serde(default)]
+    pub is_housekeeping: bool,
     /// Set if the storage still works, but needs attention: a file is damaged, or the disk is full. Contains
     /// the cause, and what to do about it.
     #[serde(default)]

@@ -20,6 +20,7 @@ mod fuzz;
 mod group_limits;
 mod groups;
 mod health;
+mod housekeeping;
 mod identity;
 mod leader_exit;
 mod leader_tasks;

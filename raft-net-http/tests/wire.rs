@@ -191,9 +191,22 @@ fn a_check_of_commands_has_a_kind_that_the_last_release_skips() {
 }
 
 #[test]
+fn messages_about_turns_have_a_kind_that_the_releases_skip() {
+    use raft_actor::message::Housekeeping::{Busy, Digest, Done, Grant, Reclaim, Request, Wait};
+    for (variant, message) in
+        (0..).zip([Request, Grant, Wait, Busy, Done, Reclaim, Digest(Default::default())])
+    {
+        let batch = vec![envelope(Message::Housekeeping(message))];
+        let frame = frame_of(&batch);
+        assert_eq!((frame[20], frame[61]), (22, variant));
+        assert_eq!(read(&frame), Ok(batch));
+    }
+}
+
+#[test]
 fn a_reserved_kind_of_message_is_skipped() {
     let batch = [1, 2].map(|term| envelope(Message::TimeoutNow(TimeoutNow { term: Term(term) })));
-    for kind in 20..=22 {
+    for kind in 20..=21 {
         let mut frame = frame_of(&batch).to_vec();
         frame[20] = kind;
         assert_eq!(read(&with_valid_header(frame)), Ok(batch[1..].to_vec()));

@@ -7,6 +7,7 @@
 
 mod any_machine;
 mod digests;
+mod housekeeping;
 mod read_back;
 mod turn;
 mod watchdog;
@@ -22,6 +23,7 @@ use std::{
 
 pub(crate) use self::any_machine::{AnyMachine, erase};
 use self::{
+    housekeeping::Sizes,
     read_back::with_read_back,
     turn::{CLOCK_EVERY, Committed, Turn},
     watchdog::{ProgressFlag, ProgressReader, Watchdog},
@@ -70,6 +72,7 @@ pub(crate) struct Applier {
     turns: Option<Turns>,
     /// The deadline of the state machine, as the core knows it.
     deadline: Option<ClusterTime>,
+    sizes: Sizes,
 }
 
 /// Why the applier stops.
@@ -116,7 +119,8 @@ impl Applier {
             replay_end: LogId::ZERO,
         };
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
-        Applier { machine: Some(Box::new(machine)), watchdog, consensus, snapshots, turns, deadline: None }
+        let (machine, sizes) = (Some(Box::new(machine)), Sizes::new(config));
+        Applier { machine, watchdog, consensus, snapshots, turns, deadline: None, sizes }
     }
 
     /// Makes every snapshot fail if the state machine could not restore it.
@@ -153,32 +157,13 @@ impl Applier {
                 ToApplier::Read(reads) => machine.reads.extend(reads),
                 ToApplier::WaitFor { id, condition } => machine.new_conditions.push((id, condition)),
                 ToApplier::StopWaiting { id } => drop(machine.conditions.remove(&id)),
-                ToApplier::TakeSnapshot { with_state, is_optional } => {
+                ToApplier::Housekeeping(job, if_large) => {
                     self.run(context).await?;
-                    self.take_snapshot(with_state, is_optional, context).await?;
-                }
-                ToApplier::View(reply) => {
-                    self.run(context).await?;
-                    let id = context.runtime().random();
-                    let view = self.on_worker(context, move |machine| machine.snapshot(id, true)).await??;
-                    let is_early = |(snapshot, _): &(SnapshotMeta, _)| {
-                        snapshot.last == LogId::ZERO || snapshot.membership.is_first_layout()
-                    };
-                    // The caller may have stopped waiting. That is not an error.
-                    let _ = reply.send(match view {
-                        Ok(view) if is_early(&view) => Err(SnapshotError::Busy),
-                        view => view,
-                    });
+                    self.do_job(job, if_large, context).await?;
                 }
                 ToApplier::Inspect(look) => {
                     self.run(context).await?;
                     self.on_worker(context, |machine| look(machine.state_machine.state())).await?;
-                }
-                ToApplier::Digest(replies) => {
-                    self.run(context).await?;
-                    let digest =
-                        self.on_worker(context, |it| digests::begin(&mut *it.state_machine, it.applied.0));
-                    digests::finish(digest.await?, replies, self.consensus.clone(), context.runtime());
                 }
                 ToApplier::SkipTo(last) => {
                     self.run(context).await?;
@@ -246,8 +231,17 @@ impl Applier {
 
     /// Lets a worker thread use the state machine, and waits until it is back. If `work` panics, the panic
     /// continues here, and stops the node.
-    async fn on_worker<T: Send + 'static>(
+    fn on_worker<T: Send + 'static>(
         &mut self,
+        context: &Context<ToApplier>,
+        work: impl FnOnce(&mut Machine) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Stop>> {
+        self.on_named_worker("state machine", context, work)
+    }
+
+    async fn on_named_worker<T: Send + 'static>(
+        &mut self,
+        name: &'static str,
         context: &Context<ToApplier>,
         work: impl FnOnce(&mut Machine) -> T + Send + 'static,
     ) -> Result<T, Stop> {
@@ -256,36 +250,11 @@ impl Applier {
             let result = work(&mut machine);
             (machine, result)
         };
-        let work = pin!(on_worker(&**context.runtime(), "state machine", work));
+        let work = pin!(on_worker(&**context.runtime(), name, work));
         let done = self.watchdog.watch(context, work).await;
         let (machine, result) = done.ok_or(Stop::Shutdown)?;
         self.machine = Some(machine);
         Ok(result)
-    }
-
-    /// Creates a view of the state between two batches. The snapshotter writes it to disk.
-    async fn take_snapshot(
-        &mut self,
-        with_state: bool,
-        is_optional: bool,
-        context: &Context<ToApplier>,
-    ) -> Result<(), Stop> {
-        let Some((_, snapshotter)) = self.snapshots.clone() else { return Ok(()) };
-        let id = context.runtime().random();
-        match self.on_worker(context, move |machine| machine.snapshot(id, with_state)).await?? {
-            Ok((snapshot, view)) => {
-                snapshotter.send(ToSnapshotter::Write { snapshot, view, is_optional });
-            }
-            Err(SnapshotError::Failed { reason }) => {
-                self.consensus.send(Input::SnapshotFailed { reason }.into())
-            }
-            Err(_) if with_state => {
-                let reason = "a peer needs a snapshot, but `snapshot` returns `None`".to_owned();
-                self.consensus.send(Input::SnapshotFailed { reason }.into());
-            }
-            Err(_) => self.consensus.send(Input::SnapshotNotTaken.into()),
-        }
-        Ok(())
     }
 
     /// Raises the counters of the state, and stores it as a snapshot that ends at `last`.

@@ -9,6 +9,7 @@
 
 mod clients;
 mod effects;
+mod housekeeping;
 pub(crate) mod peers;
 mod reports;
 mod restart;
@@ -22,8 +23,8 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use self::{
-    clients::Clients, peers::Peers, reports::Reports, restart::Restart, shutdown::Shutdown,
-    snapshot_limits::SnapshotShare, unusable::UnusableData,
+    clients::Clients, housekeeping::Turns, peers::Peers, reports::Reports, restart::Restart,
+    shutdown::Shutdown, snapshot_limits::SnapshotShare, unusable::UnusableData,
 };
 use super::messages::{ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
 use crate::{
@@ -59,6 +60,7 @@ pub(crate) struct Consensus {
     restart: Restart,
     /// `None` unless the node is one of the groups of a process.
     snapshot_share: Option<SnapshotShare>,
+    turns: Turns,
     unusable: UnusableData,
     reports: Reports,
     shutdown: Shutdown,
@@ -106,6 +108,7 @@ impl Consensus {
         Consensus {
             clients: Clients::new(machine_type, &config, write_permits, run),
             reports: Reports::new(raft.id(), &config),
+            turns: Turns::new(&config),
             machine_type,
             config,
             actors,
@@ -231,17 +234,17 @@ impl Consensus {
             ToConsensus::NotAMember { peer } => peers.connection_refused(peer, raft, inputs, now),
             ToConsensus::PeerConnected { peer, address } => self.peer_connected(peer, address, now),
             ToConsensus::WritesNotForwarded { id } => clients.forwarding.writes_not_sent(id),
-            ToConsensus::SnapshotRejected { snapshot, reason } => {
-                self.unusable.snapshot_rejected(&snapshot, &reason, raft);
-                inputs.push(Input::SnapshotRejected { id: snapshot.id });
-            }
+            ToConsensus::SnapshotRejected { snapshot, reason } => self.snapshot_rejected(&snapshot, &reason),
             ToConsensus::LogFull(error) => {
                 inputs.push(Input::LogFull { is_full: error.is_some() });
                 reports.storage.set_log_full(raft.id(), error);
             }
             ToConsensus::NoSpaceForSnapshot { received, reason } => self.no_space_for(received, reason, now),
             ToConsensus::SnapshotSlot(slot) => self.begin_waiting_snapshot(Some(slot), now),
-            ToConsensus::Digested(result) => reports.digests.ended(result, raft.id()),
+            ToConsensus::Digested(result, took) => reports.digests.ended(result, took, raft.id(), now),
+            ToConsensus::Deferred(job) => self.job_deferred(job, now),
+            ToConsensus::Paused => self.applier_paused(),
+            ToConsensus::Resumed => self.applier_resumed(),
             ToConsensus::Scrubbed(part, found) => inputs.extend(reports.storage.update(raft, part, *found)),
             ToConsensus::Failed { reason } => self.shutdown.fail(reason),
         }
@@ -331,6 +334,7 @@ impl Consensus {
                     peers.send(from, response);
                 }
             }
+            Message::Housekeeping(message) => self.receive_housekeeping(from, message, now),
             Message::AnnounceAddress(_) => {}
             Message::IdentityMismatch(reason) => peers.rejected_by(from, identity, reason, raft, inputs, now),
             Message::AppendEntries(append) => {
@@ -341,6 +345,11 @@ impl Consensus {
             Message::InstallSnapshot(install) if self.unusable.is_too_new(&install.snapshot, raft) => {}
             message => inputs.push(Input::Receive { from, identity, message }),
         }
+    }
+
+    fn snapshot_rejected(&mut self, snapshot: &SnapshotMeta, reason: &str) {
+        self.unusable.snapshot_rejected(snapshot, reason, &self.raft);
+        self.inputs.push(Input::SnapshotRejected { id: snapshot.id });
     }
 
     fn no_space_for(&mut self, received: Option<Box<SnapshotMeta>>, reason: String, now: Time) {
@@ -427,9 +436,7 @@ impl Consensus {
         }
         self.reports.check_log_growth(&self.raft);
         self.unusable.follow_impairment(&mut self.raft);
-        if let Some(replies) = self.reports.digests.due_when_idle(&self.raft, now) {
-            self.actors.applier.send(ToApplier::Digest(replies));
-        }
+        self.check_housekeeping(now);
         self.clients.retry(&self.raft, &mut self.inputs);
         self.peers.announce_to_silent(&self.raft, self.config.election_timeout_max, now);
         self.clients.screening.request_builds(&self.raft, &mut self.peers, now);
@@ -451,6 +458,7 @@ impl Consensus {
         let status = self.raft.status(now);
         Status {
             is_stopping: !self.shutdown.is_running(),
+            is_housekeeping: self.turns.is_active(),
             stalled_peers: self.peers.stalled.among(&status),
             unreachable: self.peers.unreachable(),
             refusal: self.peers.rejections.refusal(&self.raft),

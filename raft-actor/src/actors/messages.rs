@@ -4,7 +4,7 @@ mod output;
 mod read;
 mod waiter;
 
-use std::{any::Any, collections::VecDeque, sync::Arc};
+use std::{any::Any, collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -130,8 +130,12 @@ pub(crate) enum ToConsensus {
     },
     /// The other groups of the process leave room for the snapshot that waits.
     SnapshotSlot(Slot),
-    /// The result of a `ToApplier::Digest`.
-    Digested(Result<StateDigest, DigestError>),
+    /// The result of a `Job::Digest`, and how long it took.
+    Digested(Result<StateDigest, DigestError>, Duration),
+    /// See [`IfLarge`].
+    Deferred(Job),
+    Paused,
+    Resumed,
     /// A storage has a problem, no longer has one, or reports its free space.
     Scrubbed(Scrubbed, Box<Findings>),
     /// An actor has failed, so the node must stop at once.
@@ -205,22 +209,45 @@ pub(crate) enum ToApplier {
     },
     /// Store the current state as a snapshot that ends at this log ID, and continue from there.
     SkipTo(LogId),
+    /// Serialize the current state.
+    Housekeeping(Job, IfLarge),
+    /// Call this function once. It must not change the replicated state.
+    Inspect(Inspection),
+    /// Replace the state with this snapshot.
+    Restore(SnapshotMeta),
+    Stop,
+}
+
+/// Work that needs the whole state.
+pub(crate) enum Job {
     /// Pass a view of the current state to the snapshotter.
-    TakeSnapshot {
+    Snapshot {
         /// Whether the snapshot must contain the state, even if the state machine stores it itself.
         with_state: bool,
         /// Whether the node continues if the snapshot can't be written.
         is_optional: bool,
     },
     /// Return a view of the current state. Nothing is stored.
-    View(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>),
-    /// Call this function once. It must not change the replicated state.
-    Inspect(Inspection),
+    Backup(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>),
     /// Compute a digest of the current state, also for these clients. Report `Digested`.
     Digest(Vec<DigestReply>),
-    /// Replace the state with this snapshot.
-    Restore(SnapshotMeta),
-    Stop,
+}
+
+impl Job {
+    pub(crate) fn is_snapshot(&self) -> bool {
+        matches!(self, Job::Snapshot { .. })
+    }
+}
+
+/// What the applier does with a [`Job`] that exceeds `large_state_bytes`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfLarge {
+    /// Report `Deferred` instead of doing it.
+    Defer,
+    /// Report `Paused` before it, and `Resumed` after it.
+    Pause,
+    /// Report `Resumed` after it, whatever its size.
+    HasTurn,
 }
 
 /// The snapshotter stores and sends snapshots. It reports `Input::SnapshotTaken`, `FullSnapshotFailed`,

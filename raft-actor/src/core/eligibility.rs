@@ -65,9 +65,10 @@ impl Raft {
         let voters = membership.all_voters();
         let others = voters.filter(|node| membership.priority(*node) > 0 && Some(*node) != self.leader);
         let higher = others.map(rank).filter(|other| *other > rank(self.id)).collect::<BTreeSet<_>>().len();
-        // The others don't know that this state machine hangs or this log is full, so they may skip a timeout
-        // for this node.
-        if self.apply_stalled_for(self.now).is_some() || self.is_log_full() { higher + 2 } else { higher }
+        // The others don't know that this state machine is busy or this log is full, so they may skip a
+        // timeout for this node.
+        let is_busy = self.apply_stalled_for(self.now).is_some() || self.applying.is_housekeeping;
+        if is_busy || self.is_log_full() { higher + 2 } else { higher }
     }
 }
 

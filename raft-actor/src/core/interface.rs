@@ -176,6 +176,9 @@ pub enum Input {
         /// The [`SnapshotMeta::id`] of the snapshot.
         id: u64,
     },
+    /// Like [`Input::Transfer`], but the leader first applies its whole log, so that every client learns the
+    /// outcome of its write.
+    PlannedTransfer { to: NodeId },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

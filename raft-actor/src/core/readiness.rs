@@ -103,7 +103,8 @@ impl Raft {
                 .version
                 .min(limit.max(self.membership().version()).max(self.cluster_version.unwrap_or(0))),
         };
-        if self.declines_leadership() || self.is_impaired || self.is_log_full() {
+        let is_busy = self.declines_leadership() || self.applying.is_housekeeping;
+        if is_busy || self.is_impaired || self.is_log_full() {
             return Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) };
         }
         let needs_snapshot = self.has_lost_state && self.is_new_enough();

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::state::Raft;
-use crate::types::Time;
+use crate::types::{LogIndex, Time};
 
 impl Raft {
     /// Returns how long the state machine has been hanging, or `None` if it works. It hangs if it has work,
@@ -21,7 +21,12 @@ impl Raft {
 
     pub(super) fn apply_resumed(&mut self) {
         self.applying.blocked_since = None;
-        self.applying.backlog_end = self.commit_index.min(self.last_applicable());
+        self.applying.backlog_end = self.applicable_index();
+    }
+
+    /// Returns the last committed entry that the state machine can apply.
+    pub(crate) fn applicable_index(&self) -> LogIndex {
+        self.commit_index.min(self.last_applicable())
     }
 
     /// Returns whether the state machine is blocked, or still applies the entries that were committed in the

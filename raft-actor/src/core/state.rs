@@ -170,6 +170,8 @@ pub(super) struct Transfer {
     pub(super) deadline: Time,
     /// When the leader last asked the successor to start an election. The message may be lost.
     pub(super) asked_at: Option<Time>,
+    /// Whether the leader first applies its whole log.
+    pub(super) is_planned: bool,
 }
 
 /// A membership change that a caller is waiting for.
@@ -243,6 +245,8 @@ pub(super) struct Applying {
     pub(super) blocked_since: Option<Time>,
     /// The commit index when the state machine last resumed.
     pub(super) backlog_end: LogIndex,
+    /// Whether this node has its turn to work on a large state.
+    pub(super) is_housekeeping: bool,
 }
 
 /// The snapshots of this node, and those from the leader.

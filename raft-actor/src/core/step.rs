@@ -72,6 +72,7 @@ impl Raft {
             Input::LeaseRead { id } => self.read_by_lease(id),
             Input::ReadWithin { id, bound } => self.read_within(id, bound),
             Input::Transfer { to } => self.start_transfer(to),
+            Input::PlannedTransfer { to } => self.start_planned_transfer(to),
             Input::ChangeMembership { id, change } => self.change_membership(id, &change),
             // thesis §6.4.1: a lease is safe only if no follower starts an election early.
             Input::StartElection if self.config.lease_reads && self.has_live_leader() => {}

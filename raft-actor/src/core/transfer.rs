@@ -32,7 +32,7 @@ impl Raft {
         match self.find_successor(to) {
             Ok(to) => {
                 if let Some(leadership) = self.leadership_mut() {
-                    leadership.transfer = Some(Transfer { to, deadline, asked_at: None });
+                    leadership.transfer = Some(Transfer { to, deadline, asked_at: None, is_planned: false });
                 }
             }
             Err(reason) => self.effects.push(Effect::TransferEnded { outcome: Err(reason) }),
@@ -79,14 +79,14 @@ impl Raft {
     /// Asks the successor to start an election as soon as it has the whole log, and this leader has answered
     /// its clients. Repeats the request after each heartbeat interval, because the message may be lost.
     pub(super) fn ask_successor(&mut self) {
-        if self.leadership().is_none_or(|leadership| leadership.transfer.is_none()) {
+        let Some(&Transfer { is_planned, .. }) = self.leadership().and_then(|it| it.transfer.as_ref()) else {
             return;
-        }
+        };
         let (now, term, last) = (self.now, self.term(), self.log.last().index);
         let repeat_after = self.config.heartbeat_interval;
         // If the state machine is slow, don't wait for it longer than half of the time for the transfer.
         let wait_max = self.config.election_timeout_max / 2;
-        let to_apply = self.commit_index.min(self.log.flushed());
+        let to_apply = if is_planned { last } else { self.commit_index.min(self.log.flushed()) };
         let has_answered = self.applied_index >= to_apply || !self.can_serve();
         let Some(leadership) = self.leadership_mut() else { return };
         let Some(transfer) = &mut leadership.transfer else { return };

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
-    status::{Cause, Evidence, Health, ShardLayout, Status},
+    status::{Cause, Evidence, Health, ShardLayout, StateDigest, Status},
     types::{ClusterTime, GroupId, LogId, NodeId},
 };
 use raft_actor_protocol::{
@@ -107,6 +107,12 @@ impl Survey {
     pub(crate) fn last_log_time(&self) -> ClusterTime {
         let statuses = self.evidence.values().flat_map(|node| node.groups.values());
         statuses.map(|status| status.last_log_time).max().unwrap_or_default()
+    }
+
+    /// Returns the recent digests of each node that has responded.
+    pub(crate) fn digests(&self, group: GroupId) -> BTreeMap<NodeId, Vec<StateDigest>> {
+        let statuses = self.evidence.values().filter_map(|node| node.groups.get(&group));
+        statuses.map(|status| (status.id, status.digests.clone())).collect()
     }
 
     /// A node can only guess its own address, so replaces it with one at which a peer reaches the node.

@@ -281,7 +281,7 @@ impl HttpClient {
                 .config()
                 .timeout_global(None)
                 .timeout_resolve(Some(LONG_ANSWER_TIMEOUT))
-                .timeout_recv_response(Some(LONG_ANSWER_TIMEOUT))
+                .timeout_recv_response(Some(LONG_ANSWER_TIMEOUT.max(silence_max)))
                 .build();
             let send = || request.call().map_err(|error| Failure::NoResponse(describe(&error)));
             let body: Body = watchdog.wait(|| response::success(path, send()?))?.into_body();

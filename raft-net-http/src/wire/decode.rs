@@ -226,6 +226,7 @@ impl Reader<'_> {
                 Message::ForwardMembershipChangeReply(self.forward_change_reply()?)
             }
             kind::IDENTITY_MISMATCH => Message::IdentityMismatch(self.postcard("an identity mismatch")?),
+            kind::HOUSEKEEPING => Message::Housekeeping(self.postcard("a message about turns")?),
             kind::COMMAND_CHECK => Message::CommandCheck(self.postcard("a check of commands")?),
             kind::SHARD_REQUEST => Message::ShardRequest(self.shard_message()?),
             kind::SHARD_REPLY => Message::ShardReply(self.shard_message()?),

@@ -33,6 +33,7 @@
 //! 17    ForwardMembershipChange       id u64 | length u32 | change (postcard)
 //! 18    ForwardMembershipChangeReply  id u64 | length u32 | result (postcard)
 //! 19    IdentityMismatch    length u32 | reason (postcard)
+//! 22    Housekeeping        length u32 | message (postcard)
 //! 23    CommandCheck        length u32 | request or response (postcard)
 //! 24    ShardRequest        id u64 | length u32 | request (postcard or MessagePack)
 //! 25    ShardReply          id u64 | length u32 | reply (the same encoding)
@@ -51,7 +52,7 @@
 //! Entries don't contain their index. The first one has the index `prev_log_id.index + 1`, and the others
 //! follow without gaps. Flags are 0 or 1.
 //!
-//! The kinds 20 to 22 are reserved for messages that let idle groups stop their heartbeats. This version
+//! The kinds 20 and 21 are reserved for messages that let idle groups stop their heartbeats. This version
 //! skips them, so a later version can send them during an upgrade.
 //!
 //! Before any memory is allocated, every count and length is compared with [`FrameLimits`] and with the
@@ -220,7 +221,9 @@ mod kind {
     pub(super) const FORWARD_MEMBERSHIP_CHANGE_REPLY: u8 = 18;
     pub(super) const IDENTITY_MISMATCH: u8 = 19;
     /// Reserved for future messages that let idle groups stop their heartbeats. This version skips them.
-    pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=22;
+    pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=21;
+    /// The releases 0.1.1 and 0.1.2 skip this kind.
+    pub(super) const HOUSEKEEPING: u8 = 22;
     /// Release 0.1.1 skips this kind.
     pub(super) const COMMAND_CHECK: u8 = 23;
     pub(super) const SHARD_REQUEST: u8 = 24;

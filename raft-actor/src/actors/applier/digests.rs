@@ -7,7 +7,7 @@ use crate::{
     runtime::{Affinity, SharedRuntime, mailbox::Addr, on_worker},
     state_machine::{Digest, guarded},
     status::StateDigest,
-    types::LogId,
+    types::{LogId, Time},
 };
 
 /// The last applied entry, and the remaining work for its digest.
@@ -22,6 +22,7 @@ pub(super) fn begin(machine: &mut dyn AnyMachine, last: LogId) -> Begun {
 /// Does the remaining work on another worker thread, and reports the result.
 pub(super) fn finish(
     begun: Begun,
+    began: Time,
     replies: Vec<DigestReply>,
     consensus: Addr<ToConsensus>,
     runtime: &SharedRuntime,
@@ -35,7 +36,7 @@ pub(super) fn finish(
     let task = async move {
         let result = on_worker(&*shared, "digest", compute).await.unwrap_or(Err(DigestError::Stopped));
         // This comes first, so that a client finds its digest in the status.
-        consensus.send(ToConsensus::Digested(result.clone()));
+        consensus.send(ToConsensus::Digested(result.clone(), shared.now().since(began)));
         for reply in replies {
             // The caller may have stopped waiting. That is not an error.
             let _ = reply.send(result.clone());

@@ -15,7 +15,7 @@ use std::{
 };
 
 use crate::{
-    actors::messages::{EntryWaiter, Read, ToApplier, ToConsensus},
+    actors::messages::{EntryWaiter, Job, Read, ToApplier, ToConsensus},
     config::Config,
     core::Input,
     error::{ReadError, WriteError},
@@ -23,8 +23,8 @@ use crate::{
     types::Time,
 };
 
-/// The worker thread sets this after each command, each read, and each part of a restored snapshot. So a long
-/// batch does not count as hanging.
+/// The worker thread sets this after each command, each read, and each part of a snapshot or digest. So a
+/// long batch does not count as hanging.
 #[derive(Clone, Default)]
 pub(super) struct ProgressFlag(Arc<AtomicBool>);
 
@@ -32,6 +32,10 @@ impl ProgressFlag {
     #[inline]
     pub(super) fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn shared(&self) -> Arc<AtomicBool> {
+        self.0.clone()
     }
 
     fn take(&self) -> bool {
@@ -161,10 +165,9 @@ impl Watchdog {
             // The two messages of one call cancel each other.
             ToApplier::WaitFor { id, .. } => !abandoned.remove(id),
             ToApplier::StopWaiting { id } => abandoned.contains(id),
-            ToApplier::View(reply) => !reply.is_closed(),
-            ToApplier::TakeSnapshot { .. }
+            ToApplier::Housekeeping(Job::Backup(reply), _) => !reply.is_closed(),
+            ToApplier::Housekeeping(..)
             | ToApplier::Inspect(_)
-            | ToApplier::Digest(_)
             | ToApplier::Restore(_)
             | ToApplier::SkipTo(_)
             | ToApplier::Stop => true,

@@ -4,10 +4,9 @@ use super::{Consensus, LOG_TARGET, reports};
 use crate::{
     actors::messages::{ToApplier, ToLogStore, ToSnapshotter},
     core::Effect,
-    entry::{Entries, SnapshotMeta},
+    entry::Entries,
     error::SnapshotError,
     message::Message,
-    runtime::Slot,
     types::{NodeId, Role, Term, Time},
 };
 
@@ -102,7 +101,7 @@ impl Consensus {
     fn apply_with_digests(&mut self, mut entries: Entries, now: Time) {
         while let Some((position, replies)) = self.reports.digests.due_within(&entries, &self.raft, now) {
             self.apply(entries.slice(0, position));
-            self.actors.applier.send(ToApplier::Digest(replies));
+            self.begin_digest(replies);
             entries = entries.slice(position, entries.len());
         }
         self.apply(entries);
@@ -142,39 +141,5 @@ impl Consensus {
         if let Some(error) = membership.role_mismatch(node, self.machine_type.is_witness) {
             self.shutdown.fail(error.to_string());
         }
-    }
-
-    /// The core expects the view of a snapshot to precede a later restore, so the snapshot can't wait longer.
-    fn replace_state(&mut self, message: ToApplier, now: Time) {
-        self.begin_waiting_snapshot(None, now);
-        self.actors.applier.send(message);
-    }
-
-    /// A snapshot waits here, before it has a view. The applier continues in the meantime.
-    fn take_snapshot(&mut self, with_state: bool, now: Time) {
-        if self.snapshot_share.as_mut().is_none_or(|share| share.try_begin(with_state)) {
-            self.begin_snapshot(with_state, now);
-        }
-    }
-
-    pub(super) fn begin_waiting_snapshot(&mut self, slot: Option<Slot>, now: Time) {
-        if let Some(with_state) = self.snapshot_share.as_mut().and_then(|share| share.stop_waiting(slot)) {
-            self.begin_snapshot(with_state, now);
-        }
-    }
-
-    fn begin_snapshot(&mut self, with_state: bool, now: Time) {
-        self.reports.metering.snapshot_begun(now);
-        // A node with damaged data must keep running, because it could not start again.
-        let is_optional = with_state || self.raft.can_heal();
-        self.actors.applier.send(ToApplier::TakeSnapshot { with_state, is_optional });
-    }
-
-    pub(super) fn snapshot_ended(&mut self, result: &Result<SnapshotMeta, SnapshotError>, now: Time) {
-        if let Some(share) = &mut self.snapshot_share {
-            share.snapshot_ended();
-        }
-        self.reports.metering.snapshot_ended(result.is_ok(), now);
-        self.clients.snapshot_ended(result);
     }
 }

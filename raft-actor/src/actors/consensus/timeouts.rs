@@ -44,8 +44,10 @@ impl Consensus {
 
     /// Returns when this actor has something to do even if no message arrives.
     fn deadline(&self, now: Time) -> Option<Time> {
-        let anyone_waits =
-            !self.clients.is_empty() || !self.restart.held_reads.is_empty() || !self.shutdown.is_running();
+        let anyone_waits = !self.clients.is_empty()
+            || !self.restart.held_reads.is_empty()
+            || !self.shutdown.is_running()
+            || self.turns.is_active();
         let check = anyone_waits.then_some(self.next_check);
         let event = self.reports.events.committed_event_due(&self.raft);
         [check, event, self.restart.record_at, self.next_tick(now)].into_iter().flatten().min()

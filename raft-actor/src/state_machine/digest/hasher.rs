@@ -7,6 +7,11 @@ use serde::{
     ser::{self, Error as _},
 };
 
+use crate::state_machine::budget::spend;
+
+/// What each value counts towards the size of the state, in addition to its text or bytes.
+const VALUE_BYTES: usize = 4;
+
 pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
     Hasher { depth: 0 }.nested(value)
 }
@@ -64,6 +69,7 @@ impl Hasher {
         if self.depth >= DEPTH_MAX {
             return Err(Error::custom(format!("the state is nested more than {DEPTH_MAX} levels deep")));
         }
+        spend(VALUE_BYTES)?;
         value.serialize(Hasher { depth: self.depth + 1 })
     }
 
@@ -118,10 +124,12 @@ impl Serializer for Hasher {
     }
 
     fn serialize_str(self, value: &str) -> Result<u64, Error> {
+        spend(value.len())?;
         Ok(hash_of_bytes(TEXT, value.as_bytes()))
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<u64, Error> {
+        spend(value.len())?;
         Ok(hash_of_bytes(BYTES, value))
     }
 

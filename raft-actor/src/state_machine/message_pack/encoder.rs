@@ -18,6 +18,7 @@ use super::{
     tokens::{I128, SOME_NULL, Token, Tokens, U128},
     too_deep,
 };
+use crate::state_machine::budget::spend;
 
 /// Receives an encoding in parts. No token spans two parts.
 pub(super) type Sink<'s> = &'s mut dyn FnMut(&[u8]) -> Result<(), Error>;
@@ -34,6 +35,8 @@ pub(super) struct Encoder<'s> {
     sink: Option<Sink<'s>>,
     /// The number of bytes that the sink has received.
     drained: u64,
+    /// How many of `bytes` the budget of the thread has counted.
+    spent: usize,
     /// The number of open keys and collections of unknown length. Their bytes can still change.
     unfinished: usize,
     depth: usize,
@@ -51,10 +54,13 @@ impl<'s> Encoder<'s> {
 
     /// Moves the bytes to the sink, if there is one and they are final.
     pub(super) fn drain(&mut self) -> Result<(), Error> {
+        spend(self.bytes.len().saturating_sub(self.spent))?;
+        self.spent = self.bytes.len();
         if let (Some(sink), 0) = (&mut self.sink, self.unfinished) {
             sink(&self.bytes)?;
             self.drained += self.bytes.len() as u64;
             self.bytes.clear();
+            self.spent = 0;
         }
         Ok(())
     }

@@ -25,7 +25,10 @@ use super::{
     stream::{Blocks, Stream},
     tokens::Tokens,
 };
-use crate::{entry::SnapshotView, state_machine::StateMachineError};
+use crate::{
+    entry::SnapshotView,
+    state_machine::{StateMachineError, budget::spend},
+};
 
 /// Up to this size, a snapshot is simply buffered.
 pub(crate) const SMALL_BYTES: usize = 1 << 20;
@@ -83,6 +86,8 @@ fn encode_for_check(id: TypeId, state: Value<'_>, sink: Sink<'_>) -> io::Result<
 
 /// Returns the number of `Some`s around nulls.
 fn encode(state: Value<'_>, sink: Sink<'_>) -> Result<u64, Error> {
+    // An earlier shard may have exhausted the budget.
+    spend(0)?;
     let mut encoder = state(Encoder::new(DEPTH_MAX).with_sink(sink))?;
     encoder.drain()?;
     Ok(encoder.somes)

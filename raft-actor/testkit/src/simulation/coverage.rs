@@ -64,6 +64,8 @@ pub const FENCES_LIFTED: &str = "fences lifted";
 pub const DISKS_HEALED: &str = "lost disks healed";
 /// Voters that have stopped for good, and that a spare has replaced without an operator.
 pub const VOTERS_REPLACED: &str = "dead voters replaced";
+/// Leadership transfers for the housekeeping of a large state.
+pub const PLANNED_TRANSFERS: &str = "planned transfers";
 /// Shards that have arrived in another group.
 pub const MOVES: &str = "shards moved";
 /// Data groups that have joined a sharded cluster.

@@ -507,6 +507,7 @@ impl State {
         match input {
             Input::Read { id: read } | Input::LeaseRead { id: read } => self.invariants.begin_read(id, *read),
             Input::SnapshotTaken { .. } => self.coverage.note(coverage::SNAPSHOTS, 1),
+            Input::PlannedTransfer { .. } => self.coverage.note(coverage::PLANNED_TRANSFERS, 1),
             Input::SnapshotRestored { .. } => {
                 self.coverage.note(coverage::INSTALLED, 1);
                 let known = self.nodes.entry(id).or_default();

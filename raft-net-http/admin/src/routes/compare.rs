@@ -6,7 +6,7 @@ use actix_web::web;
 use futures_util::future::join_all;
 use raft_actor::types::{ClusterTime, GroupId};
 use raft_actor_protocol::{ApiError, Compared, NodeStatus, error::ErrorKind};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{answer::Answer, rpc::Question, target::Target};
 
@@ -18,6 +18,8 @@ const LEAD_TIME: Duration = Duration::from_millis(500);
 
 /// A write can overtake the request on one node. Its digest is then from a later entry.
 const ATTEMPTS_MAX: usize = 3;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn compare(target: Target) -> Answer<Compared> {
     let mut compared: Compared = ask_all(&target).await?;
@@ -44,11 +46,20 @@ async fn ask_all(target: &Target) -> Result<Compared, ApiError> {
     };
     // A witness has no state.
     let nodes = members.addresses.keys().copied().filter(|node| !members.witnesses.contains(node));
-    let mut compared = Compared::default();
+    let (mut compared, began) = (Compared::default(), Instant::now());
     for (node, outcome) in join_all(nodes.map(async |node| (node, digest(node).await))).await {
         match outcome {
             Ok(digest) => drop(compared.digests.insert(node, digest)),
             Err(error) => drop(compared.failed.insert(node, error.message)),
+        }
+    }
+    // With a large state, the leader digests a later entry, together with a follower that may be slower.
+    let deadline = Instant::now() + began.elapsed();
+    while !compared.is_aligned() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+        compared.further = target.shared.survey(Some(group)).await.digests(group);
+        for digests in compared.further.values_mut() {
+            digests.retain(|digest| compared.digests.values().any(|it| it.last == digest.last));
         }
     }
     Ok(compared)

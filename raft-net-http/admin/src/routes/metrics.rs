@@ -269,6 +269,11 @@ pub const METRICS: &[Metric] = &[
     Metric::counter("raft_leader_changes_total", "How often the node has learned of a new leader", |node| {
         one(node.meters.leader_changes)
     }),
+    Metric::counter(
+        "raft_planned_transfers_total",
+        "How many leadership transfers the node has begun for the housekeeping of a large state",
+        |node| one(node.meters.planned_transfers),
+    ),
     Metric::counter("raft_elections_started_total", "How many elections the node has started", |node| {
         one(node.meters.elections_started)
     }),

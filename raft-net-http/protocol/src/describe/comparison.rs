@@ -18,12 +18,18 @@ pub struct Compared {
     pub digests: BTreeMap<NodeId, StateDigest>,
     /// The nodes without a digest, and the reasons.
     pub failed: BTreeMap<NodeId, String>,
+    /// If the new digests are from different entries: the digests of each node at any of these entries.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub further: BTreeMap<NodeId, Vec<StateDigest>>,
 }
 
 impl Compared {
-    /// Returns whether all digests are from the same entry.
+    /// Returns whether all digests are from the same entry, or one node has a digest at each of their entries.
     pub fn is_aligned(&self) -> bool {
-        BTreeSet::from_iter(self.digests.values().map(|digest| digest.last)).len() <= 1
+        let entries = BTreeSet::from_iter(self.digests.values().map(|digest| digest.last));
+        let has_all =
+            |digests: &Vec<StateDigest>| entries.is_subset(&digests.iter().map(|it| it.last).collect());
+        entries.len() <= 1 || self.further.values().any(has_all)
     }
 
     /// Names the replicas that differ, the usual causes and the next step. Returns `None` if none differ.
@@ -41,7 +47,9 @@ impl Compared {
     }
 
     fn comparison(&self) -> Comparison {
-        Comparison::of(&self.digests.iter().map(|(node, it)| (*node, std::slice::from_ref(it))).collect())
+        let mut all = self.further.clone();
+        self.digests.iter().for_each(|(node, digest)| all.entry(*node).or_default().push(*digest));
+        Comparison::of(&all.iter().map(|(node, digests)| (*node, digests.as_slice())).collect())
     }
 }
 

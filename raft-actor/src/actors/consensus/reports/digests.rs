@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::{
     actors::messages::DigestReply,
     core::Raft,
-    entry::Entry,
+    entry::{Entry, Payload},
     error::DigestError,
     status::StateDigest,
     types::{ClusterTime, LogIndex, NodeId, Time},
@@ -27,6 +27,12 @@ const REQUEST_IDLE: Duration = Duration::from_secs(1);
 /// A node digests an idle state after this fraction of `digest_interval`.
 const IDLE_DIVISOR: u32 = 10;
 
+/// The time between two periodic digests is at least this many times the duration of one.
+const REST_FACTOR: u32 = 100;
+
+/// A shorter duration says more about the load of the machine than about the state.
+const DURATION_MIN: Duration = Duration::from_millis(250);
+
 pub(crate) struct Digests {
     /// Zero turns the periodic digests off.
     interval: Duration,
@@ -42,12 +48,19 @@ pub(crate) struct Digests {
     /// A node that catches up passes many multiples of the interval, and must not pause at each.
     not_before: Time,
     in_progress: usize,
+    /// When the last digest ended, and the rest that its duration calls for.
+    rest: (Time, Duration),
+    /// Whether this node has needed a turn.
+    pub(crate) is_large: bool,
+    /// Whether a command follows the latest digest.
+    has_commands: bool,
 }
 
 struct Request {
     time: ClusterTime,
     since: Time,
-    reply: DigestReply,
+    /// `None` in the round of a former leader.
+    reply: Option<DigestReply>,
 }
 
 impl Digests {
@@ -61,11 +74,46 @@ impl Digests {
             digested: LogIndex(0),
             not_before: Time(0),
             in_progress: 0,
+            rest: (Time(0), Duration::ZERO),
+            is_large: false,
+            has_commands: true,
         }
     }
 
     pub(crate) fn request(&mut self, time: ClusterTime, reply: DigestReply, now: Time) {
-        self.requests.push(Request { time, since: now, reply });
+        self.requests.push(Request { time, since: now, reply: Some(reply) });
+    }
+
+    /// Requests the digest with which a former leader compares its state.
+    pub(crate) fn join_round(&mut self, time: ClusterTime, replies: Vec<DigestReply>, now: Time) {
+        self.requests.retain(|request| request.reply.is_some());
+        let replies = replies.into_iter().map(Some).chain([None]);
+        self.requests.extend(replies.map(|reply| Request { time, since: now, reply }));
+    }
+
+    /// Returns whether a digest is in progress, or that of a round is still to come.
+    pub(crate) fn has_round(&self) -> bool {
+        self.in_progress > 0 || self.requests.iter().any(|request| request.reply.is_none())
+    }
+
+    pub(crate) fn deferred(&mut self) {
+        (self.in_progress, self.is_large) = (self.in_progress - 1, true);
+    }
+
+    pub(crate) fn resumed(&mut self) {
+        self.in_progress += 1;
+    }
+
+    /// The turn of a leader appends entries without commands, which must not cause the next turn.
+    fn has_changed(&self) -> bool {
+        self.has_commands || !self.is_large
+    }
+
+    /// Returns the interval in milliseconds, doubled until it includes the rest. So a slow node and a fast
+    /// one still choose some of the same times.
+    fn period(&self) -> u64 {
+        let (interval, rest) = (self.interval.as_millis() as u64, self.rest.1.as_millis() as u64);
+        interval * rest.div_ceil(interval.max(1)).next_power_of_two()
     }
 
     /// Called with committed entries before the applier receives them. If a digest is due before one of them,
@@ -80,15 +128,16 @@ impl Digests {
         let before: ClusterTime = self.last_time.unwrap_or(entries[0].time);
         // Only the newest multiple counts, because a restart replays the earlier ones.
         let newest: u64 = raft.last_log_time().0;
-        let multiple =
-            newest.checked_rem(self.interval.as_millis() as u64).map(|rest| ClusterTime(newest - rest));
+        let multiple = newest.checked_rem(self.period()).map(|rest| ClusterTime(newest - rest));
         let is_known =
             |time: &ClusterTime| *time <= entries[0].time && entries[0].id.index == self.digested.next();
-        let is_allowed: bool = now >= self.not_before && self.in_progress == 0;
+        let is_allowed: bool = now >= self.not_before && self.in_progress == 0 && self.has_changed();
         let periodic = multiple.filter(|time| before < *time && is_allowed && !is_known(time));
         let first = self.requests.iter().map(|request| request.time).chain(periodic).min();
         let Some(time) = first.filter(|time| *time <= last.time) else {
             self.last_time = Some(last.time);
+            self.has_commands =
+                self.has_commands || entries.iter().any(|entry| matches!(entry.payload, Payload::Command(_)));
             return None;
         };
         let position: usize = entries.partition_point(|entry| entry.time < time).min(entries.len() - 1);
@@ -101,27 +150,41 @@ impl Digests {
     }
 
     /// If a digest of the idle state is due, returns the clients that wait for it.
-    pub(crate) fn due_when_idle(&mut self, raft: &Raft, now: Time) -> Option<Vec<DigestReply>> {
-        if self.applied.0 != raft.applied_index() {
+    pub(crate) fn due_when_idle(
+        &mut self,
+        is_paused: bool,
+        raft: &Raft,
+        now: Time,
+    ) -> Option<Vec<DigestReply>> {
+        if self.applied.0 != raft.applied_index() || is_paused {
             self.applied = (raft.applied_index(), now);
         }
         let (index, idle_since) = self.applied;
-        self.requests.retain(|request| !request.reply.is_closed());
+        self.requests.retain(|request| !request.reply.as_ref().is_some_and(DigestReply::is_closed));
         let has_waited = |request: &Request| now.since(request.since.max(idle_since)) >= REQUEST_IDLE;
         let is_periodic: bool = !self.interval.is_zero()
             && now.since(idle_since) >= self.interval / IDLE_DIVISOR
+            && now.since(self.rest.0) >= self.rest.1
             && index > self.digested
+            && self.has_changed()
             && self.in_progress == 0;
         (is_periodic || self.requests.iter().any(has_waited)).then(|| self.begin(index, has_waited))
     }
 
     fn begin(&mut self, last: LogIndex, is_due: impl Fn(&Request) -> bool) -> Vec<DigestReply> {
-        self.digested = last;
+        (self.digested, self.has_commands) = (last, false);
         self.in_progress += 1;
-        self.requests.extract_if(.., |request| is_due(request)).map(|request| request.reply).collect()
+        self.requests.extract_if(.., |request| is_due(request)).filter_map(|request| request.reply).collect()
     }
 
-    pub(crate) fn ended(&mut self, result: Result<StateDigest, DigestError>, node: NodeId) {
+    pub(crate) fn ended(
+        &mut self,
+        result: Result<StateDigest, DigestError>,
+        took: Duration,
+        node: NodeId,
+        now: Time,
+    ) {
+        self.rest = (now, if took < DURATION_MIN { Duration::ZERO } else { took * REST_FACTOR });
         self.in_progress -= 1;
         match result {
             Ok(digest) => {

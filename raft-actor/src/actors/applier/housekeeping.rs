@@ -1,0 +1,134 @@
+//! Snapshots, backups and digests. Commands and reads wait while these serialize the state, so the applier
+//! returns them to the consensus actor if the state is large, and gets them again in this node's turn.
+
+use super::{Applier, Machine, Stop, digests};
+use crate::{
+    actors::messages::{IfLarge, Job, ToApplier, ToConsensus, ToSnapshotter},
+    config::Config,
+    core::Input,
+    entry::{SnapshotMeta, SnapshotView},
+    error::SnapshotError,
+    runtime::actor::Context,
+    state_machine::{StateMachineError, with_budget},
+    types::LogId,
+};
+
+type View = Result<(SnapshotMeta, SnapshotView), SnapshotError>;
+
+/// Whether the last view and the last digest have exceeded the limit. An application can implement one of
+/// them without a pause.
+pub(super) struct Sizes {
+    limit: u64,
+    is_view_large: bool,
+    is_digest_large: bool,
+}
+
+impl Sizes {
+    pub(super) fn new(config: &Config) -> Sizes {
+        let limit = if config.large_state_bytes == 0 { u64::MAX } else { config.large_state_bytes };
+        Sizes { limit, is_view_large: false, is_digest_large: false }
+    }
+}
+
+impl Applier {
+    pub(super) async fn do_job(
+        &mut self,
+        job: Job,
+        if_large: IfLarge,
+        context: &Context<ToApplier>,
+    ) -> Result<(), Stop> {
+        let deferred = match job {
+            Job::Snapshot { with_state, is_optional } => {
+                match self.view(with_state, if_large, context).await? {
+                    Some(view) => {
+                        self.store(view, with_state, is_optional);
+                        return Ok(());
+                    }
+                    None => job,
+                }
+            }
+            Job::Backup(reply) => match self.view(true, if_large, context).await? {
+                Some(view) => {
+                    let is_early = view.as_ref().is_ok_and(|(snapshot, _)| {
+                        snapshot.last == LogId::ZERO || snapshot.membership.is_first_layout()
+                    });
+                    // The caller may have stopped waiting. That is not an error.
+                    let _ = reply.send(if is_early { Err(SnapshotError::Busy) } else { view });
+                    return Ok(());
+                }
+                None => Job::Backup(reply),
+            },
+            Job::Digest(replies) => {
+                let began = context.now();
+                let begin = |it: &mut Machine| Ok(digests::begin(&mut *it.state_machine, it.applied.0));
+                match self.serialize(|sizes| &mut sizes.is_digest_large, if_large, context, begin).await? {
+                    Some(digest) => {
+                        digests::finish(digest, began, replies, self.consensus.clone(), context.runtime());
+                        return Ok(());
+                    }
+                    None => Job::Digest(replies),
+                }
+            }
+        };
+        self.consensus.send(ToConsensus::Deferred(deferred));
+        Ok(())
+    }
+
+    async fn view(
+        &mut self,
+        with_state: bool,
+        if_large: IfLarge,
+        context: &Context<ToApplier>,
+    ) -> Result<Option<View>, Stop> {
+        let id = context.runtime().random();
+        let take = move |machine: &mut Machine| machine.snapshot(id, with_state);
+        self.serialize(|sizes| &mut sizes.is_view_large, if_large, context, take).await
+    }
+
+    /// Tries `work` within the limit, unless it has exceeded that before. Returns `None` if it must wait.
+    async fn serialize<T: Send + 'static>(
+        &mut self,
+        is_large: fn(&mut Sizes) -> &mut bool,
+        if_large: IfLarge,
+        context: &Context<ToApplier>,
+        work: impl Fn(&mut Machine) -> Result<T, StateMachineError> + Copy + Send + 'static,
+    ) -> Result<Option<T>, Stop> {
+        let within = |limit: u64| {
+            move |machine: &mut Machine| with_budget(limit, machine.progress.shared(), || work(machine))
+        };
+        if !*is_large(&mut self.sizes) && if_large != IfLarge::HasTurn {
+            let (result, spent) = self.on_worker(context, within(self.sizes.limit)).await?;
+            if spent <= self.sizes.limit {
+                return Ok(Some(result?));
+            }
+            *is_large(&mut self.sizes) = true;
+        }
+        match if_large {
+            IfLarge::Defer => return Ok(None),
+            IfLarge::Pause => self.consensus.send(ToConsensus::Paused),
+            IfLarge::HasTurn => {}
+        }
+        let (result, spent) = self.on_named_worker("housekeeping", context, within(u64::MAX)).await?;
+        *is_large(&mut self.sizes) = spent > self.sizes.limit;
+        self.consensus.send(ToConsensus::Resumed);
+        Ok(Some(result?))
+    }
+
+    /// Passes the view to the snapshotter, which writes it to disk.
+    fn store(&self, view: View, with_state: bool, is_optional: bool) {
+        let Some((_, snapshotter)) = &self.snapshots else { return };
+        match view {
+            Ok((snapshot, view)) => {
+                snapshotter.send(ToSnapshotter::Write { snapshot, view, is_optional });
+            }
+            Err(SnapshotError::Failed { reason }) => {
+                self.consensus.send(Input::SnapshotFailed { reason }.into())
+            }
+            Err(_) if with_state => {
+                let reason = "a peer needs a snapshot, but `snapshot` returns `None`".to_owned();
+                self.consensus.send(Input::SnapshotFailed { reason }.into());
+            }
+            Err(_) => self.consensus.send(Input::SnapshotNotTaken.into()),
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Starts snapshots, backups and digests. On a large state they pause the state machine, so they wait for
+//! this node's [turn](turns).
+//!
+//! A digest is useful only if another replica pauses at the same entry. So the followers compute theirs
+//! together, without a turn. The leader computes its own in its turn, together with the followers of its
+//! stand-in.
+
+mod turns;
+
+pub(super) use self::turns::Turns;
+use super::{Consensus, LOG_TARGET};
+use crate::{
+    actors::messages::{DigestReply, IfLarge, Job, ToApplier},
+    entry::SnapshotMeta,
+    error::SnapshotError,
+    message::{Housekeeping, Message},
+    runtime::Slot,
+    types::{NodeId, Role, Time},
+};
+
+/// Turns.
+impl Consensus {
+    /// Called once per heartbeat interval.
+    pub(super) fn check_housekeeping(&mut self, now: Time) {
+        let Consensus { raft, turns, peers, reports, clients, .. } = self;
+        turns.waiting.retain(|job| !matches!(job, Job::Backup(reply) if reply.is_closed()));
+        turns.is_requested = turns.waiting.iter().any(|job| match job {
+            Job::Snapshot { .. } => !clients.snapshots.is_empty(),
+            Job::Backup(_) => true,
+            Job::Digest(replies) => !replies.is_empty(),
+        });
+        turns.report(reports.digests.has_round(), raft, peers, now);
+        if let Some(replies) = reports.digests.due_when_idle(turns.is_paused(), raft, now) {
+            self.begin_digest(replies);
+        }
+        if !self.shutdown.is_running() {
+            return;
+        }
+        if self.turns.request(&self.raft, &mut self.peers, now) {
+            self.begin_turn(now);
+        }
+        if let Some(transfer) = self.turns.transfer(&self.raft, now) {
+            let node = self.raft.id();
+            tracing::info!(target: LOG_TARGET, %node, "transfers leadership for housekeeping");
+            self.reports.metering.meters.planned_transfers += 1;
+            self.inputs.push(transfer);
+        }
+    }
+
+    fn begin_turn(&mut self, now: Time) {
+        self.turns.begin(&mut self.raft);
+        for job in std::mem::take(&mut self.turns.waiting) {
+            match job {
+                Job::Snapshot { with_state, .. } => {
+                    self.turns.begin(&mut self.raft).has_snapshot = true;
+                    self.take_snapshot(with_state, now);
+                }
+                Job::Backup(_) => self.send_job(job, IfLarge::HasTurn),
+                Job::Digest(replies) => self.begin_round(replies, now),
+            }
+        }
+    }
+
+    fn send_job(&mut self, job: Job, if_large: IfLarge) {
+        if if_large == IfLarge::HasTurn {
+            self.applier_paused();
+        }
+        self.actors.applier.send(ToApplier::Housekeeping(job, if_large));
+    }
+
+    pub(super) fn applier_paused(&mut self) {
+        self.reports.digests.is_large = true;
+        self.turns.begin(&mut self.raft).pauses += 1;
+    }
+
+    pub(super) fn applier_resumed(&mut self) {
+        if let Some(turn) = &mut self.turns.own {
+            turn.pauses -= 1;
+            turn.backlog_end = self.raft.applicable_index();
+        }
+    }
+
+    pub(super) fn job_deferred(&mut self, job: Job, now: Time) {
+        match &job {
+            // The other groups need the slot in the meantime.
+            Job::Snapshot { .. } => self.snapshot_share.iter_mut().for_each(|share| share.snapshot_ended()),
+            Job::Backup(_) => {}
+            Job::Digest(replies) => {
+                self.reports.digests.deferred();
+                let is_repeated = self.turns.waiting.iter().any(|job| matches!(job, Job::Digest(_)));
+                if replies.is_empty() && (is_repeated || !self.can_compare_in_turn()) {
+                    return;
+                }
+            }
+        }
+        self.turns.wait(job, now);
+        self.withdraw_obsolete_snapshot(now);
+    }
+
+    pub(super) fn receive_housekeeping(&mut self, from: NodeId, message: Housekeeping, now: Time) {
+        if let Housekeeping::Digest(time) = message {
+            self.reports.digests.join_round(time, Vec::new(), now);
+        } else if let Some(response) = self.turns.receive(from, message, &self.raft, now) {
+            self.peers.send(from, Message::Housekeeping(response));
+        }
+    }
+}
+
+/// Digests.
+impl Consensus {
+    /// Returns whether one peer can lead while this leader compares its state with that of another one.
+    fn can_compare_in_turn(&self) -> bool {
+        self.raft.has_stand_in() && self.raft.responsive_replicas().count() >= 2
+    }
+
+    fn other_replicas(&self) -> Vec<NodeId> {
+        let members = self.raft.membership();
+        members.nodes().filter(|node| *node != self.raft.id() && !members.is_witness(*node)).collect()
+    }
+
+    /// A leader pauses for a periodic digest only if its members allow no other way to compare it.
+    pub(super) fn begin_digest(&mut self, replies: Vec<DigestReply>) {
+        let others = self.other_replicas().len();
+        let is_needed =
+            !replies.is_empty() || (others > 0 && self.raft.responsive_replicas().count() == others);
+        let pauses = match self.raft.role() {
+            Role::Leader => is_needed && !self.can_compare_in_turn(),
+            role => role != Role::Candidate,
+        };
+        self.send_job(Job::Digest(replies), if pauses { IfLarge::Pause } else { IfLarge::Defer });
+    }
+
+    /// Asks the other followers for a digest at the same entry as this node's.
+    fn begin_round(&mut self, replies: Vec<DigestReply>, now: Time) {
+        if self.raft.role() == Role::Leader {
+            // No peer has taken over. A periodic digest can wait for the next interval.
+            if !replies.is_empty() {
+                self.reports.digests.resumed();
+                self.send_job(Job::Digest(replies), IfLarge::HasTurn);
+            }
+            return;
+        }
+        let time = self.raft.last_log_time().after(self.config.election_timeout_min);
+        for node in self.other_replicas().into_iter().filter(|node| Some(*node) != self.raft.leader()) {
+            self.peers.send(node, Message::Housekeeping(Housekeeping::Digest(time)));
+        }
+        self.reports.digests.join_round(time, replies, now);
+    }
+}
+
+/// Snapshots.
+impl Consensus {
+    /// The core expects the view of a snapshot to precede a later restore, so the snapshot can't wait longer.
+    pub(super) fn replace_state(&mut self, message: ToApplier, now: Time) {
+        self.withdraw_obsolete_snapshot(now);
+        self.begin_waiting_snapshot(None, now);
+        self.actors.applier.send(message);
+    }
+
+    fn withdraw_obsolete_snapshot(&mut self, now: Time) {
+        if self.turns.waiting.iter().any(Job::is_snapshot) && self.raft.withdraw_obsolete_snapshot() {
+            self.turns.waiting.retain(|job| !job.is_snapshot());
+            self.snapshot_ended(&Err(SnapshotError::Busy), now);
+        }
+    }
+
+    /// A snapshot waits here, before it has a view. The applier continues in the meantime.
+    pub(super) fn take_snapshot(&mut self, with_state: bool, now: Time) {
+        if self.snapshot_share.as_mut().is_none_or(|share| share.try_begin(with_state)) {
+            self.begin_snapshot(with_state, now);
+        }
+    }
+
+    pub(super) fn begin_waiting_snapshot(&mut self, slot: Option<Slot>, now: Time) {
+        if let Some(with_state) = self.snapshot_share.as_mut().and_then(|share| share.stop_waiting(slot)) {
+            self.begin_snapshot(with_state, now);
+        }
+    }
+
+    fn begin_snapshot(&mut self, with_state: bool, now: Time) {
+        self.reports.metering.snapshot_begun(now);
+        // A node with damaged data must keep running, because it could not start again.
+        let is_optional = with_state || self.raft.can_heal();
+        let if_large = match &self.turns.own {
+            Some(turn) if turn.has_snapshot => IfLarge::HasTurn,
+            // Only the leader can use a snapshot for a peer.
+            _ if with_state => IfLarge::Pause,
+            _ => IfLarge::Defer,
+        };
+        self.send_job(Job::Snapshot { with_state, is_optional }, if_large);
+    }
+
+    pub(super) fn snapshot_ended(&mut self, result: &Result<SnapshotMeta, SnapshotError>, now: Time) {
+        if let Some(share) = &mut self.snapshot_share {
+            share.snapshot_ended();
+        }
+        if let Some(turn) = &mut self.turns.own {
+            turn.has_snapshot = false;
+        }
+        self.reports.metering.snapshot_ended(result.is_ok(), now);
+        self.clients.snapshot_ended(result);
+    }
+}

@@ -1,0 +1,342 @@
+//! Snapshots, backups and digests of a large state: replicas take turns, and the leader never pauses.
+
+use std::{
+    cell::Cell,
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures_util::future::{join, join_all};
+use raft_actor::{
+    Config, Digest, NodeId, Position, SerdeMachine, StateMachine,
+    node::Consistency,
+    runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer, sleep},
+    status::Comparison,
+    types::{Role, Time},
+};
+use raft_actor_testkit::{
+    Chance, Cluster, FaultKind, Faults, Operation, SimRuntime, Simulation, Workload, seeds,
+    simulation::coverage,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::support::{Machines, first_seed, simulate};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// How long the work on a large state takes, in virtual time.
+const PAUSE: Duration = Duration::from_secs(3);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Tally {
+    count: u64,
+    ballast: String,
+    /// Gives this replica another digest.
+    #[serde(skip)]
+    flaw: Cell<bool>,
+}
+
+impl StateMachine for Tally {
+    /// The bytes by which the state grows.
+    type Command = usize;
+    type Output = u64;
+
+    fn apply(&mut self, _: Position, bytes: usize) -> u64 {
+        self.ballast += &"x".repeat(bytes);
+        self.count += 1;
+        self.count
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        Some(Digest::of(&(self, self.flaw.get())))
+    }
+}
+
+type Pauses = Arc<Mutex<Vec<(NodeId, Time)>>>;
+
+/// Makes the work on a large state slow, and records its start.
+struct Slow(SharedRuntime, NodeId, Pauses);
+
+impl Runtime for Slow {
+    fn spawn(&self, name: &'static str, place: Affinity, task: BoxFuture<'static, ()>) {
+        self.0.spawn(name, place, task);
+    }
+
+    fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {
+        let (runtime, done) = (self.0.clone(), self.0.blocking(name, work));
+        if name != "housekeeping" {
+            return done;
+        }
+        self.2.lock().unwrap().push((self.1, self.now()));
+        Box::pin(async move { join(sleep(&*runtime, PAUSE), done).await.1 })
+    }
+
+    fn now(&self) -> Time {
+        self.0.now()
+    }
+
+    fn timer(&self) -> Box<dyn Timer> {
+        self.0.timer()
+    }
+
+    fn random(&self) -> u64 {
+        self.0.random()
+    }
+}
+
+struct Test {
+    simulator: Arc<SimRuntime>,
+    machines: Machines,
+    cluster: Cluster<SerdeMachine<Tally>>,
+    pauses: Pauses,
+    first_leader: NodeId,
+}
+
+impl Test {
+    /// Starts a cluster whose state has become large through one small command.
+    async fn start(simulator: Arc<SimRuntime>, size: u64, configure: impl FnOnce(&mut Config)) -> Test {
+        let mut config = Config::default();
+        (config.large_state_bytes, config.digest_interval) = (1000, Duration::ZERO);
+        configure(&mut config);
+        let cluster = Cluster::new(Arc::new(simulator.node("network")), size, config, SerdeMachine::default);
+        cluster.network().delay(SECOND / 1000..=SECOND / 100);
+        let (machines, pauses) = (Machines::new(&simulator), Pauses::default());
+        let mut test = Test { simulator, machines, cluster, pauses, first_leader: NodeId(0) };
+        for id in 1..=size {
+            test.boot(NodeId(id)).await;
+        }
+        test.cluster.sleep(SECOND * 3).await;
+        test.first_leader = test.cluster.leader().await;
+        test.cluster.node(test.first_leader).write(2000).await.unwrap();
+        test.cluster.sleep(SECOND).await;
+        test
+    }
+
+    async fn boot(&mut self, id: NodeId) {
+        let runtime = Arc::new(Slow(self.machines.boot(id), id, self.pauses.clone()));
+        self.cluster.start_node(id, runtime).await.unwrap();
+    }
+
+    fn crash(&mut self, id: NodeId) {
+        self.machines.crash(id);
+        self.cluster.forget_node(id);
+    }
+
+    fn follower(&self, number: usize) -> NodeId {
+        *self.cluster.nodes().keys().filter(|id| **id != self.first_leader).nth(number).unwrap()
+    }
+
+    fn pauses(&self) -> Vec<(NodeId, Time)> {
+        self.pauses.lock().unwrap().clone()
+    }
+
+    /// Writes through every node during `work`. No write may fail, or wait for a pause.
+    async fn under_load<T>(&self, gap: Duration, work: impl Future<Output = T>) -> T {
+        let is_done = Cell::new(false);
+        let writers = self.cluster.nodes().values().map(async |node| {
+            while !is_done.get() {
+                let began = self.simulator.now();
+                node.write(0).await.unwrap();
+                let took = self.simulator.now().since(began);
+                assert!(took < PAUSE / 10, "a write through node {} took {took:?}", node.id());
+                self.cluster.sleep(gap).await;
+            }
+        });
+        let work = async {
+            let result = work.await;
+            self.cluster.sleep(SECOND * 2).await;
+            is_done.set(true);
+            result
+        };
+        join(work, join_all(writers)).await.0
+    }
+
+    fn assert_one_at_a_time(&self) {
+        let pauses = self.pauses();
+        assert!(pauses.windows(2).all(|two| two[1].1.since(two[0].1) >= PAUSE), "{pauses:?}");
+    }
+
+    async fn transfers(&self) -> u64 {
+        let meters = join_all(self.cluster.nodes().values().map(|node| node.meters())).await;
+        meters.into_iter().map(|meters| meters.unwrap().planned_transfers).sum()
+    }
+
+    async fn comparison(&self) -> Comparison {
+        let statuses = join_all(self.cluster.nodes().values().map(|node| node.status())).await;
+        Comparison::of(&statuses.iter().map(|status| (status.id, &status.digests[..])).collect())
+    }
+}
+
+#[test]
+fn snapshots_and_backups_take_turns_and_the_leader_returns() {
+    for seed in 0..seeds(2) {
+        simulate(seed, async |simulator| {
+            let test = Test::start(simulator, 3 + seed % 2 * 2, |_| ()).await;
+            let nodes = || test.cluster.nodes().values();
+            let snapshots = join_all(nodes().map(async |node| node.snapshot().await.unwrap()));
+            assert!(test.under_load(SECOND / 50, snapshots).await.iter().all(|it| it.size_bytes > 2000));
+            let backups = join_all(nodes().map(|node| node.backup(Consistency::Linearizable)));
+            for backup in test.under_load(SECOND / 10, backups).await {
+                backup.unwrap().write_to(raft_actor::types::ClusterId(1), &mut Vec::new()).unwrap();
+            }
+            assert_eq!(test.pauses().len(), 2 * nodes().len());
+            test.assert_one_at_a_time();
+            assert_eq!((test.cluster.leader().await, test.transfers().await), (test.first_leader, 4));
+        });
+    }
+}
+
+#[test]
+fn a_write_that_lacks_its_quorum_at_the_start_of_a_turn_still_gets_its_result() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 5, |_| ()).await;
+        (1..4).for_each(|it| test.cluster.network().slow(test.follower(it), test.first_leader, SECOND / 15));
+        let snapshot = test.cluster.node(test.first_leader).snapshot();
+        test.under_load(SECOND / 100, snapshot).await.unwrap();
+    });
+}
+
+#[test]
+fn automatic_snapshots_move_the_leadership_at_most_once_a_minute() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 3, |config| config.snapshot_entries = 50).await;
+        test.under_load(SECOND / 2, test.cluster.sleep(SECOND * 100)).await;
+        assert_eq!(BTreeSet::from_iter(test.pauses().iter().map(|pause| pause.0)).len(), 3);
+        test.assert_one_at_a_time();
+        assert_eq!(test.transfers().await, 2);
+    });
+}
+
+#[test]
+fn periodic_digests_find_any_replica_that_differs_and_take_a_small_share_of_the_time() {
+    for flawed in 1..=3 {
+        simulate(1, async |simulator| {
+            let test = Test::start(simulator, 3, |config| config.digest_interval = SECOND * 20).await;
+            test.cluster.node(NodeId(flawed)).read(|tally| tally.flaw.set(true)).await.unwrap();
+            test.under_load(SECOND / 2, test.cluster.sleep(SECOND * 150)).await;
+            assert!(test.comparison().await.divergence.unwrap().odd.contains(&NodeId(flawed)));
+            assert_eq!(test.pauses().len(), 4, "two pairs, and then a rest");
+        });
+    }
+}
+
+#[test]
+fn an_idle_cluster_compares_its_replicas_once() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 3, |config| config.digest_interval = SECOND * 20).await;
+        test.cluster.node(test.first_leader).read(|tally| tally.flaw.set(true)).await.unwrap();
+        test.cluster.sleep(SECOND * 500).await;
+        assert!(test.comparison().await.divergence.is_some());
+        assert_eq!((test.pauses().len(), test.transfers().await), (4, 2));
+    });
+}
+
+#[test]
+fn a_small_state_and_a_limit_of_zero_need_no_turns() {
+    for limit in [0, 10_000] {
+        simulate(1, async |simulator| {
+            let test = Test::start(simulator, 3, |config| config.large_state_bytes = limit).await;
+            test.cluster.node(test.first_leader).snapshot().await.unwrap();
+            assert_eq!((test.pauses().len(), test.transfers().await), (0, 0));
+        });
+    }
+}
+
+#[test]
+fn a_single_node_pauses_for_snapshots_but_not_for_periodic_digests() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 1, |config| config.digest_interval = SECOND * 20).await;
+        test.under_load(SECOND, test.cluster.sleep(SECOND * 100)).await;
+        test.cluster.node(NodeId(1)).snapshot().await.unwrap();
+        assert_eq!(test.pauses().len(), 1);
+    });
+}
+
+#[test]
+fn a_busy_follower_does_not_succeed_a_dead_leader() {
+    for seed in 0..seeds(6) {
+        simulate(seed, async |simulator| {
+            let mut test = Test::start(simulator, 3, |_| ()).await;
+            let (busy, other) = (test.follower(seed as usize % 2), test.follower(1 - seed as usize % 2));
+            let busy = test.cluster.node(busy).clone();
+            let crash = async {
+                test.cluster.sleep(SECOND / 2).await;
+                test.crash(test.first_leader);
+            };
+            join(busy.snapshot(), crash).await.0.unwrap();
+            assert_eq!((test.cluster.leader().await, test.transfers().await), (other, 0), "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn work_continues_if_the_holder_of_the_turn_or_the_leader_is_gone() {
+    simulate(1, async |simulator| {
+        let mut test = Test::start(simulator, 3, |_| ()).await;
+        let [first, second] = [0, 1].map(|it| test.cluster.node(test.follower(it)).clone());
+        raft_actor::runtime::timeout(&*test.simulator, SECOND, first.snapshot()).await;
+        for lost in [first.id(), test.first_leader] {
+            test.crash(lost);
+            let began = test.simulator.now();
+            second.snapshot().await.unwrap();
+            assert!(test.simulator.now().since(began) < PAUSE * 2);
+        }
+    });
+}
+
+#[test]
+fn a_leader_keeps_leading_while_it_sends_a_snapshot() {
+    simulate(1, async |simulator| {
+        let mut test = Test::start(simulator, 3, |config| {
+            (config.trailing_entries, config.snapshot_chunk_bytes, config.snapshot_bytes_per_second) =
+                (0, 50, 100);
+        })
+        .await;
+        let (leader, behind) = (test.cluster.node(test.first_leader).clone(), test.follower(0));
+        test.crash(behind);
+        test.under_load(SECOND, leader.snapshot()).await.unwrap();
+        test.boot(behind).await;
+        test.cluster.sleep(SECOND * 3).await;
+        assert!(test.cluster.node(behind).status().await.receiving.is_some());
+        let watch = async {
+            while leader.status().await.role == Role::Leader {
+                test.cluster.sleep(SECOND / 10).await;
+            }
+            assert!(test.cluster.node(behind).status().await.snapshot.is_some());
+        };
+        join(leader.snapshot(), watch).await.0.unwrap();
+    });
+}
+
+struct Tallies;
+
+impl Workload for Tallies {
+    type Machine = SerdeMachine<Tally>;
+    type Query = ();
+    type Answer = u64;
+
+    fn machine(&self) -> SerdeMachine<Tally> {
+        SerdeMachine::default()
+    }
+
+    fn next(&self, _: u64, _: u64, chance: &mut Chance) -> Operation<usize, ()> {
+        if chance.below(3) == 0 { Operation::Read(()) } else { Operation::Write(1) }
+    }
+
+    fn read(tally: &SerdeMachine<Tally>, (): &()) -> u64 {
+        tally.count
+    }
+}
+
+#[test]
+fn turns_break_no_rule_under_any_combination_of_faults() {
+    let mut config = Config::default();
+    (config.large_state_bytes, config.snapshot_entries, config.trailing_entries) = (1, 20, 5);
+    let faults = Faults::default().with(FaultKind::Snapshot, 40).every(SECOND);
+    let simulation = Simulation::new(Tallies).config(config).faults(faults);
+    let total = simulation.check(first_seed()..first_seed() + seeds(4));
+    println!("{total}");
+    let minimum = [(coverage::SNAPSHOTS, seeds(10)), (coverage::PLANNED_TRANSFERS, seeds(1))];
+    assert_eq!(total.below(&minimum), [""; 0]);
+}
