@@ -471,16 +471,13 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// To compare replicas, pass the same time to all of them, shortly after [`Status::last_log_time`]. A
     /// node that has already passed that time digests its current state. The result also appears in
-    /// [`Status::digests`]. Above [`Config::large_state_bytes`], the leader digests a later entry in its turn,
-    /// and so does at least one other node.
+    /// [`Status::digests`]. Unlike `raftctl compare`, this method pauses even a leader with a large state.
     ///
     /// # Errors
     ///
     /// Every [`DigestError`].
     pub async fn digest(&self, time: ClusterTime) -> Result<StateDigest, DigestError> {
-        let (reply, digest) = oneshot::channel();
-        self.0.consensus.send(ToConsensus::Digest { time, reply });
-        digest.await.unwrap_or(Err(DigestError::Stopped))
+        any::digest(&self.0.consensus, time, false).await
     }
 
     /// Starts an election now, without waiting for the election timeout.

@@ -7,16 +7,20 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use futures_util::future::{join, join_all};
 use raft_actor::{
-    Config, Digest, NodeId, Position, SerdeMachine, StateMachine,
+    Config, Digest, Node, NodeId, Position, SerdeMachine, StateMachine,
+    entry::{Entries, LogState, LogWrite},
+    membership::MembershipChange,
     node::Consistency,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer, sleep},
     status::Comparison,
-    types::{Role, Time},
+    storage::{Findings, LogStorage, Scrubber, StorageError},
+    types::{LogId, LogIndex, Role, Time},
 };
 use raft_actor_testkit::{
-    Chance, Cluster, FaultKind, Faults, Operation, SimRuntime, Simulation, Workload, seeds,
+    Chance, Cluster, FaultKind, Faults, MemoryLog, Operation, SimRuntime, Simulation, Workload, seeds,
     simulation::coverage,
 };
 use serde::{Deserialize, Serialize};
@@ -212,9 +216,9 @@ fn automatic_snapshots_move_the_leadership_at_most_once_a_minute() {
 fn periodic_digests_find_any_replica_that_differs_and_take_a_small_share_of_the_time() {
     for flawed in 1..=3 {
         simulate(1, async |simulator| {
-            let test = Test::start(simulator, 3, |config| config.digest_interval = SECOND * 20).await;
+            let test = Test::start(simulator, 3, |config| config.digest_interval = SECOND * 25).await;
             test.cluster.node(NodeId(flawed)).read(|tally| tally.flaw.set(true)).await.unwrap();
-            test.under_load(SECOND / 2, test.cluster.sleep(SECOND * 150)).await;
+            test.under_load(SECOND / 2, test.cluster.sleep(SECOND * 110)).await;
             assert!(test.comparison().await.divergence.unwrap().odd.contains(&NodeId(flawed)));
             assert_eq!(test.pauses().len(), 4, "two pairs, and then a rest");
         });
@@ -306,6 +310,118 @@ fn a_leader_keeps_leading_while_it_sends_a_snapshot() {
             assert!(test.cluster.node(behind).status().await.snapshot.is_some());
         };
         join(leader.snapshot(), watch).await.0.unwrap();
+    });
+}
+
+#[test]
+fn a_program_that_asks_every_node_for_a_digest_gets_the_same_entry() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 3, |_| ()).await;
+        let time = test.cluster.node(test.first_leader).status().await.last_log_time.after(SECOND);
+        let digests = join_all(test.cluster.nodes().values().map(|node| node.digest(time))).await;
+        assert_eq!(digests, vec![Ok(digests[0].clone().unwrap()); 3]);
+    });
+}
+
+#[test]
+fn turns_do_not_delay_the_replacement_of_a_dead_voter() {
+    simulate(1, async |simulator| {
+        let mut test = Test::start(simulator, 4, |config| {
+            (config.self_repair, config.voters, config.voter_timeout) = (true, 3, SECOND * 30);
+        })
+        .await;
+        let (leader, dead, spare) =
+            (test.cluster.node(test.first_leader).clone(), test.follower(0), test.follower(1));
+        leader.change_membership(MembershipChange::new().demote(spare)).await.unwrap();
+        test.crash(dead);
+        test.cluster.sleep(SECOND).await;
+        let busy_spare = async {
+            for _ in 0..8 {
+                test.cluster.node(spare).backup(Consistency::Local).await.unwrap();
+            }
+        };
+        join(leader.snapshot(), busy_spare).await.0.unwrap();
+        assert!(leader.membership().await.is_voter(spare));
+    });
+}
+
+/// A log on a disk with this many free bytes.
+#[derive(Clone)]
+struct Disk(MemoryLog, Arc<Mutex<u64>>);
+
+#[async_trait]
+impl LogStorage for Disk {
+    async fn recover(&mut self) -> Result<LogState, StorageError> {
+        self.0.recover().await
+    }
+
+    async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
+        if *self.1.lock().unwrap() == 0 {
+            return Err(StorageError::no_space("write", "memory", std::io::ErrorKind::StorageFull.into()));
+        }
+        self.0.write(writes).await
+    }
+
+    async fn read(&mut self, first: LogIndex, last: LogIndex, bytes: u64) -> Result<Entries, StorageError> {
+        self.0.read(first, last, bytes).await
+    }
+
+    async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
+        self.0.purge(through).await
+    }
+
+    fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
+        Some(Box::new(self.clone()))
+    }
+}
+
+impl Scrubber for Disk {
+    fn check(&mut self, _: u64) -> Result<Findings, StorageError> {
+        let mut findings = Findings::default();
+        (findings.free_bytes, findings.log_bytes) = (Some(*self.1.lock().unwrap()), 1 << 20);
+        Ok(findings)
+    }
+}
+
+/// Restarts a follower on a [`Disk`], and returns it with the free space.
+async fn on_disk(test: &mut Test) -> (Node<SerdeMachine<Tally>>, Arc<Mutex<u64>>) {
+    let (id, free, mut config) = (test.follower(0), Arc::new(Mutex::new(1 << 40)), Config::default());
+    (config.large_state_bytes, config.snapshot_entries) = (1000, 20);
+    test.crash(id);
+    let builder =
+        Node::builder(id, SerdeMachine::default()).join().config(config).runtime(test.machines.boot(id));
+    let builder =
+        builder.storage(Disk(test.cluster.log(id), free.clone())).snapshots(test.cluster.snapshots(id));
+    let node = builder.transport(test.cluster.network().transport(id)).start().await.unwrap();
+    test.cluster.network().attach(id, node.inbox());
+    test.cluster.sleep(SECOND * 2).await;
+    (node, free)
+}
+
+#[test]
+fn a_snapshot_stops_waiting_when_space_gets_short() {
+    simulate(1, async |simulator| {
+        let mut test = Test::start(simulator, 3, |_| ()).await;
+        let (node, free) = on_disk(&mut test).await;
+        test.cluster.node(test.first_leader).transfer_leadership(Some(node.id())).await.unwrap();
+        test.under_load(SECOND / 10, async {}).await;
+        let status = node.status().await;
+        assert!(status.is_housekeeping && status.snapshot.is_none());
+        *free.lock().unwrap() = 100_000;
+        test.cluster.sleep(SECOND * 20).await;
+        assert!(node.status().await.snapshot.is_some());
+    });
+}
+
+#[test]
+fn a_follower_with_a_full_disk_does_not_keep_its_turn() {
+    simulate(1, async |simulator| {
+        let mut test = Test::start(simulator, 3, |_| ()).await;
+        let (node, free) = on_disk(&mut test).await;
+        *free.lock().unwrap() = 0;
+        test.under_load(SECOND, async {}).await;
+        node.snapshot().await.unwrap();
+        test.under_load(SECOND, test.cluster.node(test.first_leader).snapshot()).await.unwrap();
     });
 }
 

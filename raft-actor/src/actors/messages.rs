@@ -298,7 +298,11 @@ pub(crate) enum ToReplicator {
 
 pub(crate) type Inspection = Box<dyn FnOnce(&mut dyn Any) + Send>;
 
-pub(crate) type DigestReply = oneshot::Sender<Result<StateDigest, DigestError>>;
+pub(crate) struct DigestReply {
+    pub(crate) sender: oneshot::Sender<Result<StateDigest, DigestError>>,
+    /// Whether the client accepts a later entry from a leader with a large state.
+    pub(crate) in_turn: bool,
+}
 
 /// The result of a membership change: the log ID of the new member list, or an error.
 pub(crate) type ChangeResult = Result<LogId, ChangeError>;

@@ -36,7 +36,7 @@ impl Raft {
             self.responds(*node) && (peer.snapshot.is_some() || peer.retention.is_some())
         });
         // Each leader measures the silence of a voter from its election on.
-        let awaits_spare = !self.spares().is_empty()
+        let awaits_spare = self.responsive_replicas().any(|node| self.may_be_spare(node))
             && members.all_voters().any(|node| !self.responds(node) && !members.is_witness(node));
         if sends_snapshot || awaits_spare || members.is_joint() || log_id.index > self.commit_index {
             return None;
@@ -57,11 +57,25 @@ impl Raft {
         best.map(|(node, _)| *node)
     }
 
+    /// A learner is no spare during its own turn, but becomes one again.
+    fn may_be_spare(&self, node: NodeId) -> bool {
+        let members = self.membership();
+        self.config.voters > 0
+            && self.is_main_group()
+            && !members.is_voter(node)
+            && members.priority(node) > 0
+    }
+
     pub(super) fn start_planned_transfer(&mut self, to: NodeId) {
         self.start_transfer(Some(to));
         if let Some(transfer) = self.leadership_mut().and_then(|leadership| leadership.transfer.as_mut()) {
             transfer.is_planned = true;
         }
+    }
+
+    /// While this is set, the snapshot in progress takes no space yet.
+    pub(crate) fn set_snapshot_waiting(&mut self, is_waiting: bool) {
+        self.snapshots.is_waiting = is_waiting;
     }
 
     /// Returns whether a snapshot must not wait, because it frees space or replaces damaged data.

@@ -77,10 +77,12 @@ impl Raft {
     /// Returns `None` while a snapshot is being written, because the free space then says little.
     pub(crate) fn next_snapshot_bytes(&self) -> Option<u64> {
         let snapshots = &self.snapshots;
-        if snapshots.is_taking {
-            return None;
-        }
-        let grown = snapshots.dispatched_bytes - snapshots.taken_bytes;
+        let covered = match (snapshots.is_taking, snapshots.is_waiting) {
+            (false, _) => snapshots.taken_bytes,
+            (true, true) => snapshots.taken_before_full.1,
+            (true, false) => return None,
+        };
+        let grown = snapshots.dispatched_bytes - covered;
         Some(self.last_state_bytes().map_or(0, |bytes| bytes.saturating_add(grown)))
     }
 

@@ -245,7 +245,7 @@ pub(super) struct Applying {
     pub(super) blocked_since: Option<Time>,
     /// The commit index when the state machine last resumed.
     pub(super) backlog_end: LogIndex,
-    /// Whether this node has its turn to work on a large state.
+    /// Whether the state machine pauses for the work on a large state, or catches up after that.
     pub(super) is_housekeeping: bool,
 }
 
@@ -257,6 +257,8 @@ pub(super) struct Snapshots {
     /// The newest snapshot on disk.
     pub(super) latest: Option<SnapshotMeta>,
     pub(super) is_taking: bool,
+    /// Whether that snapshot still waits for this node's turn.
+    pub(super) is_waiting: bool,
     /// Whether the last attempt was for a peer.
     pub(super) is_full: bool,
     /// Whether the state machine has answered the last attempt without a snapshot.

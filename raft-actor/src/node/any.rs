@@ -3,16 +3,18 @@
 use std::{marker::PhantomData, sync::Arc};
 
 use async_trait::async_trait;
+use tokio::sync::oneshot;
 
 use super::{Consistency, Node, ShutdownOutcome};
 use crate::{
-    actors::messages::ToConsensus,
+    actors::messages::{DigestReply, ToConsensus},
     backup::Backup,
     entry::SnapshotMeta,
     error::{DigestError, ReadError, SnapshotError},
     events::Events,
     membership::{ChangeError, Membership, MembershipChange, TransferError},
     meters::Meters,
+    runtime::{BoxFuture, mailbox::Addr},
     state_machine::{BatchStateMachine, Position, StateMachine},
     status::{StateDigest, Status},
     types::{ClusterTime, GroupId, LogId, NodeId},
@@ -38,6 +40,12 @@ pub trait AnyNode: Send + Sync {
     async fn digest(&self, time: ClusterTime) -> Result<StateDigest, DigestError> {
         let _ = time;
         Err(DigestError::Unsupported)
+    }
+    /// Like `digest`, but a leader with a large state digests a later entry in its turn, together with a
+    /// follower. This is public only for the admin routes.
+    #[doc(hidden)]
+    fn digest_in_turn(&self, time: ClusterTime) -> BoxFuture<'_, Result<StateDigest, DigestError>> {
+        self.digest(time)
     }
     async fn shutdown(&self) -> ShutdownOutcome;
     async fn stopped(&self) -> Option<String>;
@@ -139,6 +147,10 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
         Node::digest(self, time).await
     }
 
+    fn digest_in_turn(&self, time: ClusterTime) -> BoxFuture<'_, Result<StateDigest, DigestError>> {
+        digest(&self.0.consensus, time, true)
+    }
+
     async fn shutdown(&self) -> ShutdownOutcome {
         Node::shutdown(self).await
     }
@@ -162,4 +174,14 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
     fn publish_self_repair(&self, action: String) {
         self.0.consensus.send(ToConsensus::Report(action));
     }
+}
+
+pub(super) fn digest(
+    consensus: &Addr<ToConsensus>,
+    time: ClusterTime,
+    in_turn: bool,
+) -> BoxFuture<'static, Result<StateDigest, DigestError>> {
+    let (sender, digest) = oneshot::channel();
+    consensus.send(ToConsensus::Digest { time, reply: DigestReply { sender, in_turn } });
+    Box::pin(async { digest.await.unwrap_or(Err(DigestError::Stopped)) })
 }

@@ -242,14 +242,15 @@ impl<F: Fn(u64, &mut dyn FnMut(u64, Vec<u8>) -> bool) -> Result<(), StateMachine
 
     fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError> {
         let (mut encoded, mut size) = (Vec::new(), 0);
-        self(number.saturating_add(1), &mut |number, bytes| {
+        let read = self(number.saturating_add(1), &mut |number, bytes| {
             size += bytes.len();
             if size <= PAGE_BYTES_MAX || encoded.is_empty() {
                 encoded.push((number, bytes.into()));
             }
             size < PAGE_BYTES_MAX && encoded.len() < PAGE_EVENTS_MAX
-        })?;
-        Ok(encoded)
+        });
+        // The reader gets the events before an error first.
+        if encoded.is_empty() { read.map(|()| encoded) } else { Ok(encoded) }
     }
 }
 

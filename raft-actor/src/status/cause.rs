@@ -99,7 +99,7 @@ impl Cause {
             (status.replication_error.is_some(), Cause::CannotReplicate),
             (status.apply_stalled_for.is_some(), Cause::ApplyStalled),
             (status.fence.is_some(), Cause::Fenced),
-            (unapplied > APPLY_LAG_MAX && !status.is_housekeeping, Cause::CatchingUp),
+            (unapplied > APPLY_LAG_MAX, Cause::CatchingUp),
             (status.storage_warning.is_some(), Cause::Storage),
             (status.refusal.is_some() && is_alone, Cause::Disputed),
         ];

@@ -63,7 +63,8 @@ async fn answer(
         Question::Fault(kind) => json(&faults::stop_this_process(kind)),
         Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),
         Question::TakeSnapshot => json(&local?.take_snapshot().await),
-        Question::Digest(time) => json(&local?.digest(time).await),
+        Question::Digest(time) => json(&local?.digest(time, false).await),
+        Question::DigestInTurn(time) => json(&local?.digest(time, true).await),
         Question::ChangeMembers(change) => json(&members::carry_out(&local?.node, *change).await),
         Question::Events(selection) => {
             // A stream contains only events, so it ends without an error if the group does not run here.

@@ -29,6 +29,8 @@ pub(crate) enum Question {
     TakeSnapshot,
     /// The answer is the [`StateDigest`](raft_actor::status::StateDigest) of the entries before this time.
     Digest(ClusterTime),
+    /// The same, but a leader with a large state can choose a later entry.
+    DigestInTurn(ClusterTime),
     /// The answer is an optional [`ClientAddress`](crate::ClientAddress).
     ClientAddress,
     /// Stops the node, if it belongs to a cluster for development.

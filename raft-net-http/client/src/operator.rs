@@ -172,7 +172,7 @@ impl Operator {
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn compare(&self) -> Result<Compared, ClientError> {
-        self.repeat(|| self.http.supervised().read("/raft/v1/compare", &()))
+        self.repeat(|| self.http.supervised().read("/raft/v1/compare?in_turns=true", &()))
     }
 
     /// Returns a copy of the whole state, in the format of [`raft_actor::backup`]. If `is_stale` is true, the

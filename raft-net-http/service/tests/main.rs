@@ -8,6 +8,7 @@ mod embedding;
 mod event_stream;
 mod frameworks;
 mod handle;
+mod housekeeping;
 mod isolation;
 mod migration;
 mod panics_and_stops;

@@ -107,11 +107,7 @@ groups:
       - alert: RaftManyElections
         # The counter is a sum over the groups of a node, and each group has one role.
         # Transfers for housekeeping don't count. Older releases lack that counter.
-        expr: |
-          max by (job) (increase(raft_leader_changes_total[15m]) / sum without (role) (raft_role))
-            - sum by (job) (
-                (increase(raft_planned_transfers_total[15m]) or raft_leader_changes_total * 0) / sum without (role) (raft_role)
-              ) > 3
+        expr: max by (job) (increase(raft_leader_changes_total[15m]) / sum without (role) (raft_role)) - sum by (job) ((increase(raft_planned_transfers_total[15m]) or raft_leader_changes_total * 0) / sum without (role) (raft_role)) > 3
         labels: { severity: warning }
         annotations:
           summary: "The leader of {{ $labels.job }} has changed more than three times in 15 minutes."

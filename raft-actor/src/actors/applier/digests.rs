@@ -39,7 +39,7 @@ pub(super) fn finish(
         consensus.send(ToConsensus::Digested(result.clone(), shared.now().since(began)));
         for reply in replies {
             // The caller may have stopped waiting. That is not an error.
-            let _ = reply.send(result.clone());
+            let _ = reply.sender.send(result.clone());
         }
     };
     runtime.spawn("digest", Affinity::Any, Box::pin(task));

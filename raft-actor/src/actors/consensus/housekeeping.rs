@@ -39,6 +39,7 @@ impl Consensus {
         if self.turns.request(&self.raft, &mut self.peers, now) {
             self.begin_turn(now);
         }
+        self.raft.set_snapshot_waiting(self.turns.waiting.iter().any(Job::is_snapshot));
         if let Some(transfer) = self.turns.transfer(&self.raft, now) {
             let node = self.raft.id();
             tracing::info!(target: LOG_TARGET, %node, "transfers leadership for housekeeping");
@@ -76,7 +77,7 @@ impl Consensus {
     pub(super) fn applier_resumed(&mut self) {
         if let Some(turn) = &mut self.turns.own {
             turn.pauses -= 1;
-            turn.backlog_end = self.raft.applicable_index();
+            turn.backlog_end = self.raft.applicable_index().min(self.raft.flushed_index());
         }
     }
 
@@ -124,6 +125,7 @@ impl Consensus {
         let is_needed =
             !replies.is_empty() || (others > 0 && self.raft.responsive_replicas().count() == others);
         let pauses = match self.raft.role() {
+            _ if replies.iter().any(|reply| !reply.in_turn) => true,
             Role::Leader => is_needed && !self.can_compare_in_turn(),
             role => role != Role::Candidate,
         };

@@ -6,6 +6,7 @@ use actix_web::web;
 use futures_util::future::join_all;
 use raft_actor::types::{ClusterTime, GroupId};
 use raft_actor_protocol::{ApiError, Compared, NodeStatus, error::ErrorKind};
+use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{answer::Answer, rpc::Question, target::Target};
@@ -21,17 +22,28 @@ const ATTEMPTS_MAX: usize = 3;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) async fn compare(target: Target) -> Answer<Compared> {
-    let mut compared: Compared = ask_all(&target).await?;
+#[derive(Deserialize)]
+pub(crate) struct Wanted {
+    /// Whether the client understands digests from two entries, so that the leader need not pause.
+    #[serde(default)]
+    in_turns: bool,
+}
+
+pub(crate) async fn compare(
+    target: Target,
+    wanted: Result<web::Query<Wanted>, actix_web::Error>,
+) -> Answer<Compared> {
+    let in_turns = wanted.map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))?.in_turns;
+    let mut compared: Compared = ask_all(&target, in_turns).await?;
     for _ in 1..ATTEMPTS_MAX {
         if !compared.is_aligned() && compared.failed.is_empty() {
-            compared = ask_all(&target).await?;
+            compared = ask_all(&target, in_turns).await?;
         }
     }
     Ok(web::Json(compared))
 }
 
-async fn ask_all(target: &Target) -> Result<Compared, ApiError> {
+async fn ask_all(target: &Target, in_turns: bool) -> Result<Compared, ApiError> {
     let NodeStatus { members, .. } = target.member().await?;
     let group: GroupId = match target.group {
         Some(group) => group,
@@ -39,10 +51,19 @@ async fn ask_all(target: &Target) -> Result<Compared, ApiError> {
     };
     let time: ClusterTime = target.shared.survey(Some(group)).await.last_log_time().after(LEAD_TIME);
     let digest = async |node| match node == target.shared.process.id() {
-        true => timeout(DIGEST_TIMEOUT, target.local()?.digest(time)).await.unwrap_or_else(|_| {
+        true => timeout(DIGEST_TIMEOUT, target.local()?.digest(time, in_turns)).await.unwrap_or_else(|_| {
             Err(ApiError::new(ErrorKind::Unavailable, format!("it took longer than {DIGEST_TIMEOUT:?}")))
         }),
-        false => target.ask(node, &members, Question::Digest(time), DIGEST_TIMEOUT).await,
+        false => {
+            let ask = |question| target.ask(node, &members, question, DIGEST_TIMEOUT);
+            match ask(if in_turns { Question::DigestInTurn(time) } else { Question::Digest(time) }).await {
+                // The node runs an older release.
+                Err(error) if in_turns && error.error == ErrorKind::Unsupported => {
+                    ask(Question::Digest(time)).await
+                }
+                outcome => outcome,
+            }
+        }
     };
     // A witness has no state.
     let nodes = members.addresses.keys().copied().filter(|node| !members.witnesses.contains(node));
@@ -55,7 +76,7 @@ async fn ask_all(target: &Target) -> Result<Compared, ApiError> {
     }
     // With a large state, the leader digests a later entry, together with a follower that may be slower.
     let deadline = Instant::now() + began.elapsed();
-    while !compared.is_aligned() && Instant::now() < deadline {
+    while in_turns && !compared.is_aligned() && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         compared.further = target.shared.survey(Some(group)).await.digests(group);
         for digests in compared.further.values_mut() {

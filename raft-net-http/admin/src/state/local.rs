@@ -29,8 +29,9 @@ impl LocalNode {
         self.node.transfer_leadership(to).await.map_err(transfer_error)
     }
 
-    pub(crate) async fn digest(&self, time: ClusterTime) -> Result<StateDigest, ApiError> {
-        self.node.digest(time).await.map_err(|error| ApiError::new(ErrorKind::Conflict, error.to_string()))
+    pub(crate) async fn digest(&self, time: ClusterTime, in_turn: bool) -> Result<StateDigest, ApiError> {
+        let digest = if in_turn { self.node.digest_in_turn(time) } else { self.node.digest(time) };
+        digest.await.map_err(|error| ApiError::new(ErrorKind::Conflict, error.to_string()))
     }
 
     pub(crate) async fn take_snapshot(&self) -> Result<SnapshotTaken, ApiError> {

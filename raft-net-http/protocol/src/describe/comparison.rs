@@ -24,7 +24,7 @@ pub struct Compared {
 }
 
 impl Compared {
-    /// Returns whether all digests are from the same entry, or one node has a digest at each of their entries.
+    /// Returns whether all digests are from the same entry, or one node has a digest at each entry.
     pub fn is_aligned(&self) -> bool {
         let entries = BTreeSet::from_iter(self.digests.values().map(|digest| digest.last));
         let has_all =

@@ -93,15 +93,16 @@ impl Turns {
     /// Tells the leader that the turn continues, or ends it. `has_digest` says that one is still to come.
     pub(super) fn report(&mut self, has_digest: bool, raft: &mut Raft, peers: &mut Peers, now: Time) {
         let Some(turn) = &self.own else { return };
-        if turn.pauses > 0 || turn.has_snapshot || has_digest || raft.applied_index() < turn.backlog_end {
+        let is_behind = turn.pauses > 0 || has_digest || raft.applied_index() < turn.backlog_end;
+        raft.set_housekeeping(is_behind);
+        if is_behind || turn.has_snapshot {
             self.last_response = now;
-            if raft.apply_stalled_for(now).is_none() {
+            if raft.apply_stalled_for(now).or(raft.disk_stalled_for(now)).is_none() {
                 tell_leader(Housekeeping::Busy, raft, peers);
             }
             return;
         }
         self.own = None;
-        raft.set_housekeeping(false);
         let has_led = self.stand_in_term.take() == Some(raft.term());
         tell_leader(if has_led { Housekeeping::Reclaim } else { Housekeeping::Done }, raft, peers);
     }

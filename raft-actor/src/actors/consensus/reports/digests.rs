@@ -131,7 +131,7 @@ impl Digests {
         let multiple = newest.checked_rem(self.period()).map(|rest| ClusterTime(newest - rest));
         let is_known =
             |time: &ClusterTime| *time <= entries[0].time && entries[0].id.index == self.digested.next();
-        let is_allowed: bool = now >= self.not_before && self.in_progress == 0 && self.has_changed();
+        let is_allowed: bool = now >= self.not_before && !self.has_round() && self.has_changed();
         let periodic = multiple.filter(|time| before < *time && is_allowed && !is_known(time));
         let first = self.requests.iter().map(|request| request.time).chain(periodic).min();
         let Some(time) = first.filter(|time| *time <= last.time) else {
@@ -160,11 +160,13 @@ impl Digests {
             self.applied = (raft.applied_index(), now);
         }
         let (index, idle_since) = self.applied;
-        self.requests.retain(|request| !request.reply.as_ref().is_some_and(DigestReply::is_closed));
+        self.requests.retain(|request| !request.reply.as_ref().is_some_and(|reply| reply.sender.is_closed()));
         let has_waited = |request: &Request| now.since(request.since.max(idle_since)) >= REQUEST_IDLE;
+        // On a large state, each comparison moves the leadership.
+        let rest = if self.is_large { self.rest.1.max(self.interval) } else { self.rest.1 };
         let is_periodic: bool = !self.interval.is_zero()
             && now.since(idle_since) >= self.interval / IDLE_DIVISOR
-            && now.since(self.rest.0) >= self.rest.1
+            && now.since(self.rest.0) >= rest
             && index > self.digested
             && self.has_changed()
             && self.in_progress == 0;

@@ -1,0 +1,85 @@
+//! Real nodes whose state counts as large.
+
+use std::{
+    cell::Cell,
+    io::{self, Read},
+    time::Duration,
+};
+
+use futures_util::future::join;
+use raft_actor_client::Operator;
+use raft_service::{Client, ClientConfig, Service, connect, testing::Cluster};
+use tokio::{task::spawn_blocking, time::sleep};
+
+use crate::{
+    sharded::until,
+    support::{Counters, TIMEOUT, add, patient},
+};
+
+fn start(election_timeout: Duration) -> Cluster<Service<Counters>> {
+    Cluster::start(async move |mut settings| {
+        let raft = &mut settings.raft;
+        (raft.large_state_bytes, raft.trailing_entries) = (1, 0);
+        (raft.election_timeout_min, raft.election_timeout_max) = (election_timeout, election_timeout * 5 / 4);
+        let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| ()));
+        Ok(raft)
+    })
+}
+
+#[tokio::test]
+async fn a_comparison_covers_the_leader_in_a_second_round() {
+    let cluster = start(Duration::from_millis(1500));
+    let client: Client<Counters> = connect(cluster.addresses(), ClientConfig::default()).await.unwrap();
+    client.write(add("a", 1)).await.unwrap();
+    for id in 1..=3 {
+        cluster.node(id).wait_for(|counters| counters.0.get("a").copied()).await.unwrap();
+    }
+    let operator = Operator::new(cluster.addresses(), TIMEOUT);
+    let mut compared = spawn_blocking(move || operator.compare()).await.unwrap().unwrap();
+    assert_eq!((compared.digests.len(), compared.gaps(), compared.divergence(None)), (3, vec![], None));
+
+    // The same response, if the leader differed.
+    let (leader, digest) = compared.digests.iter_mut().max_by_key(|(_, digest)| digest.last).unwrap();
+    digest.value.hash ^= 1;
+    compared.further.insert(*leader, vec![*digest]).expect("there are two rounds");
+    assert!(compared.divergence(None).is_some());
+}
+
+#[tokio::test]
+async fn each_write_counts_once_if_a_node_is_killed_in_its_turn() {
+    let mut cluster = start(Duration::from_millis(400));
+    let client: Client<Counters> = connect(cluster.addresses(), ClientConfig::default()).await.unwrap();
+    let (count, is_done) = (Cell::new(client.write(add("a", 1)).await.unwrap()), Cell::new(false));
+    let write = async {
+        while !is_done.get() {
+            count.set(count.get() + 1);
+            assert_eq!(client.write(add("a", 1)).await.unwrap(), count.get());
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let jobs: [fn(Operator); 3] = [
+        |operator| drop(operator.take_snapshots()),
+        |operator| drop(operator.compare()),
+        |operator| drop(operator.backup(false).map(|mut it| io::copy(it.by_ref(), &mut io::sink()))),
+    ];
+    let kill = async {
+        for job in jobs {
+            let leader = cluster.leader().await;
+            let operator = Operator::new([cluster.address(leader)], TIMEOUT);
+            let job = spawn_blocking(move || job(operator));
+            while !job.is_finished() && cluster.node(leader).node().status().await.election_in.is_none() {
+                sleep(Duration::from_millis(2)).await;
+            }
+            cluster.kill(leader);
+            cluster.restart(leader);
+            job.await.unwrap();
+        }
+        is_done.set(true);
+    };
+    join(write, kill).await;
+    for id in 1..=3 {
+        until(async || cluster.node(id).read(|counters| counters.0["a"]).await.ok() == Some(count.get()))
+            .await;
+    }
+}
