@@ -47,12 +47,12 @@ impl Health {
     }
 
     fn fail(&self, error: &redb::Error) -> StoreError {
-        let is_damage = match error {
-            redb::Error::Io(error) => {
-                matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
-            }
-            error => matches!(error, redb::Error::Corrupted(_)),
+        let io_kind = match error {
+            redb::Error::Io(error) => Some(error.kind()),
+            redb::Error::Corrupted(_) => Some(ErrorKind::InvalidData),
+            _ => None,
         };
+        let is_damage = matches!(io_kind, Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof));
         if is_damage && self.notes_damage {
             // Without the note, the node finds the damage again.
             let _ = fs::write(self.directory.join(DAMAGE_NOTE), error.to_string());
@@ -66,7 +66,7 @@ impl Health {
             _ => "check the disk and its free space, and restart the node",
         };
         let message = format!("cannot use the database in {}: {error}; {advice}", self.directory.display());
-        self.fail_with(StoreError(message))
+        self.fail_with(StoreError { message, io_kind })
     }
 
     pub(super) fn fail_with(&self, error: StoreError) -> StoreError {

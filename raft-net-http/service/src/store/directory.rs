@@ -4,15 +4,22 @@ use std::{
     fs::{self, File},
     io,
     ops::Bound,
+    panic::resume_unwind,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
     time::{Duration, Instant, SystemTime},
 };
 
-use raft_actor::{Encoding, StateMachineError, entry::SnapshotMeta, state_machine::Records};
+use raft_actor::{
+    Encoding, StateMachineError,
+    entry::SnapshotMeta,
+    state_machine::Records,
+    storage::{LogStorage, SnapshotStorage, StorageError},
+};
 use raft_net_http::Settings;
 use raft_storage_file::{
+    FileLog,
     disk::{Disk, RealDisk},
     inspect::inspect,
 };
@@ -21,7 +28,7 @@ use super::{
     database::{DAMAGE_NOTE, Database, Health, ROWS, Row, store_records, with_checksum},
     error::StoreError,
 };
-use crate::storage;
+use crate::{into_send_sync, storage};
 
 const CURRENT: &str = "state.redb";
 const UNFINISHED: &str = "state.part";
@@ -39,14 +46,14 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Opens or creates the database, and passes it to `load`. With `self_repair`, replaces an unusable one
-    /// with an empty one, which the log or the leader fills.
+    /// with an empty one, which the log or the leader fills, if the other voters are a quorum.
     pub(super) fn open<T>(
         &self,
         settings: &Settings,
         load: impl Fn(Database) -> Result<T, StoreError>,
     ) -> Result<T, StateMachineError> {
         storage::repair_log(settings);
-        storage::check_log(settings).map_err(|error| error.to_string())?;
+        storage::check_log(settings).map_err(into_send_sync)?;
         let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
         if current.try_exists().map_err(failed("find", &current))? {
             if !note.exists() {
@@ -64,7 +71,17 @@ impl Directory {
             self.put_aside(&problem, settings)?;
         }
         RealDisk.create_folder(&self.path).map_err(failed("create", &self.path))?;
+        // After a crash, a remaining note would apply to the new database.
+        remove(&note).and_then(|()| RealDisk.sync_folder(&self.path)).map_err(failed("remove", &note))?;
         Ok(load(self.replace(&Records::new(), &mut || Ok(None))?)?)
+    }
+
+    /// Converts a failure of the disk to a [`StorageError`], from which the process derives its exit code.
+    pub(super) fn start_error(&self, error: StateMachineError) -> StateMachineError {
+        match error.downcast_ref::<StoreError>().and_then(|it| it.io_kind) {
+            Some(kind) => failed("open", &self.path.join(CURRENT))(io::Error::new(kind, error)).into(),
+            None => error,
+        }
     }
 
     fn open_current(&self) -> Result<Database, StoreError> {
@@ -84,20 +101,30 @@ impl Directory {
         Ok(Database { redb, health, file })
     }
 
-    fn put_aside(&self, problem: &str, settings: &Settings) -> Result<(), String> {
-        let current = self.path.join(CURRENT);
-        let problem = format!("{} {problem}", current.display());
-        let advice = "if another node has the state, move the database away, and otherwise restore a backup";
+    fn put_aside(&self, problem: &str, settings: &Settings) -> Result<(), StateMachineError> {
+        let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
+        let problem = format!("the database {problem}");
+        let refuse = |reason: &str| {
+            let mut message = format!(
+                "{problem}{reason}; if another node has the state, move the database away, and otherwise \
+                 restore a backup"
+            );
+            if note.exists() {
+                message += &format!("; if you have put an intact copy back, delete {}", note.display());
+            }
+            Err(failed("open", &current)(io::Error::new(io::ErrorKind::InvalidData, message)).into())
+        };
         if !settings.raft.self_repair {
-            return Err(format!("{problem}; {advice}"));
+            return refuse("");
+        }
+        if !has_other_quorum(settings)? {
+            return refuse(", and the node's files show no quorum of other voters for a self-repair");
         }
         let aside = |number: u32| current.with_added_extension(format!("damaged-{number}"));
         let mut number = 1;
         while let Ok(time) = fs::metadata(aside(number)).and_then(|file| file.modified()) {
             if time.elapsed().unwrap_or_else(|ahead| ahead.duration()) < REPAIR_INTERVAL_MIN {
-                return Err(format!(
-                    "{problem}, less than a day after a self-repair; check the disk; {advice}"
-                ));
+                return refuse(", less than a day after a self-repair; check the disk");
             }
             number += 1;
         }
@@ -172,15 +199,37 @@ impl Directory {
     }
 }
 
+/// Returns whether the other voters can elect a leader, according to the last stored membership, if any.
+fn has_other_quorum(settings: &Settings) -> Result<bool, StateMachineError> {
+    if FileLog::is_new(settings.data.join("raft")) {
+        return Ok(false);
+    }
+    let mut log = storage::open_log(settings).map_err(into_send_sync)?;
+    let snapshots = storage::open_snapshots(settings).map_err(into_send_sync)?;
+    let read = || -> Result<_, StateMachineError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+        Ok((runtime.block_on(log.recover())?, runtime.block_on(snapshots.recover())?))
+    };
+    // `block_on` panics on a thread of the caller's runtime.
+    let (log, snapshot) = thread::scope(|it| it.spawn(read).join()).unwrap_or_else(|it| resume_unwind(it))?;
+    let memberships = snapshot.map(|it| (it.last, *it.membership)).into_iter().chain(log.memberships);
+    let is_other = |node| node != settings.node_id;
+    Ok(memberships.max_by_key(|(id, _)| id.index).is_some_and(|(_, members)| {
+        members.has_quorum(is_other) && members.nodes().any(|node| is_other(node) && members.can_lead(node))
+    }))
+}
+
 /// Returns whether a repair has cut off entries that the database contains. The node can't start with both.
 fn is_ahead_of_log(records: &Records, settings: &Settings) -> bool {
     let position = records.get(&b"position"[..]).map(|it| Encoding::Postcard.decode::<SnapshotMeta>(it));
     let Some(Ok(position)) = position else { return false };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    inspect(&disk, &settings.data.join("raft")).is_ok_and(|report| {
-        let mut logs = report.logs.iter().filter_map(|log| log.content);
-        logs.any(|log| log.hard_state.fence.is_some() && log.last.index < position.last.index)
-    })
+    // Only a snapshot has an id. The node completes an interrupted install when it starts.
+    position.id == 0
+        && inspect(&disk, &settings.data.join("raft")).is_ok_and(|report| {
+            let mut logs = report.logs.iter().filter_map(|log| log.content);
+            logs.any(|log| log.hard_state.fence.is_some() && log.last.index < position.last.index)
+        })
 }
 
 fn remove(file: &Path) -> io::Result<()> {
@@ -190,6 +239,11 @@ fn remove(file: &Path) -> io::Result<()> {
     }
 }
 
-fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
-    move |error| format!("cannot {verb} {}: {error}; check the disk and the permissions", path.display())
+fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
+    move |source| match source.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            StorageError::no_space(operation, path, source)
+        }
+        _ => StorageError::Io { operation, path: path.to_owned(), source },
+    }
 }

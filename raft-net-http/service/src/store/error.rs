@@ -1,6 +1,6 @@
 //! The error of an access to the tables.
 
-use std::fmt;
+use std::{fmt, io};
 
 use raft_actor_client::ApiError;
 
@@ -10,11 +10,19 @@ use crate::{Done, Error, ErrorKind};
 ///
 /// Only the store creates this error, so it is never the result of a command.
 #[derive(Clone, Debug)]
-pub struct StoreError(pub(super) String);
+pub struct StoreError {
+    pub(super) message: String,
+    /// Set if the disk or the file has failed. It determines the exit code of a start.
+    pub(super) io_kind: Option<io::ErrorKind>,
+}
 
 impl StoreError {
+    pub(super) fn new(message: String) -> StoreError {
+        StoreError { message, io_kind: None }
+    }
+
     pub(super) fn undecodable(table: &str, cause: impl fmt::Display) -> StoreError {
-        StoreError(format!(
+        StoreError::new(format!(
             "cannot decode a row of the table `{table}`: {cause}; run a build whose types match the data"
         ))
     }
@@ -22,7 +30,7 @@ impl StoreError {
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.message)
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
     database::Database,
     error::StoreError,
     key::{after, row_key},
-    table::{Declared, Kind, Table},
+    table::{Declared, Kind, Queue, Table},
     transaction::{Transaction, View},
 };
 
@@ -33,6 +33,14 @@ pub struct FeedTable<E> {
     event: PhantomData<fn() -> E>,
 }
 
+impl<E> Copy for FeedTable<E> {}
+
+impl<E> Clone for FeedTable<E> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
 impl<E> FeedTable<E> {
     /// Declares a feed that keeps the latest `capacity` events, but at least one.
     ///
@@ -52,6 +60,14 @@ impl<E> FeedTable<E> {
 #[derive(Debug)]
 pub struct OutboxTable<E>(FeedTable<E>);
 
+impl<E> Copy for OutboxTable<E> {}
+
+impl<E> Clone for OutboxTable<E> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
 impl<E> OutboxTable<E> {
     /// Declares an outbox for `capacity` events. The rules of [`FeedTable::new`] apply.
     pub const fn new(name: &'static str, capacity: u64) -> OutboxTable<E> {
@@ -59,16 +75,18 @@ impl<E> OutboxTable<E> {
     }
 }
 
+impl<E: Serialize + DeserializeOwned> Queue for FeedTable<E> {}
+impl<E: Serialize + DeserializeOwned> Queue for OutboxTable<E> {}
+
 fn head_of(queue: &'static str) -> Table<(), Head> {
     Table::new(queue)
 }
 
 impl View<'_> {
-    /// Returns the number of the latest event that readers can follow, or 0. See
+    /// Returns the number of the latest event in a [`FeedTable`] or an [`OutboxTable`], or 0. See
     /// [`Feed::last_number`](crate::Feed::last_number).
-    pub fn last_event_number(&self) -> Result<u64, StoreError> {
-        let queue = self.schema.of_kind(Kind::Feed).or(self.schema.of_kind(Kind::Outbox));
-        queue.map_or(Ok(0), |queue| Ok(self.head(queue.identity().0)?.last))
+    pub fn last_event_number(&self, queue: impl Queue) -> Result<u64, StoreError> {
+        Ok(self.head(queue.identity().0)?.last)
     }
 
     /// Returns how many more events fit into the outbox.

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use raft_actor::{Digest, Encoding, StateMachineError};
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(super) use self::sealed::{Declared, Kind};
+pub(super) use self::sealed::{Declared, Kind, Queue};
 use super::{
     error::StoreError,
     key::{Encode, Key},
@@ -19,6 +19,14 @@ use super::{
 pub struct Table<K, V> {
     pub(super) name: &'static str,
     types: PhantomData<fn() -> (K, V)>,
+}
+
+impl<K, V> Copy for Table<K, V> {}
+
+impl<K, V> Clone for Table<K, V> {
+    fn clone(&self) -> Self {
+        *self
+    }
 }
 
 impl<K, V> Table<K, V> {
@@ -42,6 +50,9 @@ mod sealed {
         Feed,
         Outbox,
     }
+
+    /// A feed or an outbox.
+    pub trait Queue: Declared {}
 
     pub trait Declared: Sync {
         fn identity(&self) -> (&'static str, Kind);
@@ -106,7 +117,8 @@ impl Schema {
 
     /// Decodes a row of any table, and hashes its value. Returns 0 for a table that this build does not have.
     pub(super) fn hash_row(self, mut key: &[u8], value: &[u8]) -> Result<u64, StoreError> {
-        let name = String::take_from(&mut key).ok_or_else(|| StoreError("a row names no table".into()))?;
+        let name =
+            String::take_from(&mut key).ok_or_else(|| StoreError::new("a row names no table".into()))?;
         let hash = self.named(&name).map_or(Ok(0), |table| table.hash_row(key, value));
         hash.map_err(|cause| StoreError::undecodable(&name, cause))
     }

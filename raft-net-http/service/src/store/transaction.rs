@@ -109,7 +109,8 @@ impl<'a> View<'a> {
     }
 
     fn key_in<K: Key + ?Sized>(&self, table: &str, key: &K) -> Result<Vec<u8>, StoreError> {
-        let unknown = || StoreError(format!("the table `{table}` is unknown; add it to `Store::TABLES`"));
+        let unknown =
+            || StoreError::new(format!("the table `{table}` is unknown; add it to `Store::TABLES`"));
         self.noted(self.schema.named(table).map(|_| row_key(table, key)).ok_or_else(unknown))
     }
 
@@ -123,16 +124,23 @@ impl<'a> View<'a> {
 pub struct Transaction<'a>(View<'a>);
 
 impl<'a> Transaction<'a> {
-    /// Sets the value of a key.
-    pub fn insert<K: Key + Borrow<Q>, V: Serialize, Q: Key + ?Sized>(
+    /// Sets the value of a key. Fails if `V` can't decode the encoded value.
+    pub fn insert<K: Key + Borrow<Q>, V: Serialize + DeserializeOwned, Q: Key + ?Sized>(
         &mut self,
         table: Table<K, V>,
         key: &Q,
         value: &V,
     ) -> Result<(), StoreError> {
         let failed =
-            |cause| StoreError(format!("cannot encode a value for the table `{}`: {cause}", table.name));
+            |cause| StoreError::new(format!("cannot encode a value for the table `{}`: {cause}", table.name));
         let value = self.noted(Encoding::encode_row_value(value).map_err(failed))?;
+        // An unreadable row would break every snapshot, and possibly every start.
+        self.noted(Encoding::decode_row_value::<V>(&value).map_err(|cause| {
+            StoreError::new(format!(
+                "cannot read back a new value of the table `{}`: {cause}; correct its serde attributes",
+                table.name
+            ))
+        }))?;
         self.set(&self.key_in(table.name, key)?, Some(value)).map(drop)
     }
 

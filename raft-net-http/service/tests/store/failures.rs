@@ -1,10 +1,17 @@
 //! Power failures, damage, and the data of other programs.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::ExitCode};
 
-use raft_service::{Consistency, Service};
+use crc_fast::CrcAlgorithm;
+use raft_actor::{
+    Encoding,
+    entry::{LogWrite, SnapshotMeta},
+    storage::{LogStorage, SnapshotStorage},
+};
+use raft_service::{Consistency, Service, Settings, cannot_start};
+use raft_storage_file::{FileLog, FileSnapshots, Identity};
 
-use super::{Command, DATABASE, Shop, add, alone, compact};
+use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, start};
 use crate::support::{self, Counters, settings};
 
 /// Writes a new file, because the stopped node may still be closing the old one.
@@ -27,22 +34,34 @@ async fn a_power_failure_loses_only_commits_that_are_still_in_the_log() {
     }
 }
 
-#[tokio::test]
-async fn a_damaged_row_stops_the_node_although_the_application_ignores_the_error() {
-    let data = tempfile::tempdir().unwrap();
-    let raft = alone::<Shop>(data.path()).await.unwrap();
+/// Damages the row `pear` of a new node, and returns the intact database.
+async fn damage_a_row(data: &Path) -> Vec<u8> {
+    let raft = alone::<Shop>(data).await.unwrap();
     raft.write(add("apple")).await.unwrap();
     raft.write(Command::Tag("pear".into(), "juicy".into())).await.unwrap();
     raft.node().shutdown().await;
     // The file has the last commits once it is closed.
-    let closed = support::eventually(|| redb::ReadOnlyDatabase::open(data.path().join(DATABASE)).ok());
-    let mut bytes = fs::read(data.path().join(DATABASE)).unwrap();
+    let closed = support::eventually(|| redb::ReadOnlyDatabase::open(data.join(DATABASE)).ok());
+    let mut bytes = fs::read(data.join(DATABASE)).unwrap();
     drop(closed);
+    let intact = bytes.clone();
     while let Some(at) = bytes.windows(5).position(|it| it == b"juicy") {
         bytes[at] = b'J';
     }
-    replace_database(data.path(), &bytes);
+    replace_database(data, &bytes);
+    intact
+}
 
+fn self_repairing(data: &Path) -> Settings {
+    let mut settings = settings(data, &[("address", "127.0.0.1:7001")]);
+    settings.raft.self_repair = true;
+    settings
+}
+
+#[tokio::test]
+async fn a_damaged_row_stops_the_node_although_the_application_ignores_the_error() {
+    let data = tempfile::tempdir().unwrap();
+    damage_a_row(data.path()).await;
     let raft = alone::<Shop>(data.path()).await.unwrap();
     raft.write(add("pear")).await.unwrap_err();
     let reason = raft.node().stopped().await.unwrap();
@@ -56,6 +75,84 @@ async fn a_damaged_row_stops_the_node_although_the_application_ignores_the_error
     assert_eq!(raft.write(add("pear")).await.unwrap(), 2, "the failed write is in the log");
     assert!(!data.path().join("store/DAMAGED").exists());
     raft.node().shutdown().await;
+}
+
+#[tokio::test]
+async fn self_repair_keeps_the_database_of_a_single_voter_or_of_an_unknown_membership() {
+    let data = tempfile::tempdir().unwrap();
+    damage_a_row(data.path()).await;
+    let raft = start::<Shop>(self_repairing(data.path())).await.unwrap();
+    raft.read(|tables| tables.get(ITEMS, "pear")).await.unwrap().unwrap_err();
+    // After a failed read, even a command for an intact row stops the node.
+    raft.write(add("apple")).await.unwrap_err();
+    assert!(raft.node().stopped().await.unwrap().contains("wrong checksum"));
+    raft.node().shutdown().await;
+    for has_log in [true, false] {
+        if !has_log {
+            fs::remove_dir_all(data.path().join("raft")).unwrap();
+        }
+        let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
+        assert!(error.to_string().contains("no quorum of other voters"), "{error}");
+        assert_eq!(cannot_start(error), ExitCode::from(70));
+        assert!(data.path().join(DATABASE).exists());
+        assert!(!data.path().join("store/state.redb.damaged-1").exists());
+    }
+}
+
+#[tokio::test]
+async fn self_repair_keeps_a_snapshot_that_a_fenced_node_installed_just_before_a_crash() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    raft.write(add("apple")).await.unwrap();
+    let mut installed = SnapshotMeta { id: 7, ..raft.node().snapshot().await.unwrap() };
+    installed.last.index.0 += 10;
+    raft.node().shutdown().await;
+
+    let identity = Identity { cluster_id: raft.settings().cluster_id, node_id: raft.settings().node_id };
+    let mut log = FileLog::open(data.path().join("raft"), identity).unwrap();
+    let hard_state = log.recover().await.unwrap().hard_state.fenced();
+    log.write(&[LogWrite { hard_state, ..LogWrite::default() }]).await.unwrap();
+    let snapshots = FileSnapshots::open(data.path().join("snapshots"), identity).unwrap();
+    let installed = snapshots.write(installed, Box::new(|_| Ok(()))).await.unwrap();
+    let (key, mut value) = (&b"position"[..], Encoding::Postcard.encode(&installed).unwrap().to_vec());
+    value
+        .extend((crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, &[key, &value].concat()) as u32).to_le_bytes());
+    let database = support::eventually(|| redb::Database::open(data.path().join(DATABASE)).ok());
+    let write = database.begin_write().unwrap();
+    let records = redb::TableDefinition::<&[u8], &[u8]>::new("records-1");
+    write.open_table(records).unwrap().insert(key, &*value).unwrap();
+    write.commit().unwrap();
+    drop((log, database));
+
+    let raft = start::<Shop>(self_repairing(data.path())).await.unwrap();
+    assert!(raft.node().status().await.first_index >= installed.last.index);
+    assert!(!data.path().join("store/state.redb.damaged-1").exists());
+    raft.node().shutdown().await;
+}
+
+#[tokio::test]
+async fn the_note_about_damage_does_not_block_a_replacement() {
+    let data = tempfile::tempdir().unwrap();
+    let (intact, note) = (damage_a_row(data.path()).await, data.path().join("store/DAMAGED"));
+    fs::write(&note, "a row has a wrong checksum").unwrap();
+    replace_database(data.path(), &intact);
+    let error = alone::<Shop>(data.path()).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("delete {}", note.display())), "{error}");
+
+    // The directory interrupts the start before the empty database exists.
+    fs::remove_file(data.path().join(DATABASE)).unwrap();
+    fs::create_dir(data.path().join("store/state.part")).unwrap();
+    assert_eq!(cannot_start(alone::<Shop>(data.path()).await.unwrap_err()), ExitCode::from(70));
+    assert!(!note.exists());
+}
+
+#[tokio::test]
+async fn a_corrupt_meta_file_keeps_its_exit_code() {
+    let data = tempfile::tempdir().unwrap();
+    alone::<Shop>(data.path()).await.unwrap().node().shutdown().await;
+    let meta = data.path().join("raft/META");
+    fs::write(&meta, vec![7; fs::read(&meta).unwrap().len()]).unwrap();
+    assert_eq!(cannot_start(alone::<Shop>(data.path()).await.unwrap_err()), ExitCode::from(70));
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use raft_service::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Command, FLOOR, ITEMS, MAIL, MARKS, Shop, add, alone, back_up, count, restored, until};
+use super::{COUNTS, Command, FLOOR, ITEMS, MAIL, MARKS, Shop, add, alone, back_up, count, restored, until};
 
 fn keys(rows: StoreResult<Rows<(Vec<u8>, i16), ()>>) -> Vec<(Vec<u8>, i16)> {
     rows.unwrap().map(|row| row.unwrap().0).collect()
@@ -54,7 +54,7 @@ async fn a_backup_restores_rows_deadlines_and_queues_and_raises_counters() {
     let (raft, mut numbers) = (alone::<Shop>(&old).await.unwrap(), Vec::new());
     for name in ["pear", "apple", "apple", "apple", "apple"] {
         raft.write(add(name)).await.unwrap();
-        numbers.push(raft.read(|tables| tables.last_event_number().unwrap()).await.unwrap());
+        numbers.push(raft.read(|tables| tables.last_event_number(COUNTS).unwrap()).await.unwrap());
     }
     for (text, fits) in [("a", true), ("b", true), ("c", false)] {
         assert_eq!(raft.write(Command::Mail(text.into())).await.unwrap() > 0, fits);
@@ -140,6 +140,34 @@ async fn a_release_adds_a_table_and_a_field_and_the_old_one_never_drops_their_da
     assert_eq!(old.write(add("apple")).await.unwrap(), 2);
     old.write(add("pear")).await.unwrap_err();
     assert!(old.node().stopped().await.unwrap().contains("label"));
+}
+
+#[derive(Serialize, Deserialize)]
+struct WithoutDefault {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    text: String,
+}
+
+const TEXT: Table<(), WithoutDefault> = Table::new("text");
+
+impl Store for WithoutDefault {
+    type Command = String;
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = &[&TEXT];
+
+    fn apply(tables: &mut Transaction, _: Position, text: String) -> StoreResult<()> {
+        tables.insert(TEXT, &(), &WithoutDefault { text })
+    }
+}
+
+#[tokio::test]
+async fn a_command_fails_if_its_row_would_be_unreadable() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = alone::<WithoutDefault>(data.path()).await.unwrap();
+    raft.write("readable".into()).await.unwrap();
+    raft.write(String::new()).await.unwrap_err();
+    let reason = raft.node().stopped().await.unwrap();
+    assert!(reason.contains("cannot read back") && reason.contains("skip-command"), "{reason}");
 }
 
 #[tokio::test]
