@@ -248,7 +248,7 @@ table! {
     new("digest_interval_ms", "300000") => digest_interval: values.duration(name),
         "Time between two comparisons of the replicas' states. Use the same value on every node. 0 leaves\n\
          only `raftctl compare`.";
-    new("large_state_bytes", "16777216") => large_state_bytes: values.size(name, 0),
+    new("large_state_bytes", "16777216") => large_state_bytes: values.number(name, 0),
         "A snapshot, backup or digest that serializes more than this while commands wait runs in turns, and\n\
          the leader transfers leadership for it. 0 turns this off.";
     optional("backup_to", "/mnt/backups/orders")
