@@ -1,11 +1,7 @@
-//! Measures what `Service` costs.
-//!
-//! * `writes`: durable writes per second over HTTP, compared with an application that composes the crates
-//! * `pauses`: the longest write and the peak memory during a snapshot and a digest of a large state
+//! Compares the durable writes per second of a `Service` with those of a program that composes the crates.
 //!
 //! `cargo run --release -p docs --features examples --example service_cost -- writes`
 
-mod pauses;
 mod servers;
 mod writes;
 
@@ -29,8 +25,7 @@ async fn main() -> ExitCode {
             (Ok("service"), _) => return servers::service().await,
             (Ok(_), _) => return servers::composed().await.unwrap_or_else(cannot_start),
             (_, Some("writes")) => writes::run(Path::new(DIRECTORY)),
-            (_, Some("pauses")) => pauses::run(Path::new(DIRECTORY)).await,
-            _ => Err("name a benchmark: `writes` or `pauses`".into()),
+            _ => Err("name a benchmark: `writes`".into()),
         };
     result.map_or_else(
         |error| {
