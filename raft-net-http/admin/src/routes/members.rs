@@ -57,8 +57,11 @@ fn check_voters(judged: Judged<Cluster>, change: &MembersChange) -> Result<(), F
     let loses_leader: bool = cluster.leader.is_some_and(|leader| !after.members.voters.contains(&leader));
     let hidden = [Cause::LostData, Cause::ReplicationStalled]
         .into_iter()
-        .chain(loses_leader.then_some(Cause::Partitioned));
-    for problem in health.problems.iter().filter(|it| hidden.clone().any(|cause| cause.name() == it.name)) {
+        .chain(loses_leader.then_some(Cause::Partitioned))
+        .map(Cause::name)
+        // Lost data has this name while it heals by itself.
+        .chain(["self_repair"]);
+    for problem in health.problems.iter().filter(|it| hidden.clone().any(|name| name == it.name)) {
         after.nodes.retain(|node, _| !problem.nodes.contains(node));
     }
     // Without a leader, the change fails anyway. A change that does not affect the voters can do no harm.
@@ -104,3 +107,6 @@ async fn check_data_groups(target: &Target, removed: &[NodeId]) -> Result<(), Ap
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;
