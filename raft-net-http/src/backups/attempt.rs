@@ -109,12 +109,18 @@ impl Attempt<'_> {
     }
 
     /// Deletes that backup only if it is damaged, because other nodes may have verified it in the meantime.
+    /// A read error fails the attempts of its interval, so that retries don't fill the destination.
     fn discard_unverified(&mut self) -> io::Result<()> {
         let Some(name) = *self.unverified else { return Ok(()) };
         let exists: bool = self.destination.list()?.contains(&name.to_string());
         if let Some(error) = exists.then(|| self.verify(&name).err()).flatten() {
             if error.kind() != io::ErrorKind::InvalidData {
-                return Err(error);
+                if self.interval_of(name.seconds) == self.interval_of(self.now) {
+                    return Err(error);
+                }
+                tracing::warn!(target: LOG_TARGET, to = self.to, %error, "leaving a backup unverified");
+                *self.unverified = None;
+                return Ok(());
             }
             let failed = |error| io::Error::other(format!("cannot delete the unverified {name}: {error}"));
             self.delete(&name, "it has not passed the verification").map_err(failed)?;

@@ -203,3 +203,12 @@ fn a_backup_that_its_writer_could_not_read_stays_if_it_is_intact() {
     assert!(!site.is_due(DAY, &[7]));
     assert_eq!((site.days(), site.unverified.get()), (vec![1], None));
 }
+
+#[test]
+fn a_backup_that_stays_unreadable_does_not_block_the_next_interval() {
+    let site = Site::new();
+    site.refuses_reads.set(true);
+    site.save(DAY, &[7]).unwrap_err();
+    assert!(site.is_due(2 * DAY, &[7]));
+    assert_eq!((site.days(), site.unverified.get()), (vec![1], None));
+}
