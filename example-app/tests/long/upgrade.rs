@@ -141,6 +141,17 @@ impl Upgrade {
         self.check_session();
     }
 
+    fn heal_a_lost_disk(&mut self) {
+        for node in [1, 2] {
+            self.cluster.variables.insert(node, vec![("RAFT_SELF_REPAIR", "true".to_owned())]);
+            self.restart(node, "TERM", Release::New);
+        }
+        // Node 3 still runs the old release, and commits each step.
+        self.write_with_leader(1);
+        lose_disk(&mut self.cluster, 2);
+        await_health(&self.cluster);
+    }
+
     fn check_session(&self) {
         for (sequence, revision) in (1..).zip(&self.revisions) {
             assert_eq!(self.write(sequence % 3 + 1, sequence), *revision, "write {sequence} is remembered");
@@ -333,14 +344,7 @@ fn a_rolling_upgrade_from_0_1_2_loses_no_write_and_applies_none_twice() {
 #[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn a_lost_disk_heals_during_a_rolling_upgrade_from_0_1_2() {
     upgrade_the_store_with(V0_1_2, |upgrade| {
-        for node in [1, 2] {
-            upgrade.cluster.variables.insert(node, vec![("RAFT_SELF_REPAIR", "true".to_owned())]);
-            upgrade.restart(node, "TERM", Release::New);
-        }
-        // Node 3 still runs the old release, and commits each step.
-        upgrade.write_with_leader(1);
-        lose_disk(&mut upgrade.cluster, 2);
-        await_health(&upgrade.cluster);
+        upgrade.heal_a_lost_disk();
         // The old release reads a membership that names a removed node.
         upgrade.write_with_leader(1);
         repeat(&upgrade.cluster, &format!("member add 9 {} --learner", raft_harness::ports::reserve()));
@@ -383,7 +387,7 @@ fn upgrade_the_store_with(old: Release, run: fn(&mut Upgrade)) {
 #[test]
 #[ignore = "needs earlier releases; run `.ci/run upgrades`"]
 fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
-    upgrade_the_shards(&mut Upgrade::start(V0_1_1, Application::ShardedStore));
+    upgrade_the_shards(&mut Upgrade::start(V0_1_1, Application::ShardedStore), Upgrade::run);
 }
 
 #[test]
@@ -394,11 +398,22 @@ fn a_rolling_upgrade_from_0_1_2_with_the_shared_log_loses_no_write_and_applies_n
         [1, 2, 3].map(|node| fs::read(cluster.data(node).join("group0/raft/META")).unwrap()[8])
     };
     assert_eq!(formats(&upgrade.cluster), [3; 3], "the old release has created shared logs");
-    upgrade_the_shards(&mut upgrade);
+    upgrade_the_shards(&mut upgrade, Upgrade::run);
     assert_eq!(formats(&upgrade.cluster), [3; 3]);
 }
 
-fn upgrade_the_shards(upgrade: &mut Upgrade) {
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+fn a_lost_disk_heals_during_a_sharded_rolling_upgrade_from_0_1_2() {
+    upgrade_the_shards(&mut Upgrade::start(V0_1_2, Application::ShardedStore), |upgrade| {
+        upgrade.heal_a_lost_disk();
+        upgrade.restart(3, "TERM", Release::New);
+        upgrade.write_with_leader(2);
+        upgrade.check_session();
+    });
+}
+
+fn upgrade_the_shards(upgrade: &mut Upgrade, run: fn(&mut Upgrade)) {
     let system = System::new();
     let connect = |nodes| {
         let config = ClientConfig::default().with_deadline(TIMEOUT);
@@ -406,7 +421,7 @@ fn upgrade_the_shards(upgrade: &mut Upgrade) {
     };
     let client = connect(addresses(&upgrade.cluster));
     let (puts, applied) = thread::scope(|scope| {
-        let operator = scope.spawn(|| upgrade.run());
+        let operator = scope.spawn(|| run(upgrade));
         system.block_on(use_store(client, PAUSE, || operator.is_finished()))
     });
     assert_eq!(applied, puts + upgrade.revisions.len() as u64, "each put was applied exactly once");
