@@ -209,10 +209,6 @@ fn run_serve(
         }
     };
     logs::start(settings.node.node_id, &settings.log);
-    if settings.node.raft.self_repair {
-        // A `Service` does this only if it opens the files itself.
-        raft_storage_file::repair::self_repair(&settings.node.data, settings.identity());
-    }
     actix_web::rt::System::new().block_on(serve(&settings)).unwrap_or_else(cannot_start)
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use raft_actor::{backup::BackupReader, storage::StorageError};
 use raft_actor_client::normalize_log_filter;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
-use raft_storage_file::{FileLog, Identity, Options};
+use raft_storage_file::{FileLog, Identity, Options, repair::self_repair};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 use crate::compat;
@@ -105,6 +105,12 @@ impl Settings {
     /// Returns the owner of the data directory.
     pub fn identity(&self) -> Identity {
         Identity { cluster_id: self.node.cluster_id, node_id: self.node.node_id }
+    }
+
+    /// With `self_repair`, repairs damaged files and describes the repair. A `Service` does this only if it
+    /// opens the files itself.
+    pub fn self_repair(&self) -> Option<String> {
+        self.node.raft.self_repair.then(|| self_repair(&self.node.data, self.identity()))?
     }
 
     /// Opens the log, with files of `segment_bytes`.

@@ -14,6 +14,7 @@ use raft_net_http::{Endpoint, run};
 use raft_storage_file::FileSnapshots;
 
 pub(crate) async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
+    let repair = settings.self_repair();
     let builder =
         settings.node.configure(Node::witness(settings.node.node_id))?.storage(settings.open_log()?);
     let builder =
@@ -23,6 +24,7 @@ pub(crate) async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error
 
     let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
     let admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
+    admin.report_startup_repairs(repair);
     let api = Api::for_node(&node, &admin, settings, |_| Summary::default());
     Ok(run(&node, &endpoint, settings, move |app| {
         app.configure(admin.routes()).configure(api::witness_routes).configure(api::routes(api.clone()));

@@ -18,8 +18,11 @@ pub async fn serve(
     initial_groups: u32,
     shards: u32,
 ) -> Result<ExitCode, Box<dyn Error>> {
+    let repair = settings.self_repair();
     let options = Options::default().with_segment_bytes(settings.segment_bytes);
     let storage = SharedGroupStorage::new(&settings.node.data, settings.identity()).with_options(options);
     let builder = CustomShardedService::<Store>::custom().settings(settings.node.clone()).storage(storage);
-    Ok(builder.initial_groups(initial_groups).shards(shards).start().await?.serve(|_| {}).await)
+    let service = builder.initial_groups(initial_groups).shards(shards).start().await?;
+    service.admin().report_startup_repairs(repair);
+    Ok(service.serve(|_| {}).await)
 }

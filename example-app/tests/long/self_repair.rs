@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    io::{BufRead, BufReader},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -11,8 +12,8 @@ use std::{
 
 use actix_web::rt::System;
 use example_app::sharded::Store;
-use raft_actor::{ClientConfig, NodeId};
-use raft_actor_client::{Operator, changes::MembersChange, connect_sharded};
+use raft_actor::{ClientConfig, GroupId, NodeId};
+use raft_actor_client::{Operator, changes::MembersChange, connect_sharded, operator::ClusterEvent};
 use raft_storage_file::{
     convert::{Direction, convert},
     disk::RealDisk,
@@ -87,7 +88,25 @@ fn break_each_node(cluster: &mut Cluster, log: &str) {
         cluster.start(node);
         cluster.wait_for_log(node, "self-repair: repaired the files");
         await_health(cluster);
+        await_repair_event(cluster, node, (log == "wal").then_some(GroupId(1)));
     }
+}
+
+/// Reads the streams of `raftctl watch` and of the dashboard from another node.
+fn await_repair_event(cluster: &Cluster, node: usize, group: Option<GroupId>) {
+    let address = cluster.address(node % 3 + 1);
+    let action = format!("repairs its files at startup, because {}", cluster.data(node).display());
+    let operator = group.into_iter().fold(Operator::new([address.clone()], TIMEOUT), Operator::with_group);
+    let mut events = operator.events().unwrap().take(1000);
+    assert!(
+        events.any(|event| matches!(event, ClusterEvent::Change(it) if it.to_string().contains(&action)))
+    );
+    wait_until(TIMEOUT, "the repair in the dashboard", || {
+        let page = cluster.agent.get(format!("http://{address}/raft/v1/events?words=true")).call();
+        let Ok(page) = page else { return false };
+        let lines = BufReader::new(page.into_body().into_reader()).lines().map_while(Result::ok);
+        lines.take(1000).any(|line| line.contains(&format!("Node {node} {action}")))
+    });
 }
 
 fn assert_needs_an_operator(cluster: &mut Cluster, node: usize, reason: &str) {

@@ -99,6 +99,14 @@ impl Admin {
         self
     }
 
+    /// Shows repairs that preceded the start of the node in `raftctl watch` and the dashboard. Each action
+    /// continues a sentence about the node, like the result of `raft_storage_file::repair::self_repair`.
+    ///
+    /// Every event stream that opens later has them after the node's first status, with sequence number 0.
+    pub fn report_startup_repairs(&self, actions: impl IntoIterator<Item = String>) {
+        actions.into_iter().for_each(|action| self.shared.process.add_startup_repair(action));
+    }
+
     /// Returns the routes for an actix-web application: `App::new().configure(admin.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<> {
         let Admin { shared, guard } = self.clone();

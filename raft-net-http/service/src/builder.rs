@@ -70,9 +70,9 @@ type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<
 
 pub(crate) enum Machine<M> {
     Ready(M),
-    /// Repairs the log, and then opens a state in the data directory that must match the log.
+    /// Repairs the log, and then opens a state in the data directory that must match the log. Lists its repairs.
     #[cfg_attr(not(feature = "redb"), allow(dead_code))]
-    OnDisk(fn(&Settings) -> Result<M, StateMachineError>),
+    OnDisk(fn(&Settings, &mut Vec<String>) -> Result<M, StateMachineError>),
 }
 
 /// Replaces parts of a [`Service`], and starts it. Each part defaults to that of [`Service::start`].
@@ -226,17 +226,20 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
                 "the setting `witness` is on, but a witness has no state; call `serve_witness`".into()
             );
         }
+        let mut repairs = Vec::new();
         let (machine, is_repaired) = match self.machine {
             Machine::Ready(machine) => (machine, false),
-            Machine::OnDisk(open) => (open(&settings).map_err(|error| error as Box<dyn Error>)?, true),
+            Machine::OnDisk(open) => {
+                (open(&settings, &mut repairs).map_err(|error| error as Box<dyn Error>)?, true)
+            }
         };
         let mut builder = settings
             .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
             .transport(settings.transport().with_sharding(false));
         if self.needs_snapshot_files {
-            storage::repair(&settings);
+            repairs.extend(storage::repair(&settings));
         } else if !self.has_storage && !is_repaired {
-            storage::repair_log(&settings);
+            repairs.extend(storage::repair_log(&settings));
         }
         if !self.has_storage {
             builder = builder.storage(storage::open_log(&settings)?);
@@ -245,7 +248,9 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             builder = builder.snapshots(storage::open_snapshots(&settings)?);
         }
         let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await?;
-        Ok(Service::new(node, self.state, settings))
+        let service = Service::new(node, self.state, settings);
+        service.admin().report_startup_repairs(repairs);
+        Ok(service)
     }
 
     /// Does the same as [`ServiceBuilder::start`], but handles errors and the setting `witness` as

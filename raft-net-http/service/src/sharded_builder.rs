@@ -185,17 +185,17 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             Some(with_transport) => with_transport(&settings, runtime),
             None => settings.groups_with(settings.transport().with_sharding(true), runtime),
         };
+        let repair = if uses_files { storage::repair(&settings) } else { None };
         let builder: ShardedNodeBuilder<M> = match self.storage {
             Some(with_storage) => with_storage(&groups),
-            None => {
-                storage::repair(&settings);
-                ShardedNode::<M>::builder(&groups, storage::group_storage(&settings)?)
-            }
+            None => ShardedNode::<M>::builder(&groups, storage::group_storage(&settings)?),
         };
         let builder: ShardedNodeBuilder<M> =
             settings.configure_sharded(builder.initial_groups(self.initial_groups).shards(self.shards))?;
         let node: ShardedNode<M> = builder.start().await?;
-        Ok(ShardedService::<S, M>::new(node, groups, settings))
+        let service = ShardedService::<S, M>::new(node, groups, settings);
+        service.admin().report_startup_repairs(repair);
+        Ok(service)
     }
 
     /// Does the same as [`ShardedServiceBuilder::start`], but logs an error and ends the process.

@@ -43,18 +43,14 @@ fn all_problems(
 }
 
 /// Repairs the log and the snapshots, which must both have their default storage.
-pub(crate) fn repair(settings: &Settings) {
-    if settings.raft.self_repair {
-        self_repair(&settings.data, identity(settings));
-    }
+pub(crate) fn repair(settings: &Settings) -> Option<String> {
+    settings.raft.self_repair.then(|| self_repair(&settings.data, identity(settings)))?
 }
 
 /// Repairs only if the log itself is damaged. A database may start without its snapshot, and a program may
 /// keep its snapshots elsewhere.
-pub(crate) fn repair_log(settings: &Settings) {
-    if settings.raft.self_repair {
-        self_repair(&settings.data.join("raft"), identity(settings));
-    }
+pub(crate) fn repair_log(settings: &Settings) -> Option<String> {
+    settings.raft.self_repair.then(|| self_repair(&settings.data.join("raft"), identity(settings)))?
 }
 
 pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {

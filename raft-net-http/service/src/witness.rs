@@ -23,17 +23,18 @@ fn serve_boxed(settings: &Settings) -> BoxFuture<'_, ExitCode> {
 
 async fn serve(settings: &Settings) -> ExitCode {
     logging::start();
+    let repair = storage::repair(settings);
     let node: Node<Witness> = match start(settings).await {
         Ok(node) => node,
         Err(error) => return cannot_start(error),
     };
     let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
     let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
+    admin.report_startup_repairs(repair);
     run(&node, &endpoint, settings, move |app| admin.routes()(app)).await
 }
 
 async fn start(settings: &Settings) -> Result<Node<Witness>, Box<dyn Error>> {
-    storage::repair(settings);
     let builder = settings
         .configure(Node::witness(settings.node_id))?
         .transport(settings.transport().with_sharding(false))

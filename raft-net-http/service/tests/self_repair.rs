@@ -1,7 +1,9 @@
 //! A service repairs its damaged files when it starts.
 
-use std::{fs, time::Duration};
+use std::{fs, thread, time::Duration};
 
+use raft_actor_client::Operator;
+use raft_harness::wait_for;
 use raft_service::{
     Service, Settings, ShardedService,
     raft_actor::{GroupId, NodeId},
@@ -10,6 +12,15 @@ use raft_service::{
 use raft_storage_file::{FileSnapshots, Identity};
 
 use crate::support::{Counters, add, patient};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn assert_reports_the_repair(operator: Operator) {
+    let mut events = wait_for(TIMEOUT, "the event stream", || operator.events().ok());
+    let search = thread::spawn(move || events.any(|it| format!("{it:?}").contains("repairs its files")));
+    wait_for(TIMEOUT, "the event", || search.is_finished().then_some(()));
+    assert!(search.join().unwrap());
+}
 
 /// Damages the log of a node that restarts.
 pub(crate) fn damaged(mut settings: Settings, log: &str) -> Settings {
@@ -39,6 +50,7 @@ async fn a_node_with_a_damaged_log_starts_and_gets_its_entries_back() {
     }
     cluster.restart(leader);
     assert!(cluster.node(leader).settings().data.join(".self-repair").exists());
+    assert_reports_the_repair(Operator::new([cluster.address(leader)], TIMEOUT));
     cluster.node(leader).wait_for(|it| (it.0.get("a") == Some(&20)).then_some(())).await.unwrap();
 }
 
@@ -56,6 +68,7 @@ async fn a_sharded_node_with_a_damaged_log_starts() {
     }
     cluster.restart(leader);
     assert!(cluster.node(leader).settings().data.join(".self-repair").exists());
+    assert_reports_the_repair(Operator::new([cluster.address(leader)], TIMEOUT).with_group(GroupId(1)));
 }
 
 /// The default directory for snapshots is empty, as if the snapshot of the compacted log were missing.

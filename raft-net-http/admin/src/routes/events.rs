@@ -2,7 +2,8 @@
 //!
 //! `event: change` contains a [`ChangeEvent`]. `event: status` contains a [`StatusEvent`]: each node sends
 //! its status 10 times per second, unless the query contains `status=false`. The first event of each node is
-//! always a status, and its changes are relative to it.
+//! always a status, and its changes are relative to it. Repairs at startup precede every stream, so they
+//! follow that status, with sequence number 0.
 //!
 //! A comment every second keeps the connection alive. If a client reads nothing for some seconds, the stream
 //! ends.
@@ -12,6 +13,7 @@ mod words;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     convert::Infallible,
+    iter, mem,
     time::Duration,
 };
 
@@ -132,6 +134,7 @@ pub(crate) async fn send_own(
     }
     let (mut status_due, mut heartbeat_due) =
         (Instant::now() + STATUS_EVERY, Instant::now() + HEARTBEAT_EVERY);
+    let mut repairs = local.startup_repairs.events();
     loop {
         let due = if statuses { status_due.min(heartbeat_due) } else { heartbeat_due };
         let piece = match timeout_at(due, events.next()).await {
@@ -151,8 +154,11 @@ pub(crate) async fn send_own(
                 }
             }
         };
-        // An error means that the client has closed the connection, or reads nothing.
-        let Ok(Ok(())) = timeout(patience, pieces.send(piece)).await else { return };
+        let repairs = if piece.starts_with("event: status") { mem::take(&mut repairs) } else { Vec::new() };
+        for piece in iter::once(piece).chain(repairs.iter().map(change_piece)) {
+            // An error means that the client has closed the connection, or reads nothing.
+            let Ok(Ok(())) = timeout(patience, pieces.send(piece)).await else { return };
+        }
     }
 }
 

@@ -54,7 +54,7 @@ impl History {
         });
     }
 
-    fn push(&self, event: ChangeEvent) {
+    pub(super) fn push(&self, event: ChangeEvent) {
         // No other code runs under this lock, so the data is valid even if the lock is poisoned.
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         if events.len() == EVENTS_MAX {

@@ -17,6 +17,8 @@ pub(crate) struct LocalNode {
     pub(crate) node: Arc<dyn AnyNode>,
     pub(crate) cluster_id: ClusterId,
     pub(crate) history: Arc<History>,
+    /// All groups of the process share these events.
+    pub(crate) startup_repairs: Arc<History>,
 }
 
 impl LocalNode {

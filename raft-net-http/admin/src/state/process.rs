@@ -9,16 +9,17 @@ use std::{
 use actix_web::rt;
 use raft_actor::{
     FRAMEWORK_VERSION,
+    events::EventKind,
     groups::Groups,
     node::AnyNode,
     status::{Evidence, Status},
     types::{ClusterId, GroupId, NodeId},
 };
-use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind};
+use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind, events::ChangeEvent};
 use raft_net_http::{Endpoint, Nodes};
 use tokio::time::sleep;
 
-use super::{alarms::Alarms, history::History, local::LocalNode};
+use super::{alarms::Alarms, clock::now, history::History, local::LocalNode};
 
 /// How often to look for new groups, to record their events.
 const DISCOVER_EVERY: Duration = Duration::from_secs(1);
@@ -28,6 +29,7 @@ pub(crate) struct Process {
     pub(crate) cluster_id: ClusterId,
     pub(crate) alarms: Alarms,
     histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
+    startup_repairs: Arc<History>,
     recording: Once,
     pub(crate) client_address: std::sync::OnceLock<crate::ClientAddress>,
 }
@@ -40,6 +42,7 @@ impl Process {
             cluster_id,
             alarms,
             histories: Mutex::default(),
+            startup_repairs: Arc::default(),
             recording: Once::new(),
             client_address: Default::default(),
         }
@@ -74,7 +77,13 @@ impl Process {
             }
         })?;
         let node = node.into_owned();
-        Ok(LocalNode { history: self.history(node.group()), node, cluster_id: self.cluster_id })
+        let (history, startup_repairs) = (self.history(node.group()), self.startup_repairs.clone());
+        Ok(LocalNode { node, cluster_id: self.cluster_id, history, startup_repairs })
+    }
+
+    pub(crate) fn add_startup_repair(&self, action: String) {
+        let change = EventKind::SelfRepair { action };
+        self.startup_repairs.push(ChangeEvent { sequence: 0, time: now(), node: self.id(), change });
     }
 
     /// Returns each node with its status. Leaves out groups that the program has shut down.

@@ -50,9 +50,10 @@ impl Directory {
     pub(super) fn open<T>(
         &self,
         settings: &Settings,
+        repairs: &mut Vec<String>,
         load: impl Fn(Database) -> Result<T, StoreError>,
     ) -> Result<T, StateMachineError> {
-        storage::repair_log(settings);
+        repairs.extend(storage::repair_log(settings));
         storage::check_log(settings).map_err(into_send_sync)?;
         let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
         if current.try_exists().map_err(failed("find", &current))? {
@@ -69,6 +70,7 @@ impl Directory {
                 Err(_) => "contains entries that the repaired log has lost".to_owned(),
             };
             self.put_aside(&problem, settings)?;
+            repairs.push(format!("starts with an empty database, because the old one {problem}"));
         }
         RealDisk.create_folder(&self.path).map_err(failed("create", &self.path))?;
         // After a crash, a remaining note would apply to the new database.

@@ -65,10 +65,14 @@ impl Latest {
 }
 
 impl<S: Store> StoreMachine<S> {
-    pub(super) fn open(settings: &Settings) -> Result<StoreMachine<S>, StateMachineError> {
+    pub(super) fn open(
+        settings: &Settings,
+        repairs: &mut Vec<String>,
+    ) -> Result<StoreMachine<S>, StateMachineError> {
         Schema(S::TABLES).check()?;
         let directory = Directory { path: settings.data.join("store"), cache_bytes: S::CACHE_BYTES };
-        let latest = directory.open(settings, |database| Latest::of::<S>(database.into())?.check_types());
+        let latest =
+            directory.open(settings, repairs, |database| Latest::of::<S>(database.into())?.check_types());
         let latest = latest.map_err(|error| directory.start_error(error))?;
         Ok(StoreMachine { latest, directory, unflushed_commits: 0, store: PhantomData })
     }

@@ -24,7 +24,7 @@ const LAST_REPAIR: &str = ".self-repair";
 const INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Checks the data directory of a node that is about to start, and [repairs](super::repair) any damage.
-/// Returns whether it has repaired something.
+/// After a repair, returns its description for `Admin::report_startup_repairs` of `raft-actor-admin`.
 ///
 /// If the state is in a database, or the snapshots are elsewhere, pass the directory of the log instead. Then
 /// only damage in the log counts, because the node may start without an intact snapshot in its files.
@@ -32,12 +32,12 @@ const INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// It changes nothing if the other voters of a group could not elect a leader without this node, if the last
 /// such repair is less than a day old, or if [`repair`](super::repair) refuses. It logs the reason, and the
 /// start then fails as it would without this call.
-pub fn self_repair(folder: &Path, node: Identity) -> bool {
+pub fn self_repair(folder: &Path, node: Identity) -> Option<String> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     // The node itself reports all other problems, such as a directory that is in use or has another owner.
-    let Ok(report) = inspect(&disk, folder) else { return false };
+    let report = inspect(&disk, folder).ok()?;
     let is_own = report.logs.iter().all(|log| log.owner.is_none_or(|owner| owner == node.into()));
-    let (Verdict::Damaged { file, .. }, true) = (report.verdict(), is_own) else { return false };
+    let (Verdict::Damaged { file, .. }, true) = (report.verdict(), is_own) else { return None };
     let (node, file) = (node.node_id, file.display());
     // An application can have files of its own with the extension of a snapshot.
     let is_foreign = |file: &&PathBuf| {
@@ -46,18 +46,18 @@ pub fn self_repair(folder: &Path, node: Identity) -> bool {
     };
     if let Some(other) = report.snapshots.iter().map(|snapshot| &snapshot.file).find(is_foreign) {
         tracing::warn!(%node, "self-repair: repairs nothing, because it would rename {}", other.display());
-        return false;
+        return None;
     }
     match repair_if_replicated(&disk, folder) {
         Ok(Repaired { losses, put_aside, .. }) => {
             let rest = if losses.is_empty() { "nothing is lost" } else { "the leader sends what is lost" };
             let reason = format!("{file} is damaged; {rest}");
             tracing::warn!(%node, ?put_aside, "self-repair: repaired the files, because {reason}");
-            true
+            Some(format!("repairs its files at startup, because {reason}"))
         }
         Err(error) => {
             tracing::error!(%node, "self-repair: {file} is damaged, and needs an operator: {error}");
-            false
+            None
         }
     }
 }
