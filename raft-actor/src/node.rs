@@ -453,7 +453,7 @@ impl<S: BatchStateMachine> Node<S> {
             });
         }
         let (reply, mut view) = oneshot::channel();
-        self.0.applier.send(ToApplier::Housekeeping(Job::Backup(reply), IfLarge::Defer));
+        self.0.applier.send(ToApplier::Housekeeping(Job::Backup(reply, Arc::default()), IfLarge::Defer));
         let (snapshot, view) = loop {
             if let Some(view) = timeout(&self.0.runtime, self.0.config.request_timeout, &mut view).await {
                 break view.unwrap_or(Err(SnapshotError::Stopped))?;

@@ -180,10 +180,13 @@ fn snapshots_and_backups_take_turns_and_the_leader_returns() {
             let nodes = || test.cluster.nodes().values();
             let snapshots = join_all(nodes().map(async |node| node.snapshot().await.unwrap()));
             assert!(test.under_load(SECOND / 50, snapshots).await.iter().all(|it| it.size_bytes > 2000));
-            let backups = join_all(nodes().map(|node| node.backup(Consistency::Linearizable)));
-            for backup in test.under_load(SECOND / 10, backups).await {
-                backup.unwrap().write_to(raft_actor::types::ClusterId(1), &mut Vec::new()).unwrap();
-            }
+            let backups = join_all(nodes().map(async |node| {
+                let backup = node.backup(Consistency::Linearizable).await.unwrap();
+                test.cluster.sleep(SECOND).await;
+                assert_eq!(node.status().await.role, Role::Follower, "the turn includes the check");
+                backup.write_to(raft_actor::types::ClusterId(1), &mut Vec::new()).unwrap();
+            }));
+            test.under_load(SECOND / 10, backups).await;
             assert_eq!(test.pauses().len(), 2 * nodes().len());
             test.assert_one_at_a_time();
             assert_eq!((test.cluster.leader().await, test.transfers().await), (test.first_leader, 4));

@@ -100,7 +100,7 @@ impl Applier {
         is_durable: bool,
         config: &Config,
     ) -> Applier {
-        let SnapshotMeta { last, time, membership, membership_log_id, .. } = contained;
+        let SnapshotMeta { last, time, membership, membership_log_id, size_bytes, .. } = contained;
         let watchdog = Watchdog::new(consensus.clone(), config);
         let machine = Machine {
             progress: watchdog.progress.clone(),
@@ -119,7 +119,7 @@ impl Applier {
             replay_end: LogId::ZERO,
         };
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
-        let (machine, sizes) = (Some(Box::new(machine)), Sizes::new(config));
+        let (machine, sizes) = (Some(Box::new(machine)), Sizes::new(config, size_bytes));
         Applier { machine, watchdog, consensus, snapshots, turns, deadline: None, sizes }
     }
 
@@ -313,6 +313,7 @@ impl Applier {
             self.consensus.send(ToConsensus::SnapshotRejected { snapshot, reason });
             return Ok(());
         }
+        self.sizes.restored(snapshot.size_bytes);
         let mut pause: Duration = RETRY_MIN;
         while let Err(error) = self.watchdog.watch(context, storage.adopt_received(&snapshot).as_mut()).await
         {

@@ -227,8 +227,8 @@ pub(crate) enum Job {
         /// Whether the node continues if the snapshot can't be written.
         is_optional: bool,
     },
-    /// Return a view of the current state. Nothing is stored.
-    Backup(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>),
+    /// Return a view of the current state. Nothing is stored. The view keeps the `Arc` until it is written.
+    Backup(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>, Arc<()>),
     /// Compute a digest of the current state, also for these clients. Report `Digested`.
     Digest(Vec<DigestReply>),
 }

@@ -70,7 +70,8 @@ type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<
 
 pub(crate) enum Machine<M> {
     Ready(M),
-    /// Repairs the log, and then opens a state in the data directory that must match the log. Lists its repairs.
+    /// Repairs the log, and then opens a state in the data directory that must match the log.
+    /// Adds a description of each repair to the list.
     #[cfg_attr(not(feature = "redb"), allow(dead_code))]
     OnDisk(fn(&Settings, &mut Vec<String>) -> Result<M, StateMachineError>),
 }

@@ -30,7 +30,8 @@ fn start(election_timeout: Duration) -> Cluster<Service<Counters>> {
 #[tokio::test]
 async fn a_comparison_covers_the_leader_in_a_second_round() {
     let cluster = start(Duration::from_millis(1500));
-    let client: Client<Counters> = connect(cluster.addresses(), ClientConfig::default()).await.unwrap();
+    let client: Client<Counters> =
+        connect(cluster.addresses(), ClientConfig::default().with_deadline(TIMEOUT)).await.unwrap();
     client.write(add("a", 1)).await.unwrap();
     for id in 1..=3 {
         cluster.node(id).wait_for(|counters| counters.0.get("a").copied()).await.unwrap();
@@ -49,7 +50,8 @@ async fn a_comparison_covers_the_leader_in_a_second_round() {
 #[tokio::test]
 async fn each_write_counts_once_if_a_node_is_killed_in_its_turn() {
     let mut cluster = start(Duration::from_millis(400));
-    let client: Client<Counters> = connect(cluster.addresses(), ClientConfig::default()).await.unwrap();
+    let client: Client<Counters> =
+        connect(cluster.addresses(), ClientConfig::default().with_deadline(TIMEOUT)).await.unwrap();
     let (count, is_done) = (Cell::new(client.write(add("a", 1)).await.unwrap()), Cell::new(false));
     let write = async {
         while !is_done.get() {
@@ -64,6 +66,7 @@ async fn each_write_counts_once_if_a_node_is_killed_in_its_turn() {
         |operator| drop(operator.backup(false).map(|mut it| io::copy(it.by_ref(), &mut io::sink()))),
     ];
     let kill = async {
+        let mut interrupted = 0;
         for job in jobs {
             let leader = cluster.leader().await;
             let operator = Operator::new([cluster.address(leader)], TIMEOUT);
@@ -71,10 +74,12 @@ async fn each_write_counts_once_if_a_node_is_killed_in_its_turn() {
             while !job.is_finished() && cluster.node(leader).node().status().await.election_in.is_none() {
                 sleep(Duration::from_millis(2)).await;
             }
+            interrupted += u32::from(!job.is_finished());
             cluster.kill(leader);
             cluster.restart(leader);
             job.await.unwrap();
         }
+        assert!(interrupted > 0, "no leader has stepped down for its turn");
         is_done.set(true);
     };
     join(write, kill).await;

@@ -19,14 +19,20 @@ type View = Result<(SnapshotMeta, SnapshotView), SnapshotError>;
 /// them without a pause.
 pub(super) struct Sizes {
     limit: u64,
-    is_view_large: bool,
-    is_digest_large: bool,
+    is_view_large: Option<bool>,
+    is_digest_large: Option<bool>,
+    /// The size of the state when it was last restored or serialized in full.
+    known_bytes: u64,
 }
 
 impl Sizes {
-    pub(super) fn new(config: &Config) -> Sizes {
+    pub(super) fn new(config: &Config, known_bytes: u64) -> Sizes {
         let limit = if config.large_state_bytes == 0 { u64::MAX } else { config.large_state_bytes };
-        Sizes { limit, is_view_large: false, is_digest_large: false }
+        Sizes { limit, is_view_large: None, is_digest_large: None, known_bytes }
+    }
+
+    pub(super) fn restored(&mut self, bytes: u64) {
+        (self.is_view_large, self.is_digest_large, self.known_bytes) = (None, None, bytes);
     }
 }
 
@@ -47,16 +53,19 @@ impl Applier {
                     None => job,
                 }
             }
-            Job::Backup(reply) => match self.view(true, if_large, context).await? {
+            Job::Backup(reply, in_use) => match self.view(true, if_large, context).await? {
                 Some(view) => {
                     let is_early = view.as_ref().is_ok_and(|(snapshot, _)| {
                         snapshot.last == LogId::ZERO || snapshot.membership.is_first_layout()
+                    });
+                    let view = view.map(|(snapshot, view)| -> (_, SnapshotView) {
+                        (snapshot, Box::new(move |writer| view(writer).inspect(|()| drop(in_use))))
                     });
                     // The caller may have stopped waiting. That is not an error.
                     let _ = reply.send(if is_early { Err(SnapshotError::Busy) } else { view });
                     return Ok(());
                 }
-                None => Job::Backup(reply),
+                None => Job::Backup(reply, in_use),
             },
             Job::Digest(replies) => {
                 let began = context.now();
@@ -88,7 +97,7 @@ impl Applier {
     /// Tries `work` within the limit, unless it has exceeded that before. Returns `None` if it must wait.
     async fn serialize<T: Send + 'static>(
         &mut self,
-        is_large: fn(&mut Sizes) -> &mut bool,
+        is_large: fn(&mut Sizes) -> &mut Option<bool>,
         if_large: IfLarge,
         context: &Context<ToApplier>,
         work: impl Fn(&mut Machine) -> Result<T, StateMachineError> + Copy + Send + 'static,
@@ -96,12 +105,15 @@ impl Applier {
         let within = |limit: u64| {
             move |machine: &mut Machine| with_budget(limit, machine.progress.shared(), || work(machine))
         };
-        if !*is_large(&mut self.sizes) && if_large != IfLarge::HasTurn {
-            let (result, spent) = self.on_worker(context, within(self.sizes.limit)).await?;
-            if spent <= self.sizes.limit {
+        let (was_large, Sizes { limit, known_bytes, .. }) = (*is_large(&mut self.sizes), &self.sizes);
+        // If the state is known to be large, a short trial shows whether this work serializes it.
+        let limit = if was_large.is_none() && known_bytes > limit { limit / 16 } else { *limit };
+        if was_large != Some(true) && if_large != IfLarge::HasTurn {
+            let (result, spent) = self.on_worker(context, within(limit)).await?;
+            if spent <= limit {
                 return Ok(Some(result?));
             }
-            *is_large(&mut self.sizes) = true;
+            *is_large(&mut self.sizes) = Some(true);
         }
         match if_large {
             IfLarge::Defer => return Ok(None),
@@ -109,7 +121,8 @@ impl Applier {
             IfLarge::HasTurn => {}
         }
         let (result, spent) = self.on_named_worker("housekeeping", context, within(u64::MAX)).await?;
-        *is_large(&mut self.sizes) = spent > self.sizes.limit;
+        *is_large(&mut self.sizes) = Some(spent > self.sizes.limit);
+        self.sizes.known_bytes = spent;
         self.consensus.send(ToConsensus::Resumed);
         Ok(Some(result?))
     }

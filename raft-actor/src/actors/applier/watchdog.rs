@@ -165,7 +165,7 @@ impl Watchdog {
             // The two messages of one call cancel each other.
             ToApplier::WaitFor { id, .. } => !abandoned.remove(id),
             ToApplier::StopWaiting { id } => abandoned.contains(id),
-            ToApplier::Housekeeping(Job::Backup(reply), _) => !reply.is_closed(),
+            ToApplier::Housekeeping(Job::Backup(reply, _), _) => !reply.is_closed(),
             ToApplier::Housekeeping(..)
             | ToApplier::Inspect(_)
             | ToApplier::Restore(_)

@@ -7,6 +7,8 @@
 
 mod turns;
 
+use std::sync::Arc;
+
 pub(super) use self::turns::Turns;
 use super::{Consensus, LOG_TARGET};
 use crate::{
@@ -23,10 +25,10 @@ impl Consensus {
     /// Called once per heartbeat interval.
     pub(super) fn check_housekeeping(&mut self, now: Time) {
         let Consensus { raft, turns, peers, reports, clients, .. } = self;
-        turns.waiting.retain(|job| !matches!(job, Job::Backup(reply) if reply.is_closed()));
+        turns.waiting.retain(|job| !matches!(job, Job::Backup(reply, _) if reply.is_closed()));
         turns.is_requested = turns.waiting.iter().any(|job| match job {
             Job::Snapshot { .. } => !clients.snapshots.is_empty(),
-            Job::Backup(_) => true,
+            Job::Backup(..) => true,
             Job::Digest(replies) => !replies.is_empty(),
         });
         turns.report(reports.digests.has_round(), raft, peers, now);
@@ -56,7 +58,10 @@ impl Consensus {
                     self.turns.begin(&mut self.raft).has_snapshot = true;
                     self.take_snapshot(with_state, now);
                 }
-                Job::Backup(_) => self.send_job(job, IfLarge::HasTurn),
+                Job::Backup(_, ref in_use) => {
+                    self.turns.begin(&mut self.raft).backups.push((Arc::downgrade(in_use), now));
+                    self.send_job(job, IfLarge::HasTurn);
+                }
                 Job::Digest(replies) => self.begin_round(replies, now),
             }
         }
@@ -85,7 +90,7 @@ impl Consensus {
         match &job {
             // The other groups need the slot in the meantime.
             Job::Snapshot { .. } => self.snapshot_share.iter_mut().for_each(|share| share.snapshot_ended()),
-            Job::Backup(_) => {}
+            Job::Backup(..) => {}
             Job::Digest(replies) => {
                 self.reports.digests.deferred();
                 let is_repeated = self.turns.waiting.iter().any(|job| matches!(job, Job::Digest(_)));
@@ -146,7 +151,8 @@ impl Consensus {
         for node in self.other_replicas().into_iter().filter(|node| Some(*node) != self.raft.leader()) {
             self.peers.send(node, Message::Housekeeping(Housekeeping::Digest(time)));
         }
-        self.reports.digests.join_round(time, replies, now);
+        // On an idle log, the others must begin before the end of this turn appends an entry.
+        self.reports.digests.join_round(time, replies, now.after(self.config.election_timeout_min));
     }
 }
 

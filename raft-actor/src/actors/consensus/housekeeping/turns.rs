@@ -5,7 +5,7 @@
 //! interval, so nothing is stored, and a new leader soon knows who is busy. Every wait has a limit: a lost
 //! message or an older release can cause a pause, but never prevents the work.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
 use crate::{
     actors::{consensus::peers::Peers, messages::Job},
@@ -20,6 +20,9 @@ const WAIT_MAX: Duration = Duration::from_secs(100);
 
 /// A leader stays for this long, unless a client waits for the work. Each change restarts the leader tasks.
 const TENURE_MIN: Duration = Duration::from_secs(60);
+
+/// A slow receiver of a backup prolongs a turn by at most this time.
+const BACKUP_MAX: Duration = Duration::from_secs(45);
 
 /// The pause after a transfer that has failed, and so has blocked writes for an election timeout.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -56,6 +59,8 @@ pub(super) struct Turn {
     /// The number of jobs that pause the state machine, or are about to.
     pub(super) pauses: usize,
     pub(super) has_snapshot: bool,
+    /// The backups of this turn, which live until they are written and checked, and their start.
+    pub(super) backups: Vec<(Weak<()>, Time)>,
     /// The commit index at the end of the last pause.
     pub(super) backlog_end: LogIndex,
 }
@@ -95,7 +100,9 @@ impl Turns {
         let Some(turn) = &self.own else { return };
         let is_behind = turn.pauses > 0 || has_digest || raft.applied_index() < turn.backlog_end;
         raft.set_housekeeping(is_behind);
-        if is_behind || turn.has_snapshot {
+        let is_open =
+            |(view, since): &(Weak<()>, Time)| view.strong_count() > 0 && now.since(*since) < BACKUP_MAX;
+        if is_behind || turn.has_snapshot || turn.backups.iter().any(is_open) {
             self.last_response = now;
             if raft.apply_stalled_for(now).or(raft.disk_stalled_for(now)).is_none() {
                 tell_leader(Housekeeping::Busy, raft, peers);
