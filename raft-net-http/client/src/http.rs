@@ -274,6 +274,11 @@ impl HttpClient {
         content_type: Option<&str>,
         silence_max: Duration,
     ) -> Result<(String, Stream), ClientError> {
+        // A backup can wait for its node's turn. A stream that may be silent forever must still begin soon.
+        let response_timeout = match silence_max {
+            Duration::MAX => LONG_ANSWER_TIMEOUT,
+            limit => limit.max(LONG_ANSWER_TIMEOUT),
+        };
         self.first_success(true, |node| {
             let watchdog: Watchdog = self.watchdog(node, silence_max)?;
             let request: RequestBuilder<WithoutBody> = self
@@ -281,7 +286,7 @@ impl HttpClient {
                 .config()
                 .timeout_global(None)
                 .timeout_resolve(Some(LONG_ANSWER_TIMEOUT))
-                .timeout_recv_response(Some(LONG_ANSWER_TIMEOUT.max(silence_max)))
+                .timeout_recv_response(Some(response_timeout))
                 .build();
             let send = || request.call().map_err(|error| Failure::NoResponse(describe(&error)));
             let body: Body = watchdog.wait(|| response::success(path, send()?))?.into_body();
