@@ -107,6 +107,10 @@ pub struct Config {
     /// A snapshot, backup or digest that serializes more than this while commands wait runs in turns, and the
     /// leader transfers leadership for it. 0 turns this off. Default: 16 MiB.
     pub large_state_bytes: u64,
+    /// Let the leader transfer leadership for its turn while a leader task of the application runs. The
+    /// task then restarts as often as every minute. Otherwise, that leader pauses for its housekeeping.
+    /// Default: false.
+    pub interrupt_leader_tasks: bool,
     /// Give a member that returns with an empty disk its data and its role back, accept new nodes as
     /// learners, and record new addresses. A `Service` also repairs damaged files when it starts. Use the
     /// same value on every node. Default: false.
@@ -162,6 +166,7 @@ impl Default for Config {
             scrub_bytes_per_second: 4 << 20,
             digest_interval: Duration::from_secs(300),
             large_state_bytes: 16 << 20,
+            interrupt_leader_tasks: false,
             self_repair: false,
             voters: 0,
             voter_timeout: Duration::from_secs(600),

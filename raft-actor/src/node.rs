@@ -21,7 +21,7 @@ pub(crate) use crate::{
 };
 use crate::{
     actors::{
-        consensus::peers::ExpectedPeers,
+        consensus::{TurnSignals, peers::ExpectedPeers},
         messages::{IfLarge, Job, ToApplier, ToConsensus},
     },
     backup::Backup,
@@ -174,6 +174,7 @@ pub(crate) struct Shared {
     /// Whether `deliver` has been called.
     has_delivery: AtomicBool,
     failures: retry::Failures,
+    pub(crate) turns: Arc<TurnSignals>,
     shutdown: Arc<ShutdownState>,
 }
 

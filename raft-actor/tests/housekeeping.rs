@@ -30,7 +30,7 @@ use crate::support::{Machines, first_seed, simulate};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// How long the work on a large state takes, in virtual time.
-const PAUSE: Duration = Duration::from_secs(3);
+pub(crate) const PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tally {
@@ -57,10 +57,10 @@ impl StateMachine for Tally {
     }
 }
 
-type Pauses = Arc<Mutex<Vec<(NodeId, Time)>>>;
+pub(crate) type Pauses = Arc<Mutex<Vec<(NodeId, Time)>>>;
 
 /// Makes the work on a large state slow, and records its start.
-struct Slow(SharedRuntime, NodeId, Pauses);
+pub(crate) struct Slow(pub SharedRuntime, pub NodeId, pub Pauses);
 
 impl Runtime for Slow {
     fn spawn(&self, name: &'static str, place: Affinity, task: BoxFuture<'static, ()>) {
@@ -348,9 +348,96 @@ fn turns_do_not_delay_the_replacement_of_a_dead_voter() {
     });
 }
 
+#[test]
+fn a_distant_replica_that_has_installed_a_snapshot_does_not_keep_the_leader_from_its_turn() {
+    simulate(1, async |simulator| {
+        let mut test = Test::start(simulator, 3, |config| config.trailing_entries = 0).await;
+        let (leader, distant) = (test.cluster.node(test.first_leader).clone(), test.follower(0));
+        test.crash(distant);
+        test.under_load(SECOND, leader.snapshot()).await.unwrap();
+        test.cluster.network().slow(distant, test.first_leader, SECOND / 10);
+        test.boot(distant).await;
+        let write = async {
+            for _ in 0..300 {
+                leader.write(0).await.unwrap();
+                test.cluster.sleep(SECOND / 50).await;
+            }
+            assert_eq!(test.pauses().len(), 2);
+        };
+        let snapshot = async {
+            test.cluster.sleep(SECOND * 3).await;
+            leader.snapshot().await.unwrap();
+        };
+        join(write, snapshot).await;
+    });
+}
+
+#[test]
+fn a_leader_task_is_interrupted_only_if_the_setting_allows_it() {
+    for interrupts in [false, true] {
+        simulate(1, async |simulator| {
+            let test = Test::start(simulator, 3, |config| {
+                (config.digest_interval, config.interrupt_leader_tasks) = (SECOND * 25, interrupts);
+            })
+            .await;
+            let leader = test.cluster.node(test.first_leader);
+            leader.read(|tally| tally.flaw.set(true)).await.unwrap();
+            leader.while_leading("report", |leading| async move {
+                leading.sleep(SECOND * 90).await;
+                leading.write(0).await.unwrap();
+            });
+            test.cluster.sleep(SECOND * 80).await;
+            assert!(test.comparison().await.divergence.is_some());
+            raft_actor::runtime::timeout(&*test.simulator, PAUSE * 2, leader.snapshot())
+                .await
+                .unwrap()
+                .unwrap();
+            test.cluster.sleep(SECOND * 10).await;
+            assert_eq!(leader.read(|tally| tally.count).await, Ok(if interrupts { 1 } else { 2 }));
+            // A task that has ended holds nothing.
+            test.under_load(SECOND / 10, leader.snapshot()).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_leader_that_stops_while_its_followers_compute_a_digest_has_a_successor() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 3, |config| config.digest_interval = SECOND * 20).await;
+        while test.pauses().len() < 2 {
+            test.cluster.sleep(SECOND / 10).await;
+        }
+        test.cluster.sleep(PAUSE / 2).await;
+        test.cluster.node(test.first_leader).shutdown().await;
+        test.cluster.sleep(SECOND / 10).await;
+        let leader = test.cluster.node(test.follower(0)).status().await.leader;
+        assert!(leader.is_some_and(|leader| leader != test.first_leader));
+    });
+}
+
+#[test]
+fn entries_that_arrive_while_a_snapshot_waits_cause_no_second_one() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 3, |config| config.snapshot_entries = 50).await;
+        test.under_load(SECOND / 100, test.cluster.sleep(SECOND * 15)).await;
+        test.cluster.sleep(SECOND * 130).await;
+        assert_eq!(test.transfers().await, 2);
+    });
+}
+
+#[test]
+fn an_open_backup_does_not_delay_the_snapshot_of_a_single_node() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 1, |_| ()).await;
+        let node = test.cluster.node(NodeId(1));
+        let _backup = node.backup(Consistency::Local).await.unwrap();
+        raft_actor::runtime::timeout(&*test.simulator, PAUSE * 2, node.snapshot()).await.unwrap().unwrap();
+    });
+}
+
 /// A log on a disk with this many free bytes.
 #[derive(Clone)]
-struct Disk(MemoryLog, Arc<Mutex<u64>>);
+struct Disk(MemoryLog, Arc<Mutex<u64>>, SharedRuntime);
 
 #[async_trait]
 impl LogStorage for Disk {
@@ -360,6 +447,8 @@ impl LogStorage for Disk {
 
     async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
         if *self.1.lock().unwrap() == 0 {
+            // The other nodes commit the entries in the meantime.
+            sleep(&*self.2, SECOND / 5).await;
             return Err(StorageError::no_space("write", "memory", std::io::ErrorKind::StorageFull.into()));
         }
         self.0.write(writes).await
@@ -393,8 +482,9 @@ async fn on_disk(test: &mut Test) -> (Node<SerdeMachine<Tally>>, Arc<Mutex<u64>>
     test.crash(id);
     let builder =
         Node::builder(id, SerdeMachine::default()).join().config(config).runtime(test.machines.boot(id));
-    let builder =
-        builder.storage(Disk(test.cluster.log(id), free.clone())).snapshots(test.cluster.snapshots(id));
+    let builder = builder
+        .storage(Disk(test.cluster.log(id), free.clone(), test.simulator.clone()))
+        .snapshots(test.cluster.snapshots(id));
     let node = builder.transport(test.cluster.network().transport(id)).start().await.unwrap();
     test.cluster.network().attach(id, node.inbox());
     test.cluster.sleep(SECOND * 2).await;
@@ -424,6 +514,8 @@ fn a_follower_with_a_full_disk_does_not_keep_its_turn() {
         *free.lock().unwrap() = 0;
         test.under_load(SECOND, async {}).await;
         node.snapshot().await.unwrap();
+        test.cluster.sleep(SECOND).await;
+        assert!(!node.status().await.is_housekeeping);
         test.under_load(SECOND, test.cluster.node(test.first_leader).snapshot()).await.unwrap();
     });
 }
@@ -452,6 +544,7 @@ impl Workload for Tallies {
 fn turns_break_no_rule_under_any_combination_of_faults() {
     let mut config = Config::default();
     (config.large_state_bytes, config.snapshot_entries, config.trailing_entries) = (1, 20, 5);
+    config.digest_interval = SECOND * 4;
     let faults = Faults::default().with(FaultKind::Snapshot, 40).every(SECOND);
     let simulation = Simulation::new(Tallies).config(config).faults(faults);
     let total = simulation.check(first_seed()..first_seed() + seeds(4));

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+pub(crate) use self::housekeeping::TurnSignals;
 use self::{
     clients::Clients, housekeeping::Turns, peers::Peers, reports::Reports, restart::Restart,
     shutdown::Shutdown, snapshot_limits::SnapshotShare, unusable::UnusableData,
@@ -446,7 +447,9 @@ impl Consensus {
     }
 
     fn continue_shutdown(&mut self, now: Time) {
-        if self.shutdown.finish_writes(&mut self.clients, &self.raft, &self.config, now) {
+        let waits =
+            !self.shutdown.is_running() && self.reports.digests.is_large && self.raft.awaits_successor();
+        if self.shutdown.finish_writes(&mut self.clients, &self.raft, &self.config, waits, now) {
             self.inputs.push(Input::Transfer { to: None });
             self.step(now);
         }

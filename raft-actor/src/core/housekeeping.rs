@@ -28,22 +28,30 @@ impl Raft {
         self.responsive_replicas().any(|node| self.membership().can_lead(node))
     }
 
+    /// Returns whether peers could lead, but none of them is ready.
+    pub(crate) fn awaits_successor(&self) -> bool {
+        self.leadership().is_some() && self.has_stand_in() && self.best_successor().is_none()
+    }
+
     /// Returns the best peer that can take over at once, or checks the `wanted` one. Returns `None` while a
     /// new leader would have to begin something again.
     pub(crate) fn stand_in(&self, wanted: Option<NodeId>) -> Option<NodeId> {
         let (peers, (log_id, members)) = (&self.leadership()?.peers, self.log.membership());
-        let sends_snapshot = peers.iter().any(|(node, peer)| {
-            self.responds(*node) && (peer.snapshot.is_some() || peer.retention.is_some())
-        });
+        let is_close = |peer: &Progress| {
+            self.commit_index.0.saturating_sub(peer.match_index().0) <= self.config.promotion_lag_max
+        };
+        // Under load, a distant peer always lacks some entries, so its retention never ends.
+        let catches_up =
+            |peer: &Progress| peer.retention.is_some_and(|it| it.lasts(self.now)) && !is_close(peer);
+        let sends_snapshot = peers
+            .iter()
+            .any(|(node, peer)| self.responds(*node) && (peer.snapshot.is_some() || catches_up(peer)));
         // Each leader measures the silence of a voter from its election on.
         let awaits_spare = self.responsive_replicas().any(|node| self.may_be_spare(node))
             && members.all_voters().any(|node| !self.responds(node) && !members.is_witness(node));
         if sends_snapshot || awaits_spare || members.is_joint() || log_id.index > self.commit_index {
             return None;
         }
-        let is_close = |peer: &Progress| {
-            self.commit_index.0.saturating_sub(peer.match_index().0) <= self.config.promotion_lag_max
-        };
         let able = peers.iter().filter(|(node, peer)| {
             wanted.is_none_or(|wanted| wanted == **node)
                 && members.can_lead(**node)
@@ -76,6 +84,12 @@ impl Raft {
     /// While this is set, the snapshot in progress takes no space yet.
     pub(crate) fn set_snapshot_waiting(&mut self, is_waiting: bool) {
         self.snapshots.is_waiting = is_waiting;
+    }
+
+    /// The snapshot also covers the entries that were applied while it waited.
+    pub(crate) fn snapshot_resumed(&mut self) {
+        (self.snapshots.taken_index, self.snapshots.taken_bytes) =
+            (self.applied_index, self.snapshots.dispatched_bytes);
     }
 
     /// Returns whether a snapshot must not wait, because it frees space or replaces damaged data.

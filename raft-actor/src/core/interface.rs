@@ -178,6 +178,7 @@ pub enum Input {
     },
     /// Like [`Input::Transfer`], but the leader first applies its whole log, so that every client learns the
     /// outcome of its write.
+    #[doc(hidden)]
     PlannedTransfer { to: NodeId },
 }
 

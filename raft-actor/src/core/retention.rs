@@ -31,6 +31,10 @@ impl Retention {
     pub(super) fn after(after: LogIndex) -> Retention {
         Retention { after, closest: (u64::MAX, u64::MAX), until: Time(0) }
     }
+
+    pub(super) fn lasts(&self, now: Time) -> bool {
+        now < self.until
+    }
 }
 
 impl Raft {
@@ -55,7 +59,7 @@ impl Raft {
         let silence_max = SILENCE_MAX.saturating_add(self.config.election_timeout_max);
         let peers = self.leadership().into_iter().flat_map(|leadership| leadership.peers.values());
         let limits = peers.filter_map(|peer| {
-            let retention = peer.retention.filter(|retention| self.now < retention.until)?;
+            let retention = peer.retention.filter(|retention| retention.lasts(self.now))?;
             peer.has_responded_within(silence_max, self.now).then(|| retention.after.max(peer.match_index()))
         });
         limits.min().unwrap_or(LogIndex(u64::MAX))

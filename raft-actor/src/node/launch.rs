@@ -329,7 +329,7 @@ impl Parts {
         });
         let actor: Consensus = actor.with_observers(self.observers).with_snapshot_share(share);
         let actor: Consensus = actor.counting_groups(move || self.groups.as_ref().map_or(1, |it| it.count()));
-        let consensus = starter.start("consensus", consensus, actor);
+        let (turns, consensus) = (actor.turn_signals(), starter.start("consensus", consensus, actor));
 
         let shared = Shared {
             id,
@@ -346,6 +346,7 @@ impl Parts {
             feeds: Default::default(),
             has_delivery: false.into(),
             failures: Default::default(),
+            turns,
             config,
             shutdown,
         };

@@ -37,6 +37,9 @@ impl<S: BatchStateMachine> Node<S> {
     /// The task runs [apart](crate::runtime::Runtime::spawn_apart) from the actors, so it may block its
     /// thread. But the node can drop the future only at an `await`.
     ///
+    /// While the task runs, the leader of a large state pauses for its housekeeping, unless you set
+    /// [`Config::interrupt_leader_tasks`](crate::Config::interrupt_leader_tasks).
+    ///
     /// If the leader is cut off from the other nodes, it notices this only after
     /// [`Config::election_timeout_max`](crate::Config::election_timeout_max). Until then, two nodes can run
     /// the task. [`Leading::write`] is safe in this case. For everything else, use [`Leading::fence`].
@@ -70,8 +73,13 @@ impl<S: BatchStateMachine> Node<S> {
     pub fn while_leading<T: Future<Output = ()> + Send + 'static>(
         &self,
         name: &'static str,
-        task: impl FnMut(Leading<S>) -> T + Send + 'static,
+        mut task: impl FnMut(Leading<S>) -> T + Send + 'static,
     ) {
+        let task = move |leading: Leading<S>| {
+            let node = &leading.node.0;
+            let hold = (!node.config.interrupt_leader_tasks).then(|| node.turns.tasks.hold());
+            task(leading).map(|()| drop(hold))
+        };
         self.0.runtime.spawn_apart(name, self.leader_loop(name, task));
     }
 

@@ -130,6 +130,7 @@ impl Migrations {
                 if unavailable.contains(&from) {
                     continue;
                 }
+                let _hold = self.replica.0.turns.moves.hold();
                 match self.freeze(source).await {
                     // The shard is unavailable now. If the copy fails, retry it before freezing more shards.
                     Ok(transfer) => self.copy(transfer, source).await.map_err(failed)?,

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use super::{
     unreadable::report_snapshot_error,
 };
 use crate::{
+    Consistency,
     client::{adapt_open, failed_query},
     config::Config,
     error::{ReadError, WriteError},
@@ -180,6 +181,11 @@ impl Router {
     /// Sends a request to the first node of the group that is available.
     async fn send_to_group(&self, target: Target, request: Request) -> Outcome {
         let group = target.owner.group;
+        if let Some(busy) = self.busy_replica(group, &request)
+            && let Some(outcome) = Box::pin(self.send_to_leader(busy, target, request.clone())).await
+        {
+            return outcome;
+        }
         let mut error: Option<WriteError> = match self.execute(target, request.clone()).await {
             Err(WriteError::Stopped) => None,
             Err(error @ WriteError::Unreachable { .. }) => Some(error),
@@ -196,6 +202,28 @@ impl Router {
         Err(error.unwrap_or_else(|| {
             unreachable(format!("no node of group {group} is available; start a majority of its members"))
         }))
+    }
+
+    /// Returns this node's replica if the request would wait for its housekeeping, but the leader can answer.
+    fn busy_replica(&self, group: GroupId, request: &Request) -> Option<Replica> {
+        match request {
+            Request::Query(Consistency::Local, _) => None,
+            Request::Query(..)
+            | Request::Write(SessionCommand::Open(_) | SessionCommand::OpenNamed { .. }) => self
+                .routes()
+                .replicas
+                .get(&group)
+                .filter(|it| it.0.turns.is_behind.load(Ordering::Relaxed))
+                .cloned(),
+            _ => None,
+        }
+    }
+
+    /// Returns `None` if the request has had no effect. For example, its answer is too large for a message.
+    async fn send_to_leader(&self, replica: Replica, target: Target, request: Request) -> Option<Outcome> {
+        let leader = replica.status().await.leader.filter(|leader| *leader != self.groups.id())?;
+        let outcome = self.send_to_other(leader, target, request).await.flatten();
+        matches!(outcome, Ok(_) | Err(WriteError::Unknown)).then_some(outcome)
     }
 
     /// Returns this node if it runs the group, and then the other members.

@@ -32,6 +32,7 @@ use raft_actor_testkit::{
 use tokio::sync::oneshot;
 
 use super::counters::{APPLIED, Command, Counters};
+use crate::housekeeping::{Pauses, Slow};
 
 pub(crate) const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
 pub(super) const SHARDS: u32 = 8;
@@ -42,6 +43,8 @@ pub(crate) struct Cluster {
     pub(crate) machines: BTreeMap<NodeId, Machine>,
     config: Mutex<Config>,
     pub(super) shards: u32,
+    /// If this is set, the housekeeping of a large state takes time.
+    pub(super) pauses: Option<Pauses>,
 }
 
 #[derive(Clone)]
@@ -116,7 +119,14 @@ impl Cluster {
         // With these limits, each shard moves in several parts, and snapshots catch it in every stage.
         let mut config = Config::default();
         (config.command_bytes_max, config.snapshot_entries, config.trailing_entries) = (128, 15, 5);
-        Cluster { runtime, network, machines: machines.into(), config: Mutex::new(config), shards: SHARDS }
+        Cluster {
+            runtime,
+            network,
+            machines: machines.into(),
+            config: Mutex::new(config),
+            shards: SHARDS,
+            pauses: None,
+        }
     }
 
     /// Changes the settings of the nodes that start from now on.
@@ -156,7 +166,11 @@ impl Cluster {
         let machine = &self.machines[&id];
         machine.disks.lock().unwrap().values().for_each(Disk::end_faults);
         let addresses = NODES.map(|node| (node, Network::address(node)));
-        let groups = Groups::new(id, addresses, self.network.transport(id), machine.tasks.clone());
+        let (transport, tasks) = (self.network.transport(id), machine.tasks.clone());
+        let groups = match self.pauses.clone() {
+            Some(pauses) => Groups::new(id, addresses, transport, Slow(Arc::new(tasks), id, pauses)),
+            None => Groups::new(id, addresses, transport, tasks),
+        };
         let config = self.config.lock().unwrap().clone();
         let builder = ShardedNode::builder(&groups, machine.clone()).config(config);
         let builder = builder.joins(machine.joins.load(Ordering::Relaxed));

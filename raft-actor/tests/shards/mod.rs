@@ -7,6 +7,7 @@ mod counters;
 mod feed;
 mod formats;
 mod forwarding;
+mod housekeeping;
 mod isolation;
 mod moves;
 mod operations;

@@ -25,6 +25,7 @@ const ADDED: &[&str] = &[
     "backup_to",
     "drain_period_ms",
     "idle_timeout_ms",
+    "interrupt_leader_tasks",
     "large_state_bytes",
     "self_repair",
     "voter_timeout",
@@ -251,6 +252,9 @@ table! {
     new("large_state_bytes", "16777216") => large_state_bytes: values.number(name, 0),
         "A snapshot, backup or digest that serializes more than this while commands wait runs in turns, and\n\
          the leader transfers leadership for it. 0 turns this off.";
+    new("interrupt_leader_tasks", "false") => interrupt_leader_tasks: values.flag(name),
+        "Let the leader transfer leadership for its turn while a leader task of the application runs. The\n\
+         task then restarts as often as every minute. Otherwise, that leader pauses for its housekeeping.";
     optional("backup_to", "/mnt/backups/orders")
         => backup_to: read_location(values, name).map(|path| path.display().to_string()),
         "Destination of scheduled backups: a directory, or s3://bucket/path if the program has the Cargo\n\

@@ -5,10 +5,12 @@
 //! together, without a turn. The leader computes its own in its turn, together with the followers of its
 //! stand-in.
 
+mod signals;
 mod turns;
 
 use std::sync::Arc;
 
+pub(crate) use self::signals::TurnSignals;
 pub(super) use self::turns::Turns;
 use super::{Consensus, LOG_TARGET};
 use crate::{
@@ -22,6 +24,10 @@ use crate::{
 
 /// Turns.
 impl Consensus {
+    pub(crate) fn turn_signals(&self) -> Arc<TurnSignals> {
+        self.turns.signals.clone()
+    }
+
     /// Called once per heartbeat interval.
     pub(super) fn check_housekeeping(&mut self, now: Time) {
         let Consensus { raft, turns, peers, reports, clients, .. } = self;
@@ -56,6 +62,7 @@ impl Consensus {
             match job {
                 Job::Snapshot { with_state, .. } => {
                     self.turns.begin(&mut self.raft).has_snapshot = true;
+                    self.raft.snapshot_resumed();
                     self.take_snapshot(with_state, now);
                 }
                 Job::Backup(_, ref in_use) => {
@@ -116,7 +123,7 @@ impl Consensus {
 impl Consensus {
     /// Returns whether one peer can lead while this leader compares its state with that of another one.
     fn can_compare_in_turn(&self) -> bool {
-        self.raft.has_stand_in() && self.raft.responsive_replicas().count() >= 2
+        self.turns.can_step_down(&self.raft) && self.raft.responsive_replicas().count() >= 2
     }
 
     fn other_replicas(&self) -> Vec<NodeId> {

@@ -63,11 +63,13 @@ impl Shutdown {
     }
 
     /// Waits for the pending writes. Returns `true` once, when the core must begin the leadership transfer.
+    /// `awaits_successor` says that all followers are busy with housekeeping.
     pub(super) fn finish_writes(
         &mut self,
         clients: &mut Clients,
         raft: &Raft,
         config: &Config,
+        awaits_successor: bool,
         now: Time,
     ) -> bool {
         let Phase::FinishingWrites { since } = self.phase else { return false };
@@ -81,11 +83,11 @@ impl Shutdown {
         let is_applying = raft.role() == Role::Leader
             && raft.applied_index() < raft.commit_index()
             && raft.apply_stalled_for(now).is_none();
-        let limit = match is_applying {
+        let limit = match is_applying || awaits_successor {
             true => config.final_apply_timeout(),
             false => config.election_timeout_max,
         };
-        let is_over = is_finished || now >= since.after(limit);
+        let is_over = (is_finished && !awaits_successor) || now >= since.after(limit);
         if is_over {
             self.phase = Phase::TransferringLeadership { until: now.after(config.election_timeout_max) };
         }

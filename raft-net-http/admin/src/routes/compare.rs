@@ -20,6 +20,11 @@ const LEAD_TIME: Duration = Duration::from_millis(500);
 /// A write can overtake the request on one node. Its digest is then from a later entry.
 const ATTEMPTS_MAX: usize = 3;
 
+/// After this time, a leader gives up waiting for its turn, and digests an entry that no follower has.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(100);
+
+const POLL_MAX: Duration = Duration::from_secs(30);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Deserialize)]
@@ -34,10 +39,11 @@ pub(crate) async fn compare(
     wanted: Result<web::Query<Wanted>, actix_web::Error>,
 ) -> Answer<Compared> {
     let in_turns = wanted.map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))?.in_turns;
+    let began = Instant::now();
     let mut compared: Compared = ask_all(&target, in_turns).await?;
     for _ in 1..ATTEMPTS_MAX {
         if !compared.is_aligned() && compared.failed.is_empty() {
-            compared = ask_all(&target, in_turns).await?;
+            compared = ask_all(&target, in_turns && began.elapsed() < TURN_WAIT_MAX).await?;
         }
     }
     Ok(web::Json(compared))
@@ -75,7 +81,7 @@ async fn ask_all(target: &Target, in_turns: bool) -> Result<Compared, ApiError> 
         }
     }
     // With a large state, the leader digests a later entry, together with a follower that may be slower.
-    let deadline = Instant::now() + began.elapsed();
+    let deadline = Instant::now() + began.elapsed().min(POLL_MAX);
     while in_turns && !compared.is_aligned() && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         compared.further = target.shared.survey(Some(group)).await.digests(group);

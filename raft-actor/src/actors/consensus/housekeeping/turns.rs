@@ -5,8 +5,13 @@
 //! interval, so nothing is stored, and a new leader soon knows who is busy. Every wait has a limit: a lost
 //! message or an older release can cause a pause, but never prevents the work.
 
-use std::{collections::BTreeMap, sync::Weak, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak, atomic::Ordering},
+    time::Duration,
+};
 
+use super::TurnSignals;
 use crate::{
     actors::{consensus::peers::Peers, messages::Job},
     config::Config,
@@ -18,11 +23,11 @@ use crate::{
 /// After this time, a node does its work without a turn.
 const WAIT_MAX: Duration = Duration::from_secs(100);
 
-/// A leader stays for this long, unless a client waits for the work. Each change restarts the leader tasks.
+/// A leader stays for this long, unless a client waits for the work. Each change delays some writes.
 const TENURE_MIN: Duration = Duration::from_secs(60);
 
-/// A slow receiver of a backup prolongs a turn by at most this time.
-const BACKUP_MAX: Duration = Duration::from_secs(45);
+/// A slow receiver of a backup prolongs a turn by at most this time. Older clients wait for 30 seconds.
+const BACKUP_MAX: Duration = Duration::from_secs(20);
 
 /// The pause after a transfer that has failed, and so has blocked writes for an election timeout.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -31,6 +36,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 pub(crate) struct Turns {
     /// `election_timeout_max`. Within this time, a busy node reports, and a leader responds.
     timeout: Duration,
+    pub(super) signals: Arc<TurnSignals>,
     /// The work that waits for the next turn.
     pub(super) waiting: Vec<Job>,
     waiting_since: Time,
@@ -79,6 +85,15 @@ impl Turns {
         self.own.as_ref().is_some_and(|turn| turn.pauses > 0)
     }
 
+    /// Returns whether another node could lead during a turn of this leader, even if not at once.
+    pub(super) fn can_step_down(&self, raft: &Raft) -> bool {
+        raft.has_stand_in() && !self.signals.tasks.any()
+    }
+
+    fn is_held(&self) -> bool {
+        self.signals.tasks.any() || self.signals.moves.any()
+    }
+
     pub(super) fn wait(&mut self, job: Job, now: Time) {
         if self.waiting.is_empty() {
             (self.waiting_since, self.last_response, self.is_granted) = (now, now, false);
@@ -92,6 +107,7 @@ impl Turns {
 
     pub(super) fn begin(&mut self, raft: &mut Raft) -> &mut Turn {
         raft.set_housekeeping(true);
+        self.signals.is_behind.store(true, Ordering::Relaxed);
         self.own.get_or_insert_with(|| Turn { term: raft.term(), ..Turn::default() })
     }
 
@@ -100,9 +116,12 @@ impl Turns {
         let Some(turn) = &self.own else { return };
         let is_behind = turn.pauses > 0 || has_digest || raft.applied_index() < turn.backlog_end;
         raft.set_housekeeping(is_behind);
+        self.signals.is_behind.store(is_behind, Ordering::Relaxed);
         let is_open =
             |(view, since): &(Weak<()>, Time)| view.strong_count() > 0 && now.since(*since) < BACKUP_MAX;
-        if is_behind || turn.has_snapshot || turn.backups.iter().any(is_open) {
+        // The check of a backup should end before this node leads again.
+        let has_backup = raft.role() != Role::Leader && turn.backups.iter().any(is_open);
+        if is_behind || turn.has_snapshot || has_backup {
             self.last_response = now;
             if raft.apply_stalled_for(now).or(raft.disk_stalled_for(now)).is_none() {
                 tell_leader(Housekeeping::Busy, raft, peers);
@@ -125,7 +144,7 @@ impl Turns {
         }
         if raft.role() == Role::Leader {
             (self.last_response, self.is_granted) = (now, false);
-            return self.is_free(raft, now) && !raft.has_stand_in();
+            return self.is_free(raft, now) && !self.can_step_down(raft);
         }
         // The first entry of the stand-in proves its election.
         if self.stand_in_term == Some(raft.term()) && raft.last_log_id().term == raft.term() {
@@ -146,10 +165,13 @@ impl Turns {
             return None;
         }
         self.busy.retain(|_, reported| now.since(*reported) < self.timeout);
+        if let Some((_, since)) = self.predecessor.as_mut().filter(|_| self.signals.moves.any()) {
+            *since = now;
+        }
         self.predecessor.take_if(|(_, since)| now.since(*since) >= RETRY_AFTER);
         raft.serving_for(now)?;
         self.stand_in_term = None;
-        if now < self.no_transfer_before {
+        if now < self.no_transfer_before || self.is_held() {
             return None;
         }
         let to = match (&self.own, self.predecessor) {
@@ -167,7 +189,7 @@ impl Turns {
         let is_due = !self.waiting.is_empty()
             && (self.is_requested || raft.serving_for(now) >= Some(TENURE_MIN))
             && now >= self.no_transfer_before;
-        (is_due && self.is_free(raft, now)).then(|| raft.stand_in(None))?
+        (is_due && !self.is_held() && self.is_free(raft, now)).then(|| raft.stand_in(None))?
     }
 
     /// Returns whether this node leads, and knows that nobody has a turn.

@@ -134,6 +134,10 @@ impl<M: StateMachine> StateMachine for WithDeadline<M> {
         Ok(())
     }
 
+    fn digest(&self) -> Option<raft_actor::Digest> {
+        self.machine.digest()
+    }
+
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         reader.read_exact(&mut [0; 16])?;
         M::check_snapshot(reader)

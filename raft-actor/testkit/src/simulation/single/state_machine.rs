@@ -14,7 +14,7 @@ use raft_actor::{
     entry::{Payload, SnapshotView},
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, RecordChange, Records, StateMachineError,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, RecordChange, Records, StateMachineError,
     },
     types::{ClusterTime, LogId, LogIndex},
 };
@@ -121,6 +121,10 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
         self.sessions.restore(&records, reader)?;
         self.applied = applied;
         Ok(())
+    }
+
+    fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
+        self.sessions.digest()
     }
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
