@@ -376,10 +376,11 @@ fn a_distant_replica_that_has_installed_a_snapshot_does_not_keep_the_leader_from
 fn a_leader_task_is_interrupted_only_if_the_setting_allows_it() {
     for interrupts in [false, true] {
         simulate(1, async |simulator| {
-            let test = Test::start(simulator, 3, |config| {
+            let mut test = Test::start(simulator, 4, |config| {
                 (config.digest_interval, config.interrupt_leader_tasks) = (SECOND * 25, interrupts);
             })
             .await;
+            test.crash(test.follower(0));
             let leader = test.cluster.node(test.first_leader);
             leader.read(|tally| tally.flaw.set(true)).await.unwrap();
             leader.while_leading("report", |leading| async move {
@@ -398,6 +399,18 @@ fn a_leader_task_is_interrupted_only_if_the_setting_allows_it() {
             test.under_load(SECOND / 10, leader.snapshot()).await.unwrap();
         });
     }
+}
+
+#[test]
+fn a_short_task_of_each_new_leader_only_delays_the_turns() {
+    simulate(1, async |simulator| {
+        let test = Test::start(simulator, 3, |config| config.snapshot_entries = 50).await;
+        for node in test.cluster.nodes().values() {
+            node.while_leading("warm-up", |leading| async move { leading.sleep(SECOND * 20).await });
+        }
+        test.under_load(SECOND / 2, test.cluster.sleep(SECOND * 100)).await;
+        assert_eq!((test.cluster.leader().await, test.transfers().await), (test.first_leader, 2));
+    });
 }
 
 #[test]

@@ -222,8 +222,9 @@ impl Router {
     /// Returns `None` if the request has had no effect. For example, its answer is too large for a message.
     async fn send_to_leader(&self, replica: Replica, target: Target, request: Request) -> Option<Outcome> {
         let leader = replica.status().await.leader.filter(|leader| *leader != self.groups.id())?;
+        let is_write = matches!(request, Request::Write(_));
         let outcome = self.send_to_other(leader, target, request).await.flatten();
-        matches!(outcome, Ok(_) | Err(WriteError::Unknown)).then_some(outcome)
+        (outcome.is_ok() || (is_write && matches!(outcome, Err(WriteError::Unknown)))).then_some(outcome)
     }
 
     /// Returns this node if it runs the group, and then the other members.

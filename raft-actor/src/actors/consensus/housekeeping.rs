@@ -123,7 +123,9 @@ impl Consensus {
 impl Consensus {
     /// Returns whether one peer can lead while this leader compares its state with that of another one.
     fn can_compare_in_turn(&self) -> bool {
-        self.turns.can_step_down(&self.raft) && self.raft.responsive_replicas().count() >= 2
+        self.raft.has_stand_in()
+            && !self.turns.signals.tasks.any()
+            && self.raft.responsive_replicas().count() >= 2
     }
 
     fn other_replicas(&self) -> Vec<NodeId> {
@@ -131,11 +133,11 @@ impl Consensus {
         members.nodes().filter(|node| *node != self.raft.id() && !members.is_witness(*node)).collect()
     }
 
-    /// A leader pauses for a periodic digest only if its members allow no other way to compare it.
+    /// A leader pauses for a periodic digest only if its members or tasks allow no other way to compare it.
     pub(super) fn begin_digest(&mut self, replies: Vec<DigestReply>) {
-        let others = self.other_replicas().len();
-        let is_needed =
-            !replies.is_empty() || (others > 0 && self.raft.responsive_replicas().count() == others);
+        let responsive = self.raft.responsive_replicas().count();
+        let is_lasting = responsive == self.other_replicas().len() || self.turns.signals.tasks.any();
+        let is_needed = !replies.is_empty() || (responsive > 0 && is_lasting);
         let pauses = match self.raft.role() {
             _ if replies.iter().any(|reply| !reply.in_turn) => true,
             Role::Leader => is_needed && !self.can_compare_in_turn(),

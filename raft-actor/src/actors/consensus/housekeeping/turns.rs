@@ -85,9 +85,8 @@ impl Turns {
         self.own.as_ref().is_some_and(|turn| turn.pauses > 0)
     }
 
-    /// Returns whether another node could lead during a turn of this leader, even if not at once.
-    pub(super) fn can_step_down(&self, raft: &Raft) -> bool {
-        raft.has_stand_in() && !self.signals.tasks.any()
+    fn has_led_enough(&self, raft: &Raft, now: Time) -> bool {
+        self.is_requested || raft.serving_for(now) >= Some(TENURE_MIN)
     }
 
     fn is_held(&self) -> bool {
@@ -144,7 +143,8 @@ impl Turns {
         }
         if raft.role() == Role::Leader {
             (self.last_response, self.is_granted) = (now, false);
-            return self.is_free(raft, now) && !self.can_step_down(raft);
+            let stays = self.signals.tasks.any() && self.has_led_enough(raft, now);
+            return self.is_free(raft, now) && (stays || !raft.has_stand_in());
         }
         // The first entry of the stand-in proves its election.
         if self.stand_in_term == Some(raft.term()) && raft.last_log_id().term == raft.term() {
@@ -165,7 +165,9 @@ impl Turns {
             return None;
         }
         self.busy.retain(|_, reported| now.since(*reported) < self.timeout);
-        if let Some((_, since)) = self.predecessor.as_mut().filter(|_| self.signals.moves.any()) {
+        if self.is_held()
+            && let Some((_, since)) = &mut self.predecessor
+        {
             *since = now;
         }
         self.predecessor.take_if(|(_, since)| now.since(*since) >= RETRY_AFTER);
@@ -186,9 +188,8 @@ impl Turns {
 
     /// Returns who would lead if this leader could take its turn now.
     fn stand_in(&self, raft: &Raft, now: Time) -> Option<NodeId> {
-        let is_due = !self.waiting.is_empty()
-            && (self.is_requested || raft.serving_for(now) >= Some(TENURE_MIN))
-            && now >= self.no_transfer_before;
+        let is_due =
+            !self.waiting.is_empty() && self.has_led_enough(raft, now) && now >= self.no_transfer_before;
         (is_due && !self.is_held() && self.is_free(raft, now)).then(|| raft.stand_in(None))?
     }
 
