@@ -223,8 +223,13 @@ impl Router {
     async fn send_to_leader(&self, replica: Replica, target: Target, request: Request) -> Option<Outcome> {
         let leader = replica.status().await.leader.filter(|leader| *leader != self.groups.id())?;
         let is_write = matches!(request, Request::Write(_));
-        let outcome = self.send_to_other(leader, target, request).await.flatten();
-        (outcome.is_ok() || (is_write && matches!(outcome, Err(WriteError::Unknown)))).then_some(outcome)
+        let sent = self.send_to_other(leader, target, request);
+        match is_write {
+            true => Some(sent.await.flatten()).filter(|it| matches!(it, Ok(_) | Err(WriteError::Unknown))),
+            false => {
+                timeout(self.runtime(), self.config.election_timeout_max, sent).await?.flatten().ok().map(Ok)
+            }
+        }
     }
 
     /// Returns this node if it runs the group, and then the other members.

@@ -104,6 +104,18 @@ fn the_leader_answers_for_a_replica_in_its_turn() {
 }
 
 #[test]
+fn a_busy_replica_answers_a_query_itself_if_the_leader_is_gone() {
+    simulate(1, async |simulator| {
+        let (cluster, nodes, group) = start::<false>(&simulator).await;
+        let leader = cluster.groups(1).nodes()[&group].status().await.leader.unwrap();
+        let node = nodes.iter().find(|node| node.id() != leader).unwrap();
+        timeout(&cluster.runtime, PAUSE / 3, cluster.groups(node.id().0).nodes()[&group].snapshot()).await;
+        cluster.machines[&leader].tasks.pause();
+        assert_eq!(timeout(&cluster.runtime, PAUSE, node.query(())).await, Some(Ok(20_000)));
+    });
+}
+
+#[test]
 fn shards_that_are_cheap_to_clone_need_no_turns() {
     simulate(1, async |simulator| assert_eq!(snapshots_under_load::<true>(&simulator).await, (5, 0)));
 }

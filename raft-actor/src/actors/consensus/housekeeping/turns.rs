@@ -166,6 +166,7 @@ impl Turns {
         }
         self.busy.retain(|_, reported| now.since(*reported) < self.timeout);
         if self.is_held()
+            && raft.serving_for(now) < Some(TENURE_MIN)
             && let Some((_, since)) = &mut self.predecessor
         {
             *since = now;
