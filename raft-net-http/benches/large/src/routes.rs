@@ -11,7 +11,7 @@ macro_rules! routes {
         async fn put(raft: $service, path: web::Path<(u64, u64, usize)>) -> Result<String, Error> {
             let (first, count, value_bytes) = path.into_inner();
             let rows = (first..first + count).map(|key| (format!("key-{key:09}"), "v".repeat(value_bytes)));
-            raft.write(rows.collect()).await.map(|()| String::new())
+            raft.write(rows.collect::<routes::Rows>()).await.map(|()| String::new())
         }
 
         async fn get(raft: $service, key: web::Path<u64>) -> Result<Option<String>, Error> {

@@ -1,0 +1,42 @@
+//! A map in memory. This also compiles with release 0.1.2.
+
+use std::collections::HashMap;
+
+use raft_service::{Position, Queries, Sharded, StateMachine};
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+pub struct Map {
+    pub entries: HashMap<String, String>,
+    writes: u64,
+}
+
+impl StateMachine for Map {
+    type Command = Vec<(String, String)>;
+    type Output = ();
+
+    fn apply(&mut self, _: Position, rows: Vec<(String, String)>) {
+        self.entries.extend(rows);
+        self.writes += 1;
+    }
+}
+
+impl Queries for Map {
+    type Query = String;
+    /// The value, and the number of applied writes.
+    type Answer = (Option<String>, u64);
+
+    fn answer(&self, key: String) -> (Option<String>, u64) {
+        (self.entries.get(&key).cloned(), self.writes)
+    }
+}
+
+impl Sharded for Map {
+    fn command_key(rows: &Vec<(String, String)>) -> Option<impl AsRef<[u8]>> {
+        rows.first().map(|(key, _)| key)
+    }
+
+    fn query_key(key: &String) -> Option<impl AsRef<[u8]>> {
+        // The empty key lets `query_all` reach every shard.
+        (!key.is_empty()).then_some(key)
+    }
+}
