@@ -1,16 +1,19 @@
-//! The redb file: its tables, its checksums, its flushes and its failures.
+//! The redb file: its tables, its checksums, its commits and its failures.
 
 use std::{
     fs::{self, File},
     io::ErrorKind,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 use crc_fast::{CrcAlgorithm, Digest};
-use raft_actor::state_machine::{RecordChange, Records};
-use redb::{AccessGuard, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use raft_actor::state_machine::{RecordChange, Records, StateMachineError};
+use redb::{
+    AccessGuard, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition,
+    WriteTransaction,
+};
 
 use super::error::StoreError;
 
@@ -23,6 +26,9 @@ const RECORDS: TableDefinition<Raw, Raw> = TableDefinition::new("records-1");
 
 /// The file next to the database that tells the next start about damage.
 pub(super) const DAMAGE_NOTE: &str = "DAMAGED";
+
+/// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
+const EVICTED_PAGES_MAX: u64 = 1024;
 
 /// Remembers the first failure of a database. Every later access fails, too.
 pub(super) struct Health {
@@ -74,18 +80,84 @@ impl Health {
     }
 }
 
+/// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a scan,
+/// a flush or a full cache needs its commit.
+struct Pending {
+    write: WriteTransaction,
+    evictions_at_start: u64,
+}
+
 pub(super) struct Database {
-    pub(super) redb: redb::Database,
+    pending: Mutex<Option<Pending>>,
+    redb: redb::Database,
     pub(super) health: Arc<Health>,
     /// A descriptor of its own, so that an fsync does not consume an error that redb must see.
-    pub(super) file: File,
+    file: File,
 }
 
 impl Database {
-    /// Makes all commits durable.
-    pub(super) fn flush(&self) -> Result<(), StoreError> {
+    pub(super) fn new(redb: redb::Database, health: Arc<Health>, file: File) -> Database {
+        Database { pending: Mutex::new(None), redb, health, file }
+    }
+
+    /// Adds a batch to the pending transaction. An error or a panic also undoes its earlier batches, so the
+    /// node must stop. The log has their commands.
+    pub(super) fn write(
+        &self,
+        batch: &mut dyn FnMut(&WriteTransaction) -> Result<Vec<RecordChange>, StateMachineError>,
+    ) -> Result<(), StateMachineError> {
+        let mut slot = self.lock();
+        let pending = self.health.guard(|| slot.take().map_or_else(|| self.begin(), Ok))?;
+        let records = batch(&pending.write)?;
+        Ok(self.health.guard(|| {
+            store_records(&pending.write, records)?;
+            if self.redb.cache_stats().evictions() - pending.evictions_at_start > EVICTED_PAGES_MAX {
+                pending.write.commit()?;
+            } else {
+                *slot = Some(pending);
+            }
+            Ok(())
+        })?)
+    }
+
+    /// Lock before you check the health: a concurrent flush that fails takes the pending batches with it.
+    fn lock(&self) -> MutexGuard<'_, Option<Pending>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin(&self) -> Result<Pending, redb::Error> {
+        let mut write = self.redb.begin_write()?;
+        write.set_durability(Durability::None)?;
+        Ok(Pending { write, evictions_at_start: self.redb.cache_stats().evictions() })
+    }
+
+    /// Commits all batches, without an fsync, and opens a table for reading.
+    pub(super) fn read(
+        &self,
+        table: TableDefinition<Raw, Raw>,
+    ) -> Result<ReadOnlyTable<Raw, Raw>, StoreError> {
+        let mut slot = self.lock();
         self.health.guard(|| {
-            let mut write = self.redb.begin_write()?;
+            slot.take().map(|pending| pending.write.commit()).transpose()?;
+            Ok(self.redb.begin_read()?.open_table(table)?)
+        })
+    }
+
+    /// Reads the latest value of a row, without a commit.
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        let slot = self.lock();
+        self.health.guard(|| match &*slot {
+            Some(pending) => verified_value(&pending.write.open_table(ROWS)?, key),
+            None => verified_value(&self.redb.begin_read()?.open_table(ROWS)?, key),
+        })
+    }
+
+    /// Makes all batches durable.
+    pub(super) fn flush(&self) -> Result<(), StoreError> {
+        let mut slot = self.lock();
+        self.health.guard(|| {
+            let mut write = slot.take().map_or_else(|| self.begin(), Ok)?.write;
+            write.set_durability(Durability::Immediate)?;
             // After a crash, redb would otherwise read the whole file before it opens it.
             write.set_quick_repair(true);
             Ok(write.commit()?)
@@ -99,7 +171,15 @@ impl Database {
     }
 
     pub(super) fn records(&self) -> Result<Records, StoreError> {
-        self.health.guard(|| self.redb.begin_read()?.open_table(RECORDS)?.iter()?.map(verified_row).collect())
+        let records = self.read(RECORDS)?;
+        self.health.guard(|| records.iter()?.map(verified_row).collect())
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // redb flushes the commit when it closes. After an error, the next start replays the log.
+        let _ = self.read(ROWS);
     }
 }
 
@@ -127,11 +207,18 @@ pub(super) fn with_checksum(key: &[u8], mut value: Vec<u8>) -> Vec<u8> {
     value
 }
 
-pub(super) fn verified(key: &[u8], stored: &[u8]) -> Result<Vec<u8>, redb::Error> {
+fn verified(key: &[u8], stored: &[u8]) -> Result<Vec<u8>, redb::Error> {
     match stored.split_last_chunk() {
         Some((value, expected)) if checksum(key, value) == *expected => Ok(value.to_vec()),
         _ => Err(redb::Error::Corrupted("a row has a wrong checksum".to_owned())),
     }
+}
+
+pub(super) fn verified_value(
+    rows: &impl ReadableTable<Raw, Raw>,
+    key: &[u8],
+) -> Result<Option<Vec<u8>>, redb::Error> {
+    rows.get(key)?.map(|stored| verified(key, stored.value())).transpose()
 }
 
 pub(super) fn verified_row(

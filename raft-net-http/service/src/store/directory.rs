@@ -100,7 +100,7 @@ impl Directory {
         })?;
         // A crash during an install leaves this file, which only wastes space.
         let _ = remove(&self.path.join(UNFINISHED));
-        Ok(Database { redb, health, file })
+        Ok(Database::new(redb, health, file))
     }
 
     fn put_aside(&self, problem: &str, settings: &Settings) -> Result<(), StateMachineError> {
@@ -195,7 +195,7 @@ impl Directory {
             }
             health.guard(|| Ok(write.commit()?))?;
             if next.is_none() {
-                return Ok(Database { redb, health, file });
+                return Ok(Database::new(redb, health, file));
             }
         }
     }

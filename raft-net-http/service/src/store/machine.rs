@@ -1,6 +1,6 @@
 //! Runs a store as a state machine.
 //!
-//! While a reader sees an unflushed commit, redb reuses no page, so every batch grows the file. Snapshots and
+//! While a reader sees an unflushed commit, redb reuses no page, so every commit grows the file. Snapshots and
 //! digests therefore flush after they have opened their view.
 
 use std::{io, marker::PhantomData, sync::Arc};
@@ -11,11 +11,10 @@ use raft_actor::{
     state_machine::{RecordChange, Records},
 };
 use raft_net_http::Settings;
-use redb::Durability;
 
 use super::{
     Store, StoreQueries,
-    database::{Database, store_records},
+    database::Database,
     directory::Directory,
     error::StoreError,
     key::row_key,
@@ -26,17 +25,17 @@ use super::{
 };
 
 /// redb tracks unflushed commits in memory, and log compaction can be rare.
-const UNFLUSHED_COMMITS_MAX: u32 = 100_000;
+const UNFLUSHED_BATCHES_MAX: u32 = 100_000;
 
 /// The state machine around a [`Store`]. A remote client names it in [`raft_actor_client::connect`].
 pub struct StoreMachine<S> {
     latest: Latest,
     directory: Directory,
-    unflushed_commits: u32,
+    unflushed_batches: u32,
     store: PhantomData<fn() -> S>,
 }
 
-/// The state after the last commit. The node asks for these parts in methods that can't fail.
+/// The state after the last batch. The node asks for these parts in methods that can't fail.
 struct Latest {
     view: View<'static>,
     deadline: Option<ClusterTime>,
@@ -46,12 +45,19 @@ struct Latest {
 }
 
 impl Latest {
-    fn of<S: Store>(database: Arc<Database>) -> Result<Latest, StoreError> {
-        let view = View::latest(&database, Schema(S::TABLES))?;
-        let deadline = view.confirm(S::next_deadline(&view))?;
-        let feed = QueueReader::of(Kind::Feed, &view, &database)?;
-        let outbox = QueueReader::of(Kind::Outbox, &view, &database)?;
-        Ok(Latest { view, deadline, feed, outbox, database })
+    fn load<S: Store>(database: Database) -> Result<Latest, StoreError> {
+        let database = Arc::new(database);
+        Latest::of::<S>(&View::frozen(&database, Schema(S::TABLES))?, &database)
+    }
+
+    fn of<S: Store>(tables: &View<'_>, database: &Arc<Database>) -> Result<Latest, StoreError> {
+        Ok(Latest {
+            view: View::current(database, tables.schema),
+            deadline: tables.confirm(S::next_deadline(tables))?,
+            feed: QueueReader::of(Kind::Feed, tables, database)?,
+            outbox: QueueReader::of(Kind::Outbox, tables, database)?,
+            database: database.clone(),
+        })
     }
 
     /// Decodes the first row of each table, so that a build with other types usually fails at its start.
@@ -71,36 +77,30 @@ impl<S: Store> StoreMachine<S> {
     ) -> Result<StoreMachine<S>, StateMachineError> {
         Schema(S::TABLES).check()?;
         let directory = Directory { path: settings.data.join("store"), cache_bytes: S::CACHE_BYTES };
-        let latest =
-            directory.open(settings, repairs, |database| Latest::of::<S>(database.into())?.check_types());
+        let latest = directory.open(settings, repairs, |database| Latest::load::<S>(database)?.check_types());
         let latest = latest.map_err(|error| directory.start_error(error))?;
-        Ok(StoreMachine { latest, directory, unflushed_commits: 0, store: PhantomData })
+        Ok(StoreMachine { latest, directory, unflushed_batches: 0, store: PhantomData })
     }
 
     pub(super) fn view(&self) -> &View<'static> {
         &self.latest.view
     }
 
-    /// Commits the changes together with the records that `change` returns. It needs no fsync, because the
+    /// Stores the changes together with the records that `change` returns. It needs no fsync, because the
     /// log has the commands.
-    fn commit(
+    fn write(
         &mut self,
-        change: impl FnOnce(&mut Transaction<'_>) -> Result<Vec<RecordChange>, StateMachineError>,
+        mut change: impl FnMut(&mut Transaction<'_>) -> Result<Vec<RecordChange>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
         let database = self.latest.database.clone();
-        let mut write = database.health.guard(|| Ok(database.redb.begin_write()?))?;
-        write.set_durability(Durability::None)?;
-        let mut tables = Transaction::new(&write, &database, Schema(S::TABLES))?;
-        let records = change(&mut tables)?;
-        tables.confirm(Ok(()))?;
-        drop(tables);
-        database.health.guard(|| {
-            store_records(&write, records)?;
-            Ok(write.commit()?)
+        database.write(&mut |write| {
+            let mut tables = Transaction::new(write, &database, Schema(S::TABLES))?;
+            let records = change(&mut tables)?;
+            self.latest = Latest::of::<S>(&tables, &database)?;
+            Ok(records)
         })?;
-        self.latest = Latest::of::<S>(database)?;
-        self.unflushed_commits += 1;
-        if self.unflushed_commits > UNFLUSHED_COMMITS_MAX { self.sync() } else { Ok(()) }
+        self.unflushed_batches += 1;
+        if self.unflushed_batches > UNFLUSHED_BATCHES_MAX { self.sync() } else { Ok(()) }
     }
 }
 
@@ -111,7 +111,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     const ENCODING: Encoding = Encoding::MessagePack;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
-        self.commit(|tables| {
+        self.write(|tables| {
             while let Some((at, command)) = batch.next_entry()? {
                 if S::next_deadline(tables)?.is_some_and(|deadline| deadline <= at.time) {
                     S::fire(tables, at)?;
@@ -134,7 +134,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
-        self.unflushed_commits = 0;
+        self.unflushed_batches = 0;
         Ok(self.latest.database.flush()?)
     }
 
@@ -148,7 +148,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
 
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         // The node has just flushed, but redb then frees pages in an unflushed commit of its own.
-        let view = View::latest(&self.latest.database, Schema(S::TABLES))?;
+        let view = View::frozen(&self.latest.database, Schema(S::TABLES))?;
         self.sync()?;
         Ok(Some(Box::new(move |writer| snapshot::write(&view, writer))))
     }
@@ -156,7 +156,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         let mut reader = snapshot::Reader::new(reader, Schema(S::TABLES))?;
         let database = self.directory.replace(records, &mut || reader.next_row())?;
-        match Latest::of::<S>(database.into()) {
+        match Latest::load::<S>(database) {
             Ok(latest) => self.latest = latest,
             // An error would promise that the old file is still there. Instead, the node's `sync` fails next.
             Err(error) => drop(self.latest.database.health.fail_with(error)),
@@ -171,7 +171,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
-        let view = View::latest(&self.latest.database, Schema(S::TABLES))?;
+        let view = View::frozen(&self.latest.database, Schema(S::TABLES))?;
         // The reader must not keep the file of a stopped node locked.
         let database = Arc::downgrade(&self.latest.database);
         Ok(Some(Digest::of_bytes(move |writer| {
@@ -189,7 +189,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
-        self.commit(|tables| Ok(S::raise_counters(tables, floor).map(|()| Vec::new())?))
+        self.write(|tables| Ok(S::raise_counters(tables, floor).map(|()| Vec::new())?))
     }
 }
 
@@ -203,8 +203,8 @@ impl<S: StoreQueries> Queries for StoreMachine<S> {
 
     fn answer_at(&self, now: ClusterTime, query: S::Query) -> S::Answer {
         // A new view has no errors of earlier reads.
-        let view = View::latest(&self.latest.database, Schema(S::TABLES));
-        let answer = view.and_then(|view| view.confirm(S::answer(&view, now, query)));
+        let view = View::current(&self.latest.database, Schema(S::TABLES));
+        let answer = view.confirm(S::answer(&view, now, query));
         // A query can fail only by a panic, which the node turns into an error for the client.
         answer.unwrap_or_else(|error| panic!("{error}"))
     }

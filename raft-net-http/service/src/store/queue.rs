@@ -194,7 +194,7 @@ impl<E: Serialize + DeserializeOwned> Declared for OutboxTable<E> {
 type Visit<'a> = &'a mut dyn FnMut(u64, Vec<u8>) -> bool;
 type ReadEvents = Box<dyn Fn(u64, Visit<'_>) -> Result<(), StateMachineError> + Send>;
 
-/// The node's access to a queue between two commits.
+/// The node's access to a queue between two batches.
 pub(super) struct QueueReader {
     head: Head,
     kind: Kind,
@@ -210,7 +210,7 @@ impl QueueReader {
         let Some(queue) = view.schema.of_kind(kind) else { return Ok(None) };
         let (name, schema, database) = (queue.identity().0, view.schema, database.clone());
         let read: ReadEvents = Box::new(move |first, visit| {
-            let view = View::latest(&database, schema)?;
+            let view = View::frozen(&database, schema)?;
             for row in view.scan(&row_key(name, &first), Some(&after(row_key(name, &()))))? {
                 let (key, value) = row?;
                 let number = u64::from_be_bytes(*key.last_chunk().ok_or("an event has no number")?);

@@ -8,11 +8,11 @@ use std::{
 };
 
 use raft_actor::Encoding;
-use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable, WriteTransaction};
+use redb::{ReadOnlyTable, ReadableTable, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    database::{Database, Health, ROWS, Raw, Row, verified, verified_row, with_checksum},
+    database::{Database, Health, ROWS, Raw, Row, verified_row, verified_value, with_checksum},
     error::StoreError,
     key::{Key, after, row_key},
     table::{Schema, Table, decode_row},
@@ -29,6 +29,8 @@ pub struct View<'a> {
 
 enum Source<'a> {
     Read(ReadOnlyTable<Raw, Raw>),
+    /// The first scan opens the table.
+    Current(Arc<Database>, OnceLock<Result<ReadOnlyTable<Raw, Raw>, StoreError>>),
     Write(redb::Table<'a, Raw, Raw>),
 }
 
@@ -78,9 +80,14 @@ impl<'a> View<'a> {
         View { source, health: database.health.clone(), schema, error: OnceLock::new() }
     }
 
-    pub(super) fn latest(database: &Database, schema: Schema) -> Result<View<'a>, StoreError> {
-        let rows = database.health.guard(|| Ok(database.redb.begin_read()?.open_table(ROWS)?))?;
-        Ok(View::new(Source::Read(rows), database, schema))
+    /// Returns a view that later batches do not change.
+    pub(super) fn frozen(database: &Database, schema: Schema) -> Result<View<'a>, StoreError> {
+        Ok(View::new(Source::Read(database.read(ROWS)?), database, schema))
+    }
+
+    /// Returns a view that is valid until the next batch.
+    pub(super) fn current(database: &Arc<Database>, schema: Schema) -> View<'a> {
+        View::new(Source::Current(database.clone(), OnceLock::new()), database, schema)
     }
 
     /// Replaces a result of the application with any error that the application has ignored.
@@ -91,21 +98,23 @@ impl<'a> View<'a> {
     pub(super) fn scan(&self, start: &[u8], end: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
         let bounds =
             (Bound::Included(start), end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start))));
-        let range = self.noted(self.health.guard(|| match &self.source {
-            Source::Read(rows) => Ok(rows.range(bounds)?),
-            Source::Write(rows) => Ok(rows.range(bounds)?),
-        }))?;
+        let range = self.noted(match &self.source {
+            Source::Read(rows) => self.health.guard(|| Ok(rows.range(bounds)?)),
+            Source::Write(rows) => self.health.guard(|| Ok(rows.range(bounds)?)),
+            Source::Current(database, rows) => match rows.get_or_init(|| database.read(ROWS)) {
+                Ok(rows) => self.health.guard(|| Ok(rows.range(bounds)?)),
+                Err(error) => Err(error.clone()),
+            },
+        })?;
         Ok(Scan { range: Some(range), health: &self.health, error: &self.error })
     }
 
     fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.noted(self.health.guard(|| {
-            let stored = match &self.source {
-                Source::Read(rows) => rows.get(key)?,
-                Source::Write(rows) => rows.get(key)?,
-            };
-            stored.map(|stored| verified(key, stored.value())).transpose()
-        }))
+        self.noted(match &self.source {
+            Source::Read(rows) => self.health.guard(|| verified_value(rows, key)),
+            Source::Write(rows) => self.health.guard(|| verified_value(rows, key)),
+            Source::Current(database, _) => database.get(key),
+        })
     }
 
     fn key_in<K: Key + ?Sized>(&self, table: &str, key: &K) -> Result<Vec<u8>, StoreError> {

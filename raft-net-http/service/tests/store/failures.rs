@@ -8,10 +8,10 @@ use raft_actor::{
     entry::{LogWrite, SnapshotMeta},
     storage::{LogStorage, SnapshotStorage},
 };
-use raft_service::{Consistency, Service, Settings, cannot_start};
+use raft_service::{Consistency, Service, Settings, cannot_start, store::View};
 use raft_storage_file::{FileLog, FileSnapshots, Identity};
 
-use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, start};
+use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, count, start};
 use crate::support::{self, Counters, settings};
 
 /// Writes a new file, because the stopped node may still be closing the old one.
@@ -185,8 +185,11 @@ async fn the_file_reuses_its_pages_while_a_long_reader_is_open() {
     raft.write(add("apple")).await.unwrap();
     let size = || fs::metadata(data.path().join(DATABASE)).unwrap().len();
     let backup = raft.node().backup(Consistency::Linearizable).await.unwrap();
-    for _ in 0..300 {
+    for apples in 2..300 {
         raft.write(add("apple")).await.unwrap();
+        // The lookup reads the pending transaction, and the scan commits it.
+        let scan = |it: &View| it.range(ITEMS, ..).unwrap().next().unwrap().unwrap().1.count;
+        assert_eq!(raft.read(move |it| [count(it, "apple"), scan(it)]).await.unwrap(), [apples; 2]);
     }
     assert!(size() < 1 << 20, "{} bytes", size());
     drop(backup);
