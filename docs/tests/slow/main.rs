@@ -1,7 +1,9 @@
 //! The terminal sessions on the pages. They need Linux with user namespaces, `ip` and `curl`.
+//! The tests of the store need root.
 
 #[path = "../programs.rs"]
 mod programs;
 #[path = "../session.rs"]
 mod session;
+mod store;
 mod tutorial;

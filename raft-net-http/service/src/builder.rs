@@ -7,8 +7,9 @@ use std::{
 
 use raft_actor::{
     BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine, StateMachineError,
+    error::StartError,
     runtime::Runtime,
-    storage::{LogStorage, SnapshotStorage},
+    storage::{LogStorage, SnapshotStorage, StorageError},
     transport::Transport,
 };
 use raft_net_http::{
@@ -63,6 +64,14 @@ pub(crate) fn exit(code: ExitCode) -> ! {
     let number: Option<u8> =
         [0, EXIT_FAILED, EXIT_PORT_BUSY].into_iter().find(|number| ExitCode::from(*number) == code);
     process::exit(number.unwrap_or(EXIT_REFUSED).into())
+}
+
+/// If the disk of a store fails during a restore, the exit code and the advice are those for the disk.
+fn start_error(error: StartError) -> Box<dyn Error> {
+    match error {
+        StartError::Restore(cause) if cause.is::<StorageError>() => cause,
+        error => error.into(),
+    }
 }
 
 /// A change to the builder of the node. That builder needs the node id, which comes with the settings.
@@ -248,7 +257,8 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         if !self.has_snapshots {
             builder = builder.snapshots(storage::open_snapshots(&settings)?);
         }
-        let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await?;
+        let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await;
+        let node = node.map_err(start_error)?;
         let service = Service::new(node, self.state, settings);
         service.admin().report_startup_repairs(repairs);
         Ok(service)

@@ -69,6 +69,10 @@ impl Health {
             redb::Error::TableDoesNotExist(_) | redb::Error::TableTypeMismatch(_) => {
                 "it is not a store of format 1, so start the program that has written it"
             }
+            // The node adds advice on skipping the command, which a client may have seen succeed.
+            redb::Error::Io(_) | redb::Error::Corrupted(_) => {
+                "no command is the cause, so check the disk and its free space, and restart the node"
+            }
             _ => "check the disk and its free space, and restart the node",
         };
         let message = format!("cannot use the database in {}: {error}; {advice}", self.directory.display());

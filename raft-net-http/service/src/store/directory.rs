@@ -79,9 +79,13 @@ impl Directory {
     }
 
     /// Converts a failure of the disk to a [`StorageError`], from which the process derives its exit code.
-    pub(super) fn start_error(&self, error: StateMachineError) -> StateMachineError {
+    pub(super) fn storage_error(
+        &self,
+        operation: &'static str,
+        error: StateMachineError,
+    ) -> StateMachineError {
         match error.downcast_ref::<StoreError>().and_then(|it| it.io_kind) {
-            Some(kind) => failed("open", &self.path.join(CURRENT))(io::Error::new(kind, error)).into(),
+            Some(kind) => failed(operation, &self.path.join(CURRENT))(io::Error::new(kind, error)).into(),
             None => error,
         }
     }

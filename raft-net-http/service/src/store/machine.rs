@@ -78,7 +78,7 @@ impl<S: Store> StoreMachine<S> {
         Schema(S::TABLES).check()?;
         let directory = Directory { path: settings.data.join("store"), cache_bytes: S::CACHE_BYTES };
         let latest = directory.open(settings, repairs, |database| Latest::load::<S>(database)?.check_types());
-        let latest = latest.map_err(|error| directory.start_error(error))?;
+        let latest = latest.map_err(|error| directory.storage_error("open", error))?;
         Ok(StoreMachine { latest, directory, unflushed_batches: 0, store: PhantomData })
     }
 
@@ -135,7 +135,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
         self.unflushed_batches = 0;
-        Ok(self.latest.database.flush()?)
+        self.latest.database.flush().map_err(|error| self.directory.storage_error("flush", error.into()))
     }
 
     fn version(&self) -> u32 {
@@ -155,7 +155,8 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         let mut reader = snapshot::Reader::new(reader, Schema(S::TABLES))?;
-        let database = self.directory.replace(records, &mut || reader.next_row())?;
+        let database = self.directory.replace(records, &mut || reader.next_row());
+        let database = database.map_err(|error| self.directory.storage_error("replace", error))?;
         match Latest::load::<S>(database) {
             Ok(latest) => self.latest = latest,
             // An error would promise that the old file is still there. Instead, the node's `sync` fails next.
