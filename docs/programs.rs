@@ -33,6 +33,7 @@ programs! {
     sharded_settings: "tests/own_settings/sharded.rs",
     shards: "examples/shards.rs",
     shards_client: "examples/shards/client.rs",
+    store: "examples/store.rs",
     tutorial_1: "tutorial/1/src/main.rs",
     tutorial_2: "tutorial/2/src/main.rs",
     tutorial_4: "tutorial/4/src/main.rs",

@@ -22,6 +22,11 @@ fn the_bank_can_be_operated_with_other_parts() {
 }
 
 #[test]
+fn the_store_can_be_operated() {
+    operate(&[program("store")], false);
+}
+
+#[test]
 fn the_composed_template_can_be_operated() {
     // This program logs to standard output.
     operate(&["sh", "-c", r#"exec "$0" >&2"#, env!("CARGO_BIN_EXE_composed-seats")], false);

@@ -5,7 +5,7 @@ use std::{
     fs,
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
@@ -97,10 +97,14 @@ fn await_repair_event(cluster: &Cluster, node: usize, group: Option<GroupId>) {
     let address = cluster.address(node % 3 + 1);
     let action = format!("repairs its files at startup, because {}", cluster.data(node).display());
     let operator = group.into_iter().fold(Operator::new([address.clone()], TIMEOUT), Operator::with_group);
-    let mut events = operator.events().unwrap().take(1000);
-    assert!(
-        events.any(|event| matches!(event, ClusterEvent::Change(it) if it.to_string().contains(&action)))
-    );
+    let (expected, (found, result)) = (action.clone(), mpsc::channel());
+    // The stream blocks until the next event, or until the cluster ends.
+    thread::spawn(move || {
+        let is_repair =
+            |event| matches!(event, ClusterEvent::Change(it) if it.to_string().contains(&expected));
+        found.send(operator.events().unwrap().any(is_repair))
+    });
+    assert_eq!(result.recv_timeout(TIMEOUT), Ok(true), "{action}");
     wait_until(TIMEOUT, "the repair in the dashboard", || {
         let page = cluster.agent.get(format!("http://{address}/raft/v1/events?words=true")).call();
         let Ok(page) = page else { return false };

@@ -7,7 +7,7 @@ use actix_web::rt::{System, time::sleep};
 use example_app::sharded::{Query, Store};
 use futures_util::future::join_all;
 use raft_actor::{ClientConfig, FRAMEWORK_VERSION, NodeId, Position, Role, StateMachine, shards::shard_of};
-use raft_actor_client::{NodeStatus, connect_sharded};
+use raft_actor_client::{NodeStatus, Operator, connect_sharded};
 use raft_harness::wait_for;
 use raft_storage_file::{
     convert::{Direction, convert},
@@ -474,6 +474,35 @@ fn a_rolling_upgrade_of_a_service_from_0_1_2_loses_no_write_and_applies_none_twi
         upgrade.lead(node);
         assert_eq!(upgrade.post(node, "/raft/v1/write", &[], &json!(0)), sums.len(), "node {node}");
     }
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+fn a_large_state_has_snapshots_and_comparisons_beside_0_1_2() {
+    let mut upgrade = Upgrade::start(V0_1_2, Application::Counter);
+    upgrade.post(1, "/raft/v1/write", &[], &json!(1_000_000));
+    take_turns_on(&mut upgrade, 1);
+    upgrade.check_session();
+}
+
+/// Upgrades a node, whose state then counts as large. Node 3 runs the old release.
+fn take_turns_on(upgrade: &mut Upgrade, new: usize) {
+    upgrade.cluster.variables.insert(new, vec![("RAFT_LARGE_STATE_BYTES", "1".to_owned())]);
+    upgrade.restart(new, "TERM", Release::New);
+    let operator = Operator::new([upgrade.cluster.address(new)], TIMEOUT);
+    // The old leader skips the requests for a turn.
+    upgrade.write_with_leader(3);
+    let last = upgrade.status(3, "").last_index;
+    repeat(&upgrade.cluster, "snapshot");
+    wait_until(TIMEOUT, "log compaction", || upgrade.status(new, "").first_index >= last);
+
+    wait_until(TIMEOUT, "a comparison in the turn of the new leader", || {
+        upgrade.write_with_leader(new);
+        let compared = operator.compare().unwrap();
+        assert_eq!(compared.divergence(None), None);
+        let has_turn = upgrade.cluster.log(new).contains("transfers leadership for housekeeping");
+        has_turn && compared.digests.len() == 3 && compared.is_aligned()
+    });
 }
 
 #[test]

@@ -1,14 +1,18 @@
-//! Real nodes whose state counts as large.
+//! Real nodes whose state counts as large, or is cheap to clone.
 
 use std::{
     cell::Cell,
     io::{self, Read},
+    sync::{Mutex, mpsc},
     time::Duration,
 };
 
 use futures_util::future::join;
 use raft_actor_client::Operator;
-use raft_service::{Client, ClientConfig, Service, connect, testing::Cluster};
+use raft_service::{
+    Client, ClientConfig, ClusterTime, Position, Service, StateMachine, connect, testing::Cluster,
+};
+use serde::{Deserialize, Serialize, Serializer};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{
@@ -86,5 +90,69 @@ async fn each_write_counts_once_if_a_node_is_killed_in_its_turn() {
     for id in 1..=3 {
         until(async || cluster.node(id).read(|counters| counters.0["a"]).await.ok() == Some(count.get()))
             .await;
+    }
+}
+
+/// The next serialization of a [`Cloned`] takes this, and blocks until the sender is gone.
+static GATE: Mutex<Option<mpsc::Receiver<()>>> = Mutex::new(None);
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Cloned(u64);
+
+impl Serialize for Cloned {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let gate = GATE.lock().unwrap().take();
+        gate.into_iter().flatten().for_each(drop);
+        self.0.serialize(serializer)
+    }
+}
+
+impl StateMachine for Cloned {
+    type Command = u64;
+    type Output = u64;
+
+    fn apply(&mut self, _: Position, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+
+    fn clone_for_snapshot(&self) -> Option<Cloned> {
+        Some(Cloned(self.0))
+    }
+}
+
+#[tokio::test]
+async fn each_write_counts_once_if_a_node_is_killed_while_it_serializes_a_clone() {
+    let mut cluster = Cluster::start(async |mut settings| {
+        (settings.raft.digest_interval, settings.raft.trailing_entries) = (Duration::ZERO, 0);
+        let raft = Service::builder(Cloned(0)).settings(patient(settings)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| ()));
+        Ok(raft)
+    });
+    let client: Client<Cloned> =
+        connect(cluster.addresses(), ClientConfig::default().with_deadline(TIMEOUT)).await.unwrap();
+    for (count, job) in [(1, "stored snapshot"), (3, "snapshot"), (5, "digest"), (7, "backup")] {
+        assert_eq!(client.write(1).await.unwrap(), count);
+        let (id, (open, gate)) = (cluster.leader().await, mpsc::channel());
+        let (node, operator) =
+            (cluster.node(id).node().clone(), Operator::new([cluster.address(id)], TIMEOUT));
+        *GATE.lock().unwrap() = Some(gate);
+        let task = match job {
+            "digest" => tokio::spawn(async move { node.digest(ClusterTime(0)).await.is_ok() }),
+            "backup" => spawn_blocking(move || {
+                operator.backup(false).is_ok_and(|mut it| io::copy(&mut it, &mut io::sink()).is_ok())
+            }),
+            _ => tokio::spawn(async move { node.snapshot().await.is_ok() }),
+        };
+        until(async || GATE.lock().unwrap().is_none()).await;
+        assert_eq!(client.write(1).await.unwrap(), count + 1);
+        assert_eq!(cluster.node(id).read(|it| it.0).await.unwrap(), count + 1, "{job} does not pause");
+        if job == "stored snapshot" {
+            drop(open);
+            assert!(task.await.unwrap());
+        }
+        cluster.restart(id);
+        assert_eq!(cluster.node(id).read(|it| it.0).await.unwrap(), count + 1, "{job}");
     }
 }

@@ -3,6 +3,7 @@
 mod failures;
 mod replicas;
 mod tables;
+mod upgrade;
 
 use std::{collections::HashSet, error::Error, fs::File, path::Path, time::Duration};
 

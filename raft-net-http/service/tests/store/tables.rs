@@ -88,15 +88,15 @@ async fn a_backup_restores_rows_deadlines_and_queues_and_raises_counters() {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct NewItem {
-    count: u64,
+pub(super) struct NewItem {
+    pub(super) count: u64,
     tags: HashSet<String>,
     #[serde(default)]
-    label: Option<String>,
+    pub(super) label: Option<String>,
 }
 
-const NEW_ITEMS: Table<String, NewItem> = Table::new("items");
-const LABELS: Table<String, ()> = Table::new("labels");
+pub(super) const NEW_ITEMS: Table<String, NewItem> = Table::new("items");
+pub(super) const LABELS: Table<String, ()> = Table::new("labels");
 
 /// A later release of the shop, in which `Tag` uses a new field and a new table.
 struct NewShop;
