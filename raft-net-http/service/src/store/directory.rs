@@ -6,6 +6,7 @@ use std::{
     ops::Bound,
     panic::resume_unwind,
     path::{Path, PathBuf},
+    process,
     sync::Arc,
     thread,
     time::{Duration, Instant, SystemTime},
@@ -20,8 +21,9 @@ use raft_actor::{
 use raft_net_http::Settings;
 use raft_storage_file::{
     FileLog,
-    disk::{Disk, RealDisk},
+    disk::{Disk, Lock, RealDisk},
     inspect::inspect,
+    layout::Layout,
 };
 
 use super::{
@@ -55,6 +57,12 @@ impl Directory {
     ) -> Result<T, StateMachineError> {
         repairs.extend(storage::repair_log(settings));
         storage::check_log(settings).map_err(into_send_sync)?;
+        // The node locks its log only later. A second process must fail before it touches the database.
+        let lock = Layout::of(&settings.data.join("raft")).lock();
+        if matches!(RealDisk.lock_read_only(&lock), Ok(Lock::InUse { by }) if by != process::id().to_string())
+        {
+            storage::open_log(settings).map_err(into_send_sync)?;
+        }
         let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
         if current.try_exists().map_err(failed("find", &current))? {
             if !note.exists() {
