@@ -1,6 +1,6 @@
 //! Runs a store as a state machine.
 //!
-//! While a reader sees an unflushed commit, redb reuses no page, so every commit grows the file. Snapshots and
+//! While a reader sees an unflushed commit, redb reuses no page, so each commit grows the file. Snapshots and
 //! digests therefore flush after they have opened their view.
 
 use std::{io, marker::PhantomData, sync::Arc};
