@@ -6,6 +6,7 @@ use std::{
     ops::Bound,
     panic::resume_unwind,
     path::{Path, PathBuf},
+    process,
     sync::Arc,
     thread,
     time::{Duration, Instant, SystemTime},
@@ -20,8 +21,9 @@ use raft_actor::{
 use raft_net_http::Settings;
 use raft_storage_file::{
     FileLog,
-    disk::{Disk, RealDisk},
+    disk::{Disk, Lock, RealDisk},
     inspect::inspect,
+    layout::Layout,
 };
 
 use super::{
@@ -55,6 +57,12 @@ impl Directory {
     ) -> Result<T, StateMachineError> {
         repairs.extend(storage::repair_log(settings));
         storage::check_log(settings).map_err(into_send_sync)?;
+        // The node locks its log only later. A second process must fail before it touches the database.
+        let lock = Layout::of(&settings.data.join("raft")).lock();
+        if matches!(RealDisk.lock_read_only(&lock), Ok(Lock::InUse { by }) if by != process::id().to_string())
+        {
+            storage::open_log(settings).map_err(into_send_sync)?;
+        }
         let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
         if current.try_exists().map_err(failed("find", &current))? {
             if !note.exists() {
@@ -79,9 +87,13 @@ impl Directory {
     }
 
     /// Converts a failure of the disk to a [`StorageError`], from which the process derives its exit code.
-    pub(super) fn start_error(&self, error: StateMachineError) -> StateMachineError {
+    pub(super) fn storage_error(
+        &self,
+        operation: &'static str,
+        error: StateMachineError,
+    ) -> StateMachineError {
         match error.downcast_ref::<StoreError>().and_then(|it| it.io_kind) {
-            Some(kind) => failed("open", &self.path.join(CURRENT))(io::Error::new(kind, error)).into(),
+            Some(kind) => failed(operation, &self.path.join(CURRENT))(io::Error::new(kind, error)).into(),
             None => error,
         }
     }
@@ -100,7 +112,7 @@ impl Directory {
         })?;
         // A crash during an install leaves this file, which only wastes space.
         let _ = remove(&self.path.join(UNFINISHED));
-        Ok(Database { redb, health, file })
+        Ok(Database::new(redb, health, file))
     }
 
     fn put_aside(&self, problem: &str, settings: &Settings) -> Result<(), StateMachineError> {
@@ -195,7 +207,7 @@ impl Directory {
             }
             health.guard(|| Ok(write.commit()?))?;
             if next.is_none() {
-                return Ok(Database { redb, health, file });
+                return Ok(Database::new(redb, health, file));
             }
         }
     }
