@@ -482,6 +482,7 @@ fn a_large_state_has_snapshots_and_comparisons_beside_0_1_2() {
     let mut upgrade = Upgrade::start(V0_1_2, Application::Counter);
     upgrade.post(1, "/raft/v1/write", &[], &json!(1_000_000));
     take_turns_on(&mut upgrade, 1);
+    take_turns_on(&mut upgrade, 2);
     upgrade.check_session();
 }
 

@@ -1,6 +1,6 @@
 //! `POST /raft/v1/compare`: lets every replica compute a digest of its state at the same entry.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use actix_web::web;
 use futures_util::future::join_all;
@@ -39,17 +39,19 @@ pub(crate) async fn compare(
     wanted: Result<web::Query<Wanted>, actix_web::Error>,
 ) -> Answer<Compared> {
     let in_turns = wanted.map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))?.in_turns;
-    let began = Instant::now();
-    let mut compared: Compared = ask_all(&target, in_turns).await?;
+    let allows_turns = Cell::new(in_turns);
+    let mut compared: Compared = ask_all(&target, &allows_turns).await?;
     for _ in 1..ATTEMPTS_MAX {
         if !compared.is_aligned() && compared.failed.is_empty() {
-            compared = ask_all(&target, in_turns && began.elapsed() < TURN_WAIT_MAX).await?;
+            compared = ask_all(&target, &allows_turns).await?;
         }
     }
     Ok(web::Json(compared))
 }
 
-async fn ask_all(target: &Target, in_turns: bool) -> Result<Compared, ApiError> {
+/// Clears `allows_turns` if another attempt with turns would fail, too.
+async fn ask_all(target: &Target, allows_turns: &Cell<bool>) -> Result<Compared, ApiError> {
+    let in_turns = allows_turns.get();
     let NodeStatus { members, .. } = target.member().await?;
     let group: GroupId = match target.group {
         Some(group) => group,
@@ -63,8 +65,9 @@ async fn ask_all(target: &Target, in_turns: bool) -> Result<Compared, ApiError> 
         false => {
             let ask = |question| target.ask(node, &members, question, DIGEST_TIMEOUT);
             match ask(if in_turns { Question::DigestInTurn(time) } else { Question::Digest(time) }).await {
-                // The node runs an older release.
+                // The node runs an older release, which joins no second round.
                 Err(error) if in_turns && error.error == ErrorKind::Unsupported => {
+                    allows_turns.set(false);
                     ask(Question::Digest(time)).await
                 }
                 outcome => outcome,
@@ -82,12 +85,13 @@ async fn ask_all(target: &Target, in_turns: bool) -> Result<Compared, ApiError> 
     }
     // With a large state, the leader digests a later entry, together with a follower that may be slower.
     let deadline = Instant::now() + began.elapsed().min(POLL_MAX);
-    while in_turns && !compared.is_aligned() && Instant::now() < deadline {
+    while allows_turns.get() && !compared.is_aligned() && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         compared.further = target.shared.survey(Some(group)).await.digests(group);
         for digests in compared.further.values_mut() {
             digests.retain(|digest| compared.digests.values().any(|it| it.last == digest.last));
         }
     }
+    allows_turns.update(|allows| allows && began.elapsed() < TURN_WAIT_MAX);
     Ok(compared)
 }

@@ -156,6 +156,11 @@ impl Database {
         })
     }
 
+    /// Drops the pending batches of a replaced file. Their commit could note damage that the new file lacks.
+    pub(super) fn discard(&self) {
+        self.lock().take();
+    }
+
     /// Makes all batches durable.
     pub(super) fn flush(&self) -> Result<(), StoreError> {
         let mut slot = self.lock();

@@ -158,7 +158,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         let database = self.directory.replace(records, &mut || reader.next_row());
         let database = database.map_err(|error| self.directory.storage_error("replace", error))?;
         match Latest::load::<S>(database) {
-            Ok(latest) => self.latest = latest,
+            Ok(latest) => std::mem::replace(&mut self.latest, latest).database.discard(),
             // An error would promise that the old file is still there. Instead, the node's `sync` fails next.
             Err(error) => drop(self.latest.database.health.fail_with(error)),
         }
