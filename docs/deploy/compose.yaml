@@ -13,6 +13,7 @@ x-settings: &settings
   RAFT_MEMBERS: 1=node1:7001,2=node2:7001,3=node3:7001
   RAFT_INSECURE: "true"
   RAFT_SELF_REPAIR: "true"
+  RAFT_HTTP_WORKERS: auto
   # After SIGTERM, /readyz fails for this long while the node still serves.
   RAFT_DRAIN_PERIOD_MS: "3000"
 

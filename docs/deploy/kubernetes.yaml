@@ -98,6 +98,8 @@ spec:
               value: "false"
             - name: RAFT_SELF_REPAIR
               value: "true"
+            - name: RAFT_HTTP_WORKERS
+              value: auto
             - name: RAFT_CLIENT_ADDRESSES
               value: 1=raft-1.raft:7001,2=raft-2.raft:7001,3=raft-3.raft:7001
             - name: RAFT_PEER_ADDRESS

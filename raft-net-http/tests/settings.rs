@@ -46,6 +46,15 @@ fn settings_have_defaults() {
 }
 
 #[test]
+fn automatic_http_workers_leave_one_core_to_raft() {
+    let cores = std::thread::available_parallelism().unwrap().get();
+    for auto in ["auto", " Auto\r", "\"auto\""] {
+        let settings = load(SMALLEST, &[("RAFT_HTTP_WORKERS", auto)], &[]).unwrap();
+        assert_eq!(settings.http_workers, (cores - 1).clamp(1, 8));
+    }
+}
+
+#[test]
 fn options_override_variables_and_both_override_the_file() {
     let file = format!("{SMALLEST}\nhttp_workers = 2\npending_writes_max = 10\npending_reads_max = 10");
     let environment =

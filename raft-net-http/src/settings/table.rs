@@ -4,18 +4,23 @@ use std::{
     collections::BTreeMap,
     fmt::Display,
     path::{Path, PathBuf},
+    thread::available_parallelism,
 };
 
 use raft_actor::{
     config::Config,
     types::{ClusterId, NodeId},
 };
+use raft_actor_protocol::parse_list;
 
 use super::{Definition, Settings, Values, backups::read_location, check::has_log};
 use crate::{Tls, Tokens};
 
 /// More threads would only compete for the processors, and the operating system may refuse to start them.
 const HTTP_WORKERS_MAX: usize = 256;
+
+/// A container without a CPU limit sees all cores of its host.
+const AUTO_WORKERS_MAX: usize = 8;
 
 /// The settings that are newer than a release. A program may have one of its own with such a name.
 const ADDED: &[&str] = &[
@@ -150,8 +155,9 @@ table! {
          This setting allows every address. Everyone who can reach the node can then read and change all\n\
          data, and remove nodes. With `tokens`, clients need a token, but others can still pretend to be a\n\
          node.";
-    new("http_workers", "1") => http_workers: bounded(values, name, 1, HTTP_WORKERS_MAX),
-        "Number of threads that serve HTTP, 1 to 256. Raft uses another thread.";
+    new("http_workers", "1") => http_workers: read_workers(values, name),
+        "Number of threads that serve HTTP, 1 to 256. Raft uses another thread. `auto` means one fewer\n\
+         than the available CPU cores, but at least 1 and at most 8.";
     new("body_bytes_max", "2097152") => body_bytes_max: values.size(name, 1),
         "Maximum size of a request body, in bytes. Larger requests are rejected.";
     optional("trace", "node1.trace") => trace: values.path(name),
@@ -272,6 +278,14 @@ fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTr
     let members = values.addresses(name, !has_log(data));
     // If a member could not be read, the later checks would only report that it is missing.
     if values.problems.len() == before { members } else { BTreeMap::new() }
+}
+
+fn read_workers(values: &mut Values, name: &str) -> usize {
+    let is_auto = |text: &str| matches!(&parse_list(text)[..], [word] if word.eq_ignore_ascii_case("auto"));
+    match values.take_text_if(name, is_auto) {
+        Some(_) => available_parallelism().map_or(1, |cores| (cores.get() - 1).clamp(1, AUTO_WORKERS_MAX)),
+        None => bounded(values, name, 1, HTTP_WORKERS_MAX),
+    }
 }
 
 /// Returns what `open` loads from the path in a setting, if it has one.
