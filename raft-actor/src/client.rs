@@ -280,7 +280,12 @@ impl<S: BatchStateMachine> Client<S> {
     {
         let Shared { config, runtime, window, .. } = &*self.0;
         let attempts = Attempts::new(runtime, config);
-        match timeout(runtime, config.deadline, window.next()).await {
+        // Only a write that must wait pays for a timer.
+        let number = match window.try_next() {
+            None => timeout(runtime, config.deadline, window.next()).await,
+            number => number,
+        };
+        match number {
             Some(number) => self.repeat(attempts, number, command).await,
             None => Err(attempts.deadline_exceeded()),
         }
@@ -491,7 +496,7 @@ struct SequenceWindow {
     /// The size of the window, which starts at the lowest sequence number in flight.
     width: u64,
     state: Mutex<WindowState>,
-    /// Wakes all writes that wait for a number when another write ends.
+    /// Wakes all writes that wait for a number when the oldest write ends.
     write_ended: Notify,
 }
 
@@ -559,7 +564,12 @@ struct InFlight<'a> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.window.lock().in_flight.remove(&self.sequence);
-        self.window.write_ended.notify_waiters();
+        let mut state = self.window.lock();
+        let was_oldest = state.lowest_in_flight() == self.sequence;
+        state.in_flight.remove(&self.sequence);
+        drop(state);
+        if was_oldest {
+            self.window.write_ended.notify_waiters();
+        }
     }
 }

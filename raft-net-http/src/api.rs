@@ -4,6 +4,8 @@
 //! [`raft_actor_protocol::requests`] describes the requests. `raft_actor_client::connect` returns a client
 //! for them, and `curl` can send them, too. [`ShardApi`] has the same routes for a sharded application.
 
+mod batch;
+mod call;
 mod format;
 mod json_fields;
 mod route;
@@ -18,7 +20,7 @@ use actix_web::{
     web::{self, Bytes},
 };
 use raft_actor::{
-    Consistency, Encoding, Groups, ReadError, WriteError,
+    Encoding, Groups, ReadError, WriteError,
     client::Connection,
     node::Node,
     sessions::{SessionLimits, SessionOutput, Sessions},
@@ -28,16 +30,14 @@ use raft_actor::{
 use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
-    requests::{
-        CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, OpenSession, OpenedSession, QUERY_PATH,
-        SESSION_PATH, WRITE_PATH,
-    },
+    requests::{CLUSTER_HEADER, GROUP_HEADER, OpenSession, OpenedSession, SESSION_PATH},
 };
 use serde::Serialize;
 
 use self::{
+    call::{Call, Operation, Replied, Reply, operation},
     format::Format,
-    route::{Handler, Routes, handler},
+    route::{Routes, handler},
     session::{LimitsMax, header},
 };
 pub use self::{
@@ -54,7 +54,7 @@ pub struct Api<S: BatchStateMachine> {
     shared: Arc<Shared<S>>,
     guard: RequestGuard,
     limits_max: LimitsMax,
-    query_route: fn(Arc<Shared<S>>) -> Handler,
+    query_route: fn(Arc<Shared<S>>) -> Operation,
 }
 
 struct Shared<S: BatchStateMachine> {
@@ -92,7 +92,7 @@ impl<S: Queries> Api<S> {
     }
 
     fn for_nodes(nodes: Nodes<Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
-        Api::with_query_route(nodes, endpoint, |shared| handler(shared, query::<S>))
+        Api::with_query_route(nodes, endpoint, |shared| operation(shared, query::<S>))
     }
 }
 
@@ -106,7 +106,7 @@ impl<S: BatchStateMachine> Api<S> {
     fn with_query_route(
         nodes: Nodes<Node<Sessions<S>>>,
         endpoint: &Endpoint,
-        query_route: fn(Arc<Shared<S>>) -> Handler,
+        query_route: fn(Arc<Shared<S>>) -> Operation,
     ) -> Api<S> {
         let shared = Shared { nodes, node_id: endpoint.node, cluster_id: endpoint.cluster_id() };
         Api {
@@ -141,8 +141,8 @@ impl<S: BatchStateMachine> Api<S> {
         let Api { shared, guard, limits_max, query_route } = self.clone();
         move |config| {
             let mut routes = Routes { config, node: shared.node_id };
-            routes.post(WRITE_PATH, &guard, handler(shared.clone(), write::<S>));
-            routes.post(QUERY_PATH, &guard, query_route(shared.clone()));
+            let write = operation(shared.clone(), write::<S>);
+            routes.calls(shared.cluster_id, &guard, write, query_route(shared.clone()));
             routes.post(SESSION_PATH, &guard, handler((shared, limits_max), open_session::<S>));
         }
     }
@@ -160,12 +160,10 @@ impl<S: BatchStateMachine> Clone for Api<S> {
 }
 
 impl<S: BatchStateMachine> Shared<S> {
-    /// Returns the format of a request, and the node of its group. Fails if the request is meant for another
-    /// cluster.
-    fn check(&self, request: &HttpRequest) -> Result<(Format, Selected<'_, S>), Failure> {
-        let format = check(request, self.cluster_id, self.node_id)?;
+    /// Returns the node of the group that a request names.
+    fn select(&self, request: &HttpRequest) -> Result<Selected<'_, S>, Failure> {
         let named = header(request.headers(), GROUP_HEADER).map_err(invalid)?.map(GroupId);
-        Ok((format, self.nodes.select(named)?))
+        Ok(self.nodes.select(named)?)
     }
 }
 
@@ -222,20 +220,22 @@ fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::Invalid, message)
 }
 
-async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
-    let (format, node) = shared.check(&request)?;
-    write_answer(format, &submit(&node, &request, format.decode_for::<S, _>(body)?).await?)
+async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
+    let (node, command) = (shared.select(&call.request)?, call.format.decode_for::<S, _>(body)?);
+    let output = output_of(&call.request, write_in(&node, call.session()?, command).await?)?;
+    Ok(Reply { body: encode_output(call.format, &output)?, leader: None })
 }
 
-async fn query<S: Queries>(shared: Arc<Shared<S>>, request: HttpRequest, body: Body) -> Answer {
-    let (format, node) = shared.check(&request)?;
-    let (consistency, query) = (consistency(&request)?, format.decode_for::<S, _>(body)?);
-    query_answer(format, Connection::<S>::query(&*node, consistency, query).await)
+async fn query<S: Queries>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
+    let node = shared.select(&call.request)?;
+    let (consistency, query) = (call.consistency()?, call.format.decode_for::<S, _>(body)?);
+    let answer = Connection::<S>::query(&*node, consistency, query).await;
+    Ok(Reply { body: encode_answer(call.format, answer)?, leader: None })
 }
 
-fn refuse_queries() -> Handler {
+fn refuse_queries() -> Operation {
     let message = "this application serves no queries; implement `Queries`, and call `Service::with_queries`";
-    handler(message, async |message, _, _| Err(invalid(message).into()))
+    operation(message, async |message, _, _| Err(invalid(message).into()))
 }
 
 async fn open_session<S: BatchStateMachine>(
@@ -243,7 +243,7 @@ async fn open_session<S: BatchStateMachine>(
     request: HttpRequest,
     body: Body,
 ) -> Answer {
-    let (format, node) = shared.check(&request)?;
+    let (format, node) = (check(&request, shared.cluster_id, shared.node_id)?, shared.select(&request)?);
     let open = limits_max.open_command(open_request(format, body)?).map_err(invalid)?;
     // Unlike `Node::write`, the connection keeps new sessions from evicting each other.
     session_answer(format, shared.cluster_id, Connection::<S>::write(&*node, open).await)
@@ -251,6 +251,11 @@ async fn open_session<S: BatchStateMachine>(
 
 /// Returns the format of a request. Fails if the request is meant for another cluster.
 fn check(request: &HttpRequest, ours: ClusterId, node: NodeId) -> Result<Format, Failure> {
+    check_cluster(request, ours, node)?;
+    Format::of(request)
+}
+
+fn check_cluster(request: &HttpRequest, ours: ClusterId, node: NodeId) -> Result<(), Failure> {
     match header(request.headers(), CLUSTER_HEADER).map_err(invalid)? {
         Some(theirs) if ClusterId(theirs) != ours => {
             let message = format!(
@@ -259,15 +264,8 @@ fn check(request: &HttpRequest, ours: ClusterId, node: NodeId) -> Result<Format,
             );
             Err(ApiError::new(ErrorKind::WrongCluster, message).into())
         }
-        _ => Format::of(request),
+        _ => Ok(()),
     }
-}
-
-fn consistency(request: &HttpRequest) -> Result<Consistency, Failure> {
-    let text: Option<String> = header(request.headers(), CONSISTENCY_HEADER).map_err(invalid)?;
-    text.as_deref()
-        .map_or(Ok(Consistency::Linearizable), raft_actor_protocol::parse_consistency)
-        .map_err(|error| invalid(format!("the header {CONSISTENCY_HEADER} is not valid: {error}")).into())
 }
 
 fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Failure> {
@@ -280,15 +278,19 @@ fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Fa
     }
 }
 
-fn write_answer(format: Format, output: &impl Serialize) -> Answer {
-    format.answer(output).map_err(|error| {
+fn encode_output(format: Format, output: &impl Serialize) -> Result<Vec<u8>, Failure> {
+    format.encode(output).map_err(|error| {
         let message = format!("the write was applied, but its output can't be written as {format}: {error}");
         ApiError::new(ErrorKind::AnswerGone, message).into()
     })
 }
 
 fn query_answer(format: Format, result: Result<impl Serialize, ReadError>) -> Answer {
-    format.answer(&result?).map_err(|error| {
+    Ok(format.response(encode_answer(format, result)?))
+}
+
+fn encode_answer(format: Format, result: Result<impl Serialize, ReadError>) -> Result<Vec<u8>, Failure> {
+    format.encode(&result?).map_err(|error| {
         let message = format!("the answer can't be written as {format}: {error}; use another encoding");
         ApiError::new(ErrorKind::Unsupported, message).into()
     })
@@ -312,7 +314,7 @@ fn open_request(format: Format, body: Body) -> Result<OpenSession, Failure> {
 }
 
 fn opened_answer(format: Format, opened: OpenedSession) -> Answer {
-    format.answer(&opened).map_err(|error| ApiError::new(ErrorKind::Unknown, error).into())
+    Ok(format.response(format.encode(&opened).map_err(|error| ApiError::new(ErrorKind::Unknown, error))?))
 }
 
 /// Returns the error for a command that was refused. Every other output belongs to another kind of command,

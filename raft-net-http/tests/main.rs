@@ -2,6 +2,7 @@
 
 mod api;
 mod backup_settings;
+mod batches;
 mod certificate_files;
 mod endpoint;
 mod fuzz;

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
-use tokio::sync::Mutex;
+use tokio::sync::RwLock;
 
 use super::{Sharded, ShardedNode, concurrent, shard_of_command, shard_of_query};
 use crate::{
@@ -31,7 +31,7 @@ struct Shared<S: Sharded> {
 
 struct ShardSession<S: Sharded> {
     cluster: Cluster<S>,
-    client: Mutex<Option<Client<S>>>,
+    client: RwLock<Option<Client<S>>>,
 }
 
 impl<S: Sharded> ShardClient<S> {
@@ -58,7 +58,7 @@ impl<S: Sharded> ShardClient<S> {
         config: ClientConfig,
     ) -> ShardClient<S> {
         let session =
-            |shard| ShardSession { cluster: Cluster::new(connect(shard)), client: Mutex::new(None) };
+            |shard| ShardSession { cluster: Cluster::new(connect(shard)), client: RwLock::new(None) };
         let shards = (0..shards.max(1)).map(ShardId).map(session).collect();
         ShardClient(Arc::new(Shared { runtime, config, shards }))
     }
@@ -131,8 +131,14 @@ impl<S: Sharded> ShardClient<S> {
     async fn session(&self, shard: ShardId, expired: Option<SessionId>) -> Result<Client<S>, ClientError> {
         let Shared { runtime, config, shards } = &*self.0;
         let ShardSession { cluster, client } = &shards[shard.0 as usize];
+        // The usual call needs no timer, and does not queue behind others.
+        if expired.is_none()
+            && let Ok(Some(client)) = client.try_read().as_deref()
+        {
+            return Ok(client.clone());
+        }
         let open = async {
-            let mut client = client.lock().await;
+            let mut client = client.write().await;
             if let Some(client) = client.as_ref().filter(|client| Some(client.session()) != expired) {
                 return Ok(client.clone());
             }

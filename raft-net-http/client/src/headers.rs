@@ -9,9 +9,12 @@ use raft_actor::{
     sessions::SessionId,
     types::{ClusterId, GroupId, ShardId},
 };
-use raft_actor_protocol::requests::{
-    CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, LOWEST_AWAITED_HEADER, SEQUENCE_HEADER, SESSION_HEADER,
-    SHARD_HEADER,
+use raft_actor_protocol::{
+    batch::ItemHead,
+    requests::{
+        CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, LOWEST_AWAITED_HEADER, SEQUENCE_HEADER,
+        SESSION_HEADER, SHARD_HEADER,
+    },
 };
 
 #[derive(Clone, Debug, Default)]
@@ -28,6 +31,20 @@ pub(crate) struct Headers {
 }
 
 impl Headers {
+    /// Returns the headers that differ between the items of a batch.
+    pub(crate) fn of_item(&self) -> ItemHead {
+        ItemHead {
+            shard: self.shard.map(|id| id.0),
+            session: self.session.map(|id| id.0),
+            sequence: self.sequence,
+            lowest_awaited: self.lowest_awaited,
+            consistency: self
+                .consistency
+                .filter(|it| *it != Consistency::Linearizable)
+                .map(|it| it.to_string()),
+        }
+    }
+
     /// Adds the headers that are set. ureq and hyper use the same type of map.
     pub(crate) fn add_to(self, map: &mut HeaderMap) {
         let text = |it: Consistency| it.to_string().try_into().expect("a consistency is printable");

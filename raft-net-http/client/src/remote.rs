@@ -3,6 +3,11 @@
 //! The client itself repeats requests and finds a node that answers. A connection sends each request once,
 //! and decides what its answer proves. Only an answer of a node proves that a write was not applied. A proxy
 //! can answer with any status after it has passed the request on.
+//!
+//! Concurrent calls to a node share requests, also across shards.
+
+mod batch;
+mod batcher;
 
 use std::{
     collections::BTreeMap,
@@ -38,8 +43,10 @@ use raft_actor::{
     state_machine::{Queries, StateMachineError},
     types::{ClusterId, GroupId, NodeId, ShardId},
 };
+use raft_actor_protocol::batch::{QUERIES_MAX, WRITES_MAX};
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::{batch::Delivery, batcher::Batcher};
 #[cfg(feature = "tls")]
 use crate::certificates::{ClientCertificates, CredentialError, at};
 use crate::{
@@ -116,7 +123,7 @@ pub async fn connect_sharded<S: Sharded>(
     // Shards start with different nodes, so the client soon knows the id of each one.
     let connect = |shard: ShardId| {
         let in_turn = nodes.iter().cycle().skip(shard.0 as usize % nodes.len()).take(nodes.len());
-        in_turn.map(|node| Arc::new(node.for_shard(shard)) as Arc<dyn Connection<S>>).collect()
+        in_turn.map(|node| Arc::new(node.for_shard(Some(shard))) as Arc<dyn Connection<S>>).collect()
     };
     let mut last = ReadError::Unreachable { reason: "the list of addresses is empty".to_owned() };
     let start = Instant::now();
@@ -231,7 +238,8 @@ impl ConnectOptions {
         });
         let connect = |address: String| {
             let (node, leader) = (Arc::default(), AtomicU64::new(0));
-            RemoteNode { address, node, shard: None, leader, shared: shared.clone() }
+            let batchers = [Batcher::new(WRITE_PATH, WRITES_MAX), Batcher::new(QUERY_PATH, QUERIES_MAX)];
+            RemoteNode { address, node, shard: None, leader, batchers, shared: shared.clone() }
         };
         let connections = endpoints(addresses).into_iter().map(connect).collect();
         (Arc::new(TokioRuntime::current()), connections, self.config)
@@ -279,6 +287,7 @@ struct RemoteNode {
     shard: Option<ShardId>,
     /// The leader of the shard in the last answer, or 0.
     leader: AtomicU64,
+    batchers: [Arc<Batcher>; 2],
     shared: Arc<Shared>,
 }
 
@@ -299,6 +308,7 @@ fn content_type(encoding: Encoding) -> &'static str {
 }
 
 /// Why a request has failed.
+#[derive(Clone)]
 enum Failure {
     /// The node has not received the request.
     NotSent(String),
@@ -313,9 +323,16 @@ enum Failure {
 }
 
 impl RemoteNode {
-    fn for_shard(&self, shard: ShardId) -> RemoteNode {
+    fn for_shard(&self, shard: Option<ShardId>) -> RemoteNode {
         let (address, node, shared) = (self.address.clone(), self.node.clone(), self.shared.clone());
-        RemoteNode { address, node, shard: Some(shard), leader: AtomicU64::new(0), shared }
+        RemoteNode {
+            address,
+            node,
+            shard,
+            leader: AtomicU64::new(0),
+            batchers: self.batchers.clone(),
+            shared,
+        }
     }
 
     /// Returns the headers that every request to this node has.
@@ -334,20 +351,69 @@ impl RemoteNode {
         headers: Headers,
         Body { encoding, bytes }: Body,
     ) -> Result<T, Failure> {
-        let not_sent = |reason: String| Failure::NotSent(format!("{}: {reason}", self.address));
         let body = bytes.map_err(|error| {
             // Another attempt would fail, too.
             let message = format!("cannot encode the request: {error}");
             Failure::Answer(ApiError::new(ErrorKind::Invalid, message))
         })?;
+        let body = self.call(path, headers, encoding, body).await?;
+        let value: Result<T, StateMachineError> = match encoding {
+            // Postcard has no names. Extra bytes are the only sign of another version of the types.
+            Encoding::Postcard => encoding.decode_request(&body),
+            _ => encoding.decode(&body),
+        };
+        value.map_err(|_| Failure::NoNode(StatusCode::OK))
+    }
+
+    /// Sends an encoded request, in a batch if other calls are in flight.
+    async fn call(
+        &self,
+        path: &str,
+        headers: Headers,
+        encoding: Encoding,
+        body: Bytes,
+    ) -> Result<Bytes, Failure> {
+        let batcher = self.batchers.iter().find(|batcher| batcher.path == path);
+        let _in_flight = batcher.map(|batcher| batcher.count_call());
+        if let Some(delivery) = batcher.and_then(|it| it.enqueue(self, encoding, headers.of_item(), &body)) {
+            match delivery.await.map_err(|_| Failure::Broken)? {
+                Delivery::Success { body, leader } => {
+                    self.leader.store(leader.unwrap_or(0), Ordering::Relaxed);
+                    return Ok(body);
+                }
+                Delivery::Failure(failure) => {
+                    self.leader.store(0, Ordering::Relaxed);
+                    return Err(failure);
+                }
+                Delivery::SendAlone => {}
+            }
+        }
+        // The box keeps the futures of batched calls small.
+        Box::pin(async {
+            let response = self.post(path, headers, content_type(encoding), body).await?;
+            let (status, is_success) = (response.status(), is_success(&response, content_type(encoding)));
+            let body = response.into_body().collect().await.map_err(|_| Failure::Broken)?.to_bytes();
+            if is_success { Ok(body) } else { Err(failure_in(path, status, &body)) }
+        })
+        .await
+    }
+
+    async fn post(
+        &self,
+        path: &str,
+        headers: Headers,
+        content_type: &str,
+        body: Bytes,
+    ) -> Result<Response<Incoming>, Failure> {
+        let not_sent = |reason: String| Failure::NotSent(format!("{}: {reason}", self.address));
         let http = &self.shared.http;
         let url = url(&self.address, !matches!(http, Http::Plain(_)), path).map_err(not_sent)?;
-        let request = Request::post(url).header(CONTENT_TYPE, content_type(encoding)).body(Full::from(body));
+        let request = Request::post(url).header(CONTENT_TYPE, content_type).body(Full::from(body));
         let mut request = request.map_err(|error| not_sent(error.to_string()))?;
         headers.add_to(request.headers_mut());
         let answer = http.send(request).await.map_err(|error| self.failure(&error))?;
         self.remember_node(answer.headers());
-        read_answer(path, encoding, answer).await
+        Ok(answer)
     }
 
     /// Sends a request that changes nothing.
@@ -503,29 +569,20 @@ fn write_failure<O>(failure: Failure) -> Result<SessionOutput<O>, WriteError> {
     Ok(SessionOutput::Refused(refused))
 }
 
-async fn read_answer<T: Serialize + DeserializeOwned>(
-    path: &str,
-    encoding: Encoding,
-    answer: Response<Incoming>,
-) -> Result<T, Failure> {
-    let status = answer.status();
-    let is_encoded = answer.headers().get(CONTENT_TYPE).is_some_and(|name| name == content_type(encoding));
-    let body = answer.into_body().collect().await.map_err(|_| Failure::Broken)?.to_bytes();
-    if status == StatusCode::OK && is_encoded {
-        let value: Result<T, StateMachineError> = match encoding {
-            // Postcard has no names. Extra bytes are the only sign of another version of the types.
-            Encoding::Postcard => encoding.decode_request(&body),
-            _ => encoding.decode(&body),
-        };
-        return value.map_err(|_| Failure::NoNode(status));
-    }
-    let Outcome { error, is_explicit, .. } = Outcome::of(path, status.as_u16(), &body);
+fn is_success(response: &Response<Incoming>, content_type: &str) -> bool {
+    response.status() == StatusCode::OK
+        && response.headers().get(CONTENT_TYPE).is_some_and(|name| name == content_type)
+}
+
+/// Decides what a response other than a success proves.
+fn failure_in(path: &str, status: StatusCode, body: &[u8]) -> Failure {
+    let Outcome { error, is_explicit, .. } = Outcome::of(path, status.as_u16(), body);
     // A proxy that limits the rate of requests does not know the field `done`.
-    Err(if is_explicit || error.error == ErrorKind::Overloaded {
+    if is_explicit || error.error == ErrorKind::Overloaded {
         Failure::Answer(error)
     } else {
         Failure::NoNode(status)
-    })
+    }
 }
 
 /// Returns the innermost cause of an error, for example "Connection refused".

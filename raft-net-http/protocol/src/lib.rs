@@ -11,6 +11,8 @@
 //! * [`certificates`] describes the certificates of nodes and clients, and [`tokens`] the tokens of clients.
 
 mod auth;
+#[doc(hidden)]
+pub mod batch;
 pub mod changes;
 pub mod cluster;
 mod compat;

@@ -187,6 +187,7 @@ async fn mounted_routes_check_their_callers_and_leave_the_others_alone() {
         (&with_tokens, local, "GET /metrics", &[], 401),
         (&with_tokens, remote, "GET /metrics", &[&*viewer], 200),
         (&with_tokens, remote, "POST /raft/v1/write", &[&*viewer], 403),
+        (&with_tokens, remote, "POST /raft/v1/write", &[&*viewer, "content-type: application/x-ndjson"], 403),
         (&with_tokens, remote, "GET /raft/page.js", &[], 200),
         (&with_tls, local, "GET /metrics", &[], 403),
     ] {

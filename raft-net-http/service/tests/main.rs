@@ -1,6 +1,7 @@
 //! Tests of services in this process. The package `docs` runs programs that call `Service::start`.
 
 mod axum_bodies;
+mod batches;
 mod board;
 mod browser;
 mod divergence;

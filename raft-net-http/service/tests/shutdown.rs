@@ -73,6 +73,21 @@ async fn idle_connections_do_not_delay_a_shutdown() {
     }
 }
 
+#[test]
+fn a_node_keeps_running_until_a_batch_has_its_last_result() {
+    let [one, two] = [1, 2].map(|_| crate::ports::reserve().to_string());
+    let members = format!("1={one},2={two}");
+    let node = Child::spawn(SERVERS[0], one, &[("members", &members)]);
+    let items = concat!("bad\n", r#"{"body":{"type":"Add","key":"a","amount":7}}"#);
+    let headers = ["content-type: application/x-ndjson", &format!("content-length: {}", items.len())];
+    let mut stream = node.open();
+    stream.write_all((head("POST /raft/v1/write", &headers) + items).as_bytes()).unwrap();
+    read_until(&mut stream, "}}\n");
+    node.process.signal("TERM");
+    let _quorum = Child::spawn(SERVERS[0], two, &[("members", &members), ("node_id", "2")]);
+    read_until(&mut stream, r#"{"index":1,"result":7}"#);
+}
+
 /// A node in a process of its own.
 struct Child {
     process: Process,
@@ -82,17 +97,21 @@ struct Child {
 }
 
 impl Child {
-    fn start((framework, has_tls): (Framework, bool), flags: &[(&str, &str)]) -> Child {
-        let (directory, address) = (with_certificates(), crate::ports::reserve().to_string());
+    fn start(server: (Framework, bool), flags: &[(&str, &str)]) -> Child {
+        let child = Child::spawn(server, crate::ports::reserve().to_string(), flags);
+        assert_eq!(exchange(child.open(), "POST /add", &[], "a").parts(), (200, "1"));
+        child
+    }
+
+    fn spawn((framework, has_tls): (Framework, bool), address: String, flags: &[(&str, &str)]) -> Child {
+        let directory = with_certificates();
         let certs = directory.path().join("node-1").display().to_string();
         let own = [("address", address.as_str()), ("certs", if has_tls { &certs } else { "" })];
         let task = (framework as usize, directory.path().join("data"), [&own, flags].concat());
         let mut command = Command::new(env::current_exe().unwrap());
         command.args(["--exact", "shutdown::idle_connections_do_not_delay_a_shutdown"]);
         command.env("CHILD_TASK", serde_json::to_string(&task).unwrap()).stdout(Stdio::null());
-        let child = Child { process: Process::spawn(&mut command).unwrap(), address, directory, has_tls };
-        assert_eq!(exchange(child.open(), "POST /add", &[], "a").parts(), (200, "1"));
-        child
+        Child { process: Process::spawn(&mut command).unwrap(), address, directory, has_tls }
     }
 
     fn open(&self) -> Box<dyn Stream> {

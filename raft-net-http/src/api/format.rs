@@ -64,20 +64,27 @@ impl Format {
         decoded.map_err(|error| unreadable(&error))
     }
 
-    /// Returns an answer with this value. Fails if JSON can't represent the value.
-    pub(super) fn answer(self, value: &impl Serialize) -> Result<HttpResponse, String> {
-        let (content_type, body) = match self {
-            Format::Json => {
-                let mut body = serde_json::to_vec(value).map_err(|error| error.to_string())?;
-                body.push(b'\n');
-                (JSON, body)
-            }
-            Format::Postcard => (POSTCARD, postcard::to_allocvec(value).map_err(|error| error.to_string())?),
+    /// Fails if the format can't represent the value.
+    pub(super) fn encode(self, value: &impl Serialize) -> Result<Vec<u8>, String> {
+        match self {
+            Format::Json => serde_json::to_vec(value).map_err(|error| error.to_string()),
+            Format::Postcard => postcard::to_allocvec(value).map_err(|error| error.to_string()),
             Format::MessagePack => {
-                (MESSAGE_PACK, Encoding::MessagePack.encode(value).map_err(|error| error.to_string())?.into())
+                Ok(Encoding::MessagePack.encode(value).map_err(|error| error.to_string())?.into())
             }
+        }
+    }
+
+    pub(super) fn response(self, mut body: Vec<u8>) -> HttpResponse {
+        let content_type = match self {
+            Format::Json => {
+                body.push(b'\n');
+                JSON
+            }
+            Format::Postcard => POSTCARD,
+            Format::MessagePack => MESSAGE_PACK,
         };
-        Ok(response(content_type, body))
+        HttpResponse::Ok().content_type(content_type).body(body)
     }
 }
 
@@ -95,11 +102,7 @@ pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Fail
     Err(invalid(message).into())
 }
 
-fn response(content_type: &str, body: Vec<u8>) -> HttpResponse {
-    HttpResponse::Ok().content_type(content_type).body(body)
-}
-
-fn complete(body: Body) -> Result<Bytes, ApiError> {
+pub(super) fn complete(body: Body) -> Result<Bytes, ApiError> {
     body.map_err(|error| match error.as_response_error().status_code() {
         StatusCode::PAYLOAD_TOO_LARGE => {
             let message = "the request is too large; split it, or raise `body_bytes_max` on every node";

@@ -7,10 +7,17 @@ use std::sync::Arc;
 
 use actix_web::{HttpRequest, Resource, Route, guard, middleware::DefaultHeaders, web};
 use futures_util::future::LocalBoxFuture;
-use raft_actor::types::NodeId;
-use raft_actor_protocol::requests::FROM_HEADER;
+use raft_actor::types::{ClusterId, NodeId};
+use raft_actor_protocol::{
+    batch::{QUERIES_MAX, WRITES_MAX},
+    requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH},
+};
 
-use super::{Answer, Body};
+use super::{
+    Answer, Body, Format, batch,
+    call::{Call, Operation},
+    check_cluster,
+};
 use crate::RequestGuard;
 
 pub(super) type Handler = Arc<dyn Fn(HttpRequest, Body) -> LocalBoxFuture<'static, Answer> + Send + Sync>;
@@ -30,6 +37,37 @@ pub(super) struct Routes<'a> {
 }
 
 impl Routes<'_> {
+    /// Adds the routes for writes and queries. Each accepts single requests and batches.
+    pub(super) fn calls(
+        &mut self,
+        cluster: ClusterId,
+        callers: &RequestGuard,
+        write: Operation,
+        query: Operation,
+    ) {
+        let node = self.node;
+        for (path, items_max, operation) in
+            [(WRITE_PATH, WRITES_MAX, write), (QUERY_PATH, QUERIES_MAX, query)]
+        {
+            let handle = move |request: HttpRequest, body: Body| {
+                let operation = operation.clone();
+                async move {
+                    check_cluster(&request, cluster, node)?;
+                    let format = match Format::of(&request) {
+                        Ok(format) => format,
+                        Err(unknown) => {
+                            let format = batch::format_of(&request).ok_or(unknown)?;
+                            return Box::pin(batch::serve(&operation, items_max, format, request, body))
+                                .await;
+                        }
+                    };
+                    Ok(operation(Call { request, format, item: None }, body).await?.into_response(format))
+                }
+            };
+            self.add(web::resource(path).post(handle), callers);
+        }
+    }
+
     pub(super) fn post(&mut self, path: &str, callers: &RequestGuard, handler: Handler) {
         let handle = move |request: HttpRequest, body: Body| handler(request, body);
         self.add(web::resource(path).post(handle), callers);

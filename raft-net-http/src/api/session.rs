@@ -83,7 +83,14 @@ impl SessionHeaders {
     /// The text says which header is wrong.
     pub fn read(headers: &HeaderMap) -> Result<SessionHeaders, String> {
         let (session, sequence) = (header(headers, SESSION_HEADER)?, header(headers, SEQUENCE_HEADER)?);
-        let lowest_awaited: Option<u64> = header(headers, LOWEST_AWAITED_HEADER)?;
+        SessionHeaders::new(session, sequence, header(headers, LOWEST_AWAITED_HEADER)?)
+    }
+
+    pub(super) fn new(
+        session: Option<u64>,
+        sequence: Option<u64>,
+        lowest_awaited: Option<u64>,
+    ) -> Result<SessionHeaders, String> {
         let (session, sequence): (u64, u64) = match (session, sequence, lowest_awaited) {
             (Some(session), Some(sequence), _) => (session, sequence),
             (None, None, None) => return Ok(SessionHeaders(None)),

@@ -2,11 +2,7 @@
 
 use std::sync::Arc;
 
-use actix_web::{
-    HttpMessage, HttpRequest, HttpResponse,
-    http::header::{HeaderName, HeaderValue},
-    web,
-};
+use actix_web::{HttpMessage, HttpRequest, web};
 use raft_actor::{
     ClusterId, GroupId, ReadError, ShardId, Sharded, ShardedNode,
     sessions::SessionLimits,
@@ -16,15 +12,16 @@ use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
     requests::{
-        FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, LEADER_HEADER, OPEN_SHARD_PATH, QUERY_PATH,
-        SESSION_PATH, SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH, WRITE_PATH,
+        FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, OPEN_SHARD_PATH, SESSION_PATH, SHARD_COUNT_PATH,
+        SHARD_HEADER, SHARDS_PATH,
     },
 };
 use serde::Deserialize;
 
 use super::{
-    Answer, Body, Failure, Format, LimitsMax, Routes, SessionHeaders, check, checked, consistency, handler,
-    header, invalid, open_request, output_of, query_answer, session_answer, write_answer,
+    Answer, Body, Call, Failure, Format, LimitsMax, Replied, Reply, Routes, check, checked, encode_answer,
+    encode_output, handler, header, invalid, open_request, operation, output_of, query_answer,
+    session_answer,
 };
 use crate::{Endpoint, RequestGuard};
 
@@ -69,8 +66,8 @@ impl<S: Sharded> ShardApi<S> {
         let (ShardApi { shared, guard: clients, limits_max }, map_routes) = (self.clone(), self.map_routes());
         move |config| {
             let mut routes = Routes { config, node: shared.node.id() };
-            routes.post(WRITE_PATH, &clients, handler(shared.clone(), write::<S>));
-            routes.post(QUERY_PATH, &clients, handler(shared.clone(), query::<S>));
+            let write = operation(shared.clone(), write::<S>);
+            routes.calls(shared.cluster_id, &clients, write, operation(shared.clone(), query::<S>));
             routes.post(SESSION_PATH, &clients, handler((shared, limits_max), open_session::<S>));
             map_routes(config);
         }
@@ -110,35 +107,27 @@ impl<S: Sharded> Shared<S> {
     async fn shard_of(&self, command: &S::Command) -> Result<ShardId, ApiError> {
         Ok(shard_of_command::<S>(command, self.node.shard_count().await?)?)
     }
-
-    fn add_leader(&self, shard: ShardId, mut answer: HttpResponse) -> HttpResponse {
-        if let Some(leader) = self.node.leader_of(shard) {
-            answer.headers_mut().insert(HeaderName::from_static(LEADER_HEADER), HeaderValue::from(leader.0));
-        }
-        answer
-    }
 }
 
-async fn write<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
-    let (format, shard) = shared.check(&request)?;
-    let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    let command = checked::<S>(format.decode_for::<S, _>(body)?)?;
+async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
+    let (shard, session) = (call.shard()?, call.session()?);
+    let command = checked::<S>(call.format.decode_for::<S, _>(body)?)?;
     let shard = match shard {
         None if !session.is_in_session() => shared.shard_of(&command).await?,
         _ => shard.ok_or_else(ApiError::shard_required)?,
     };
     let output = session.write_with::<S, _>(command, |write| shared.node.write_to(shard, write)).await?;
-    let output = output_of(&request, output)?;
-    Ok(shared.add_leader(shard, write_answer(format, &output)?))
+    let body = encode_output(call.format, &output_of(&call.request, output)?)?;
+    Ok(Reply { body, leader: shared.node.leader_of(shard) })
 }
 
-async fn query<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
-    let (format, shard) = shared.check(&request)?;
-    let (consistency, query) = (consistency(&request)?, format.decode_for::<S, _>(body)?);
+async fn query<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
+    let (shard, consistency) = (call.shard()?, call.consistency()?);
+    let query = call.format.decode_for::<S, _>(body)?;
     let shards = shared.node.shard_count().await?;
     let shard = shard.map_or_else(|| shard_of_query::<S>(&query, shards), Ok)?;
     let answer = shared.node.query_in(shard, consistency, query).await;
-    Ok(shared.add_leader(shard, query_answer(format, answer)?))
+    Ok(Reply { body: encode_answer(call.format, answer)?, leader: shared.node.leader_of(shard) })
 }
 
 async fn open_session<S: Sharded>(

@@ -1,6 +1,8 @@
 //! Moves the clients away from a node that is about to stop, while it still serves them.
 
 use std::{
+    cell::Cell,
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
@@ -76,10 +78,20 @@ impl Drain {
             if pending.drain.has_begun.load(SeqCst) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
             }
-            Ok(pending.drain.event_streams.track(response))
+            let unfinished = response.response_mut().extensions_mut().remove::<Unfinished>();
+            let response = pending.drain.event_streams.track(response);
+            if let Some(Unfinished(slot)) = unfinished {
+                slot.set(Some(pending));
+            }
+            Ok(response)
         }
     }
 }
+
+/// An extension of a response whose body still needs the node. The request counts until the body drops its
+/// clone.
+#[derive(Clone, Default)]
+pub(crate) struct Unfinished(Rc<Cell<Option<Pending>>>);
 
 /// A request whose handler has not returned.
 struct Pending {

@@ -3,7 +3,7 @@
 mod admission;
 mod bind;
 pub mod connections;
-mod drain;
+pub(crate) mod drain;
 mod embedded;
 mod event_streams;
 pub(crate) mod exit;
@@ -11,7 +11,7 @@ pub mod guard;
 mod hangup;
 mod listen;
 mod other_server;
-mod panics;
+pub(crate) mod panics;
 pub(crate) mod resources;
 pub mod run;
 mod signals;

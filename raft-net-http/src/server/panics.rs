@@ -40,11 +40,16 @@ pub(super) fn catch_panics<S: Service<ServiceRequest, Error = Error>>(
     }
 }
 
-fn report(method: &Method, path: &str, panic: &(dyn Any + Send)) -> Error {
+/// Logs a panic, and returns the error for the client.
+pub(crate) fn report_panic(method: &Method, path: &str, panic: &(dyn Any + Send)) -> Failure {
     let text: &str = panic_message(panic);
     tracing::error!(target: LOG_TARGET, %method, path, panic = text, "a handler has panicked");
     // The handler may have submitted a write.
-    let mut response: HttpResponse = Failure(ApiError::new(ErrorKind::Unknown, PANICKED)).error_response();
+    Failure(ApiError::new(ErrorKind::Unknown, PANICKED))
+}
+
+fn report(method: &Method, path: &str, panic: &(dyn Any + Send)) -> Error {
+    let mut response: HttpResponse = report_panic(method, path, panic).error_response();
     response.head_mut().set_connection_type(ConnectionType::Close);
     InternalError::from_response(PANICKED, response).into()
 }

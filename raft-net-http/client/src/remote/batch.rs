@@ -1,0 +1,123 @@
+//! Sends one batch, and passes each result to its caller when it arrives.
+
+use std::{future::poll_fn, mem, pin::pin, task::Poll, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::{StatusCode, body::Incoming};
+use raft_actor::Encoding;
+use raft_actor_protocol::{
+    ApiError,
+    batch::{MESSAGE_PACK_BATCH, POSTCARD_BATCH, ResultHead, read_frame},
+    error::{Done, ErrorKind},
+    requests::QUERY_PATH,
+};
+use tokio::{sync::oneshot, time::timeout};
+
+use super::{Failure, RemoteNode, failure_in, is_success};
+
+/// How long the end of a response may take after its last result. Only then is the connection reusable.
+const END_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a caller learns about its item. If it learns nothing, the outcome is unknown.
+#[derive(Clone)]
+pub(super) enum Delivery {
+    Success {
+        body: Bytes,
+        leader: Option<u64>,
+    },
+    Failure(Failure),
+    /// The item had no effect, and may succeed as a single request.
+    SendAlone,
+}
+
+/// Why a node or a proxy has refused a whole batch.
+pub(super) enum Refusal {
+    TooLarge,
+    Other,
+}
+
+pub(super) struct Batch {
+    pub(super) encoding: Encoding,
+    pub(super) body: Vec<u8>,
+    /// `None` once the caller has its result.
+    pub(super) callers: Vec<Option<oneshot::Sender<Delivery>>>,
+}
+
+impl Batch {
+    /// Calls `refused` before the callers learn of a refusal, so that their retries avoid the next one.
+    pub(super) async fn send(mut self, node: &RemoteNode, path: &str, refused: impl FnOnce(Refusal)) {
+        let Some(delivery) = self.exchange(node, path, refused).await else { return };
+        for caller in self.callers.into_iter().flatten() {
+            let _ = caller.send(delivery.clone());
+        }
+    }
+
+    /// Returns the delivery for all callers if the request fails as a whole.
+    async fn exchange(
+        &mut self,
+        node: &RemoteNode,
+        path: &str,
+        refused: impl FnOnce(Refusal),
+    ) -> Option<Delivery> {
+        let format = if self.encoding == Encoding::MessagePack { MESSAGE_PACK_BATCH } else { POSTCARD_BATCH };
+        let request = node.post(path, node.headers(), format, mem::take(&mut self.body).into());
+        let response = match self.while_awaited(request).await? {
+            Ok(response) => response,
+            Err(failure) => return Some(Delivery::Failure(failure)),
+        };
+        if is_success(&response, format) {
+            self.deliver(path, response.into_body()).await;
+            return None;
+        }
+        let status = response.status();
+        let body = self.while_awaited(response.into_body().collect()).await?;
+        let delivery = match failure_in(path, status, &body.unwrap_or_default().to_bytes()) {
+            // Single requests would only add to the load.
+            busy @ Failure::Answer(ApiError {
+                error: ErrorKind::Overloaded | ErrorKind::Unavailable, ..
+            }) => return Some(Delivery::Failure(busy)),
+            Failure::Answer(ApiError { done: Done::No, .. }) => Delivery::SendAlone,
+            _ if path == QUERY_PATH => Delivery::SendAlone,
+            // A proxy may have passed the writes on, so the client must count this attempt.
+            _ => Delivery::Failure(Failure::NoNode(status)),
+        };
+        refused(if status == StatusCode::PAYLOAD_TOO_LARGE { Refusal::TooLarge } else { Refusal::Other });
+        Some(delivery)
+    }
+
+    /// Returns `None` if the response breaks off, is malformed, or has no caller left.
+    async fn deliver(&mut self, path: &str, mut response: Incoming) -> Option<()> {
+        let mut received = BytesMut::new();
+        while self.callers.iter().any(Option::is_some) {
+            received.extend_from_slice(self.while_awaited(response.frame()).await??.ok()?.data_ref()?);
+            while let Some((ResultHead { index, is_error, leader }, content)) = read_frame(&received).ok()? {
+                let body = received.split_to(content.end).freeze().slice(content);
+                let delivery = match is_error {
+                    true => Delivery::Failure(failure_in(path, StatusCode::INTERNAL_SERVER_ERROR, &body)),
+                    false => Delivery::Success { body, leader },
+                };
+                let _ = self.callers.get_mut(index)?.take()?.send(delivery);
+            }
+        }
+        timeout(END_TIMEOUT, response.frame()).await.ok().map(drop)
+    }
+
+    /// Returns `None` once all callers have given up. So their timeouts also end the request.
+    async fn while_awaited<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        poll_fn(|task| {
+            if let Poll::Ready(output) = future.as_mut().poll(task) {
+                return Poll::Ready(Some(output));
+            }
+            // `poll_closed` alone would use up tokio's budget before it reaches the last caller.
+            let mut waiting = self.callers.iter_mut().flatten().filter(|caller| !caller.is_closed());
+            if waiting.any(|it| it.poll_closed(task).is_pending()) {
+                Poll::Pending
+            } else {
+                Poll::Ready(None)
+            }
+        })
+        .await
+    }
+}

@@ -1,0 +1,210 @@
+//! Decides which concurrent calls to a node share a request, and when it leaves.
+
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use raft_actor::Encoding;
+use raft_actor_protocol::batch::{ItemHead, write_frame};
+use tokio::{
+    runtime::{Handle, Id},
+    sync::{Notify, oneshot},
+    task::yield_now,
+    time::timeout,
+};
+
+use super::{
+    RemoteNode,
+    batch::{Batch, Delivery, Refusal},
+};
+
+/// With this many batches in flight, the next one leaves when one of them ends, or [`INTERVAL`] after the
+/// last one. So batches grow while a node is busy, but stalled ones block nothing.
+const BUSY_BATCHES: usize = 4;
+const INTERVAL: Duration = Duration::from_millis(1);
+
+/// A batch of this size takes no further item. It is far below the default limits of servers and proxies.
+const BATCH_BYTES: usize = 64 << 10;
+
+/// How long calls use single requests after a refusal. The next batch then detects an upgrade.
+const FALLBACK_PERIOD: Duration = Duration::from_secs(2);
+
+/// Batches the calls to one route of one node.
+pub(super) struct Batcher {
+    pub(super) path: &'static str,
+    items_max: usize,
+    calls: Arc<AtomicUsize>,
+    batches: Arc<AtomicUsize>,
+    batch_ended: Notify,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// Each runtime sends its own calls, because another one can stop running at any time. A queue has one
+    /// item per caller, and exists as long as its [`Flush`].
+    queues: HashMap<Id, Vec<Queued>>,
+    batch_bytes: usize,
+    last_sent: Instant,
+    last_refused: Option<Instant>,
+}
+
+struct Queued {
+    head: ItemHead,
+    body: Bytes,
+    caller: oneshot::Sender<Delivery>,
+}
+
+impl Batcher {
+    pub(super) fn new(path: &'static str, items_max: usize) -> Arc<Batcher> {
+        let state = Mutex::new(State {
+            queues: HashMap::new(),
+            batch_bytes: BATCH_BYTES,
+            last_sent: Instant::now(),
+            last_refused: None,
+        });
+        let (calls, batches, batch_ended) = Default::default();
+        Arc::new(Batcher { path, items_max, calls, batches, batch_ended, state })
+    }
+
+    pub(super) fn count_call(&self) -> Counted {
+        Counted::new(&self.calls)
+    }
+
+    /// Adds a counted call to the next batch. Returns `None` if the caller must send a single request.
+    pub(super) fn enqueue(
+        self: &Arc<Self>,
+        node: &RemoteNode,
+        encoding: Encoding,
+        head: ItemHead,
+        body: &Bytes,
+    ) -> Option<oneshot::Receiver<Delivery>> {
+        if self.calls.load(Relaxed) == 1 {
+            return None;
+        }
+        let runtime = Handle::try_current().ok()?;
+        let (caller, delivery) = oneshot::channel();
+        let queued = Queued { head, body: body.clone(), caller };
+        let mut state = self.lock();
+        state.last_refused.take_if(|refused| refused.elapsed() >= FALLBACK_PERIOD);
+        if state.last_refused.is_some() || body.len() >= state.batch_bytes / 4 {
+            return None;
+        }
+        match state.queues.entry(runtime.id()) {
+            Entry::Occupied(queue) => queue.into_mut().push(queued),
+            Entry::Vacant(queue) => {
+                queue.insert(vec![queued]);
+                // A runtime that shuts down drops the task inside `spawn`, which takes the lock.
+                drop(state);
+                let flush = Flush { batcher: self.clone(), runtime: Some(runtime.id()) };
+                runtime.spawn(flush.run(Arc::new(node.for_shard(None)), encoding));
+            }
+        }
+        Some(delivery)
+    }
+
+    async fn send(self: Arc<Self>, node: Arc<RemoteNode>, batch: Batch, in_flight: Counted) {
+        let bytes = batch.body.len();
+        let refused = |refusal| {
+            let mut state = self.lock();
+            match refusal {
+                Refusal::TooLarge => state.batch_bytes = state.batch_bytes.min(bytes / 2),
+                Refusal::Other => state.last_refused = Some(Instant::now()),
+            }
+        };
+        batch.send(&node, self.path, refused).await;
+        drop(in_flight);
+        self.batch_ended.notify_waiters();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The task that sends the queue of one runtime. It outlives a caller that gives up.
+struct Flush {
+    batcher: Arc<Batcher>,
+    /// `None` once the task has taken its queue.
+    runtime: Option<Id>,
+}
+
+impl Flush {
+    async fn run(mut self, node: Arc<RemoteNode>, encoding: Encoding) {
+        self.gather().await;
+        let mut queue = self.take().into_iter().filter(|it| !it.caller.is_closed()).peekable();
+        let batcher = &self.batcher;
+        let batch_bytes = batcher.lock().batch_bytes;
+        while queue.peek().is_some() {
+            let mut batch = Batch { encoding, body: Vec::new(), callers: Vec::new() };
+            for Queued { head, body, caller } in queue.by_ref().take(batcher.items_max) {
+                write_frame(&mut batch.body, &head, &body);
+                batch.callers.push(Some(caller));
+                if batch.body.len() >= batch_bytes {
+                    break;
+                }
+            }
+            batcher.lock().last_sent = Instant::now();
+            tokio::spawn(batcher.clone().send(node.clone(), batch, Counted::new(&batcher.batches)));
+        }
+    }
+
+    async fn gather(&self) {
+        let Batcher { items_max, batches, batch_ended, .. } = &*self.batcher;
+        self.let_callers_run().await;
+        let batch_ended = batch_ended.notified();
+        let time_left = INTERVAL.saturating_sub(self.batcher.lock().last_sent.elapsed());
+        if batches.load(Relaxed) >= BUSY_BATCHES && self.queued() < *items_max && !time_left.is_zero() {
+            let _ = timeout(time_left, batch_ended).await;
+            self.let_callers_run().await;
+        }
+    }
+
+    /// Yields while the queue grows. A response wakes many callers, whose next calls belong in one batch.
+    async fn let_callers_run(&self) {
+        let (start, mut seen) = (Instant::now(), 0);
+        loop {
+            let queued = self.queued();
+            if queued == seen || queued >= self.batcher.items_max || start.elapsed() >= INTERVAL {
+                return;
+            }
+            seen = queued;
+            yield_now().await;
+        }
+    }
+
+    fn queued(&self) -> usize {
+        self.runtime.and_then(|id| self.batcher.lock().queues.get(&id).map(Vec::len)).unwrap_or(0)
+    }
+
+    fn take(&mut self) -> Vec<Queued> {
+        self.runtime.take().and_then(|id| self.batcher.lock().queues.remove(&id)).unwrap_or_default()
+    }
+}
+
+impl Drop for Flush {
+    fn drop(&mut self) {
+        self.take();
+    }
+}
+
+/// Adds 1 to a counter until it is dropped.
+pub(super) struct Counted(Arc<AtomicUsize>);
+
+impl Counted {
+    fn new(counter: &Arc<AtomicUsize>) -> Counted {
+        counter.fetch_add(1, Relaxed);
+        Counted(counter.clone())
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}

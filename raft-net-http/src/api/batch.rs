@@ -1,0 +1,136 @@
+//! Serves a request with many writes or many queries.
+//!
+//! A batch has the path of a single request, so every guard, middleware and proxy rule for that path covers
+//! it. Only the content type differs, which a node without batches rejects before it applies anything.
+
+mod json;
+
+use std::{convert::Infallible, future::poll_fn, panic::AssertUnwindSafe, task::Poll};
+
+use actix_web::{HttpMessage, HttpRequest, HttpResponse, web::Bytes};
+use futures_util::{
+    FutureExt, StreamExt,
+    stream::{self, FuturesUnordered},
+};
+use raft_actor_protocol::{
+    ApiError,
+    batch::{ItemHead, MESSAGE_PACK_BATCH, POSTCARD_BATCH, ResultHead, read_frame, write_frame},
+    error::ErrorKind,
+    requests::{CONSISTENCY_HEADER, LOWEST_AWAITED_HEADER, SEQUENCE_HEADER, SESSION_HEADER, SHARD_HEADER},
+};
+
+use super::{
+    Answer, Body, Failure,
+    call::{Call, Operation, Replied, Reply},
+    format::{Format, complete},
+    invalid,
+};
+use crate::server::{drain::Unfinished, panics::report_panic};
+
+const ITEM_HEADERS: [&str; 5] =
+    [SHARD_HEADER, SESSION_HEADER, SEQUENCE_HEADER, LOWEST_AWAITED_HEADER, CONSISTENCY_HEADER];
+
+/// Beyond this size, the node encodes further results only when the client reads.
+const CHUNK_BYTES: usize = 64 << 10;
+
+type Item = Result<(ItemHead, Bytes), ApiError>;
+
+/// Returns the format of the items, or `None` if the request is not a batch.
+pub(super) fn format_of(request: &HttpRequest) -> Option<Format> {
+    match request.content_type() {
+        json::CONTENT_TYPE => Some(Format::Json),
+        POSTCARD_BATCH => Some(Format::Postcard),
+        MESSAGE_PACK_BATCH => Some(Format::MessagePack),
+        _ => None,
+    }
+}
+
+/// Runs all items concurrently, and sends each result when it is ready. After an error, no item has run.
+pub(super) async fn serve(
+    operation: &Operation,
+    items_max: usize,
+    format: Format,
+    request: HttpRequest,
+    body: Body,
+) -> Answer {
+    // Ignoring a session would apply a repeated write twice.
+    if let Some(name) = ITEM_HEADERS.iter().find(|name| request.headers().contains_key(**name)) {
+        return Err(invalid(format!("a batch can't have the header {name}; set it in each item")).into());
+    }
+    let start = |(index, item): (usize, Item)| {
+        let request = request.clone();
+        let call = |head| Call { request: request.clone(), format, item: Some(head) };
+        let running = item.map(|(head, body)| operation(call(head), Ok(body)));
+        AssertUnwindSafe(async { running?.await }).catch_unwind().map(move |caught| {
+            (index, caught.unwrap_or_else(|it| Err(report_panic(request.method(), request.path(), &*it))))
+        })
+    };
+    let items = split(format, complete(body)?, items_max)?;
+    let mut running = FuturesUnordered::from_iter(items.into_iter().enumerate().map(start));
+    let first = next_chunk(format, &mut running).await.unwrap_or_default();
+    let mut response = HttpResponse::Ok();
+    response.content_type(request.content_type());
+    if running.is_empty() {
+        return Ok(response.body(first));
+    }
+    let unfinished = Unfinished::default();
+    response.extensions_mut().insert(unfinished.clone());
+    let rest = stream::unfold((running, unfinished), move |(mut running, unfinished)| async move {
+        Some((next_chunk(format, &mut running).await?, (running, unfinished)))
+    });
+    // Otherwise, nginx holds results back until the slowest one is ready.
+    response.insert_header(("x-accel-buffering", "no"));
+    Ok(response.streaming(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>)))
+}
+
+fn split(format: Format, mut body: Bytes, items_max: usize) -> Result<Vec<Item>, ApiError> {
+    let mut items = Vec::new();
+    if matches!(format, Format::Json) {
+        items.extend(json::items(&body).take(items_max + 1));
+    } else {
+        while !body.is_empty() && items.len() <= items_max {
+            let frame = read_frame(&body).and_then(|it| it.ok_or_else(|| "it is incomplete".to_owned()));
+            let (head, content) = frame.map_err(|cause| {
+                invalid(format!("cannot read frame {} of the batch: {cause}", items.len()))
+            })?;
+            items.push(Ok((head, body.split_to(content.end).slice(content))));
+        }
+    }
+    if items.len() > items_max {
+        let message = format!("the batch has more than {items_max} items; split it");
+        return Err(ApiError::new(ErrorKind::TooLarge, message));
+    }
+    Ok(items)
+}
+
+/// Waits for a result, and returns it with the others that are ready. Returns `None` after the last one.
+async fn next_chunk(
+    format: Format,
+    running: &mut FuturesUnordered<impl Future<Output = (usize, Replied)>>,
+) -> Option<Bytes> {
+    let mut chunk = Vec::new();
+    append(format, &mut chunk, running.next().await?);
+    poll_fn(|task| {
+        while chunk.len() < CHUNK_BYTES
+            && let Poll::Ready(Some(result)) = running.poll_next_unpin(task)
+        {
+            append(format, &mut chunk, result);
+        }
+        Poll::Ready(())
+    })
+    .await;
+    Some(chunk.into())
+}
+
+fn append(format: Format, chunk: &mut Vec<u8>, (index, result): (usize, Replied)) {
+    let is_error = result.is_err();
+    let (content, leader) = match result {
+        Ok(Reply { body, leader }) => (body, leader.map(|leader| leader.0)),
+        Err(Failure(error)) => (serde_json::to_vec(&error.body()).unwrap_or_default(), None),
+    };
+    let head = ResultHead { index, is_error, leader };
+    match format {
+        Format::Json => json::write_result(chunk, &head, &content),
+        Format::Postcard | Format::MessagePack => write_frame(chunk, &head, &content),
+    }
+}

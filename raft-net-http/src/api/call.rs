@@ -1,0 +1,81 @@
+//! A write or a query. The same code serves it as a single request and as an item of a batch.
+
+use std::sync::Arc;
+
+use actix_web::{
+    HttpRequest, HttpResponse,
+    http::header::{HeaderName, HeaderValue},
+};
+use futures_util::future::LocalBoxFuture;
+use raft_actor::{Consistency, NodeId, ShardId};
+use raft_actor_protocol::{
+    ApiError,
+    batch::ItemHead,
+    parse_consistency,
+    requests::{CONSISTENCY_HEADER, LEADER_HEADER, SHARD_HEADER},
+};
+
+use super::{Body, Failure, Format, SessionHeaders, header, invalid};
+
+pub(super) struct Call {
+    pub(super) request: HttpRequest,
+    pub(super) format: Format,
+    /// `None` for a single request, which has these values in its headers.
+    pub(super) item: Option<ItemHead>,
+}
+
+impl Call {
+    pub(super) fn session(&self) -> Result<SessionHeaders, ApiError> {
+        let session = match &self.item {
+            Some(item) => SessionHeaders::new(item.session, item.sequence, item.lowest_awaited),
+            None => SessionHeaders::read(self.request.headers()),
+        };
+        session.map_err(invalid)
+    }
+
+    pub(super) fn shard(&self) -> Result<Option<ShardId>, ApiError> {
+        let shard = match &self.item {
+            Some(item) => item.shard,
+            None => header(self.request.headers(), SHARD_HEADER).map_err(invalid)?,
+        };
+        Ok(shard.map(ShardId))
+    }
+
+    pub(super) fn consistency(&self) -> Result<Consistency, ApiError> {
+        let text = match &self.item {
+            Some(item) => item.consistency.clone(),
+            None => header(self.request.headers(), CONSISTENCY_HEADER).map_err(invalid)?,
+        };
+        text.as_deref()
+            .map_or(Ok(Consistency::Linearizable), parse_consistency)
+            .map_err(|error| invalid(format!("the header {CONSISTENCY_HEADER} is not valid: {error}")))
+    }
+}
+
+/// The encoded result of a successful call.
+pub(super) struct Reply {
+    pub(super) body: Vec<u8>,
+    pub(super) leader: Option<NodeId>,
+}
+
+impl Reply {
+    pub(super) fn into_response(self, format: Format) -> HttpResponse {
+        let mut response = format.response(self.body);
+        if let Some(NodeId(leader)) = self.leader {
+            response.headers_mut().insert(HeaderName::from_static(LEADER_HEADER), HeaderValue::from(leader));
+        }
+        response
+    }
+}
+
+pub(super) type Replied = Result<Reply, Failure>;
+
+pub(super) type Operation = Arc<dyn Fn(Call, Body) -> LocalBoxFuture<'static, Replied> + Send + Sync>;
+
+/// Returns an operation that passes `shared` to each call of `serve`.
+pub(super) fn operation<T: Clone + Send + Sync + 'static, F: Future<Output = Replied> + 'static>(
+    shared: T,
+    serve: impl Fn(T, Call, Body) -> F + Send + Sync + 'static,
+) -> Operation {
+    Arc::new(move |call, body| Box::pin(serve(shared.clone(), call, body)))
+}
