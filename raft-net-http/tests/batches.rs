@@ -179,6 +179,8 @@ enum Mode {
     Forbid,
     /// The response loses its last byte.
     Truncate,
+    /// The connection closes without a response.
+    Close,
 }
 
 #[derive(Default)]
@@ -206,6 +208,7 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
                     Mode::Pass | Mode::OldNode => return response,
                     Mode::Forbid => HttpResponse::Forbidden(),
                     Mode::Truncate => HttpResponse::Ok(),
+                    Mode::Close => std::panic::resume_unwind(Box::new(())),
                 };
                 let response = response?;
                 let (request, body) = (response.request().clone(), read_body(response).await);
@@ -270,7 +273,9 @@ async fn a_client_falls_back_to_single_requests_until_the_node_is_upgraded() {
 
 #[tokio::test]
 async fn each_write_is_applied_once_if_batches_are_refused_truncated_or_too_large() {
-    for (mode, body_bytes_max) in [(Mode::Forbid, 1 << 20), (Mode::Truncate, 1 << 20), (Mode::Pass, 100)] {
+    for (mode, body_bytes_max) in
+        [(Mode::Forbid, 1 << 20), (Mode::Truncate, 1 << 20), (Mode::Close, 1 << 20), (Mode::Pass, 100)]
+    {
         let (server, traffic) = serve(mode, body_bytes_max).await;
         burst(&connect([server.address()], patient()).await.unwrap(), 20).await;
         assert!(traffic.lock().unwrap().batches >= 2);

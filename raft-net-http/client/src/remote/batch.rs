@@ -64,7 +64,13 @@ impl Batch {
         let request = node.post(path, node.headers(), format, mem::take(&mut self.body).into());
         let response = match self.while_awaited(request).await? {
             Ok(response) => response,
-            Err(failure) => return Some(Delivery::Failure(failure)),
+            Err(failure) => {
+                // A proxy can also refuse a request by closing the connection.
+                if matches!(failure, Failure::Broken) {
+                    refused(Refusal::Other);
+                }
+                return Some(Delivery::Failure(failure));
+            }
         };
         if is_success(&response, format) {
             self.deliver(path, response.into_body()).await;
