@@ -64,10 +64,13 @@ impl Queries for Letters {
 }
 
 async fn start() -> Api<Letters> {
+    start_with(Letters(0)).await
+}
+
+async fn start_with<S: Queries>(machine: S) -> Api<S> {
     let mut config = Config::default();
     config.command_bytes_max = 100;
-    let builder =
-        Node::builder(TWO, Sessions::new(Letters(0))).members([(TWO, "127.0.0.1:1")]).config(config);
+    let builder = Node::builder(TWO, Sessions::new(machine)).members([(TWO, "127.0.0.1:1")]).config(config);
     let node =
         builder.storage(MemoryLog::new()).transport(HttpTransport::new(CLUSTER, TWO)).start().await.unwrap();
     Api::new(&node, &Endpoint::new(CLUSTER, TWO, node.inbox()))
@@ -78,14 +81,14 @@ fn request(route: &str, content_type: &str, body: impl Into<Vec<u8>>) -> TestReq
     request.insert_header((CONTENT_TYPE, content_type)).peer_addr(([127, 0, 0, 1], 1).into())
 }
 
-async fn send(api: &Api<Letters>, request: TestRequest) -> (u16, Vec<u8>) {
+async fn send(api: &Api<impl Queries>, request: TestRequest) -> (u16, Vec<u8>) {
     let app = init_service(App::new().configure(api.routes())).await;
     let response = call_service(&app, request.to_request()).await;
     (response.status().as_u16(), read_body(response).await.into())
 }
 
 /// Returns the lines of the response in the order of the items.
-async fn results(api: &Api<Letters>, request: TestRequest) -> Vec<Value> {
+async fn results(api: &Api<impl Queries>, request: TestRequest) -> Vec<Value> {
     let body = String::from_utf8(send(api, request).await.1).unwrap();
     let mut lines: Vec<Value> = body.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     lines.sort_by_key(|line| line["index"].as_u64());
@@ -177,6 +180,8 @@ enum Mode {
     OldNode,
     /// A proxy passes the request on, and then responds with status 403.
     Forbid,
+    /// The same with status 502, for one batch.
+    FailOnce,
     /// The response loses its last byte.
     Truncate,
     /// The connection closes without a response.
@@ -200,6 +205,9 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
             traffic.batches += usize::from(is_batch);
             traffic.singles += usize::from(!is_batch);
             let mode = if is_batch { traffic.mode } else { Mode::Pass };
+            if matches!(mode, Mode::FailOnce) {
+                traffic.mode = Mode::Pass;
+            }
             if matches!(mode, Mode::OldNode) {
                 request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/unknown"));
             }
@@ -207,12 +215,14 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
                 let mut replacement = match mode {
                     Mode::Pass | Mode::OldNode => return response,
                     Mode::Forbid => HttpResponse::Forbidden(),
+                    Mode::FailOnce => HttpResponse::BadGateway(),
                     Mode::Truncate => HttpResponse::Ok(),
                     Mode::Close => std::panic::resume_unwind(Box::new(())),
                 };
                 let response = response?;
                 let (request, body) = (response.request().clone(), read_body(response).await);
-                let replacement = replacement.content_type(POSTCARD).body(body.slice(..body.len() - 1));
+                let replacement =
+                    replacement.content_type(POSTCARD).body(body.slice(..body.len().saturating_sub(1)));
                 Ok(actix_web::dev::ServiceResponse::new(request, replacement))
             })
         }));
@@ -295,4 +305,44 @@ async fn an_idle_runtime_blocks_no_other_and_a_cancelled_write_stays_unsent() {
     assert!(client.write(word(50)).now_or_never().is_none());
     assert_eq!(client.write(word(1)).await, Ok(1));
     idle.shutdown_background();
+}
+
+#[tokio::test]
+async fn a_gateway_error_does_not_turn_batching_off() {
+    let (server, traffic) = serve(Mode::FailOnce, 1 << 20).await;
+    burst(&connect([server.address()], patient()).await.unwrap(), 200).await;
+    assert!(traffic.lock().unwrap().singles < 100);
+}
+
+/// A query returns that many bytes.
+struct Filler;
+
+impl StateMachine for Filler {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
+}
+
+impl Queries for Filler {
+    type Query = usize;
+    type Answer = String;
+
+    fn answer(&self, bytes: usize) -> String {
+        "a".repeat(bytes)
+    }
+}
+
+#[actix_web::test]
+async fn a_batch_has_a_limit_for_large_results_and_the_client_fetches_the_rest_alone() {
+    let api = start_with(Filler).await;
+    let lines =
+        results(&api, request("query", JSON, "{\"body\":1048576}\n".repeat(6) + "{\"body\":1}")).await;
+    assert_eq!(lines.iter().filter(|line| line["error"]["error"] == "too_large").count(), 2);
+    assert_eq!(lines[6]["result"], "a");
+    let server = Server::start_at(([127, 0, 0, 1], 0).into(), api.routes());
+    let client: Client<Filler> = connect([server.address()], patient()).await.unwrap();
+    for answer in join_all((0..8).map(|_| client.query(1 << 20))).await {
+        assert_eq!(answer.unwrap().len(), 1 << 20);
+    }
 }

@@ -1,10 +1,12 @@
 //! Batching clients of clusters that lose nodes.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use futures_util::future::{join_all, select_all};
 use raft_service::{
-    Client, ClientConfig, Service, ShardClient, ShardedService, connect, connect_sharded,
+    Client, ClientConfig, Service, ShardClient, ShardedService,
+    actix_web::{App, HttpServer, dev::Service as _},
+    connect, connect_sharded,
     raft_actor::{ClientError, Consistency, GroupId},
     testing::Cluster,
 };
@@ -26,6 +28,12 @@ fn config() -> ClientConfig {
     ClientConfig::default().with_deadline(TIMEOUT)
 }
 
+fn without_retries() -> ClientConfig {
+    let mut config = config();
+    config.attempt_timeout = TIMEOUT;
+    config
+}
+
 /// Calls `kill` while 200 callers count their own keys up. A lost or repeated write changes a later output.
 async fn count_through(write: impl AsyncFn(Command) -> Result<u64, ClientError>, kill: impl FnOnce()) {
     let is_loaded = AtomicBool::new(false);
@@ -38,6 +46,7 @@ async fn count_through(write: impl AsyncFn(Command) -> Result<u64, ClientError>,
             assert_eq!(write(add(&key.to_string(), 1)).await, Ok(count), "key {key}");
             is_loaded.fetch_or(count > 5, Relaxed);
         }
+        assert_eq!(write(add(&key.to_string(), 0)).await, Ok(count), "key {key}");
     };
     tokio::join!(join_all((0..200).map(&count)), async {
         until(async || is_loaded.load(Relaxed)).await;
@@ -55,7 +64,7 @@ async fn each_write_is_applied_once_if_the_leader_dies_under_load() {
     count_through(async |command| client.write(command).await, || cluster.kill(leader)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_batch_spans_groups_and_survives_the_death_of_a_leader() {
     let mut cluster = Cluster::start(async |settings| {
         let builder = ShardedService::<Counters>::builder().initial_groups(2).shards(4);
@@ -66,8 +75,22 @@ async fn a_batch_spans_groups_and_survives_the_death_of_a_leader() {
     let client: ShardClient<Counters> = connect_sharded(cluster.addresses(), config()).await.unwrap();
     let leader = cluster.leader_of(GroupId(1)).await;
     count_through(async |command| client.write(command).await, || cluster.kill(leader)).await;
-    let counts = join_all((0..200).map(|key| client.query(key.to_string()))).await;
-    assert!(counts.iter().all(|count| matches!(count, Ok(Some(2..)))), "{counts:?}");
+
+    static REQUESTS: AtomicUsize = AtomicUsize::new(0);
+    let routes = cluster.node(leader % 3 + 1).routes();
+    let server = HttpServer::new(move || {
+        App::new().configure(routes.clone()).wrap_fn(|request, service| {
+            REQUESTS.fetch_add(1, Relaxed);
+            service.call(request)
+        })
+    });
+    let server = server.workers(1).disable_signals().bind("127.0.0.1:0").unwrap();
+    let address = server.addrs()[0].to_string();
+    tokio::spawn(server.run());
+    let client: ShardClient<Counters> = connect_sharded([address], without_retries()).await.unwrap();
+    let counts = join_all((0..20).map(|key| client.query_with(Consistency::Local, key.to_string()))).await;
+    assert!(counts.iter().all(Result::is_ok), "{counts:?}");
+    assert_eq!(REQUESTS.load(Relaxed), 3, "the number of shards, the first query, and one batch");
 
     let stream = support::connect(&cluster.address(leader % 3 + 1));
     let items = "{\"body\":\"none\",\"consistency\":\"local\"}\n{\"body\":\"none\",\"shard\":9}";
@@ -77,9 +100,8 @@ async fn a_batch_spans_groups_and_survives_the_death_of_a_leader() {
 
 #[tokio::test]
 async fn stalled_items_delay_neither_their_batch_nor_later_calls() {
-    let (mut cluster, mut config) = (start(), config());
-    config.attempt_timeout = TIMEOUT;
-    let client: Client<Counters> = connect([cluster.address(1)], config).await.unwrap();
+    let mut cluster = start();
+    let client: Client<Counters> = connect([cluster.address(1)], without_retries()).await.unwrap();
     cluster.kill(2);
     cluster.kill(3);
     let mut stalled = select_all((0..400).map(|_| Box::pin(client.query(String::new()))));

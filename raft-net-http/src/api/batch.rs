@@ -7,17 +7,21 @@ mod json;
 
 use std::{convert::Infallible, future::poll_fn, panic::AssertUnwindSafe, task::Poll};
 
-use actix_web::{HttpMessage, HttpRequest, HttpResponse, web::Bytes};
+use actix_web::{HttpMessage, HttpRequest, HttpResponse, rt, web::Bytes};
 use futures_util::{
-    FutureExt, StreamExt,
+    FutureExt, Stream, StreamExt,
     stream::{self, FuturesUnordered},
 };
 use raft_actor_protocol::{
     ApiError,
-    batch::{ItemHead, MESSAGE_PACK_BATCH, POSTCARD_BATCH, ResultHead, read_frame, write_frame},
+    batch::{
+        ItemHead, MESSAGE_PACK_BATCH, POSTCARD_BATCH, QUERIES_MAX, ResultHead, WRITES_MAX, read_frame,
+        write_frame,
+    },
     error::ErrorKind,
     requests::{CONSISTENCY_HEADER, LOWEST_AWAITED_HEADER, SEQUENCE_HEADER, SESSION_HEADER, SHARD_HEADER},
 };
+use tokio::sync::mpsc;
 
 use super::{
     Answer, Body, Failure,
@@ -30,8 +34,22 @@ use crate::server::{drain::Unfinished, panics::report_panic};
 const ITEM_HEADERS: [&str; 5] =
     [SHARD_HEADER, SESSION_HEADER, SEQUENCE_HEADER, LOWEST_AWAITED_HEADER, CONSISTENCY_HEADER];
 
-/// Beyond this size, the node encodes further results only when the client reads.
+/// A chunk of the response takes no further result beyond this size.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// Smaller results are exempt from [`Limits::result_bytes`].
+const LARGE_RESULT_BYTES: usize = 64 << 10;
+
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    items: usize,
+    /// After this many bytes of results, the node refuses large ones. It must keep them for a slow reader.
+    result_bytes: usize,
+}
+
+/// A write may be impossible to repeat, so it always gets its output.
+pub(super) const WRITES: Limits = Limits { items: WRITES_MAX, result_bytes: usize::MAX };
+pub(super) const QUERIES: Limits = Limits { items: QUERIES_MAX, result_bytes: 4 << 20 };
 
 type Item = Result<(ItemHead, Bytes), ApiError>;
 
@@ -48,7 +66,7 @@ pub(super) fn format_of(request: &HttpRequest) -> Option<Format> {
 /// Runs all items concurrently, and sends each result when it is ready. After an error, no item has run.
 pub(super) async fn serve(
     operation: &Operation,
-    items_max: usize,
+    mut limits: Limits,
     format: Format,
     request: HttpRequest,
     body: Body,
@@ -65,19 +83,30 @@ pub(super) async fn serve(
             (index, caught.unwrap_or_else(|it| Err(report_panic(request.method(), request.path(), &*it))))
         })
     };
-    let items = split(format, complete(body)?, items_max)?;
-    let mut running = FuturesUnordered::from_iter(items.into_iter().enumerate().map(start));
+    let items = split(format, complete(body)?, limits.items)?;
+    let mut running = FuturesUnordered::from_iter(items.into_iter().enumerate().map(start))
+        .map(move |(index, result)| (index, result.and_then(|reply| admit(reply, &mut limits.result_bytes))));
     let first = next_chunk(format, &mut running).await.unwrap_or_default();
     let mut response = HttpResponse::Ok();
     response.content_type(request.content_type());
-    if running.is_empty() {
+    if running.get_ref().is_empty() {
         return Ok(response.body(first));
     }
     let unfinished = Unfinished::default();
     response.extensions_mut().insert(unfinished.clone());
-    let rest = stream::unfold((running, unfinished), move |(mut running, unfinished)| async move {
-        Some((next_chunk(format, &mut running).await?, (running, unfinished)))
+    // actix does not poll the body for a slow reader, but an item can hold a lock that other requests need.
+    // The channel has at most one chunk per item.
+    let (sender, mut chunks) = mpsc::unbounded_channel();
+    rt::spawn(async move {
+        let _unfinished = unfinished;
+        while let Some(chunk) = tokio::select! {
+            chunk = next_chunk(format, &mut running) => chunk,
+            () = sender.closed() => None,
+        } {
+            let _ = sender.send(chunk);
+        }
     });
+    let rest = stream::poll_fn(move |task| chunks.poll_recv(task));
     // Otherwise, nginx holds results back until the slowest one is ready.
     response.insert_header(("x-accel-buffering", "no"));
     Ok(response.streaming(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>)))
@@ -103,10 +132,19 @@ fn split(format: Format, mut body: Bytes, items_max: usize) -> Result<Vec<Item>,
     Ok(items)
 }
 
+fn admit(reply: Reply, bytes_left: &mut usize) -> Replied {
+    if *bytes_left == 0 && reply.body.len() > LARGE_RESULT_BYTES {
+        let message = "the results of this batch are too large; send this query as a single request";
+        return Err(ApiError::new(ErrorKind::TooLarge, message).into());
+    }
+    *bytes_left = bytes_left.saturating_sub(reply.body.len());
+    Ok(reply)
+}
+
 /// Waits for a result, and returns it with the others that are ready. Returns `None` after the last one.
 async fn next_chunk(
     format: Format,
-    running: &mut FuturesUnordered<impl Future<Output = (usize, Replied)>>,
+    running: &mut (impl Stream<Item = (usize, Replied)> + Unpin),
 ) -> Option<Bytes> {
     let mut chunk = Vec::new();
     append(format, &mut chunk, running.next().await?);

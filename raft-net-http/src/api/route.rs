@@ -8,10 +8,7 @@ use std::sync::Arc;
 use actix_web::{HttpRequest, Resource, Route, guard, middleware::DefaultHeaders, web};
 use futures_util::future::LocalBoxFuture;
 use raft_actor::types::{ClusterId, NodeId};
-use raft_actor_protocol::{
-    batch::{QUERIES_MAX, WRITES_MAX},
-    requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH},
-};
+use raft_actor_protocol::requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH};
 
 use super::{
     Answer, Body, Format, batch,
@@ -46,8 +43,8 @@ impl Routes<'_> {
         query: Operation,
     ) {
         let node = self.node;
-        for (path, items_max, operation) in
-            [(WRITE_PATH, WRITES_MAX, write), (QUERY_PATH, QUERIES_MAX, query)]
+        for (path, limits, operation) in
+            [(WRITE_PATH, batch::WRITES, write), (QUERY_PATH, batch::QUERIES, query)]
         {
             let handle = move |request: HttpRequest, body: Body| {
                 let operation = operation.clone();
@@ -57,8 +54,7 @@ impl Routes<'_> {
                         Ok(format) => format,
                         Err(unknown) => {
                             let format = batch::format_of(&request).ok_or(unknown)?;
-                            return Box::pin(batch::serve(&operation, items_max, format, request, body))
-                                .await;
+                            return Box::pin(batch::serve(&operation, limits, format, request, body)).await;
                         }
                     };
                     Ok(operation(Call { request, format, item: None }, body).await?.into_response(format))

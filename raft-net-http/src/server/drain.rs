@@ -88,8 +88,8 @@ impl Drain {
     }
 }
 
-/// An extension of a response whose body still needs the node. The request counts until the body drops its
-/// clone.
+/// An extension of a response whose body still needs the node. The request counts until the last clone
+/// is dropped.
 #[derive(Clone, Default)]
 pub(crate) struct Unfinished(Rc<Cell<Option<Pending>>>);
 

@@ -44,6 +44,16 @@ pub(super) struct Batch {
     pub(super) callers: Vec<Option<oneshot::Sender<Delivery>>>,
 }
 
+fn content_type(encoding: Encoding) -> &'static str {
+    if encoding == Encoding::MessagePack { MESSAGE_PACK_BATCH } else { POSTCARD_BATCH }
+}
+
+/// Sends an empty batch, so that a refusal leaves no write with an unknown outcome.
+pub(super) async fn accepts_batches(node: &RemoteNode, path: &str, encoding: Encoding) -> bool {
+    let response = node.post(path, node.headers(), content_type(encoding), Bytes::new()).await;
+    response.is_ok_and(|response| is_success(&response, content_type(encoding)))
+}
+
 impl Batch {
     /// Calls `refused` before the callers learn of a refusal, so that their retries avoid the next one.
     pub(super) async fn send(mut self, node: &RemoteNode, path: &str, refused: impl FnOnce(Refusal)) {
@@ -60,7 +70,7 @@ impl Batch {
         path: &str,
         refused: impl FnOnce(Refusal),
     ) -> Option<Delivery> {
-        let format = if self.encoding == Encoding::MessagePack { MESSAGE_PACK_BATCH } else { POSTCARD_BATCH };
+        let format = content_type(self.encoding);
         let request = node.post(path, node.headers(), format, mem::take(&mut self.body).into());
         let response = match self.while_awaited(request).await? {
             Ok(response) => response,
@@ -83,6 +93,9 @@ impl Batch {
             busy @ Failure::Answer(ApiError {
                 error: ErrorKind::Overloaded | ErrorKind::Unavailable, ..
             }) => return Some(Delivery::Failure(busy)),
+            _ if matches!(status.as_u16(), 429 | 502..=504) => {
+                return Some(Delivery::Failure(Failure::Broken));
+            }
             Failure::Answer(ApiError { done: Done::No, .. }) => Delivery::SendAlone,
             _ if path == QUERY_PATH => Delivery::SendAlone,
             // A proxy may have passed the writes on, so the client must count this attempt.
@@ -100,7 +113,14 @@ impl Batch {
             while let Some((ResultHead { index, is_error, leader }, content)) = read_frame(&received).ok()? {
                 let body = received.split_to(content.end).freeze().slice(content);
                 let delivery = match is_error {
-                    true => Delivery::Failure(failure_in(path, StatusCode::INTERNAL_SERVER_ERROR, &body)),
+                    true => match failure_in(path, StatusCode::INTERNAL_SERVER_ERROR, &body) {
+                        Failure::Answer(ApiError { error: ErrorKind::TooLarge, .. })
+                            if path == QUERY_PATH =>
+                        {
+                            Delivery::SendAlone
+                        }
+                        failure => Delivery::Failure(failure),
+                    },
                     false => Delivery::Success { body, leader },
                 };
                 let _ = self.callers.get_mut(index)?.take()?.send(delivery);

@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     RemoteNode,
-    batch::{Batch, Delivery, Refusal},
+    batch::{Batch, Delivery, Refusal, accepts_batches},
 };
 
 /// With this many batches in flight, the next one leaves when one of them ends, or [`INTERVAL`] after the
@@ -32,8 +32,8 @@ const INTERVAL: Duration = Duration::from_millis(1);
 /// A batch of this size takes no further item. It is far below the default limits of servers and proxies.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// How long calls use single requests after a refusal. The next batch then detects an upgrade.
-const FALLBACK_PERIOD: Duration = Duration::from_secs(2);
+/// After a refusal, calls use single requests until a probe succeeds.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Batches the calls to one route of one node.
 pub(super) struct Batcher {
@@ -91,7 +91,10 @@ impl Batcher {
         let (caller, delivery) = oneshot::channel();
         let queued = Queued { head, body: body.clone(), caller };
         let mut state = self.lock();
-        state.last_refused.take_if(|refused| refused.elapsed() >= FALLBACK_PERIOD);
+        if state.last_refused.is_some_and(|refused| refused.elapsed() >= PROBE_INTERVAL) {
+            state.last_refused = Some(Instant::now());
+            runtime.spawn(self.clone().probe(node.for_shard(None), encoding));
+        }
         if state.last_refused.is_some() || body.len() >= state.batch_bytes / 4 {
             return None;
         }
@@ -106,6 +109,12 @@ impl Batcher {
             }
         }
         Some(delivery)
+    }
+
+    async fn probe(self: Arc<Self>, node: RemoteNode, encoding: Encoding) {
+        if timeout(PROBE_INTERVAL, accepts_batches(&node, self.path, encoding)).await == Ok(true) {
+            self.lock().last_refused = None;
+        }
     }
 
     async fn send(self: Arc<Self>, node: Arc<RemoteNode>, batch: Batch, in_flight: Counted) {
