@@ -183,7 +183,7 @@ pub struct TimeoutNow {
 /// (thesis §6.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndex {
-    /// The follower's term.
+    /// The follower's term at a time after the read began. The leader relies on this to confirm the read.
     pub term: Term,
     pub id: ReadId,
 }

@@ -35,6 +35,7 @@ mod overload;
 mod planned_stops;
 mod promises;
 mod promotions;
+mod read_cost;
 mod reads;
 mod replay;
 mod restarts;

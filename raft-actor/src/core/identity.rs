@@ -97,7 +97,11 @@ impl Raft {
         self.differs_from_records(peer, identity).filter(|reason| !is_excused(reason))
     }
 
-    fn differs_from_records(&self, peer: NodeId, identity: SenderIdentity) -> Option<IdentityMismatch> {
+    pub(super) fn differs_from_records(
+        &self,
+        peer: NodeId,
+        identity: SenderIdentity,
+    ) -> Option<IdentityMismatch> {
         if !self.is_recorded() {
             // The leader would not replace a first entry that this node has written itself, because the ids
             // match. Without the mark, this node would misread the commands that follow.

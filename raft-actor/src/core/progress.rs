@@ -55,6 +55,8 @@ pub(super) struct Progress {
     answered_in: Option<Duration>,
     /// The highest commit index that the peer can know from the messages sent to it.
     sent_commit: LogIndex,
+    /// The latest read index that the peer got without a round, whose heartbeat would carry the commit index.
+    pub(super) read_index: LogIndex,
     /// The latest heartbeat round that was sent, and the latest that was answered (thesis §6.4).
     pub(super) round_sent: u64,
     pub(super) round_answered: u64,
@@ -190,8 +192,10 @@ impl Progress {
     }
 
     /// Returns whether the peer has all entries up to `index`, but does not know that they are committed.
+    /// Entries that a read on the peer waits for count as soon as they are sent.
     pub(super) fn lacks_commit(&self, index: LogIndex) -> bool {
-        self.state == PeerState::Replicate && self.match_index >= index && self.sent_commit < index
+        let delays_read = self.sent_commit < self.read_index && self.read_index < self.next_index;
+        self.is_replicating() && (delays_read || (self.match_index >= index && self.sent_commit < index))
     }
 
     /// Returns whether the peer has all entries up to `last`, and knows that they are committed.

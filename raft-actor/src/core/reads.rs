@@ -3,7 +3,14 @@
 //! The result of a read request is a *read index*: the leader's commit index at the start of a heartbeat
 //! round that began after the request. The leader returns the read index when a quorum has answered that
 //! round. These answers prove that this node was still the leader. Reads that arrive during a round share the
-//! next one.
+//! next one. On a slow network, that round begins before the earlier ones end.
+//!
+//! # A request as its own confirmation
+//!
+//! A follower puts its term into a request after the read began. So for this one read, the request proves the
+//! same as the follower's answer to a round. If the two nodes are a quorum, the leader needs no round. The
+//! request can be arbitrarily old, so it confirms no other read and starts no lease.
+//! `docs/src/guides/reads.md` has the whole argument.
 //!
 //! # Leases (thesis §6.4.1)
 //!
@@ -30,8 +37,23 @@ use super::{
 };
 use crate::{
     message::{Message, ReadId, ReadIndex, ReadIndexReply},
-    types::{LogIndex, NodeId, Time},
+    types::{LogIndex, NodeId, SenderIdentity, Time},
 };
+
+/// The maximum number of rounds in flight. The leader spreads them evenly over a round trip.
+const ROUNDS_MAX: u32 = 8;
+
+/// The minimum interval between overlapping rounds. A shorter wait costs less than the messages of a round.
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(2);
+
+impl LeaderReads {
+    /// Returns when the waiting reads get a round that overlaps those in flight, if they get one.
+    fn next_overlap(&self) -> Option<Time> {
+        let latest = self.rounds.last().filter(|_| !self.waiting.is_empty())?;
+        let may_overlap = self.round_trip > ROUND_INTERVAL_MIN && self.rounds.len() < ROUNDS_MAX as usize;
+        may_overlap.then(|| latest.began.after(ROUND_INTERVAL_MIN.max(self.round_trip / ROUNDS_MAX)))
+    }
+}
 
 impl Raft {
     /// Handles a read from one of this node's own clients. A follower asks the leader for a read index.
@@ -81,18 +103,31 @@ impl Raft {
     }
 
     /// Handles the request of a follower for a read index.
-    pub(super) fn answer_read_index(&mut self, from: NodeId, request: ReadIndex) {
+    pub(super) fn answer_read_index(&mut self, from: NodeId, sender: SenderIdentity, request: ReadIndex) {
         let request = ReadRequest { from: Some(from), id: request.id, since: self.now };
-        match self.leadership_mut() {
-            Some(leadership) => leadership.reads.waiting.push(request),
-            None => self.answer_read(request, None),
+        let (is_confirmed, read_index) = (self.is_confirmed_by(from, sender), self.commit_index);
+        let Some(leadership) = self.leadership_mut() else { return self.answer_read(request, None) };
+        match leadership.peers.get_mut(&from) {
+            Some(peer) if is_confirmed => {
+                peer.read_index = read_index;
+                self.answer_read(request, Some(read_index));
+            }
+            _ => leadership.reads.waiting.push(request),
         }
+    }
+
+    /// Returns whether a follower's request in the current term confirms its own read.
+    fn is_confirmed_by(&self, from: NodeId, sender: SenderIdentity) -> bool {
+        let is_quorum = self.membership().has_quorum(|node| node == self.id || node == from);
+        // A disk that has only vouched for itself may send requests, but lacks the votes of the member.
+        let is_same_disk = self.differs_from_records(from, sender).is_none();
+        is_quorum && is_same_disk && self.has_committed_in_term()
     }
 
     /// Handles the leader's reply to a request for a read index.
     pub(super) fn handle_read_index(&mut self, reply: ReadIndexReply) {
         let reads = &mut self.following.reads;
-        // The leader answers in order, so the read is normally the first one.
+        // The read is normally the first one.
         let Some(place) = reads.iter().position(|(_, id)| *id == reply.id) else { return };
         let requested = reads.remove(place).map(|(requested, _)| requested);
         match (requested, reply.read_index) {
@@ -111,9 +146,9 @@ impl Raft {
         }
     }
 
-    /// Ends the current round if a quorum has answered it. Begins the next round if reads are waiting.
+    /// Ends the rounds that a quorum has answered. Begins the next round if reads are waiting.
     pub(super) fn confirm_reads(&mut self) {
-        self.end_round();
+        self.end_rounds();
         // thesis §6.4, step 1: before it answers reads, a leader must have committed an entry of its own
         // term.
         let can_begin = self.has_committed_in_term();
@@ -121,20 +156,30 @@ impl Raft {
         let Some(leadership) = self.leadership_mut() else { return };
         let reads = &mut leadership.reads;
         let is_renewal = leadership.is_heartbeat_due && mem::take(&mut reads.is_lease_used);
-        if !can_begin || reads.round.is_some() || (reads.waiting.is_empty() && !is_renewal) {
+        let has_room = reads.rounds.is_empty() || reads.next_overlap().is_some_and(|due| due <= began);
+        if !can_begin || !has_room || (reads.waiting.is_empty() && !is_renewal) {
             return;
         }
         leadership.round += 1;
         let requests = mem::take(&mut reads.waiting);
-        reads.round = Some(ReadRound { number: leadership.round, began, read_index, requests });
+        reads.rounds.push(ReadRound { number: leadership.round, began, read_index, requests });
         self.expect_heartbeat();
         // If the leader is a quorum by itself, the round is already confirmed.
-        self.end_round();
+        self.end_rounds();
     }
 
-    fn end_round(&mut self) {
-        let Some(leadership) = self.leadership() else { return };
-        let Some(round) = &leadership.reads.round else { return };
+    fn end_rounds(&mut self) {
+        while let Some(round) = self.take_confirmed_round() {
+            self.keep_read_index(round.began, round.read_index);
+            for request in round.requests {
+                self.answer_read(request, Some(round.read_index));
+            }
+        }
+    }
+
+    fn take_confirmed_round(&mut self) -> Option<ReadRound> {
+        let leadership = self.leadership()?;
+        let round = leadership.reads.rounds.first()?;
         // thesis §6.4, step 3: only answers to this round or a later one prove that this node is still the
         // leader.
         // ANCHOR: read
@@ -144,15 +189,13 @@ impl Raft {
         });
         // ANCHOR_END: read
         if !is_confirmed {
-            return;
+            return None;
         }
-        let Some(leadership) = self.leadership_mut() else { return };
-        let Some(round) = leadership.reads.round.take() else { return };
-        leadership.reads.lease_start = Some(round.began);
-        self.keep_read_index(round.began, round.read_index);
-        for request in round.requests {
-            self.answer_read(request, Some(round.read_index));
-        }
+        let (began, now) = (round.began, self.now);
+        let reads = &mut self.leadership_mut()?.reads;
+        reads.lease_start = Some(began);
+        reads.round_trip = now.since(began);
+        Some(reads.rounds.remove(0))
     }
 
     /// Answers a read of this node or of a follower. Without a read index, the read fails.
@@ -183,8 +226,8 @@ impl Raft {
 
     /// Fails all reads that were still waiting when this node stopped being the leader.
     pub(super) fn fail_leader_reads(&mut self, reads: LeaderReads) {
-        let confirming = reads.round.map(|round| round.requests).unwrap_or_default();
-        for request in confirming.into_iter().chain(reads.waiting) {
+        let confirming = reads.rounds.into_iter().flat_map(|round| round.requests);
+        for request in confirming.chain(reads.waiting) {
             self.answer_read(request, None);
         }
     }
@@ -196,17 +239,16 @@ impl Raft {
         }
     }
 
-    /// Returns the time at which the oldest read times out, which is after `election_timeout_max`.
+    /// Returns when the next round is due, or the oldest read times out after `election_timeout_max`.
     pub(super) fn reads_deadline(&self) -> Option<Time> {
-        let oldest = match self.leadership().map(|leadership| &leadership.reads) {
-            Some(LeaderReads { round, waiting, .. }) => {
-                // The requests of the round are older than those that wait for the next one.
-                let confirming = round.as_ref().and_then(|round| round.requests.first());
-                confirming.or(waiting.first()).map(|request| request.since)
-            }
-            None => self.following.reads.front().map(|(since, _)| *since),
+        let timeout = self.config.election_timeout_max;
+        let Some(reads) = self.leadership().map(|leadership| &leadership.reads) else {
+            return self.following.reads.front().map(|(since, _)| since.after(timeout));
         };
-        oldest.map(|since| since.after(self.config.election_timeout_max))
+        // The requests of the rounds are older than those that wait for the next one.
+        let confirming = reads.rounds.iter().find_map(|round| round.requests.first());
+        let expiry = confirming.or(reads.waiting.first())?.since.after(timeout);
+        Some(reads.next_overlap().map_or(expiry, |due| due.min(expiry)))
     }
 
     /// Fails the reads that have timed out. Either the request or its answer is lost, or there is no quorum.
@@ -217,9 +259,9 @@ impl Raft {
         let (now, timeout) = (self.now, self.config.election_timeout_max);
         let is_late = |since: Time| now >= since.after(timeout);
         if let Some(leadership) = self.leadership_mut() {
-            let LeaderReads { round, waiting, .. } = &mut leadership.reads;
+            let LeaderReads { rounds, waiting, .. } = &mut leadership.reads;
             let mut late = Vec::new();
-            for requests in round.iter_mut().map(|round| &mut round.requests).chain([waiting]) {
+            for requests in rounds.iter_mut().map(|round| &mut round.requests).chain([waiting]) {
                 late.extend(requests.extract_if(.., |request| is_late(request.since)));
             }
             late.into_iter().for_each(|request| self.answer_read(request, None));

@@ -134,7 +134,10 @@ pub(super) struct Leadership {
 pub(super) struct LeaderReads {
     /// Requests for the next round, oldest first.
     pub(super) waiting: Vec<ReadRequest>,
-    pub(super) round: Option<ReadRound>,
+    /// The rounds in flight, oldest first.
+    pub(super) rounds: Vec<ReadRound>,
+    /// How long the latest confirmed round took. It only paces the rounds, so safety does not depend on it.
+    pub(super) round_trip: Duration,
     /// When the latest confirmed round began. The lease begins at the same time.
     pub(super) lease_start: Option<Time>,
     /// Whether the lease was used since the last heartbeat. If so, the next heartbeat renews it.

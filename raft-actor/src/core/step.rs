@@ -302,7 +302,7 @@ impl Raft {
             Message::AppendEntriesReply(reply) => self.handle_append_reply(from, identity, reply),
             Message::ReplicatedIndex(message) => self.handle_replicated_index(from, message),
             Message::TimeoutNow(_) => self.handle_timeout_now(from),
-            Message::ReadIndex(request) => self.answer_read_index(from, request),
+            Message::ReadIndex(request) => self.answer_read_index(from, identity, request),
             Message::ReadIndexReply(reply) => self.handle_read_index(reply),
             Message::InstallSnapshot(request) => self.handle_snapshot_chunk(from, request),
             Message::InstallSnapshotReply(reply) => self.handle_install_reply(from, reply),

@@ -8,7 +8,7 @@ use raft_actor::{
     core::{Effect, Input},
     entry::{Entry, Payload},
     membership::MembershipChange,
-    message::{IdentityMismatch, Message, RequestVote, RequestVoteReply},
+    message::{IdentityMismatch, Message, ReadId, ReadIndex, RequestVote, RequestVoteReply},
     types::{NodeId, Role, SenderIdentity, Term},
 };
 use raft_actor_testkit::bare_cores::{BareCores, Disk};
@@ -105,6 +105,27 @@ fn with_self_repair_a_denial_of_a_node_that_joins_counts() {
         hold(cores.input(ONE, Input::Receive { from, identity, message }));
     }
     assert_eq!(cores.raft(ONE).unwrap().role(), Role::Follower);
+}
+
+#[test]
+fn a_request_from_another_disk_confirms_no_read() {
+    for (incarnation, vouches) in [(12, false), (99, false), (99, true)] {
+        let mut config = Config::default();
+        config.self_repair = true;
+        let mut cores = start(&voters(3).with_genesis(5), &config);
+        [ONE, TWO, THREE].into_iter().for_each(|node| place(&mut cores, node, 10 + node.0));
+        elect(&mut cores, ONE);
+        let identity = SenderIdentity { incarnation, genesis: 5 };
+        let voucher = Message::IdentityMismatch(IdentityMismatch::ReplacedDisk { node: TWO });
+        let request = Message::ReadIndex(ReadIndex { term: cores.raft(ONE).unwrap().term(), id: ReadId(1) });
+        for message in vouches.then_some(voucher).into_iter().chain([request]) {
+            hold(cores.input(ONE, Input::Receive { from: TWO, identity, message }));
+        }
+        let is_reply = |it: &Effect| matches!(it, Effect::Send { message: Message::ReadIndexReply(_), .. });
+        assert_eq!(effects(&mut cores, ONE).iter().any(is_reply), incarnation == 12);
+        hold(cores.settle());
+        assert_eq!(effects(&mut cores, ONE).iter().any(is_reply), vouches, "a round confirms the read");
+    }
 }
 
 #[test]
