@@ -587,10 +587,14 @@ impl Session {
             return Vec::new();
         }
         self.forgotten_below = lowest;
-        let kept = self.answers.split_off(&lowest);
-        let gone = std::mem::replace(&mut self.answers, kept);
-        self.answer_bytes -= gone.values().map(|answer| answer.len() as u64).sum::<u64>();
-        gone.into_keys().collect()
+        // `split_off` would count the remaining answers, for every write.
+        let mut gone = Vec::new();
+        while let Some(first) = self.answers.first_entry().filter(|first| *first.key() < lowest) {
+            let (sequence, answer) = first.remove_entry();
+            self.answer_bytes -= answer.len() as u64;
+            gone.push(sequence);
+        }
+        gone
     }
 
     /// Deletes outputs with lower sequence numbers, until the rest is small enough. The session still knows

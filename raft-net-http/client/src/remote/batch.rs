@@ -76,7 +76,9 @@ impl Batch {
             Ok(response) => response,
             Err(failure) => {
                 // A proxy can also refuse a request by closing the connection.
-                if matches!(failure, Failure::Broken) {
+                if matches!(failure, Failure::Broken)
+                    && !self.while_awaited(accepts_batches(node, path, self.encoding)).await?
+                {
                     refused(Refusal::Other);
                 }
                 return Some(Delivery::Failure(failure));

@@ -24,9 +24,9 @@ use super::{
     batch::{Batch, Delivery, Refusal, accepts_batches},
 };
 
-/// With this many batches in flight, the next one leaves when one of them ends, or [`INTERVAL`] after the
-/// last one. So batches grow while a node is busy, but stalled ones block nothing.
-const BUSY_BATCHES: usize = 4;
+/// A batch leaves at once if it has this many items for each batch in flight. Otherwise, it leaves when one
+/// of them ends, or [`INTERVAL`] after the last one. So batches grow, but stalled ones block nothing.
+const ITEMS_PER_OPEN_BATCH: usize = 16;
 const INTERVAL: Duration = Duration::from_millis(1);
 
 /// A batch of this size takes no further item. It is far below the default limits of servers and proxies.
@@ -50,7 +50,8 @@ struct State {
     /// item per caller, and exists as long as its [`Flush`].
     queues: HashMap<Id, Vec<Queued>>,
     batch_bytes: usize,
-    last_sent: Instant,
+    /// `None` once that batch has ended.
+    last_sent: Option<Instant>,
     last_refused: Option<Instant>,
 }
 
@@ -65,7 +66,7 @@ impl Batcher {
         let state = Mutex::new(State {
             queues: HashMap::new(),
             batch_bytes: BATCH_BYTES,
-            last_sent: Instant::now(),
+            last_sent: None,
             last_refused: None,
         });
         let (calls, batches, batch_ended) = Default::default();
@@ -117,7 +118,7 @@ impl Batcher {
         }
     }
 
-    async fn send(self: Arc<Self>, node: Arc<RemoteNode>, batch: Batch, in_flight: Counted) {
+    async fn send(self: Arc<Self>, node: Arc<RemoteNode>, batch: Batch, sent: Instant, in_flight: Counted) {
         let bytes = batch.body.len();
         let refused = |refusal| {
             let mut state = self.lock();
@@ -128,6 +129,7 @@ impl Batcher {
         };
         batch.send(&node, self.path, refused).await;
         drop(in_flight);
+        self.lock().last_sent.take_if(|last| *last == sent);
         self.batch_ended.notify_waiters();
     }
 
@@ -158,8 +160,8 @@ impl Flush {
                     break;
                 }
             }
-            batcher.lock().last_sent = Instant::now();
-            tokio::spawn(batcher.clone().send(node.clone(), batch, Counted::new(&batcher.batches)));
+            let sent = *batcher.lock().last_sent.insert(Instant::now());
+            tokio::spawn(batcher.clone().send(node.clone(), batch, sent, Counted::new(&batcher.batches)));
         }
     }
 
@@ -167,8 +169,10 @@ impl Flush {
         let Batcher { items_max, batches, batch_ended, .. } = &*self.batcher;
         self.let_callers_run().await;
         let batch_ended = batch_ended.notified();
-        let time_left = INTERVAL.saturating_sub(self.batcher.lock().last_sent.elapsed());
-        if batches.load(Relaxed) >= BUSY_BATCHES && self.queued() < *items_max && !time_left.is_zero() {
+        let time_left =
+            INTERVAL.saturating_sub(self.batcher.lock().last_sent.map_or(INTERVAL, |it| it.elapsed()));
+        let wanted = (batches.load(Relaxed) * ITEMS_PER_OPEN_BATCH).min(*items_max);
+        if self.queued() < wanted && !time_left.is_zero() {
             let _ = timeout(time_left, batch_ended).await;
             self.let_callers_run().await;
         }

@@ -31,7 +31,7 @@ struct Options {
     #[arg(long, value_parser = positive(), default_value_t = 5)]
     rounds: u32,
     /// Duration of each measurement of throughput
-    #[arg(long, value_parser = positive(), default_value_t = 2)]
+    #[arg(long, value_parser = positive(), default_value_t = 3)]
     seconds: u32,
     /// Numbers of concurrent writes in the part `writes`
     #[arg(long, value_parser = positive(), value_delimiter = ',', default_value = "1,16,64,256,1024")]

@@ -143,11 +143,11 @@ impl Nodes {
         }
     }
 
-    /// Returns the resident size of the largest node in MiB.
+    /// Returns the resident size of the largest node in MiB, without mapped files such as etcd's database.
     pub fn memory(&self) -> Result<f64> {
         ALL.into_iter().try_fold(0.0, |most: f64, node| {
             let status = fs::read_to_string(format!("/proc/{}/status", self.processes.process(node)))?;
-            let value = status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1);
+            let value = status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1);
             Ok(most.max(value.ok_or("a node has ended")?.parse::<f64>()? / 1024.0))
         })
     }

@@ -151,7 +151,7 @@ pub async fn failover(system: &str) -> Result<Figures> {
 /// Starts a write every 5 ms until one succeeds, so that the result does not depend on a client's backoff.
 async fn first_write(survivors: &[Arc<Load>]) {
     let (success, mut writes) = (Arc::new(Notify::new()), JoinSet::new());
-    while time::timeout(Duration::from_millis(5), success.notified()).await.is_err() {
+    while writes.is_empty() || time::timeout(Duration::from_millis(5), success.notified()).await.is_err() {
         let (load, success) = (survivors[writes.len() % survivors.len()].clone(), success.clone());
         writes.spawn(async move { load.send(0).await.map(|()| success.notify_one()) });
     }
