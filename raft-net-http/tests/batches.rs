@@ -186,6 +186,8 @@ enum Mode {
     Truncate,
     /// The connection closes without a response.
     Close,
+    /// All responses look like those of an application's own handlers.
+    OwnRoutes,
 }
 
 #[derive(Default)]
@@ -204,27 +206,35 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
             let (mut traffic, is_batch) = (shared.lock().unwrap(), request.content_type() == POSTCARD);
             traffic.batches += usize::from(is_batch);
             traffic.singles += usize::from(!is_batch);
-            let mode = if is_batch { traffic.mode } else { Mode::Pass };
+            let mode =
+                if is_batch || matches!(traffic.mode, Mode::OwnRoutes) { traffic.mode } else { Mode::Pass };
             if matches!(mode, Mode::FailOnce) {
                 traffic.mode = Mode::Pass;
             }
             if matches!(mode, Mode::OldNode) {
                 request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/unknown"));
             }
-            service.call(request).then(async move |response| {
-                let mut replacement = match mode {
-                    Mode::Pass | Mode::OldNode => return response,
-                    Mode::Forbid => HttpResponse::Forbidden(),
-                    Mode::FailOnce => HttpResponse::BadGateway(),
-                    Mode::Truncate => HttpResponse::Ok(),
-                    Mode::Close => std::panic::resume_unwind(Box::new(())),
-                };
-                let response = response?;
-                let (request, body) = (response.request().clone(), read_body(response).await);
-                let replacement =
-                    replacement.content_type(POSTCARD).body(body.slice(..body.len().saturating_sub(1)));
-                Ok(actix_web::dev::ServiceResponse::new(request, replacement))
-            })
+            service.call(request).then(
+                async move |response: actix_web::Result<actix_web::dev::ServiceResponse>| {
+                    let mut replacement = match mode {
+                        Mode::Pass | Mode::OldNode => return response,
+                        Mode::OwnRoutes => {
+                            let mut response = response?;
+                            response.headers_mut().remove("raft-from-node");
+                            return Ok(response);
+                        }
+                        Mode::Forbid => HttpResponse::Forbidden(),
+                        Mode::FailOnce => HttpResponse::BadGateway(),
+                        Mode::Truncate => HttpResponse::Ok(),
+                        Mode::Close => std::panic::resume_unwind(Box::new(())),
+                    };
+                    let response = response?;
+                    let (request, body) = (response.request().clone(), read_body(response).await);
+                    let replacement =
+                        replacement.content_type(POSTCARD).body(body.slice(..body.len().saturating_sub(1)));
+                    Ok(actix_web::dev::ServiceResponse::new(request, replacement))
+                },
+            )
         }));
     });
     (server, traffic)
@@ -312,6 +322,13 @@ async fn a_gateway_error_does_not_turn_batching_off() {
     let (server, traffic) = serve(Mode::FailOnce, 1 << 20).await;
     burst(&connect([server.address()], patient()).await.unwrap(), 200).await;
     assert!(traffic.lock().unwrap().singles < 100);
+}
+
+#[tokio::test]
+async fn the_own_routes_of_an_application_get_no_batches() {
+    let (server, traffic) = serve(Mode::OwnRoutes, 1 << 20).await;
+    burst(&connect([server.address()], patient()).await.unwrap(), 20).await;
+    assert_eq!(traffic.lock().unwrap().batches, 0);
 }
 
 /// A query returns that many bytes.

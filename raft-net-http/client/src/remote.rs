@@ -14,7 +14,7 @@ use std::{
     error::Error,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -234,6 +234,7 @@ impl ConnectOptions {
             http,
             headers: self.headers,
             cluster: OnceLock::new(),
+            has_standard_routes: AtomicBool::new(false),
             unreachable: Mutex::default(),
         });
         let connect = |address: String| {
@@ -269,6 +270,9 @@ struct Shared {
     headers: Headers,
     /// The cluster that the session belongs to.
     cluster: OnceLock<ClusterId>,
+    /// Whether the last success came from a route of the framework. An application's own handler could ignore
+    /// the content type, and take a batch for a command.
+    has_standard_routes: AtomicBool,
     /// When the last attempt to connect to each node has failed.
     unreachable: Mutex<BTreeMap<u64, Instant>>,
 }
@@ -413,6 +417,11 @@ impl RemoteNode {
         headers.add_to(request.headers_mut());
         let answer = http.send(request).await.map_err(|error| self.failure(&error))?;
         self.remember_node(answer.headers());
+        if answer.status() == StatusCode::OK {
+            self.shared
+                .has_standard_routes
+                .store(answer.headers().contains_key(FROM_HEADER), Ordering::Relaxed);
+        }
         Ok(answer)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The body of a write is a command, and the body of a query is a query. Both can be JSON or in an
 //! [`Encoding`](raft_actor::Encoding). The answer has the same format, except that errors are always JSON.
-//! Everything else is in headers.
+//! Everything else is in headers. `docs/src/reference/http-api.md` also describes batches of these requests.
 
 use raft_actor::{
     sessions::{SessionId, SessionLimits},

@@ -56,7 +56,7 @@ pub(super) async fn accepts_batches(node: &RemoteNode, path: &str, encoding: Enc
 
 impl Batch {
     /// Calls `refused` before the callers learn of a refusal, so that their retries avoid the next one.
-    pub(super) async fn send(mut self, node: &RemoteNode, path: &str, refused: impl FnOnce(Refusal)) {
+    pub(super) async fn send(mut self, node: &RemoteNode, path: &str, refused: impl Fn(Refusal)) {
         let Some(delivery) = self.exchange(node, path, refused).await else { return };
         for caller in self.callers.into_iter().flatten() {
             let _ = caller.send(delivery.clone());
@@ -68,7 +68,7 @@ impl Batch {
         &mut self,
         node: &RemoteNode,
         path: &str,
-        refused: impl FnOnce(Refusal),
+        refused: impl Fn(Refusal),
     ) -> Option<Delivery> {
         let format = content_type(self.encoding);
         let request = node.post(path, node.headers(), format, mem::take(&mut self.body).into());
@@ -76,16 +76,14 @@ impl Batch {
             Ok(response) => response,
             Err(failure) => {
                 // A proxy can also refuse a request by closing the connection.
-                if matches!(failure, Failure::Broken)
-                    && !self.while_awaited(accepts_batches(node, path, self.encoding)).await?
-                {
+                if matches!(failure, Failure::Broken) {
                     refused(Refusal::Other);
                 }
                 return Some(Delivery::Failure(failure));
             }
         };
         if is_success(&response, format) {
-            self.deliver(path, response.into_body()).await;
+            self.deliver(path, response.into_body(), refused).await;
             return None;
         }
         let status = response.status();
@@ -108,7 +106,7 @@ impl Batch {
     }
 
     /// Returns `None` if the response breaks off, is malformed, or has no caller left.
-    async fn deliver(&mut self, path: &str, mut response: Incoming) -> Option<()> {
+    async fn deliver(&mut self, path: &str, mut response: Incoming, refused: impl Fn(Refusal)) -> Option<()> {
         let mut received = BytesMut::new();
         while self.callers.iter().any(Option::is_some) {
             received.extend_from_slice(self.while_awaited(response.frame()).await??.ok()?.data_ref()?);
@@ -119,6 +117,8 @@ impl Batch {
                         Failure::Answer(ApiError { error: ErrorKind::TooLarge, .. })
                             if path == QUERY_PATH =>
                         {
+                            // The node would compute every later large result twice, too.
+                            refused(Refusal::Other);
                             Delivery::SendAlone
                         }
                         failure => Delivery::Failure(failure),

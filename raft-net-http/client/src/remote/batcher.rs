@@ -85,7 +85,7 @@ impl Batcher {
         head: ItemHead,
         body: &Bytes,
     ) -> Option<oneshot::Receiver<Delivery>> {
-        if self.calls.load(Relaxed) == 1 {
+        if self.calls.load(Relaxed) == 1 || !node.shared.has_standard_routes.load(Relaxed) {
             return None;
         }
         let runtime = Handle::try_current().ok()?;

@@ -52,7 +52,7 @@ async fn throughput(nodes: &Nodes, load: Arc<Load>, points: &[u32], options: &Op
         let result = load.run(*in_flight, Duration::from_secs(options.seconds.into())).await?;
         figures.push((format!("{in_flight} in flight: writes per second"), result.per_second));
         figures.push((format!("{in_flight} in flight: p99, ms"), result.p99_ms));
-        figures.push((format!("{in_flight} in flight: memory, MiB"), nodes.memory()?));
+        figures.push((format!("{in_flight} in flight: RssAnon, MiB"), nodes.memory()?));
     }
     nodes.check_applied(&load).await?;
     Ok(figures)
