@@ -186,7 +186,7 @@ enum Mode {
     Truncate,
     /// The connection closes without a response.
     Close,
-    /// All responses look like those of an application's own handlers.
+    /// The responses to writes and queries look like those of an application's own handlers.
     OwnRoutes,
 }
 
@@ -206,8 +206,8 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
             let (mut traffic, is_batch) = (shared.lock().unwrap(), request.content_type() == POSTCARD);
             traffic.batches += usize::from(is_batch);
             traffic.singles += usize::from(!is_batch);
-            let mode =
-                if is_batch || matches!(traffic.mode, Mode::OwnRoutes) { traffic.mode } else { Mode::Pass };
+            let is_own = matches!(traffic.mode, Mode::OwnRoutes) && !request.path().ends_with("session");
+            let mode = if is_batch || is_own { traffic.mode } else { Mode::Pass };
             if matches!(mode, Mode::FailOnce) {
                 traffic.mode = Mode::Pass;
             }
@@ -228,6 +228,7 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
                         Mode::Truncate => HttpResponse::Ok(),
                         Mode::Close => std::panic::resume_unwind(Box::new(())),
                     };
+                    replacement.insert_header(("raft-from-node", 2));
                     let response = response?;
                     let (request, body) = (response.request().clone(), read_body(response).await);
                     let replacement =
@@ -252,6 +253,7 @@ fn word(letters: usize) -> Word {
 
 /// Makes concurrent writes and queries, and checks each result.
 async fn burst(client: &Client<Letters>, count: usize) {
+    client.write(word(0)).await.unwrap();
     let before = client.query(0).await.unwrap();
     let mut outputs = join_all((0..count).map(|_| client.write(word(1)).map(Result::unwrap))).await;
     outputs.sort_unstable();
@@ -306,6 +308,7 @@ async fn each_write_is_applied_once_if_batches_are_refused_truncated_or_too_larg
 async fn an_idle_runtime_blocks_no_other_and_a_cancelled_write_stays_unsent() {
     let (server, _) = serve(Mode::Pass, 1 << 20).await;
     let client: Client<Letters> = connect([server.address()], patient()).await.unwrap();
+    client.write(word(0)).await.unwrap();
     let idle = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut lone = Box::pin(client.write(word(0)));
     assert!((&mut lone).now_or_never().is_none());
@@ -359,6 +362,7 @@ async fn a_batch_has_a_limit_for_large_results_and_the_client_fetches_the_rest_a
     assert_eq!(lines[6]["result"], "a");
     let server = Server::start_at(([127, 0, 0, 1], 0).into(), api.routes());
     let client: Client<Filler> = connect([server.address()], patient()).await.unwrap();
+    client.query(0).await.unwrap();
     for answer in join_all((0..8).map(|_| client.query(1 << 20))).await {
         assert_eq!(answer.unwrap().len(), 1 << 20);
     }

@@ -14,7 +14,7 @@ use std::{
     error::Error,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -234,12 +234,13 @@ impl ConnectOptions {
             http,
             headers: self.headers,
             cluster: OnceLock::new(),
-            has_standard_routes: AtomicBool::new(false),
             unreachable: Mutex::default(),
         });
+        let routes = [(WRITE_PATH, WRITES_MAX, Arc::default()), (QUERY_PATH, QUERIES_MAX, Arc::default())];
         let connect = |address: String| {
             let (node, leader) = (Arc::default(), AtomicU64::new(0));
-            let batchers = [Batcher::new(WRITE_PATH, WRITES_MAX), Batcher::new(QUERY_PATH, QUERIES_MAX)];
+            let batchers =
+                routes.clone().map(|(path, items, is_standard)| Batcher::new(path, items, is_standard));
             RemoteNode { address, node, shard: None, leader, batchers, shared: shared.clone() }
         };
         let connections = endpoints(addresses).into_iter().map(connect).collect();
@@ -270,9 +271,6 @@ struct Shared {
     headers: Headers,
     /// The cluster that the session belongs to.
     cluster: OnceLock<ClusterId>,
-    /// Whether the last success came from a route of the framework. An application's own handler could ignore
-    /// the content type, and take a batch for a command.
-    has_standard_routes: AtomicBool,
     /// When the last attempt to connect to each node has failed.
     unreachable: Mutex<BTreeMap<u64, Instant>>,
 }
@@ -369,6 +367,10 @@ impl RemoteNode {
         value.map_err(|_| Failure::NoNode(StatusCode::OK))
     }
 
+    fn batcher(&self, path: &str) -> Option<&Arc<Batcher>> {
+        self.batchers.iter().find(|batcher| batcher.path == path)
+    }
+
     /// Sends an encoded request, in a batch if other calls are in flight.
     async fn call(
         &self,
@@ -377,7 +379,7 @@ impl RemoteNode {
         encoding: Encoding,
         body: Bytes,
     ) -> Result<Bytes, Failure> {
-        let batcher = self.batchers.iter().find(|batcher| batcher.path == path);
+        let batcher = self.batcher(path);
         let _in_flight = batcher.map(|batcher| batcher.count_call());
         if let Some(delivery) = batcher.and_then(|it| it.enqueue(self, encoding, headers.of_item(), &body)) {
             match delivery.await.map_err(|_| Failure::Broken)? {
@@ -417,10 +419,8 @@ impl RemoteNode {
         headers.add_to(request.headers_mut());
         let answer = http.send(request).await.map_err(|error| self.failure(&error))?;
         self.remember_node(answer.headers());
-        if answer.status() == StatusCode::OK {
-            self.shared
-                .has_standard_routes
-                .store(answer.headers().contains_key(FROM_HEADER), Ordering::Relaxed);
+        if let Some(batcher) = self.batcher(path).filter(|_| answer.status() == StatusCode::OK) {
+            batcher.is_standard_route.store(answer.headers().contains_key(FROM_HEADER), Ordering::Relaxed);
         }
         Ok(answer)
     }

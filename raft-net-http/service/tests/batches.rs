@@ -36,6 +36,7 @@ fn without_retries() -> ClientConfig {
 
 /// Calls `kill` while 200 callers count their own keys up. A lost or repeated write changes a later output.
 async fn count_through(write: impl AsyncFn(Command) -> Result<u64, ClientError>, kill: impl FnOnce()) {
+    write(add("first", 0)).await.unwrap();
     let is_loaded = AtomicBool::new(false);
     let is_killed = AtomicBool::new(false);
     let count = async |key: usize| {
@@ -88,9 +89,10 @@ async fn a_batch_spans_groups_and_survives_the_death_of_a_leader() {
     let address = server.addrs()[0].to_string();
     tokio::spawn(server.run());
     let client: ShardClient<Counters> = connect_sharded([address], without_retries()).await.unwrap();
+    client.query_with(Consistency::Local, String::new()).await.unwrap();
     let counts = join_all((0..20).map(|key| client.query_with(Consistency::Local, key.to_string()))).await;
     assert!(counts.iter().all(Result::is_ok), "{counts:?}");
-    assert_eq!(REQUESTS.load(Relaxed), 3, "the number of shards, the first query, and one batch");
+    assert_eq!(REQUESTS.load(Relaxed), 4, "the number of shards, two lone queries, and one batch");
 
     let stream = support::connect(&cluster.address(leader % 3 + 1));
     let items = "{\"body\":\"none\",\"consistency\":\"local\"}\n{\"body\":\"none\",\"shard\":9}";
@@ -102,6 +104,7 @@ async fn a_batch_spans_groups_and_survives_the_death_of_a_leader() {
 async fn stalled_items_delay_neither_their_batch_nor_later_calls() {
     let mut cluster = start();
     let client: Client<Counters> = connect([cluster.address(1)], without_retries()).await.unwrap();
+    client.query_with(Consistency::Local, String::new()).await.unwrap();
     cluster.kill(2);
     cluster.kill(3);
     let mut stalled = select_all((0..400).map(|_| Box::pin(client.query(String::new()))));

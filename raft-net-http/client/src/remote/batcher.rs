@@ -4,7 +4,7 @@ use std::{
     collections::{HashMap, hash_map::Entry},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -39,6 +39,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Batcher {
     pub(super) path: &'static str,
     items_max: usize,
+    /// Whether the last success on this path, from any node, came from the framework. An application's own
+    /// handler could ignore the content type, and take a batch for a command.
+    pub(super) is_standard_route: Arc<AtomicBool>,
     calls: Arc<AtomicUsize>,
     batches: Arc<AtomicUsize>,
     batch_ended: Notify,
@@ -62,7 +65,11 @@ struct Queued {
 }
 
 impl Batcher {
-    pub(super) fn new(path: &'static str, items_max: usize) -> Arc<Batcher> {
+    pub(super) fn new(
+        path: &'static str,
+        items_max: usize,
+        is_standard_route: Arc<AtomicBool>,
+    ) -> Arc<Batcher> {
         let state = Mutex::new(State {
             queues: HashMap::new(),
             batch_bytes: BATCH_BYTES,
@@ -70,7 +77,7 @@ impl Batcher {
             last_refused: None,
         });
         let (calls, batches, batch_ended) = Default::default();
-        Arc::new(Batcher { path, items_max, calls, batches, batch_ended, state })
+        Arc::new(Batcher { path, items_max, is_standard_route, calls, batches, batch_ended, state })
     }
 
     pub(super) fn count_call(&self) -> Counted {
@@ -85,7 +92,7 @@ impl Batcher {
         head: ItemHead,
         body: &Bytes,
     ) -> Option<oneshot::Receiver<Delivery>> {
-        if self.calls.load(Relaxed) == 1 || !node.shared.has_standard_routes.load(Relaxed) {
+        if self.calls.load(Relaxed) == 1 || !self.is_standard_route.load(Relaxed) {
             return None;
         }
         let runtime = Handle::try_current().ok()?;
