@@ -2,7 +2,11 @@
 
 use std::fmt;
 
-use actix_web::{HttpMessage, HttpRequest, HttpResponse, http::StatusCode, web::Bytes};
+use actix_web::{
+    HttpMessage, HttpRequest, HttpResponse,
+    http::{StatusCode, header::HeaderValue},
+    web::Bytes,
+};
 use raft_actor::{BatchStateMachine, Encoding};
 use raft_actor_protocol::{
     ApiError,
@@ -84,7 +88,7 @@ impl Format {
             Format::Postcard => POSTCARD,
             Format::MessagePack => MESSAGE_PACK,
         };
-        HttpResponse::Ok().content_type(content_type).body(body)
+        HttpResponse::Ok().content_type(HeaderValue::from_static(content_type)).body(body)
     }
 }
 

@@ -51,6 +51,9 @@ fn find_ignored(
     again: &[u8],
     round_trip: fn(&[u8]) -> serde_json::Result<Vec<u8>>,
 ) -> Option<String> {
+    if body.trim_ascii() == again {
+        return None;
+    }
     let input: Value = serde_json::from_slice(body).ok()?;
     let again: Value = serde_json::from_slice(again).ok()?;
     let others_max: usize = (ALIKE_BYTES / body.len()).clamp(ALIKE_MAX, 4 * CANDIDATES_MAX);

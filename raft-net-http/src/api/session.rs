@@ -194,7 +194,8 @@ impl SessionHeaders {
 
 /// Reads a header, if there is one.
 pub(super) fn header<T: FromStr<Err: Display>>(headers: &HeaderMap, name: &str) -> Result<Option<T>, String> {
-    let Some(value) = headers.get(name) else { return Ok(None) };
+    // `get` would parse and allocate the name, five times for each write.
+    let Some((_, value)) = headers.iter().find(|(other, _)| *other == name) else { return Ok(None) };
     // A value that is not text can't be parsed either.
     let parsed = value.to_str().unwrap_or("?").trim().parse();
     parsed.map(Some).map_err(|error| format!("the header {name} is not valid: {error}"))

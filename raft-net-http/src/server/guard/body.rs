@@ -2,12 +2,13 @@
 
 use std::{
     cell::RefCell,
-    future::poll_fn,
+    pin::Pin,
     rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -19,9 +20,9 @@ use actix_web::{
     http::StatusCode,
 };
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt};
 use raft_actor_protocol::{ApiError, error::ErrorKind};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::common::close_after::close_after;
 
@@ -108,10 +109,7 @@ impl Body {
             budget: Budget { used: limits.used.clone(), max },
             state: State::Unfinished,
         }));
-        let pieces = stream::unfold(Reader(body.clone()), |reader| async {
-            let piece = reader.next().await?;
-            Some((piece, reader))
-        });
+        let pieces = Reader { body: body.clone(), timer: None };
         request.set_payload(Payload::Stream { payload: Box::pin(pieces.fuse()) });
         Some(body)
     }
@@ -196,28 +194,31 @@ fn is_stream(response: &ServiceResponse<impl MessageBody>) -> bool {
 }
 
 /// The body as the application reads it. When the application drops it, its bytes no longer count.
-struct Reader(Rc<RefCell<Body>>);
+struct Reader {
+    body: Rc<RefCell<Body>>,
+    /// Most bodies arrive with their headers, and need no timer.
+    timer: Option<Pin<Box<Sleep>>>,
+}
 
-impl Reader {
-    async fn next(&self) -> Option<Result<Bytes, PayloadError>> {
-        let deadline = self.0.borrow().deadline;
-        let is_streaming = || self.0.borrow().state == State::Streaming;
-        let mut next = poll_fn(|task| self.0.borrow_mut().payload.poll_next_unpin(task));
-        // The response can begin while this waits.
-        if !is_streaming() {
-            match timeout_at(deadline, &mut next).await {
-                Ok(piece) => return self.0.borrow_mut().receive(piece),
-                Err(_) if is_streaming() => {}
-                Err(_) => return self.0.borrow_mut().fail(State::TimedOut),
+impl Stream for Reader {
+    type Item = Result<Bytes, PayloadError>;
+
+    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Reader { body, timer } = self.get_mut();
+        let mut body = body.borrow_mut();
+        match body.payload.poll_next_unpin(task) {
+            Poll::Ready(piece) => Poll::Ready(body.receive(piece)),
+            Poll::Pending if body.state == State::Streaming => Poll::Pending,
+            Poll::Pending => {
+                ready!(timer.get_or_insert_with(|| Box::pin(sleep_until(body.deadline))).poll_unpin(task));
+                Poll::Ready(body.fail(State::TimedOut))
             }
         }
-        let piece: Option<Result<Bytes, PayloadError>> = next.await;
-        self.0.borrow_mut().receive(piece)
     }
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.0.borrow_mut().release();
+        self.body.borrow_mut().release();
     }
 }
