@@ -118,3 +118,28 @@ fn a_file_without_zeros_is_left_when_a_better_one_is_ready() {
         assert_eq!(Model::open(&disk.crash(unflushed)).unwrap(), model);
     }
 }
+
+#[test]
+fn zeros_are_written_in_small_pieces_unless_the_segment_is_nearly_full() {
+    // Only a small average frame starts the zeros, and the last frame brings the average down.
+    let writes_of_zeros = |large_frames| {
+        let disk = SimulatedDisk::new();
+        let options = Options::default().with_idle_mark_after(Duration::from_secs(3600));
+        let (mut log, _) = open_with(&disk, options).unwrap();
+        let mut model = Model::default();
+        for index in 1..=large_frames {
+            model.write(&mut log, &[vote(1, 1), append(vec![command(index, 1, 128 << 10)])]);
+        }
+        let before = disk.calls();
+        model.write(&mut log, &[append(vec![command(large_frames + 1, 1, 1)])]);
+        let is_flushed = |_| {
+            std::thread::sleep(Duration::from_millis(1));
+            disk.calls().syncs == before.syncs + 2
+        };
+        assert!((0..60_000).any(is_flushed));
+        disk.calls().writes - before.writes - 1
+    };
+    // The first segment has 1 MiB, the second 4 MiB.
+    assert_eq!(writes_of_zeros(3), 64);
+    assert!(writes_of_zeros(6) <= 16);
+}

@@ -15,6 +15,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 use raft_actor::storage::StorageError;
@@ -39,6 +40,18 @@ const CACHED_BYTES: u64 = 1 << 20;
 /// wait for this many bytes, but not for the whole file.
 const CACHED_FLUSHED_BYTES: u64 = 4 << 20;
 
+/// While the log has enough room, zeros are written in pieces of this size, with this pause after each.
+/// At full speed, they delay the fsyncs of the log.
+const PACED_BYTES: u64 = 64 << 10;
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// How the log controls the thread that writes zeros.
+#[derive(Debug, Default)]
+struct Control {
+    is_cancelled: AtomicBool,
+    is_paced: AtomicBool,
+}
+
 /// A file for a future segment.
 #[derive(Debug)]
 pub(crate) struct PreparedSegment {
@@ -52,7 +65,7 @@ pub(crate) struct PreparedSegment {
 impl PreparedSegment {
     /// Creates a file of zeros, and returns when it is flushed.
     pub(crate) fn create(disk: &dyn Disk, path: &Path, capacity: u64) -> Result<Self, StorageError> {
-        PreparedSegment::prepare(disk, path, capacity, true, &AtomicBool::new(false))
+        PreparedSegment::prepare(disk, path, capacity, true, &Control::default())
     }
 
     /// Fills a new file or an existing one with zeros, and returns when it is flushed.
@@ -61,14 +74,14 @@ impl PreparedSegment {
         path: &Path,
         capacity: u64,
         is_new: bool,
-        is_cancelled: &AtomicBool,
+        control: &Control,
     ) -> Result<Self, StorageError> {
         let file = match is_new {
             true => disk.create(path).map_err(space_error("create", path))?,
             false => disk.open(path).map_err(io_error("open", path))?,
         };
         let prepared = PreparedSegment { path: path.to_owned(), file, capacity, is_zeroed: true };
-        prepared.write_zeros(disk, is_cancelled)?;
+        prepared.write_zeros(disk, control)?;
         Ok(prepared)
     }
 
@@ -81,17 +94,16 @@ impl PreparedSegment {
 
     /// Fills the file with zeros and flushes it. Uses direct I/O if possible, because a flush of the log then
     /// never has to wait for cached zeros.
-    fn write_zeros(&self, disk: &dyn Disk, is_cancelled: &AtomicBool) -> Result<(), StorageError> {
+    fn write_zeros(&self, disk: &dyn Disk, control: &Control) -> Result<(), StorageError> {
         let error = |source| space_error("write zeros to", &self.path)(source);
         if let Some(direct) = disk.open_direct(&self.path).map_err(io_error("open", &self.path))? {
-            match write_zeros(&*direct, self.capacity, DIRECT_BYTES, self.capacity, is_cancelled) {
+            match write_zeros(&*direct, self.capacity, DIRECT_BYTES, self.capacity, control) {
                 // The blocks of the disk are larger than ours.
                 Err(source) if source.kind() == io::ErrorKind::InvalidInput => {}
                 written => return written.map_err(error),
             }
         }
-        write_zeros(&*self.file, self.capacity, CACHED_BYTES, CACHED_FLUSHED_BYTES, is_cancelled)
-            .map_err(error)
+        write_zeros(&*self.file, self.capacity, CACHED_BYTES, CACHED_FLUSHED_BYTES, control).map_err(error)
     }
 }
 
@@ -101,7 +113,7 @@ fn write_zeros(
     bytes: u64,
     piece_bytes: u64,
     flushed_bytes: u64,
-    is_cancelled: &AtomicBool,
+    control: &Control,
 ) -> io::Result<()> {
     // Direct I/O needs memory that starts at a multiple of the block size. An allocation with a given
     // alignment would need unsafe code, so this takes the aligned part of a larger one.
@@ -109,13 +121,17 @@ fn write_zeros(
     let memory = vec![0; piece_bytes as usize + block_bytes];
     let zeros = &memory[memory.as_ptr().align_offset(block_bytes)..][..piece_bytes as usize];
     let mut offset = 0;
-    while offset < bytes && !is_cancelled.load(Ordering::Relaxed) {
-        let length = (bytes - offset).min(piece_bytes);
+    while offset < bytes && !control.is_cancelled.load(Ordering::Relaxed) {
+        let is_paced = control.is_paced.load(Ordering::Relaxed);
+        let piece_bytes = if is_paced { PACED_BYTES } else { piece_bytes };
+        let length = (bytes - offset).min(piece_bytes - offset % piece_bytes);
         file.write_at(offset, &zeros[..length as usize])?;
         offset += length;
         if offset.is_multiple_of(flushed_bytes) || offset == bytes {
             // A failed flush must not pass for a full disk.
             file.sync_data().map_err(io::Error::other)?;
+        } else if is_paced {
+            thread::sleep(PAUSE);
         }
     }
     Ok(())
@@ -145,7 +161,7 @@ pub(crate) struct Preallocator {
     next: Next,
     /// The file of a purged segment, and its size. It is not zeroed yet.
     purged: Option<(PathBuf, u64)>,
-    is_cancelled: Arc<AtomicBool>,
+    control: Arc<Control>,
     /// Why the last attempt that has ended failed.
     failure: Option<String>,
 }
@@ -163,17 +179,8 @@ enum Next {
 
 impl Preallocator {
     pub(crate) fn new(disk: Arc<dyn Disk>, layout: Layout, is_in_background: bool) -> Preallocator {
-        let (next, is_cancelled) = (Next::NotStarted, Arc::default());
-        Preallocator {
-            disk,
-            layout,
-            is_in_background,
-            number: 0,
-            next,
-            purged: None,
-            is_cancelled,
-            failure: None,
-        }
+        let (next, control) = (Next::NotStarted, Arc::default());
+        Preallocator { disk, layout, is_in_background, number: 0, next, purged: None, control, failure: None }
     }
 
     fn new_path(&mut self) -> PathBuf {
@@ -204,6 +211,11 @@ impl Preallocator {
         Ok(())
     }
 
+    /// Sets whether the background thread may take its time.
+    pub(crate) fn set_paced(&self, is_paced: bool) {
+        self.control.is_paced.store(is_paced && self.is_in_background, Ordering::Relaxed);
+    }
+
     /// Starts to prepare a file in the background, unless this has already happened.
     pub(crate) fn start(&mut self, capacity: u64) {
         if !self.is_in_background || !matches!(self.next, Next::NotStarted) {
@@ -214,9 +226,9 @@ impl Preallocator {
             return;
         }
         let (path, is_new) = self.next_file(capacity);
-        let (disk, is_cancelled) = (self.disk.clone(), self.is_cancelled.clone());
+        let (disk, control) = (self.disk.clone(), self.control.clone());
         let prepare = move || {
-            let prepared = PreparedSegment::prepare(&*disk, &path, capacity, is_new, &is_cancelled);
+            let prepared = PreparedSegment::prepare(&*disk, &path, capacity, is_new, &control);
             prepared.inspect_err(|error| {
                 tracing::warn!(
                     target: "raft_storage_file::preallocation",
@@ -313,7 +325,7 @@ impl Preallocator {
             if self.is_in_background { (self.new_path(), true) } else { self.next_file(capacity) };
         let created = match self.is_in_background {
             true => PreparedSegment::allocate(&*self.disk, &path, capacity),
-            false => PreparedSegment::prepare(&*self.disk, &path, capacity, is_new, &self.is_cancelled),
+            false => PreparedSegment::prepare(&*self.disk, &path, capacity, is_new, &self.control),
         };
         discard_if_full(&*self.disk, &path, created)
     }
@@ -329,7 +341,7 @@ impl Preallocator {
 
 impl Drop for Preallocator {
     fn drop(&mut self) {
-        self.is_cancelled.store(true, Ordering::Relaxed);
+        self.control.is_cancelled.store(true, Ordering::Relaxed);
         if let Next::InProgress(thread) = std::mem::take(&mut self.next) {
             // The file contains no data, and the next start deletes it. But the thread must end first: it
             // could otherwise write zeros to a new file with the same name.

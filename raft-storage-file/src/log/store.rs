@@ -270,6 +270,8 @@ impl Store {
     /// log that is opened but hardly written to needs no second file.
     fn prepare_next_segment(&mut self) {
         let segment = self.newest_segment();
+        // The file must be ready before the last quarter is full.
+        self.preallocator.set_paced(segment.is_zeroed && segment.length * 4 < segment.header.capacity * 3);
         let is_due = !segment.is_zeroed || segment.length * 4 > segment.header.capacity;
         if is_due && self.average_frame_bytes < LARGE_FRAME_BYTES {
             let capacity = self.folder.capacity(segment.header.id + 1);
