@@ -103,6 +103,13 @@ fn reads_on_a_fast_network_cost_few_messages() {
     assert!(follower < 2.01, "{follower}");
 }
 
+#[test]
+fn overlapping_rounds_keep_their_minimum_interval() {
+    let (round_trips, messages) = measure(Duration::from_millis(4), true, 0);
+    // A round trip has room for two rounds, each with four messages.
+    assert!(messages * (READERS as f64) < 10.0 * round_trips, "{messages} in {round_trips}");
+}
+
 /// Otherwise, the reply to a request from before the restart could confirm a new read.
 #[test]
 fn a_restarted_follower_uses_new_read_ids() {

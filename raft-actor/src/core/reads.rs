@@ -108,7 +108,8 @@ impl Raft {
         let (is_confirmed, read_index) = (self.is_confirmed_by(from, sender), self.commit_index);
         let Some(leadership) = self.leadership_mut() else { return self.answer_read(request, None) };
         match leadership.peers.get_mut(&from) {
-            Some(peer) if is_confirmed => {
+            // Another peer may lack entries that the read needs. A round probes its log at once.
+            Some(peer) if is_confirmed && peer.is_replicating() => {
                 peer.read_index = read_index;
                 self.answer_read(request, Some(read_index));
             }
