@@ -1,7 +1,10 @@
 //! Requests with many writes or queries, and the client that sends them.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
@@ -220,7 +223,7 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
                         Mode::Pass | Mode::OldNode => return response,
                         Mode::OwnRoutes => {
                             let mut response = response?;
-                            response.headers_mut().remove("raft-from-node");
+                            response.headers_mut().remove("raft-batches");
                             return Ok(response);
                         }
                         Mode::Forbid => HttpResponse::Forbidden(),
@@ -228,7 +231,7 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
                         Mode::Truncate => HttpResponse::Ok(),
                         Mode::Close => std::panic::resume_unwind(Box::new(())),
                     };
-                    replacement.insert_header(("raft-from-node", 2));
+                    replacement.insert_header(("raft-from-node", 2)).insert_header(("raft-batches", 1));
                     let response = response?;
                     let (request, body) = (response.request().clone(), read_body(response).await);
                     let replacement =
@@ -334,6 +337,31 @@ async fn the_own_routes_of_an_application_get_no_batches() {
     assert_eq!(traffic.lock().unwrap().batches, 0);
 }
 
+#[tokio::test]
+async fn only_the_node_that_announces_batches_gets_them() {
+    let (first, first_traffic) = serve(Mode::Pass, 1 << 20).await;
+    let (second, traffic) = serve(Mode::OwnRoutes, 1 << 20).await;
+    let client = connect([first.address(), second.address()], patient()).await.unwrap();
+    burst(&client, 20).await;
+    first_traffic.lock().unwrap().mode = Mode::FailOnce;
+    assert!(join_all((0..20).map(|number| client.query(number))).await.iter().all(Result::is_ok));
+    let Traffic { singles, batches, .. } = *traffic.lock().unwrap();
+    assert!(singles > 0 && batches == 0, "{singles} + {batches}");
+}
+
+#[tokio::test]
+async fn the_first_calls_of_a_client_share_requests() {
+    let (server, traffic) = serve(Mode::Pass, 1 << 20).await;
+    // On a busy machine, the first response can take longer than the other calls wait for it.
+    let first_calls = async {
+        while traffic.lock().unwrap().batches == 0 {
+            let client: Client<Letters> = connect([server.address()], patient()).await.unwrap();
+            join_all((0..20).map(|_| client.write(word(1)).map(Result::unwrap))).await;
+        }
+    };
+    timeout(PATIENCE, first_calls).await.unwrap();
+}
+
 /// A query returns that many bytes.
 struct Filler;
 
@@ -366,4 +394,47 @@ async fn a_batch_has_a_limit_for_large_results_and_the_client_fetches_the_rest_a
     for answer in join_all((0..8).map(|_| client.query(1 << 20))).await {
         assert_eq!(answer.unwrap().len(), 1 << 20);
     }
+}
+
+/// Each output fills a chunk of the response.
+#[derive(Deserialize)]
+struct Pages;
+
+static ENCODED_PAGES: AtomicUsize = AtomicUsize::new(0);
+
+impl Serialize for Pages {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        ENCODED_PAGES.fetch_add(serializer.is_human_readable().into(), SeqCst);
+        serializer.serialize_str(&"a".repeat(64 << 10))
+    }
+}
+
+impl StateMachine for Pages {
+    type Command = ();
+    type Output = Pages;
+
+    fn apply(&mut self, _: Position, (): ()) -> Pages {
+        Pages
+    }
+}
+
+impl Queries for Pages {
+    type Query = ();
+    type Answer = ();
+
+    fn answer(&self, (): ()) {}
+}
+
+#[actix_web::test]
+async fn the_items_of_a_batch_end_although_nobody_reads_the_response() {
+    let app = init_service(App::new().configure(start_with(Pages).await.routes())).await;
+    let writes = request("write", JSON, "{\"body\":null}\n".repeat(8));
+    let response = call_service(&app, writes.to_request()).await;
+    let all_ended = async {
+        while ENCODED_PAGES.load(SeqCst) < 8 {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(PATIENCE, all_ended).await.unwrap();
+    assert_eq!(str::from_utf8(&read_body(response).await).unwrap().matches("result").count(), 8);
 }

@@ -8,6 +8,7 @@
 
 mod batch;
 mod batcher;
+mod support;
 
 use std::{
     collections::BTreeMap,
@@ -236,11 +237,9 @@ impl ConnectOptions {
             cluster: OnceLock::new(),
             unreachable: Mutex::default(),
         });
-        let routes = [(WRITE_PATH, WRITES_MAX, Arc::default()), (QUERY_PATH, QUERIES_MAX, Arc::default())];
         let connect = |address: String| {
             let (node, leader) = (Arc::default(), AtomicU64::new(0));
-            let batchers =
-                routes.clone().map(|(path, items, is_standard)| Batcher::new(path, items, is_standard));
+            let batchers = [Batcher::new(WRITE_PATH, WRITES_MAX), Batcher::new(QUERY_PATH, QUERIES_MAX)];
             RemoteNode { address, node, shard: None, leader, batchers, shared: shared.clone() }
         };
         let connections = endpoints(addresses).into_iter().map(connect).collect();
@@ -417,11 +416,12 @@ impl RemoteNode {
         let request = Request::post(url).header(CONTENT_TYPE, content_type).body(Full::from(body));
         let mut request = request.map_err(|error| not_sent(error.to_string()))?;
         headers.add_to(request.headers_mut());
-        let answer = http.send(request).await.map_err(|error| self.failure(&error))?;
-        self.remember_node(answer.headers());
-        if let Some(batcher) = self.batcher(path).filter(|_| answer.status() == StatusCode::OK) {
-            batcher.is_standard_route.store(answer.headers().contains_key(FROM_HEADER), Ordering::Relaxed);
+        let answer = http.send(request).await;
+        if let Some(batcher) = self.batcher(path) {
+            batcher.support.observe(answer.as_ref().ok());
         }
+        let answer = answer.map_err(|error| self.failure(&error))?;
+        self.remember_node(answer.headers());
         Ok(answer)
     }
 

@@ -12,6 +12,9 @@ pub const POSTCARD_BATCH: &str = "application/vnd.raft-actor.batch.v1+postcard";
 /// The content type of a batch whose items are in MessagePack.
 pub const MESSAGE_PACK_BATCH: &str = "application/vnd.raft-actor.batch.v1+msgpack";
 
+/// The response header with which a route announces that it accepts batches.
+pub const BATCHES_HEADER: &str = "raft-batches";
+
 /// The maximum number of writes in a batch.
 pub const WRITES_MAX: usize = 256;
 /// The maximum number of queries in a batch. It is lower because a node may hold all their results at once.

@@ -8,7 +8,10 @@ use std::sync::Arc;
 use actix_web::{HttpRequest, Resource, Route, guard, middleware::DefaultHeaders, web};
 use futures_util::future::LocalBoxFuture;
 use raft_actor::types::{ClusterId, NodeId};
-use raft_actor_protocol::requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH};
+use raft_actor_protocol::{
+    batch::BATCHES_HEADER,
+    requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH},
+};
 
 use super::{
     Answer, Body, Format, batch,
@@ -60,7 +63,8 @@ impl Routes<'_> {
                     Ok(operation(Call { request, format, item: None }, body).await?.into_response(format))
                 }
             };
-            self.add(web::resource(path).post(handle), callers);
+            let headers = DefaultHeaders::new().add((BATCHES_HEADER, "1"));
+            self.add_with(headers, web::resource(path).post(handle), callers);
         }
     }
 
@@ -81,7 +85,11 @@ impl Routes<'_> {
     }
 
     fn add(&mut self, resource: Resource, callers: &RequestGuard) {
-        let headers = DefaultHeaders::new().add((FROM_HEADER, self.node.to_string()));
+        self.add_with(DefaultHeaders::new(), resource, callers);
+    }
+
+    fn add_with(&mut self, headers: DefaultHeaders, resource: Resource, callers: &RequestGuard) {
+        let headers = headers.add((FROM_HEADER, self.node.to_string()));
         self.config.service(resource.wrap(headers).wrap(callers.clone()));
     }
 }

@@ -4,7 +4,7 @@ use std::{
     collections::{HashMap, hash_map::Entry},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -22,6 +22,7 @@ use tokio::{
 use super::{
     RemoteNode,
     batch::{Batch, Delivery, Refusal, accepts_batches},
+    support::Support,
 };
 
 /// A batch leaves at once if it has this many items for each batch in flight. Otherwise, it leaves when one
@@ -39,9 +40,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Batcher {
     pub(super) path: &'static str,
     items_max: usize,
-    /// Whether the last success on this path, from any node, came from the framework. An application's own
-    /// handler could ignore the content type, and take a batch for a command.
-    pub(super) is_standard_route: Arc<AtomicBool>,
+    pub(super) support: Support,
     calls: Arc<AtomicUsize>,
     batches: Arc<AtomicUsize>,
     batch_ended: Notify,
@@ -65,19 +64,15 @@ struct Queued {
 }
 
 impl Batcher {
-    pub(super) fn new(
-        path: &'static str,
-        items_max: usize,
-        is_standard_route: Arc<AtomicBool>,
-    ) -> Arc<Batcher> {
+    pub(super) fn new(path: &'static str, items_max: usize) -> Arc<Batcher> {
         let state = Mutex::new(State {
             queues: HashMap::new(),
             batch_bytes: BATCH_BYTES,
             last_sent: None,
             last_refused: None,
         });
-        let (calls, batches, batch_ended) = Default::default();
-        Arc::new(Batcher { path, items_max, is_standard_route, calls, batches, batch_ended, state })
+        let (support, calls, batches, batch_ended) = Default::default();
+        Arc::new(Batcher { path, items_max, support, calls, batches, batch_ended, state })
     }
 
     pub(super) fn count_call(&self) -> Counted {
@@ -92,7 +87,7 @@ impl Batcher {
         head: ItemHead,
         body: &Bytes,
     ) -> Option<oneshot::Receiver<Delivery>> {
-        if self.calls.load(Relaxed) == 1 || !self.is_standard_route.load(Relaxed) {
+        if !self.support.admits_call() || self.calls.load(Relaxed) == 1 {
             return None;
         }
         let runtime = Handle::try_current().ok()?;
@@ -120,7 +115,9 @@ impl Batcher {
     }
 
     async fn probe(self: Arc<Self>, node: RemoteNode, encoding: Encoding) {
-        if timeout(PROBE_INTERVAL, accepts_batches(&node, self.path, encoding)).await == Ok(true) {
+        if self.support.is_announced().await
+            && timeout(PROBE_INTERVAL, accepts_batches(&node, self.path, encoding)).await == Ok(true)
+        {
             self.lock().last_refused = None;
         }
     }
@@ -155,6 +152,9 @@ struct Flush {
 impl Flush {
     async fn run(mut self, node: Arc<RemoteNode>, encoding: Encoding) {
         self.gather().await;
+        if !self.batcher.support.is_announced().await {
+            return self.take().into_iter().for_each(|it| drop(it.caller.send(Delivery::SendAlone)));
+        }
         let mut queue = self.take().into_iter().filter(|it| !it.caller.is_closed()).peekable();
         let batcher = &self.batcher;
         let batch_bytes = batcher.lock().batch_bytes;

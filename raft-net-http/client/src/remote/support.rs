@@ -1,0 +1,65 @@
+//! Learns from the responses of a route whether it accepts batches.
+//!
+//! The client cannot simply try one. An application's own handler for the same path could ignore the content
+//! type, and take the batch for a command.
+
+use std::time::{Duration, Instant};
+
+use hyper::{Response, StatusCode, body::Incoming};
+use raft_actor_protocol::batch::BATCHES_HEADER;
+use tokio::{sync::watch, time::timeout};
+
+/// How long calls wait for the response to the first one. It may belong to a group without a leader.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum State {
+    #[default]
+    Unknown,
+    /// A single request has left at this time.
+    Awaited(Instant),
+    Announced,
+    Missing,
+}
+
+#[derive(Default)]
+pub(super) struct Support(watch::Sender<State>);
+
+impl Support {
+    /// Returns whether a call may wait for a batch. If not, the caller must send a single request.
+    pub(super) fn admits_call(&self) -> bool {
+        let state = *self.0.borrow();
+        match state {
+            State::Unknown => {
+                self.set(State::Awaited(Instant::now()));
+                false
+            }
+            State::Awaited(since) => since.elapsed() < WAIT_MAX,
+            State::Announced => true,
+            State::Missing => false,
+        }
+    }
+
+    /// Waits for an awaited response, and returns whether the route accepts batches.
+    pub(super) async fn is_announced(&self) -> bool {
+        let mut states = self.0.subscribe();
+        let state = *states.borrow_and_update();
+        if let State::Awaited(since) = state {
+            let _ = timeout(WAIT_MAX.saturating_sub(since.elapsed()), states.changed()).await;
+        }
+        *self.0.borrow() == State::Announced
+    }
+
+    /// `response` is `None` if the connection has failed. Another build of the node may respond next.
+    pub(super) fn observe(&self, response: Option<&Response<Incoming>>) {
+        self.set(match response {
+            Some(response) if response.headers().contains_key(BATCHES_HEADER) => State::Announced,
+            Some(response) if response.status() == StatusCode::OK => State::Missing,
+            _ => State::Unknown,
+        });
+    }
+
+    fn set(&self, new: State) {
+        self.0.send_if_modified(|state| std::mem::replace(state, new) != new);
+    }
+}
