@@ -185,6 +185,8 @@ enum Mode {
     Forbid,
     /// The same with status 502, for one batch.
     FailOnce,
+    /// The same with status 502, for batches and single requests.
+    FailAll,
     /// The response loses its last byte.
     Truncate,
     /// The connection closes without a response.
@@ -210,7 +212,11 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
             traffic.batches += usize::from(is_batch);
             traffic.singles += usize::from(!is_batch);
             let is_own = matches!(traffic.mode, Mode::OwnRoutes) && !request.path().ends_with("session");
-            let mode = if is_batch || is_own { traffic.mode } else { Mode::Pass };
+            let mode = if is_batch || is_own || matches!(traffic.mode, Mode::FailAll) {
+                traffic.mode
+            } else {
+                Mode::Pass
+            };
             if matches!(mode, Mode::FailOnce) {
                 traffic.mode = Mode::Pass;
             }
@@ -227,11 +233,13 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
                             return Ok(response);
                         }
                         Mode::Forbid => HttpResponse::Forbidden(),
-                        Mode::FailOnce => HttpResponse::BadGateway(),
+                        Mode::FailOnce | Mode::FailAll => HttpResponse::BadGateway(),
                         Mode::Truncate => HttpResponse::Ok(),
                         Mode::Close => std::panic::resume_unwind(Box::new(())),
                     };
-                    replacement.insert_header(("raft-from-node", 2)).insert_header(("raft-batches", 1));
+                    if matches!(mode, Mode::Truncate) {
+                        replacement.insert_header(("raft-batches", 1));
+                    }
                     let response = response?;
                     let (request, body) = (response.request().clone(), read_body(response).await);
                     let replacement =
@@ -328,6 +336,22 @@ async fn a_gateway_error_does_not_turn_batching_off() {
     let (server, traffic) = serve(Mode::FailOnce, 1 << 20).await;
     burst(&connect([server.address()], patient()).await.unwrap(), 200).await;
     assert!(traffic.lock().unwrap().singles < 100);
+}
+
+#[tokio::test]
+async fn retries_share_requests_while_a_gateway_fails() {
+    let (server, traffic) = serve(Mode::Pass, 1 << 20).await;
+    let client = connect([server.address()], patient()).await.unwrap();
+    burst(&client, 1).await;
+    traffic.lock().unwrap().mode = Mode::FailAll;
+    let recover = async {
+        while traffic.lock().unwrap().batches < 10 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        traffic.lock().unwrap().mode = Mode::Pass;
+    };
+    tokio::join!(join_all((0..200).map(|_| client.write(word(1)).map(Result::unwrap))), recover);
+    assert_eq!(client.query(0).await, Ok(201));
 }
 
 #[tokio::test]

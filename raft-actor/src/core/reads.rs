@@ -108,7 +108,7 @@ impl Raft {
         let (is_confirmed, read_index) = (self.is_confirmed_by(from, sender), self.commit_index);
         let Some(leadership) = self.leadership_mut() else { return self.answer_read(request, None) };
         match leadership.peers.get_mut(&from) {
-            // Another peer may lack entries that the read needs. A round probes its log at once.
+            // A peer that is not replicating may lack entries that the read needs. A round probes it.
             Some(peer) if is_confirmed && peer.is_replicating() => {
                 peer.read_index = read_index;
                 self.answer_read(request, Some(read_index));

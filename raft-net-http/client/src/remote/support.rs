@@ -31,7 +31,9 @@ impl Support {
         let state = *self.0.borrow();
         match state {
             State::Unknown => {
-                self.set(State::Awaited(Instant::now()));
+                self.update(
+                    |state| if state == State::Unknown { State::Awaited(Instant::now()) } else { state },
+                );
                 false
             }
             State::Awaited(since) => since.elapsed() < WAIT_MAX,
@@ -52,14 +54,16 @@ impl Support {
 
     /// `response` is `None` if the connection has failed. Another build of the node may respond next.
     pub(super) fn observe(&self, response: Option<&Response<Incoming>>) {
-        self.set(match response {
+        self.update(|state| match response {
             Some(response) if response.headers().contains_key(BATCHES_HEADER) => State::Announced,
             Some(response) if response.status() == StatusCode::OK => State::Missing,
+            // The error of a proxy says nothing about the route.
+            Some(_) if !matches!(state, State::Awaited(_)) => state,
             _ => State::Unknown,
         });
     }
 
-    fn set(&self, new: State) {
-        self.0.send_if_modified(|state| std::mem::replace(state, new) != new);
+    fn update(&self, next: impl FnOnce(State) -> State) {
+        self.0.send_if_modified(|state| std::mem::replace(state, next(*state)) != *state);
     }
 }
