@@ -1,4 +1,4 @@
-//! `bench headline`: measures the figures of the README and the benchmark page, with default settings.
+//! `bench headline`: measures the example and the template with default settings, and prints Markdown.
 
 use std::time::{Duration, Instant};
 
