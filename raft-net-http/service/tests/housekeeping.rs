@@ -93,6 +93,33 @@ async fn each_write_counts_once_if_a_node_is_killed_in_its_turn() {
     }
 }
 
+#[tokio::test]
+async fn backups_to_an_unwritable_destination_move_no_leadership() {
+    let share = tempfile::tempdir().unwrap();
+    // Permissions don't stop root, but a directory in the place of the unfinished file does.
+    let path = share.path().to_owned();
+    let cluster = Cluster::start(async move |mut settings| {
+        let part = format!(".cluster{}-node{}.part", settings.cluster_id.0, settings.node_id.0);
+        std::fs::create_dir_all(path.join(part)).unwrap();
+        let raft = &mut settings.raft;
+        (raft.backup_to, raft.backup_interval) = (Some(path.display().to_string()), Duration::from_secs(1));
+        raft.large_state_bytes = 1;
+        let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| ()));
+        Ok(raft)
+    });
+    let client: Client<Counters> =
+        connect(cluster.addresses(), ClientConfig::default().with_deadline(TIMEOUT)).await.unwrap();
+    client.write(add("a", 1)).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    for id in 1..=3 {
+        assert_eq!(cluster.node(id).node().meters().await.unwrap().planned_transfers, 0);
+    }
+    let entries = || std::fs::read_dir(share.path()).unwrap().flatten().map(|entry| entry.path());
+    Vec::from_iter(entries()).into_iter().for_each(|part| std::fs::remove_dir(part).unwrap());
+    until(async || entries().any(|path| path.extension().is_some_and(|it| it == "backup"))).await;
+}
+
 /// The next serialization of a [`Cloned`] takes this, and blocks until the sender is gone.
 static GATE: Mutex<Option<mpsc::Receiver<()>>> = Mutex::new(None);
 

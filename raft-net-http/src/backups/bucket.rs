@@ -107,6 +107,13 @@ impl Destination for Bucket {
         Ok(Box::new(Download { bucket: self, body, piece: Bytes::new() }))
     }
 
+    fn check_writable(&self, name: &str) -> io::Result<()> {
+        let mut upload = self.wait(self.store.put_multipart(&self.path(name)))?;
+        // A backup needs no permission to abort, and an upload without parts takes no space.
+        let _ = self.wait(upload.abort());
+        Ok(())
+    }
+
     /// A multipart upload can't be conditional in this library, so the caller checks that the name is new.
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
         let mut upload = self.wait(self.store.put_multipart(&self.path(name)))?;

@@ -14,6 +14,9 @@ pub(crate) trait Destination {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>>;
 
+    /// Checks that a file with this name can be created, and leaves none.
+    fn check_writable(&self, name: &str) -> io::Result<()>;
+
     /// Stores a file under a new name. The name appears only when the file is complete and durable.
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()>;
 

@@ -72,6 +72,12 @@ impl Destination for Directory {
         Ok(Box::new(File::open(self.path.join(name))?))
     }
 
+    fn check_writable(&self, _: &str) -> io::Result<()> {
+        create(&self.path)?;
+        remove(&self.part)?;
+        self.write_part(&mut [Ok("probe".into())].into_iter()).and(remove(&self.part))
+    }
+
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
         create(&self.path)?;
         remove(&self.part)?;

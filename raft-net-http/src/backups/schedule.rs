@@ -15,7 +15,7 @@ use raft_actor::{
     config::Config,
     membership::Membership,
     node::AnyNode,
-    types::{ClusterId, NodeId},
+    types::{ClusterId, LogIndex, NodeId},
 };
 
 use super::{
@@ -97,6 +97,8 @@ impl Schedule {
             if is_unrecorded(&source, &*node, &members) {
                 continue;
             }
+            let turns = || source.runtime.block_on(node.meters()).map(|meters| meters.planned_transfers);
+            let turns_before = turns();
             let attempt = || self.attempt(location, &source, &*node, now, &mut unverified);
             // The S3 client panics on some invalid variables.
             let result = catch_unwind(AssertUnwindSafe(attempt));
@@ -107,6 +109,10 @@ impl Schedule {
                 }
                 Err(_) if node.has_stopped() => {}
                 Err(error) => {
+                    if turns() > turns_before {
+                        // Each further attempt would cost two more elections.
+                        backoff = RETRY_MAX.min(self.interval);
+                    }
                     let to: String = location.to_string();
                     tracing::warn!(target: LOG_TARGET, to, %error, ?backoff, "cannot save a backup");
                     progress.fail(format!("the last attempt to save it to {to} has failed ({error})"));
@@ -149,6 +155,10 @@ impl Schedule {
         if let Some(name) = attempt.current(&source.runtime.block_on(node.membership()))? {
             return Ok(name);
         }
+        // A copy of a large state pauses this node, or moves the leadership.
+        let probe =
+            Name { cluster: source.cluster, seconds: now.as_secs(), index: LogIndex(0), node: node.id() };
+        destination.check_writable(&probe.to_string())?;
         let (header, pieces) = with_header(source.take(node)?)?;
         if is_unrecorded(source, node, &header.snapshot.membership) {
             return Err(io::Error::other("the new cluster has not recorded its data directories yet"));

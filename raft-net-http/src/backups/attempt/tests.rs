@@ -26,6 +26,10 @@ impl Destination for Site {
         Directory::new(self.path.path(), "test").list()
     }
 
+    fn check_writable(&self, name: &str) -> io::Result<()> {
+        Directory::new(self.path.path(), "test").check_writable(name)
+    }
+
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
         if self.refuses_reads.get() {
             return Err(io::Error::other("refused"));
