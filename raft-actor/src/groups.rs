@@ -8,7 +8,7 @@ mod connection;
 mod runtime;
 mod transport;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use self::{
     runtime::GroupRuntime,
@@ -26,9 +26,6 @@ use crate::{
     transport::{Inbox, PeerLink, Transport, TransportError},
     types::{GroupId, NodeId, Role},
 };
-
-/// A node that was silent for longer is not asked to lead. An idle leader sends a heartbeat every 100 ms.
-const RESPONSIVE: Duration = Duration::from_millis(500);
 
 /// The Raft groups of one process. Each group is a [`Node`] with a log and a state machine of its own.
 ///
@@ -323,7 +320,7 @@ fn preferred_leader(group: GroupId, status: &Status) -> Option<NodeId> {
     let preferred = *able.get(group.0 as usize % able.len().max(1))?;
     // Only a leader knows its peers.
     let peer = status.peers.get(&preferred)?;
-    let responds = peer.last_contact.is_some_and(|silence| silence < RESPONSIVE);
+    let responds = peer.last_contact.is_some_and(|silence| Some(silence) < status.election_timeout);
     (responds && peer.state == PeerState::Replicate).then_some(preferred)
 }
 

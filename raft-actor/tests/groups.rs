@@ -45,12 +45,19 @@ struct Processes {
     network: Network,
     logs: BTreeMap<(NodeId, GroupId), (MemoryLog, MemorySnapshots)>,
     running: BTreeMap<NodeId, Process>,
+    config: Config,
 }
 
 impl Processes {
     fn new(simulator: &Arc<SimRuntime>) -> Processes {
         let network = Network::new(Arc::new(simulator.node("network")), simulator.seed());
-        Processes { simulator: simulator.clone(), network, logs: BTreeMap::new(), running: BTreeMap::new() }
+        Processes {
+            simulator: simulator.clone(),
+            network,
+            logs: BTreeMap::new(),
+            running: BTreeMap::new(),
+            config: Config::default(),
+        }
     }
 
     async fn start_all(simulator: &Arc<SimRuntime>, groups: u32) -> Processes {
@@ -69,8 +76,8 @@ impl Processes {
         let mut nodes = BTreeMap::new();
         for group in (1..=count).map(GroupId) {
             let (log, snapshots) = self.logs.entry((id, group)).or_default().clone();
-            let node = groups.node(group, Sum::default()).storage(log).snapshots(snapshots).start().await;
-            nodes.insert(group, node.expect("the group starts"));
+            let node = groups.node(group, Sum::default()).storage(log).snapshots(snapshots);
+            nodes.insert(group, node.config(self.config.clone()).start().await.expect("the group starts"));
         }
         self.running.insert(id, Process { machine, groups, nodes });
     }
@@ -196,6 +203,27 @@ fn leaders_can_be_spread_after_the_nodes_have_started_one_by_one() {
             assert_eq!(process.groups.spread_leaders().await, 0);
         }
     });
+}
+
+#[test]
+fn leaders_can_be_spread_at_any_time_between_two_slow_heartbeats() {
+    for pause in [0, 300, 600] {
+        simulate(6, async |simulator| {
+            let mut processes = Processes::new(&simulator);
+            processes.config.election_timeout_min = Duration::from_secs(3);
+            processes.config.election_timeout_max = Duration::from_secs(6);
+            processes.config.request_timeout = Duration::from_secs(10);
+            processes.start(NodeId(1), 2).await;
+            processes.start(NodeId(2), 2).await;
+            processes.leaders().await;
+            processes.start(NodeId(3), 2).await;
+            sleep(&*simulator, Duration::from_millis(10_000 + pause)).await;
+            for process in processes.running.values() {
+                process.groups.spread_leaders().await;
+            }
+            assert_eq!(processes.leaders().await[&GroupId(2)], NodeId(3));
+        });
+    }
 }
 
 #[test]
