@@ -3,6 +3,7 @@
 //!
 //! | Module | What it does | Callers |
 //! |---|---|---|
+//! | `membership::binary` | Adds extensions to the released fields | serde |
 //! | [`membership::first_layout`] | Marks the data of 0.1.0 | `core/`: elections, identity, log, snapshots |
 //! | [`membership::promotion`] | Encodes promotions, joins and removals | `membership/`, serde |
 //! | [`backup`] | Reads a backup header of 0.1.0 | `Header::decode` |
@@ -15,6 +16,7 @@
 
 mod backup;
 pub(crate) mod membership {
+    mod binary;
     pub(crate) mod first_layout;
     pub(crate) mod promotion;
 }

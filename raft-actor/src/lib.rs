@@ -12,6 +12,7 @@
 
 // Terms that all other modules use.
 pub mod entry;
+mod extensions;
 pub mod membership;
 pub mod message;
 mod stored;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     compat::membership::promotion::Uncompared,
+    extensions::Extensions,
     types::{LogIndex, NodeId},
 };
 
@@ -37,6 +38,8 @@ pub struct Membership {
     pub(crate) pending: Uncompared,
     /// See [`Membership::removed`].
     pub(crate) removed: Uncompared,
+    /// All further facts. The releases before 0.1.4 refuse a membership that has one.
+    pub(crate) extensions: Extensions,
 }
 
 /// A member of a cluster.
@@ -377,8 +380,8 @@ impl Membership {
     pub fn only(&self, node: NodeId) -> Option<Membership> {
         let member = Member::new(self.address(node)?.to_owned(), MemberRole::Voter);
         let members = BTreeMap::from([(node, member)]);
-        let (version, removed) = (self.version, self.removed.clone());
-        Some(Membership { members, changed: true, version, removed, ..Membership::default() })
+        let (version, removed, extensions) = (self.version, self.removed.clone(), self.extensions.clone());
+        Some(Membership { members, changed: true, version, removed, extensions, ..Membership::default() })
     }
 
     /// Returns this membership with another [`genesis`](Membership::genesis).

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use crate::extensions::Extensions;
 use crate::{
     entry::{Entries, SnapshotMeta},
     error::WriteError,
@@ -66,6 +67,8 @@ pub enum Message {
     CommandCheck(CommandCheck),
     /// Nodes take turns to work on a large state. Between consensus actors.
     Housekeeping(Housekeeping),
+    /// All further messages. The receiver ignores those of a later release. Between consensus actors.
+    Extension(Extensions),
 }
 
 /// The RequestVote RPC of Raft Figure 2.
@@ -391,6 +394,7 @@ impl Message {
                 .map(|r| 32 + r.as_ref().map_or(0, |(_, output)| output.len() as u64))
                 .sum(),
             Message::ShardRequest(message) | Message::ShardReply(message) => message.body.len() as u64,
+            Message::Extension(extensions) => extensions.size_bytes(),
             _ => 0,
         }
     }

@@ -31,9 +31,11 @@ use crate::{
 /// * `purge` deletes the entries up to and including `through`, immediately or later. From then on, `recover`
 ///   returns `through` as [`LogState::purged`]. `purge` does not change the hard state.
 /// * After an error, the state of the storage is uncertain, so every later call fails too, until the storage
-///   is opened again. Never retry a failed flush. There are two exceptions, after which the storage remains
+///   is opened again. Never retry a failed flush. There are three exceptions, after which the storage remains
 ///   usable. After [`StorageError::Contract`], the call has changed nothing.
-/// * The other exception is [`StorageError::no_space`] from `write`, `purge` or `exclude_older_releases`. A
+/// * After [`StorageError::Corrupt`] from `read`, the node replaces the entry with a snapshot. If the storage
+///   fails the later calls instead, the node stops.
+/// * The third exception is [`StorageError::no_space`] from `write`, `purge` or `exclude_older_releases`. A
 ///   `write` has then stored at most its hard state. The node repeats the call until it succeeds, possibly
 ///   with further writes. In between, it reads entries, and purges entries before those of the failed write.
 #[async_trait]
@@ -229,7 +231,7 @@ pub struct Storages {
 }
 
 /// Why a storage failed. The node stops after such an error and acknowledges nothing more, unless it comes
-/// from [`StorageError::no_space`].
+/// from [`StorageError::no_space`], or reports damage that a snapshot can replace.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {

@@ -27,6 +27,7 @@ const DATA: &[&str] = &[
     "meters",
     "error",
     "stored",
+    "extensions",
     "snapshot",
     "transfer_error",
 ];
@@ -47,6 +48,7 @@ const LAYERS: &[Layer] = &[
             "status",
             "meters",
             "stored",
+            "extensions",
             "snapshot",
             "transfer_error",
         ],
@@ -345,4 +347,17 @@ fn imports_and_words_are_recognized() {
     let expected = ["actors", "core", "types"].map(str::to_owned);
     assert_eq!(imported_modules(&code_of(code)), BTreeSet::from(expected));
     assert!(contains_word("let x: HashMap<A, B>;", "HashMap") && !contains_word("MyHashMap", "HashMap"));
+}
+
+#[test]
+fn only_a_step_changes_a_running_core() {
+    let mut methods = BTreeSet::new();
+    for (_, source) in files(&[".rs"]).iter().filter(|(path, _)| path.starts_with("raft-actor/src/core/")) {
+        let code = code_of(source).replace("pub(crate) fn ", "pub fn ");
+        let signatures = code.split("pub fn ").skip(1).filter_map(|rest| rest.split_once('('));
+        let setters = signatures.filter(|(_, rest)| rest.trim_start().starts_with("&mut self"));
+        methods.extend(setters.map(|(name, _)| name.to_owned()));
+    }
+    // Only the test kit calls `reseed`.
+    assert_eq!(Vec::from_iter(methods), ["reseed", "step", "step_batch"], "add an `Input` instead");
 }

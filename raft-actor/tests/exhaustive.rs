@@ -2,10 +2,10 @@
 //! `TEST_EFFORT` doubles, the searches are one action deeper, which makes them about two to three times as
 //! long.
 
-use raft_actor::types::Term;
+use raft_actor::{core::Input, types::Term};
 use raft_actor_testkit::{
     invariants::COMMITTED_IS_ON_A_QUORUM,
-    search::{Bounds, Report, search},
+    search::{Bounds, Report, search, search_with},
     seeds,
 };
 
@@ -65,4 +65,16 @@ fn the_search_finds_a_disk_that_loses_its_data() {
     let report = search(bounds).expect("the cluster can start");
     let (_, violation) = report.violation.expect("the search finds the lost data");
     assert_eq!(violation.invariant, COMMITTED_IS_ON_A_QUORUM);
+}
+
+#[test]
+fn a_transfer_between_busy_and_impaired_nodes_breaks_no_invariant() {
+    let inputs = [
+        Input::Transfer { to: None },
+        Input::Housekeeping { is_busy: true },
+        Input::Impaired { is_impaired: true },
+    ];
+    let bounds = Bounds { depth: 8, timeouts: 0, proposals: 0, reads: 0, crashes: 0, drops: 0, ..LEADING };
+    let report = search_with(bounds, &inputs).expect("the cluster can start");
+    assert!(report.violation.is_none() && report.term_max == Term(2), "{report:?}");
 }

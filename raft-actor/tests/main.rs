@@ -13,6 +13,7 @@ mod election_timer;
 mod encodings;
 mod events;
 mod exhaustive;
+mod extensions;
 mod failures;
 mod feed;
 mod first_start;

@@ -206,11 +206,17 @@ fn messages_about_turns_have_a_kind_that_the_releases_skip() {
 #[test]
 fn a_reserved_kind_of_message_is_skipped() {
     let batch = [1, 2].map(|term| envelope(Message::TimeoutNow(TimeoutNow { term: Term(term) })));
-    for kind in 20..=21 {
-        let mut frame = frame_of(&batch).to_vec();
-        frame[20] = kind;
-        assert_eq!(read(&with_valid_header(frame)), Ok(batch[1..].to_vec()));
-    }
+    let mut frame = frame_of(&batch).to_vec();
+    frame[20] = 20;
+    assert_eq!(read(&with_valid_header(frame)), Ok(batch[1..].to_vec()));
+}
+
+#[test]
+fn an_extension_has_a_kind_that_the_releases_skip_and_carries_any_tag() {
+    let batch = vec![envelope(Message::Extension(serde_json::from_str(r#"{"99": [7, 8]}"#).unwrap()))];
+    let frame = frame_of(&batch);
+    assert_eq!((frame[20], &frame[61..]), (21, &[1, 99, 2, 7, 8][..]));
+    assert_eq!(read(&frame), Ok(batch));
 }
 
 #[test]

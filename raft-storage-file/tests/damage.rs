@@ -290,7 +290,8 @@ fn a_read_detects_damage_in_an_open_log() {
         (4..=18).filter_map(|index| block_on(log.read(LogIndex(index), LogIndex(index), 0)).err()).collect();
     let error = errors[0].to_string();
     assert!(error.contains(path.to_str().unwrap()) && error.contains("at offset 4096"), "{error}");
-    assert!(matches!(errors[1], StorageError::Poisoned { .. }));
+    assert!(errors.iter().all(|error| matches!(error, StorageError::Corrupt { .. })), "{errors:?}");
+    assert!(log.scrubber().unwrap().check(0).unwrap().damage.unwrap().contains(path.to_str().unwrap()));
 }
 
 #[test]

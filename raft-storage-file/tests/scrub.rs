@@ -112,6 +112,82 @@ fn a_leader_that_finds_damage_while_it_sends_a_snapshot_sends_a_new_one() {
     });
 }
 
+/// A command that is easy to find in a segment.
+const MARKED: u64 = 0x0123_4567_89ab_cdef;
+
+fn damage_marked(disk: &SimulatedDisk) {
+    let needle = postcard::to_allocvec(&MARKED).unwrap();
+    let find =
+        |path: PathBuf| Some((disk.bytes(&path)?.windows(needle.len()).position(|it| it == needle)?, path));
+    let (offset, path) = segments(disk).into_iter().find_map(find).unwrap();
+    disk.flip_bit(&path, offset as u64, 1);
+}
+
+/// Returns three nodes that have applied [`MARKED`], except for the last one, which has stopped before.
+async fn without_scrub_or_cache(runtime: &SharedRuntime) -> (Machines, Vec<Node<Sum<true>>>) {
+    let mut config = Config::default();
+    (config.log_cache_bytes_max, config.scrub_bytes_per_second) = (1, 0);
+    let machines = Machines::new(runtime.clone(), 3, config);
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(machines.start::<true>(id).await.unwrap());
+    }
+    sleep(runtime, SECOND * 3).await;
+    nodes[2].shutdown().await;
+    sleep(runtime, SECOND * 3).await;
+    for number in [0, MARKED, 0, 0] {
+        nodes[0].write(number).await.unwrap();
+    }
+    sleep(runtime, SECOND).await;
+    (machines, nodes)
+}
+
+async fn assert_all_heal(
+    runtime: &SharedRuntime,
+    machines: &Machines,
+    nodes: Vec<Node<Sum<true>>>,
+    damaged: u64,
+) {
+    sleep(runtime, SECOND * 30).await;
+    for node in &nodes {
+        let status = node.status().await;
+        assert_eq!((status.storage_warning, status.failure), (None, None));
+        assert_eq!(node.read(|sum| sum.0).await, Ok(MARKED));
+    }
+    nodes[damaged as usize - 1].shutdown().await;
+    assert_eq!(machines.start::<true>(damaged).await.unwrap().read(|sum| sum.0).await, Ok(MARKED));
+}
+
+#[test]
+fn a_leader_that_reads_a_damaged_entry_for_a_peer_sends_a_snapshot() {
+    simulate(|runtime| async move {
+        let (machines, mut nodes) = without_scrub_or_cache(&runtime).await;
+        let leader = nodes[0].status().await.leader.unwrap().0;
+        damage_marked(&machines.disks[leader as usize - 1]);
+        nodes[2] = machines.start(3).await.unwrap();
+        assert_all_heal(&runtime, &machines, nodes, leader).await;
+    });
+}
+
+#[test]
+fn a_node_that_cannot_read_the_next_entry_to_apply_gets_a_snapshot() {
+    simulate(|runtime| async move {
+        let (machines, mut nodes) = without_scrub_or_cache(&runtime).await;
+        nodes[2] = machines.start(3).await.unwrap();
+        sleep(&runtime, SECOND * 3).await;
+        nodes[2].shutdown().await;
+        // Without this record, the node applies nothing before it hears from the leader.
+        machines.disks[2].remove("/node/raft/APPLIED".as_ref()).unwrap();
+        nodes[2] = machines.start(3).await.unwrap();
+        damage_marked(&machines.disks[2]);
+        // Any step empties the cache that the start has filled.
+        nodes[2].snapshot().await.unwrap_err();
+        sleep(&runtime, SECOND * 5).await;
+        assert!(nodes[2].status().await.snapshot.is_some());
+        assert_all_heal(&runtime, &machines, nodes, 3).await;
+    });
+}
+
 #[test]
 fn a_node_that_cannot_replace_a_file_on_a_full_disk_warns_until_it_can() {
     simulate(|runtime| async move {

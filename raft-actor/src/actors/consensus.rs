@@ -30,7 +30,7 @@ use self::{
 use super::messages::{ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
 use crate::{
     config::Config,
-    core::{Effects, Input, Raft},
+    core::{Effects, Input, LogReader, Raft},
     entry::SnapshotMeta,
     error::{ReadError, SnapshotError, WriteError},
     events::EventKind,
@@ -45,7 +45,7 @@ use crate::{
     shutdown::ShutdownState,
     state_machine::MachineType,
     status::Status,
-    types::{NodeId, Role, Time},
+    types::{LogIndex, NodeId, Role, Time},
 };
 
 /// Users' log filters name this target.
@@ -221,8 +221,8 @@ impl Consensus {
                 self.reports.events.subscribe(subscriber, status, unreachable, now, &self.raft);
             }
             ToConsensus::WatchLeadership(watcher) => clients.leader_tasks.push(watcher),
-            ToConsensus::ClusterVersion(version) => raft.set_cluster_version(Some(version)),
-            ToConsensus::Impairment(watch) => self.unusable.watch_impairment(watch, raft),
+            ToConsensus::ClusterVersion(version) => inputs.push(Input::ClusterVersion { version }),
+            ToConsensus::Impairment(watch) => inputs.extend(self.unusable.watch_impairment(watch)),
             ToConsensus::Shutdown => self.shutdown.begin(now),
             ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),
@@ -240,6 +240,7 @@ impl Consensus {
                 inputs.push(Input::LogFull { is_full: error.is_some() });
                 reports.storage.set_log_full(raft.id(), error);
             }
+            ToConsensus::LogUnreadable { reader, index, reason } => self.unreadable(reader, index, &reason),
             ToConsensus::NoSpaceForSnapshot { received, reason } => self.no_space_for(received, reason, now),
             ToConsensus::SnapshotSlot(slot) => self.begin_waiting_snapshot(Some(slot), now),
             ToConsensus::Digested(result, took) => reports.digests.ended(result, took, raft.id(), now),
@@ -336,6 +337,7 @@ impl Consensus {
                 }
             }
             Message::Housekeeping(message) => self.receive_housekeeping(from, message, now),
+            Message::Extension(extensions) => self.receive_digests(from, &extensions),
             Message::AnnounceAddress(_) => {}
             Message::IdentityMismatch(reason) => peers.rejected_by(from, identity, reason, raft, inputs, now),
             Message::AppendEntries(append) => {
@@ -346,6 +348,14 @@ impl Consensus {
             Message::InstallSnapshot(install) if self.unusable.is_too_new(&install.snapshot, raft) => {}
             message => inputs.push(Input::Receive { from, identity, message }),
         }
+    }
+
+    fn unreadable(&mut self, reader: LogReader, index: LogIndex, reason: &str) {
+        if !self.raft.can_replace(index) {
+            return self.shutdown.fail(format!("storage: {reason}"));
+        }
+        self.reports.storage.set_unreadable(self.raft.id(), Some(reason));
+        self.inputs.push(Input::LogUnreadable { reader, index });
     }
 
     fn snapshot_rejected(&mut self, snapshot: &SnapshotMeta, reason: &str) {
@@ -436,7 +446,10 @@ impl Consensus {
             self.clients.snapshot_ended(&Err(SnapshotError::Busy));
         }
         self.reports.check_log_growth(&self.raft);
-        self.unusable.follow_impairment(&mut self.raft);
+        if !self.raft.has_unreadable_entries() {
+            self.reports.storage.set_unreadable(self.raft.id(), None);
+        }
+        self.inputs.extend(self.unusable.follow_impairment());
         self.check_housekeeping(now);
         self.clients.retry(&self.raft, &mut self.inputs);
         self.peers.announce_to_silent(&self.raft, self.config.election_timeout_max, now);

@@ -8,14 +8,14 @@ use std::{collections::VecDeque, time::Duration};
 
 use super::messages::{ToConsensus, ToLogStore};
 use crate::{
-    core::Input,
+    core::{Input, LogReader},
     entry::LogWrite,
     runtime::{
         actor::{Actor, Context},
         mailbox::Addr,
     },
     storage::{LogStorage, StorageError},
-    types::{HardState, LogId},
+    types::{HardState, LogId, LogIndex},
 };
 
 /// The longest time between two attempts while the disk is full.
@@ -52,8 +52,8 @@ impl LogStore {
                     if !self.is_full {
                         self.store().await?;
                     }
-                    let entries = self.storage.read(first, last, bytes_max).await?;
-                    self.consensus.send(Input::LogRead { reader, entries }.into());
+                    let result = self.read(reader, first, last, bytes_max).await?;
+                    self.consensus.send(result);
                 }
                 ToLogStore::Purge(through) => self.purges.push_back((through, Vec::new())),
                 ToLogStore::RecordApplied(last) => self.storage.record_applied(last).await,
@@ -65,6 +65,31 @@ impl LogStore {
             context.set_deadline(context.now().after(RETRY_AFTER));
         }
         Ok(())
+    }
+
+    /// Reads entries before the first damaged one. So the core learns exactly which entry it must replace.
+    async fn read(
+        &mut self,
+        reader: LogReader,
+        first: LogIndex,
+        mut last: LogIndex,
+        bytes_max: u64,
+    ) -> Result<ToConsensus, StorageError> {
+        loop {
+            match self.storage.read(first, last, bytes_max).await {
+                Err(StorageError::Corrupt { .. }) if first < last => {
+                    last = LogIndex(first.0.midpoint(last.0))
+                }
+                Err(error @ StorageError::Corrupt { .. }) => {
+                    return Ok(ToConsensus::LogUnreadable {
+                        reader,
+                        index: first,
+                        reason: error.to_string().into(),
+                    });
+                }
+                entries => return Ok(Input::LogRead { reader, entries: entries? }.into()),
+            }
+        }
     }
 
     /// Carries out the writes and purges for which there is space. Reports when the disk has become full, and

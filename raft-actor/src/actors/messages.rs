@@ -122,6 +122,12 @@ pub(crate) enum ToConsensus {
     },
     /// The log has no space because of this error, or has space again.
     LogFull(Option<String>),
+    /// A read has found that this entry is damaged.
+    LogUnreadable {
+        reader: LogReader,
+        index: LogIndex,
+        reason: Box<str>,
+    },
     /// A snapshot does not fit on the disk.
     NoSpaceForSnapshot {
         /// Set if the snapshot is the leader's.
@@ -159,8 +165,8 @@ pub(crate) enum ToElectionTimer {
     Stop,
 }
 
-/// The log store writes and reads the log. It reports `Flushed`, `LogFull`, `Input::LogRead` and
-/// `Input::Purged`.
+/// The log store writes and reads the log. It reports `Flushed`, `LogFull`, `LogUnreadable`,
+/// `Input::LogRead` and `Input::Purged`.
 pub(crate) enum ToLogStore {
     Write(LogWrite),
     Read {

@@ -3,15 +3,10 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use super::{progress::Progress, state::Raft};
+use super::state::Raft;
 use crate::types::{NodeId, Time};
 
 impl Raft {
-    /// While this is set, the node declines leadership, and is the last to start an election.
-    pub(crate) fn set_housekeeping(&mut self, is_housekeeping: bool) {
-        self.applying.is_housekeeping = is_housekeeping;
-    }
-
     /// Returns how long this node has led, or `None` unless it leads and accepts writes.
     pub(crate) fn serving_for(&self, now: Time) -> Option<Duration> {
         self.leadership().filter(|_| self.accepts_proposals().is_ok()).map(|it| now.since(it.elected_at))
@@ -33,45 +28,21 @@ impl Raft {
         self.leadership().is_some() && self.has_stand_in() && self.best_successor().is_none()
     }
 
-    /// Returns the best peer that can take over at once, or checks the `wanted` one. Returns `None` while a
-    /// new leader would have to begin something again.
+    /// Returns the best peer that can take over at once, or checks the `wanted` one. Only a healthy cluster
+    /// has one: in any other, an election can fail, or make a repair begin again.
     pub(crate) fn stand_in(&self, wanted: Option<NodeId>) -> Option<NodeId> {
-        let (peers, (log_id, members)) = (&self.leadership()?.peers, self.log.membership());
-        let is_close = |peer: &Progress| {
-            self.commit_index.0.saturating_sub(peer.match_index().0) <= self.config.promotion_lag_max
-        };
-        // Under load, a distant peer always lacks some entries, so its retention never ends.
-        let catches_up =
-            |peer: &Progress| peer.retention.is_some_and(|it| it.lasts(self.now)) && !is_close(peer);
-        let sends_snapshot = peers
-            .iter()
-            .any(|(node, peer)| self.responds(*node) && (peer.snapshot.is_some() || catches_up(peer)));
-        // Each leader measures the silence of a voter from its election on.
-        let awaits_spare = self.responsive_replicas().any(|node| self.may_be_spare(node))
-            && members.all_voters().any(|node| !self.responds(node) && !members.is_witness(node));
-        if sends_snapshot || awaits_spare || members.is_joint() || log_id.index > self.commit_index {
-            return None;
-        }
+        let peers = &self.leadership().filter(|_| self.is_cluster_healthy())?.peers;
+        let members = self.membership();
         let able = peers.iter().filter(|(node, peer)| {
             wanted.is_none_or(|wanted| wanted == **node)
                 && members.can_lead(**node)
                 && peer.has_responded_within(self.config.election_timeout_min, self.now)
-                && !(peer.is_disconnected || peer.is_fenced)
                 && self.is_ready(peer)
-                && is_close(peer)
+                && self.is_close(peer)
         });
         let best =
             able.max_by_key(|(node, it)| (members.priority(**node), it.match_index(), Reverse(**node)));
         best.map(|(node, _)| *node)
-    }
-
-    /// A learner is no spare during its own turn, but becomes one again.
-    fn may_be_spare(&self, node: NodeId) -> bool {
-        let members = self.membership();
-        self.config.voters > 0
-            && self.is_main_group()
-            && !members.is_voter(node)
-            && members.priority(node) > 0
     }
 
     pub(super) fn start_planned_transfer(&mut self, to: NodeId) {
@@ -81,15 +52,11 @@ impl Raft {
         }
     }
 
-    /// While this is set, the snapshot in progress takes no space yet.
-    pub(crate) fn set_snapshot_waiting(&mut self, is_waiting: bool) {
-        self.snapshots.is_waiting = is_waiting;
-    }
-
-    /// The snapshot also covers the entries that were applied while it waited.
-    pub(crate) fn snapshot_resumed(&mut self) {
-        (self.snapshots.taken_index, self.snapshots.taken_bytes) =
-            (self.applied_index, self.snapshots.dispatched_bytes);
+    pub(super) fn snapshot_resumed(&mut self) {
+        if std::mem::take(&mut self.snapshots.is_waiting) {
+            (self.snapshots.taken_index, self.snapshots.taken_bytes) =
+                (self.applied_index, self.snapshots.dispatched_bytes);
+        }
     }
 
     /// Returns whether a snapshot must not wait, because it frees space or replaces damaged data.
@@ -97,14 +64,15 @@ impl Raft {
         self.space.is_short || self.is_log_full() || self.can_heal()
     }
 
-    /// Withdraws a snapshot that has no view yet, if the state is about to be replaced. Returns whether it
-    /// has done so.
-    pub(crate) fn withdraw_obsolete_snapshot(&mut self) -> bool {
-        let is_obsolete = self.snapshots.restoring.is_some() || self.skip.is_some();
-        if is_obsolete {
+    /// Returns whether the state is about to be replaced, so that a snapshot without a view is obsolete.
+    pub(crate) fn is_replacing_state(&self) -> bool {
+        self.snapshots.restoring.is_some() || self.skip.is_some()
+    }
+
+    pub(super) fn snapshot_withdrawn(&mut self) {
+        if std::mem::take(&mut self.snapshots.is_waiting) {
             self.snapshots.is_taking = false;
             (self.snapshots.taken_index, self.snapshots.taken_bytes) = self.snapshots.taken_before_full;
         }
-        is_obsolete
     }
 }

@@ -180,6 +180,24 @@ pub enum Input {
     /// outcome of its write.
     #[doc(hidden)]
     PlannedTransfer { to: NodeId },
+    /// The state machine pauses for the work on a large state, or has caught up after it. A busy node
+    /// declines leadership, and is the last to start an election.
+    Housekeeping { is_busy: bool },
+    /// A follower reports that it works on a large state. So it declines leadership, but does not hang.
+    PeerBusy { peer: NodeId },
+    /// The snapshot of an [`Effect::TakeSnapshot`] waits for this node's turn, and takes no space yet.
+    SnapshotDeferred,
+    /// The deferred snapshot begins. It also covers the entries that were applied while it waited.
+    SnapshotResumed,
+    /// The deferred snapshot is cancelled, because the state is about to be replaced.
+    SnapshotWithdrawn,
+    /// The groups of a sharded cluster have agreed on this version of the application's commands.
+    ClusterVersion { version: u32 },
+    /// Whether this build can't read a part of its state. An impaired node declines leadership.
+    Impaired { is_impaired: bool },
+    /// The first entry of an [`Effect::ReadLog`] is damaged. The core handles this like
+    /// [`Input::LogDamaged`], and reads the entry again from time to time.
+    LogUnreadable { reader: LogReader, index: LogIndex },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

@@ -74,6 +74,7 @@ mod election;
 mod eligibility;
 mod eviction;
 mod healing;
+mod health;
 mod housekeeping;
 mod identity;
 mod lost_disks;

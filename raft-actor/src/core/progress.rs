@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::retention::Retention;
+use super::{health::Activity, retention::Retention};
 use crate::{
     config::Config,
     entry::SnapshotMeta,
@@ -77,8 +77,7 @@ pub(super) struct Progress {
     last_reply: Option<Time>,
     /// The first and the last time since that reply at which an empty node with the peer's id has replied.
     pub(super) only_empty: Option<(Time, Time)>,
-    /// Since when the leader has waited for the first reply, if it uses [spares](super::spares).
-    pub(super) watched_since: Option<Time>,
+    pub(super) activity: Activity,
     /// Whether the link to the peer has broken since that reply.
     pub(super) is_disconnected: bool,
     /// Whether the peer is catching up. This begins when entries for it must be read from disk, and ends when
@@ -362,6 +361,10 @@ impl SnapshotTransfer {
     pub(super) fn new(snapshot: SnapshotMeta, retry_after: Duration) -> SnapshotTransfer {
         let (acknowledged, sent, is_asking, retry_at) = (0, 0, true, Time(0));
         SnapshotTransfer { snapshot, acknowledged, sent, is_asking, retry_at, retry_after, send_at: Time(0) }
+    }
+
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.acknowledged
     }
 
     pub(super) fn missing_bytes(&self) -> u64 {

@@ -36,13 +36,9 @@ impl Raft {
     }
 
     /// Makes the group follow a version that is decided for several groups together.
-    pub(crate) fn set_cluster_version(&mut self, version: Option<u32>) {
+    pub(crate) fn with_cluster_version(mut self, version: Option<u32>) -> Raft {
         self.cluster_version = version;
-    }
-
-    /// While this is set, no leader transfers leadership to this node.
-    pub(crate) fn set_impaired(&mut self, is_impaired: bool) {
-        self.is_impaired = is_impaired;
+        self
     }
 
     /// Use this if the log no longer contains the entries that the state machine needs next. Call this after
@@ -79,7 +75,7 @@ impl Raft {
     /// Returns whether this node can answer clients when it leads. If not, it should not lead for long.
     pub(super) fn can_serve(&self) -> bool {
         !self.is_witness()
-            && !self.has_lost_state
+            && self.needed_snapshot().is_none()
             && self.is_new_enough()
             && self.apply_stalled_for(self.now).is_none()
     }
@@ -107,8 +103,7 @@ impl Raft {
         if is_busy || self.is_impaired || self.is_log_full() {
             return Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) };
         }
-        let needs_snapshot = self.has_lost_state && self.is_new_enough();
-        Readiness { version, needs_snapshot: needs_snapshot.then(|| self.log.purged().index) }
+        Readiness { version, needs_snapshot: self.needed_snapshot().filter(|_| self.is_new_enough()) }
     }
 
     /// If this node leads, and all members that apply commands can apply a newer version, puts that version
@@ -158,6 +153,11 @@ impl Raft {
 
 // Lost state.
 impl Raft {
+    /// Returns the entry that a snapshot must cover, if the state machine can't continue from the log.
+    fn needed_snapshot(&self) -> Option<LogIndex> {
+        if self.has_lost_state { Some(self.log.purged().index) } else { self.unreadable_next() }
+    }
+
     /// Sends a snapshot to a peer that has lost its state, but not its log.
     pub(super) fn send_lost_state(&mut self, to: NodeId, peer: &mut Progress) {
         // This node can't take a snapshot of entries that it has not applied yet.
@@ -178,6 +178,6 @@ impl Raft {
     /// Returns whether this node can replace its lost state with the snapshot, and then continue with its own
     /// log.
     pub(super) fn restores_lost_state(&self, snapshot: &SnapshotMeta) -> bool {
-        self.has_lost_state && !snapshot.without_state && snapshot.last.index >= self.log.purged().index
+        !snapshot.without_state && self.needed_snapshot().is_some_and(|needed| snapshot.last.index >= needed)
     }
 }

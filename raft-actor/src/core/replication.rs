@@ -235,7 +235,7 @@ impl Raft {
         }
         let count_max = self.config.append_entries_max;
         let cached = self.log.cache.slice(first, last, count_max, bytes_max);
-        if cached.is_none() {
+        if cached.is_none() && self.snapshots.damage.unreadable.get(&first).is_none_or(|at| *at <= self.now) {
             self.log_reads.insert(reader, None);
             let end = LogIndex(first.0.saturating_add(count_max - 1));
             let last = last.min(self.log.last_uncached()).min(end);
@@ -254,6 +254,7 @@ impl Raft {
     /// Stores entries that were read from the disk, until [`Raft::read_log`] returns them. Drops them if they
     /// were requested for a peer in an earlier term, because they are no longer needed.
     pub(super) fn log_was_read(&mut self, reader: LogReader, entries: Entries) {
+        self.snapshots.damage.unreadable.retain(|index, _| entries.iter().all(|it| it.id.index != *index));
         if let Some(read) = self.log_reads.get_mut(&reader) {
             *read = Some(entries);
         }

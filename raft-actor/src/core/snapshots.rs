@@ -200,10 +200,8 @@ impl Raft {
         if covered > self.log.purged().index {
             covered = covered.min(self.retention_limit());
         }
-        if self.snapshots.damage.through <= latest.last.index {
-            // Damaged entries are of no use to any peer.
-            covered = covered.max(self.snapshots.damage.through);
-        }
+        // Damaged entries are of no use to any peer.
+        covered = covered.max(self.snapshots.damage.last_within(latest.last.index));
         // The leader's snapshot may cover entries that this node has in its log, but has not applied yet.
         let index = covered.min(self.applied_index).min(self.purge_limit());
         if index > self.log.purged().index

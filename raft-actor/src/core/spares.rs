@@ -2,26 +2,26 @@
 //!
 //! A *spare* is a learner that has caught up, and that could lead. The leader uses spares in two ways:
 //!
-//! * If a voter has been silent for `voter_timeout`, one joint change promotes a spare and demotes that
-//!   voter. So the number of voters never falls, and a dead voter never raises the quorum. If the machine was
-//!   only cut off, it returns as a spare.
-//! * If there are too few voters, and all of them respond, one joint change promotes spares. It never ends at
+//! * If a voter has made no [progress](super::health) for `voter_timeout`, one joint change promotes a spare
+//!   and demotes that voter. So the number of voters never falls, and a dead voter never raises the quorum.
+//!   If the machine recovers, it returns as a spare.
+//! * If there are too few voters, and all of them work, one joint change promotes spares. It never ends at
 //!   an even number below the wanted one, because that voter would raise the quorum for nothing.
 //!
 //! Both changes pass the checks of an operator's change. Each leader measures the silence by itself, from its
 //! election on.
 
-use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet};
 
-use super::{progress::Progress, state::Raft};
+use super::state::Raft;
 use crate::{membership::MembershipChange, types::NodeId};
 
 impl Raft {
     /// Starts at most one change per heartbeat, if this node leads.
     pub(super) fn keep_voters(&mut self) {
-        let now = self.now;
-        let Some(leadership) = self.leadership_mut().filter(|it| it.is_heartbeat_due) else { return };
-        leadership.peers.values_mut().for_each(|peer| _ = peer.watched_since.get_or_insert(now));
+        if !self.leadership().is_some_and(|leadership| leadership.is_heartbeat_due) {
+            return;
+        }
         let spares = self.spares();
         let Some(&best) = spares.first() else { return };
         if self.log.membership().0.index > self.commit_index || self.check_can_change().is_err() {
@@ -38,15 +38,16 @@ impl Raft {
         };
         if let Some(dead) = counted.iter().copied().find(is_dead) {
             let seconds = self.silence_of(dead).as_secs();
+            let cause = if self.responds(dead) { "made no progress" } else { "been silent" };
             let action =
-                format!("replaces node {dead} with node {best}, because it has been silent for {seconds} s");
+                format!("replaces node {dead} with node {best}, because it has {cause} for {seconds} s");
             return self.change_voters(&MembershipChange::new().promote(best).demote(dead), action);
         }
         let mut count = wanted.saturating_sub(counted.len()).min(spares.len());
         if counted.len() + count < wanted && (counted.len() + count).is_multiple_of(2) {
             count = count.saturating_sub(1);
         }
-        if count > 0 && counted.iter().all(|node| members.is_voter(*node) && self.responds(*node)) {
+        if count > 0 && counted.iter().all(|node| members.is_voter(*node) && self.works(*node)) {
             let chosen = || spares.iter().copied().take(count);
             let names = Vec::from_iter(chosen().map(|node| format!("node {node}"))).join(" and ");
             let action = format!("promotes {names}, because the cluster should have {wanted} voters");
@@ -57,26 +58,21 @@ impl Raft {
     /// Returns the spares of this leader, the one with the highest priority first.
     pub(super) fn spares(&self) -> Vec<NodeId> {
         let uses_spares = self.config.voters > 0 && self.is_main_group();
-        let Some(leadership) = self.leadership().filter(|_| uses_spares) else { return Vec::new() };
+        if !uses_spares {
+            return Vec::new();
+        }
         let members = self.membership();
         let is_spare = |node: &NodeId| {
-            let works = |peer: &Progress| self.is_ready(peer) && !peer.is_fenced;
             members.priority(*node) > 0
                 && !members.is_witness(*node)
                 && !members.pending_promotions().contains(node)
-                && leadership.peers.get(node).is_some_and(|peer| peer.has_answered() && works(peer))
+                && *node != self.id
+                && self.works(*node)
                 && self.check_can_vote(*node).is_ok()
         };
         let mut spares: Vec<NodeId> = members.learners().into_iter().filter(is_spare).collect();
         spares.sort_by_key(|node| Reverse(members.priority(*node)));
         spares
-    }
-
-    /// An empty node with the member's id is a sign of life, because the member is about to be repaired.
-    fn silence_of(&self, node: NodeId) -> Duration {
-        let Some(peer) = self.leadership().and_then(|it| it.peers.get(&node)) else { return Duration::ZERO };
-        let contact = peer.last_reply().max(peer.only_empty.map(|(_, last)| last)).or(peer.watched_since);
-        contact.map_or(Duration::ZERO, |contact| self.now.since(contact))
     }
 
     fn change_voters(&mut self, change: &MembershipChange, action: String) {

@@ -107,7 +107,15 @@ impl Raft {
             Input::ApplyResumed => self.apply_resumed(),
             Input::SnapshotDamaged => self.snapshot_damaged(),
             Input::LogDamaged { through } => self.log_damaged(through),
+            Input::LogUnreadable { reader, index } => self.log_unreadable(reader, index),
             Input::IndexesSkipped { snapshot } => self.indexes_skipped(snapshot),
+            Input::Housekeeping { is_busy } => self.applying.is_housekeeping = is_busy,
+            Input::PeerBusy { peer } => self.peer_is_busy(peer),
+            Input::SnapshotDeferred => self.snapshots.is_waiting = self.snapshots.is_taking,
+            Input::SnapshotResumed => self.snapshot_resumed(),
+            Input::SnapshotWithdrawn => self.snapshot_withdrawn(),
+            Input::ClusterVersion { version } => self.cluster_version = Some(version),
+            Input::Impaired { is_impaired } => self.is_impaired = is_impaired,
         }
     }
 
@@ -120,6 +128,7 @@ impl Raft {
         self.lift_fence();
         self.advance_commit();
         self.watch_disk();
+        self.watch_peers();
         self.continue_change();
         self.record_incarnations();
         if self.config.self_repair {
@@ -145,6 +154,9 @@ impl Raft {
             self.retry_snapshot();
         }
         self.purge_log();
+        if self.has_unreadable_entries() {
+            self.follow_unreadable();
+        }
         self.report_role();
     }
 

@@ -83,6 +83,10 @@ impl Raft {
             return;
         };
         let (now, term, last) = (self.now, self.term(), self.log.last().index);
+        // The last entries may be those that fill the disks. A quorum that has stored them can also vote.
+        if is_planned && (self.commit_index < last || !self.is_cluster_healthy()) {
+            return;
+        }
         let repeat_after = self.config.heartbeat_interval;
         // If the state machine is slow, don't wait for it longer than half of the time for the transfer.
         let wait_max = self.config.election_timeout_max / 2;

@@ -26,6 +26,7 @@
 //! | `stall n1`, `resume n1` | pauses or resumes n1's state machine |
 //! | `unreachable n1 n2` | reports to n1 that its link to n2 broke |
 //! | `exited n1 n2` | reports to n1 that the process of n2 has exited |
+//! | `input n1 {"LogFull":{"is_full":true}}` | passes any input to n1, written as in a trace |
 //! | `flush n1`, `flush n1 1` | flushes all writes and purges of n1's log, or only the oldest |
 //! | `store n1`, `store n1 1` | completes all snapshot tasks of n1, or only the oldest |
 //! | `store-received n1 1` | completes n1's oldest task for a received snapshot, before those for its own |

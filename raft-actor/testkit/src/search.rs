@@ -91,6 +91,8 @@ enum Action {
     /// their entries.
     Tear(NodeId),
     Restart(NodeId),
+    /// The next of the further inputs.
+    Input(NodeId),
 }
 
 /// The sequence of actions that led to a state, newest first.
@@ -103,6 +105,8 @@ struct Way {
 struct State {
     cores: BareCores,
     left: Bounds,
+    /// The further inputs that no node has received yet, the next one last.
+    inputs: Vec<Input>,
     /// A hash per node, so that each step has to hash only the node that changed.
     digests: BTreeMap<NodeId, u64>,
     way: Option<Rc<Way>>,
@@ -127,8 +131,13 @@ fn digest(value: &impl Debug) -> u64 {
 
 /// Searches all states within `bounds`, in order of their depth, and stops at the first broken invariant.
 pub fn search(bounds: Bounds) -> Result<Report, Violation> {
+    search_with(bounds, &[])
+}
+
+/// Like [`search`], with further inputs. They occur in this order, each at any time and on any node.
+pub fn search_with(bounds: Bounds, inputs: &[Input]) -> Result<Report, Violation> {
     let mut report = Report::default();
-    let start = State::start(bounds)?;
+    let start = State { inputs: inputs.iter().rev().cloned().collect(), ..State::start(bounds)? };
     let mut seen = BTreeSet::from([start.hash()]);
     let mut level = vec![start];
     for _ in 0..bounds.depth {
@@ -174,13 +183,13 @@ impl State {
         }
         cores.events.clear();
         let digests = cores.nodes().iter().map(|(id, node)| (*id, digest(node))).collect();
-        Ok(State { cores, left: bounds, digests, way: None })
+        Ok(State { cores, left: bounds, inputs: Vec::new(), digests, way: None })
     }
 
     fn hash(&self) -> u64 {
         let mut wire: Vec<u64> = self.cores.wire.iter().map(digest).collect();
         wire.sort_unstable();
-        digest(&(&self.digests, wire, self.cores.now, self.cores.invariants(), self.left))
+        digest(&(&self.digests, wire, self.cores.now, self.cores.invariants(), self.left, self.inputs.len()))
     }
 
     fn actions(&self) -> Vec<Action> {
@@ -206,6 +215,7 @@ impl State {
             actions.extend((self.left.proposals > 0 && leads).then_some(Action::Propose(*id)));
             actions.extend((self.left.reads > 0 && leads).then_some(Action::Read(*id)));
             actions.extend((self.left.crashes > 0).then_some(Action::Crash(*id)));
+            actions.extend((!self.inputs.is_empty()).then_some(Action::Input(*id)));
             let is_writing = self.left.crashes > 0 && !node.unflushed.is_empty() && !self.left.forgetful;
             actions.extend(is_writing.then_some(Action::Tear(*id)));
         }
@@ -217,6 +227,7 @@ impl State {
             Action::Deliver(place) | Action::Drop(place) | Action::Duplicate(place) => {
                 format!("{action:?}: {:?}", self.cores.wire[place])
             }
+            Action::Input(_) => format!("{action:?}: {:?}", self.inputs.last()),
             _ => format!("{action:?}"),
         };
         self.way = Some(Rc::new(Way { action: description, before: self.way.take() }));
@@ -287,6 +298,9 @@ impl State {
             Action::Tear(node) => {
                 self.left.crashes -= 1;
                 self.cores.crash_while_writing(node, usize::MAX, 0).map(|()| node)?
+            }
+            Action::Input(node) => {
+                self.cores.inputs(node, Vec::from_iter(self.inputs.pop())).map(|()| node)?
             }
             Action::Restart(node) => self.cores.restart(node).map(|()| node)?,
         };

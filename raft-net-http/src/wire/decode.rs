@@ -65,7 +65,7 @@ fn decode_frame(frame: &Bytes, limits: &FrameLimits, batch: &mut Vec<Envelope>) 
     for _ in 0..count {
         match reader.envelope(limits) {
             Ok(envelope) => batch.push(envelope),
-            Err(WireError::Unknown { what: KIND, value, .. }) if kind::RESERVED.contains(&value) => {}
+            Err(WireError::Unknown { what: KIND, value: kind::RESERVED, .. }) => {}
             Err(error) => return Err(error),
         }
     }
@@ -226,6 +226,7 @@ impl Reader<'_> {
                 Message::ForwardMembershipChangeReply(self.forward_change_reply()?)
             }
             kind::IDENTITY_MISMATCH => Message::IdentityMismatch(self.postcard("an identity mismatch")?),
+            kind::EXTENSION => Message::Extension(self.postcard("an extension")?),
             kind::HOUSEKEEPING => Message::Housekeeping(self.postcard("a message about turns")?),
             kind::COMMAND_CHECK => Message::CommandCheck(self.postcard("a check of commands")?),
             kind::SHARD_REQUEST => Message::ShardRequest(self.shard_message()?),

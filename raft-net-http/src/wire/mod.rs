@@ -33,6 +33,7 @@
 //! 17    ForwardMembershipChange       id u64 | length u32 | change (postcard)
 //! 18    ForwardMembershipChangeReply  id u64 | length u32 | result (postcard)
 //! 19    IdentityMismatch    length u32 | reason (postcard)
+//! 21    Extension           length u32 | map from tags to values (postcard)
 //! 22    Housekeeping        length u32 | message (postcard)
 //! 23    CommandCheck        length u32 | request or response (postcard)
 //! 24    ShardRequest        id u64 | length u32 | request (postcard or MessagePack)
@@ -52,8 +53,7 @@
 //! Entries don't contain their index. The first one has the index `prev_log_id.index + 1`, and the others
 //! follow without gaps. Flags are 0 or 1.
 //!
-//! The kinds 20 and 21 are reserved for messages that let idle groups stop their heartbeats. This version
-//! skips them, so a later version can send them during an upgrade.
+//! Every release skips the reserved kind 20. A new message needs no kind: it is a tag of an Extension.
 //!
 //! Before any memory is allocated, every count and length is compared with [`FrameLimits`] and with the
 //! remaining bytes. An invalid frame causes a [`WireError`], which says what is wrong and where.
@@ -220,8 +220,10 @@ mod kind {
     pub(super) const FORWARD_MEMBERSHIP_CHANGE: u8 = 17;
     pub(super) const FORWARD_MEMBERSHIP_CHANGE_REPLY: u8 = 18;
     pub(super) const IDENTITY_MISMATCH: u8 = 19;
-    /// Reserved for future messages that let idle groups stop their heartbeats. This version skips them.
-    pub(super) const RESERVED: std::ops::RangeInclusive<u8> = 20..=21;
+    /// Every release skips this kind.
+    pub(super) const RESERVED: u8 = 20;
+    /// The releases before 0.1.4 skip this kind.
+    pub(super) const EXTENSION: u8 = 21;
     /// The releases 0.1.1 and 0.1.2 skip this kind.
     pub(super) const HOUSEKEEPING: u8 = 22;
     /// Release 0.1.1 skips this kind.

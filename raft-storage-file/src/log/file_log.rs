@@ -190,7 +190,14 @@ impl LogStorage for FileLog {
         last: LogIndex,
         bytes_max: u64,
     ) -> Result<Entries, StorageError> {
-        self.with_store(move |store| store.read(first, last, bytes_max)).await
+        let read = move |store: &mut Store| {
+            let entries = store.read(first, last, bytes_max);
+            let Err(StorageError::Corrupt { path, .. }) = &entries else { return entries.map(Ok) };
+            // The read has changed nothing, so the log stays usable.
+            store.report_damage(path);
+            Ok(entries)
+        };
+        self.with_store(read).await?
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {

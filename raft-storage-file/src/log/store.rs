@@ -112,6 +112,8 @@ pub(crate) struct Store {
     buffer: Vec<u8>,
     pub(crate) preallocator: Preallocator,
     pub(crate) live_files: LiveFiles,
+    /// The newest segment in which a read has found damage. The scrub verifies it next.
+    pub(crate) suspect: Option<u64>,
     /// The moving average of the size of frames.
     average_frame_bytes: u64,
     /// This field is last, so that the directory is unlocked only after all files are closed.
@@ -132,6 +134,7 @@ impl Store {
         segments.iter().for_each(|segment| live_files.add(&segment.path));
         Store {
             live_files,
+            suspect: None,
             folder,
             hard_state,
             index,

@@ -176,7 +176,10 @@ impl LogStorage for GroupLog {
         self.check_usable()?;
         self.index.check_read(first, last)?;
         let entries: Result<Entries, StorageError> = self.read_range(first, last, bytes_max).await;
-        self.keep_failure(entries)
+        let Err(StorageError::Corrupt { path, .. }) = &entries else { return self.keep_failure(entries) };
+        let path = path.clone();
+        self.log.ask(move |shared| shared.store.report_damage(&path)).await?;
+        entries
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {

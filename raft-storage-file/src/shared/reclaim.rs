@@ -13,7 +13,7 @@ use raft_actor::{
 };
 
 use super::{
-    record::{Key, Record, State, records},
+    record::{Key, Record, records},
     store::{SharedStore, decode},
 };
 use crate::{error::scrub_warning, log::frame_index::IndexedFrame};
@@ -157,26 +157,6 @@ impl SharedStore {
             }
         }
         found
-    }
-
-    /// Ends the log of a stopped replica before its unreadable entries, and fences it. It can't take a
-    /// snapshot, and would keep the log from reclaiming any space.
-    pub(super) fn drop_lost_entries(&mut self, key: Key) -> Result<(), StorageError> {
-        let Some(replica) = self.index.replicas.get(&key).filter(|_| !self.open.contains(&key)) else {
-            return Ok(());
-        };
-        let is_lost = |record: LogIndex| {
-            self.unreadable.contains_key(&record) && self.store.read(record, record, 0).is_err()
-        };
-        let lost = replica.runs.iter().find(|run| is_lost(run.record));
-        let (Some(lost), Some(hard_state)) = (lost, replica.state.hard_state.fenced()) else { return Ok(()) };
-        tracing::warn!(
-            group = %key.group,
-            from = %lost.first,
-            "removing the damaged entries of a stopped group, and fencing it"
-        );
-        let state: State = State { hard_state, last: lost.first.previous(), ..replica.state };
-        self.append(&[Record::without_entries(key, state)])
     }
 
     /// Returns the last unreadable entry of each replica that has one.

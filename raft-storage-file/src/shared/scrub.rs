@@ -64,8 +64,7 @@ impl Scrub {
             Err(TryLockError::WouldBlock) => return Ok(()),
         };
         let allowed: i128 = std::mem::take(&mut self.board().allowed_bytes);
-        let was_lost: BTreeMap<Key, LogIndex> = self.board().lost.clone();
-        let (findings, lost) = checker.check(allowed.clamp(0, u64::MAX.into()) as u64, was_lost)?;
+        let (findings, lost) = checker.check(allowed.clamp(0, u64::MAX.into()) as u64)?;
         let mut board: MutexGuard<'_, Board> = self.board();
         board.allowed_bytes += (allowed - i128::from(findings.bytes_read)).min(0);
         (board.checks, board.findings, board.lost) = (board.checks + 1, findings, lost);
@@ -75,11 +74,7 @@ impl Scrub {
 
 impl Checker {
     /// Returns the findings, and the last unreadable entry of each replica that has one.
-    fn check(
-        &mut self,
-        bytes_max: u64,
-        was_lost: BTreeMap<Key, LogIndex>,
-    ) -> Result<(Findings, BTreeMap<Key, LogIndex>), StorageError> {
+    fn check(&mut self, bytes_max: u64) -> Result<(Findings, BTreeMap<Key, LogIndex>), StorageError> {
         let mut findings: Findings = self.scrubber.check(bytes_max)?;
         let (through, free_bytes): (LogIndex, Option<u64>) = (findings.purge_through, findings.free_bytes);
         self.link.try_with(move |shared| {
@@ -97,8 +92,6 @@ impl Checker {
             }
         }
         let unreadable = move |shared: &mut SharedStore| {
-            // Give the disk the time between two checks to recover.
-            if_space(was_lost.into_keys().try_for_each(|key| shared.drop_lost_entries(key)))?;
             Ok((shared.lost_entries(), shared.unreadable.values().next().cloned()))
         };
         let (lost, reason) = self.link.try_with(unreadable)?.unwrap_or_default();

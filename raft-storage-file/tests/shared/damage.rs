@@ -305,14 +305,18 @@ fn a_copy_never_hides_damage_and_the_other_groups_continue() {
     assert_eq!(node.log(1).scrubber().unwrap().check(0).unwrap().purge_through, LogIndex(2));
     let read = crate::support::block_on(node.log(1).read(LogIndex(1), LogIndex(3), u64::MAX));
     assert!(matches!(read, Err(StorageError::Corrupt { .. })), "{read:?}");
-    // The group stops after this error, so it never takes a snapshot.
-    node.groups.remove(&1);
     node.push(2, 1, 10);
-    (0..2).for_each(|_| drop(scrub(&mut node, 0)));
-    assert_eq!((scrub(&mut node, 0).damage, disk.bytes(&path)), (None, None));
-    let model = node.models.get_mut(&1).unwrap();
-    model.hard_state = model.hard_state.fenced().unwrap();
-    model.entries.truncate(1);
+}
+
+#[test]
+fn a_read_passes_damage_on_to_the_scrub_and_its_group_continues() {
+    let disk = SimulatedDisk::new();
+    let (mut node, path, offset) = with_needle(&disk);
+    disk.flip_bit(&path, offset + 5, 0);
+    crate::support::block_on(node.log(1).read(LogIndex(1), LogIndex(3), u64::MAX)).unwrap_err();
+    assert_eq!(node.log(1).scrubber().unwrap().check(0).unwrap().purge_through, LogIndex(2));
+    node.run(1, Step::Purge(node.models[&1].entries[1].id));
+    assert_eq!((scrub(&mut node, 1).damage, disk.bytes(&path)), (None, None));
     assert_eq!(Node::open(&disk.crash(Unflushed::Dropped), 0..3).unwrap().models, node.models);
 }
 
@@ -322,7 +326,9 @@ fn a_stopped_group_keeps_entries_that_are_readable_again() {
     let (mut node, path, offset) = with_needle(&disk);
     node.groups.remove(&1);
     disk.flip_bit(&path, offset + 5, 0);
-    assert!(scrub(&mut node, 0).damage.unwrap().starts_with("group 1 needs"));
+    for _ in 0..5 {
+        assert!(scrub(&mut node, 0).damage.unwrap().starts_with("group 1 needs"));
+    }
     disk.flip_bit(&path, offset + 5, 0);
     // Without space, the scrub copies nothing.
     disk.set_bytes_max(Some(0));

@@ -5,18 +5,22 @@
 //! together, without a turn. The leader computes its own in its turn, together with the followers of its
 //! stand-in.
 
+mod health_check;
 mod signals;
 mod turns;
 
 use std::sync::Arc;
 
+use self::health_check::{DigestsRequest, DigestsResponse, Verdict};
 pub(crate) use self::signals::TurnSignals;
 pub(super) use self::turns::Turns;
 use super::{Consensus, LOG_TARGET};
 use crate::{
     actors::messages::{DigestReply, IfLarge, Job, ToApplier},
+    core::Input,
     entry::SnapshotMeta,
     error::SnapshotError,
+    extensions::Extensions,
     message::{Housekeeping, Message},
     runtime::Slot,
     types::{NodeId, Role, Time},
@@ -30,14 +34,14 @@ impl Consensus {
 
     /// Called once per heartbeat interval.
     pub(super) fn check_housekeeping(&mut self, now: Time) {
-        let Consensus { raft, turns, peers, reports, clients, .. } = self;
+        let Consensus { raft, turns, peers, reports, clients, inputs, .. } = self;
         turns.waiting.retain(|job| !matches!(job, Job::Backup(reply, _) if reply.is_closed()));
         turns.is_requested = turns.waiting.iter().any(|job| match job {
             Job::Snapshot { .. } => !clients.snapshots.is_empty(),
             Job::Backup(..) => true,
             Job::Digest(replies) => !replies.is_empty(),
         });
-        turns.report(reports.digests.has_round(), raft, peers, now);
+        turns.report(reports.digests.has_round(), raft, peers, inputs, now);
         if let Some(replies) = reports.digests.due_when_idle(turns.is_paused(), raft, now) {
             self.begin_digest(replies);
         }
@@ -47,8 +51,8 @@ impl Consensus {
         if self.turns.request(&self.raft, &mut self.peers, now) {
             self.begin_turn(now);
         }
-        self.raft.set_snapshot_waiting(self.turns.waiting.iter().any(Job::is_snapshot));
-        if let Some(transfer) = self.turns.transfer(&self.raft, now) {
+        let digests = &self.reports.digests.recent;
+        if let Some(transfer) = self.turns.transfer(digests, &self.raft, &mut self.peers, now) {
             let node = self.raft.id();
             tracing::info!(target: LOG_TARGET, %node, "transfers leadership for housekeeping");
             self.reports.metering.meters.planned_transfers += 1;
@@ -57,16 +61,19 @@ impl Consensus {
     }
 
     fn begin_turn(&mut self, now: Time) {
-        self.turns.begin(&mut self.raft);
+        self.turns.begin(&self.raft, &mut self.inputs);
         for job in std::mem::take(&mut self.turns.waiting) {
             match job {
                 Job::Snapshot { with_state, .. } => {
-                    self.turns.begin(&mut self.raft).has_snapshot = true;
-                    self.raft.snapshot_resumed();
+                    self.turns.begin(&self.raft, &mut self.inputs).has_snapshot = true;
+                    self.inputs.push(Input::SnapshotResumed);
                     self.take_snapshot(with_state, now);
                 }
                 Job::Backup(_, ref in_use) => {
-                    self.turns.begin(&mut self.raft).backups.push((Arc::downgrade(in_use), now));
+                    self.turns
+                        .begin(&self.raft, &mut self.inputs)
+                        .backups
+                        .push((Arc::downgrade(in_use), now));
                     self.send_job(job, IfLarge::HasTurn);
                 }
                 Job::Digest(replies) => self.begin_round(replies, now),
@@ -83,7 +90,7 @@ impl Consensus {
 
     pub(super) fn applier_paused(&mut self) {
         self.reports.digests.is_large = true;
-        self.turns.begin(&mut self.raft).pauses += 1;
+        self.turns.begin(&self.raft, &mut self.inputs).pauses += 1;
     }
 
     pub(super) fn applier_resumed(&mut self) {
@@ -96,7 +103,10 @@ impl Consensus {
     pub(super) fn job_deferred(&mut self, job: Job, now: Time) {
         match &job {
             // The other groups need the slot in the meantime.
-            Job::Snapshot { .. } => self.snapshot_share.iter_mut().for_each(|share| share.snapshot_ended()),
+            Job::Snapshot { .. } => {
+                self.snapshot_share.iter_mut().for_each(|share| share.snapshot_ended());
+                self.inputs.push(Input::SnapshotDeferred);
+            }
             Job::Backup(..) => {}
             Job::Digest(replies) => {
                 self.reports.digests.deferred();
@@ -111,6 +121,9 @@ impl Consensus {
     }
 
     pub(super) fn receive_housekeeping(&mut self, from: NodeId, message: Housekeeping, now: Time) {
+        if message == Housekeeping::Busy {
+            self.inputs.push(Input::PeerBusy { peer: from });
+        }
         if let Housekeeping::Digest(time) = message {
             self.reports.digests.join_round(time, Vec::new(), now);
         } else if let Some(response) = self.turns.receive(from, message, &self.raft, now) {
@@ -121,6 +134,16 @@ impl Consensus {
 
 /// Digests.
 impl Consensus {
+    pub(super) fn receive_digests(&mut self, from: NodeId, extensions: &Extensions) {
+        if let Some(DigestsRequest { id }) = extensions.get() {
+            let response = DigestsResponse { id, digests: self.reports.digests.recent.clone() };
+            self.peers.send(from, Message::Extension(Extensions::of(&response)));
+        }
+        if let (Some(check), Some(response)) = (&mut self.turns.check, extensions.get()) {
+            check.receive(from, response);
+        }
+    }
+
     /// Returns whether one peer can lead while this leader compares its state with that of another one.
     fn can_compare_in_turn(&self) -> bool {
         self.raft.has_stand_in()
@@ -138,9 +161,10 @@ impl Consensus {
         let responsive = self.raft.responsive_replicas().count();
         let is_lasting = responsive == self.other_replicas().len() || self.turns.signals.tasks.any();
         let is_needed = !replies.is_empty() || (responsive > 0 && is_lasting);
+        let has_round = self.turns.own.as_mut().is_some_and(|turn| std::mem::take(&mut turn.leads_round));
         let pauses = match self.raft.role() {
             _ if replies.iter().any(|reply| !reply.in_turn) => true,
-            Role::Leader => is_needed && !self.can_compare_in_turn(),
+            Role::Leader => has_round || (is_needed && !self.can_compare_in_turn()),
             role => role != Role::Candidate,
         };
         self.send_job(Job::Digest(replies), if pauses { IfLarge::Pause } else { IfLarge::Defer });
@@ -149,12 +173,12 @@ impl Consensus {
     /// Asks the other followers for a digest at the same entry as this node's.
     fn begin_round(&mut self, replies: Vec<DigestReply>, now: Time) {
         if self.raft.role() == Role::Leader {
-            // No peer has taken over. A periodic digest can wait for the next interval.
-            if !replies.is_empty() {
-                self.reports.digests.resumed();
-                self.send_job(Job::Digest(replies), IfLarge::HasTurn);
+            // No peer has taken over. A periodic digest can wait for the next interval, unless it must show
+            // which replica differs, or that none does any more.
+            if replies.is_empty() && self.turns.verdict() != Verdict::Diverged {
+                return;
             }
-            return;
+            self.turns.begin(&self.raft, &mut self.inputs).leads_round = true;
         }
         let time = self.raft.last_log_time().after(self.config.election_timeout_min);
         for node in self.other_replicas().into_iter().filter(|node| Some(*node) != self.raft.leader()) {
@@ -175,7 +199,8 @@ impl Consensus {
     }
 
     fn withdraw_obsolete_snapshot(&mut self, now: Time) {
-        if self.turns.waiting.iter().any(Job::is_snapshot) && self.raft.withdraw_obsolete_snapshot() {
+        if self.turns.waiting.iter().any(Job::is_snapshot) && self.raft.is_replacing_state() {
+            self.inputs.push(Input::SnapshotWithdrawn);
             self.turns.waiting.retain(|job| !job.is_snapshot());
             self.snapshot_ended(&Err(SnapshotError::Busy), now);
         }

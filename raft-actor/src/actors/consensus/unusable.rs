@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::{
     actors::messages::{Impairment, ImpairmentWatch},
-    core::Raft,
+    core::{Input, Raft},
     entry::{Entries, Entry, Payload, SnapshotMeta},
     membership::Membership,
     message::AppendEntries,
@@ -27,6 +27,8 @@ pub(crate) struct UnusableData {
     logged: LogId,
     /// Only the data groups of a sharded application have this.
     impairment: Option<ImpairmentWatch>,
+    /// What the core knows of it.
+    is_impaired: bool,
 }
 
 /// Describes which entries this node ignores: the leader's entries from the first undecodable command on.
@@ -156,14 +158,16 @@ impl UnusableData {
         self.error = Some((raft.commit_index().next(), error));
     }
 
-    pub(crate) fn watch_impairment(&mut self, watch: ImpairmentWatch, raft: &mut Raft) {
+    pub(crate) fn watch_impairment(&mut self, watch: ImpairmentWatch) -> Option<Input> {
         self.impairment = Some(watch);
-        self.follow_impairment(raft);
+        self.follow_impairment()
     }
 
     /// The sender of the watch can miss a short impairment that this actor has seen.
-    pub(crate) fn follow_impairment(&self, raft: &mut Raft) {
-        raft.set_impaired(self.impairment().is_some());
+    pub(crate) fn follow_impairment(&mut self) -> Option<Input> {
+        let is_impaired = self.impairment().is_some();
+        let has_changed = std::mem::replace(&mut self.is_impaired, is_impaired) != is_impaired;
+        has_changed.then_some(Input::Impaired { is_impaired })
     }
 
     /// Returns for which writes this node could compute no output, and why.

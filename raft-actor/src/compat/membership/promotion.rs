@@ -9,18 +9,16 @@
 //! * A request to join and the report of a new address are such steps, too. Release 0.1.2 also rejects them.
 //! * A binary membership with removed nodes begins with an extra record for its first member, whose address
 //!   lists them. Both releases replace that record with the real one, which follows it.
+//!
+//! Add nothing to this list. A further fact belongs in the [extensions](crate::extensions).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{
-    Deserialize, Deserializer, Serialize, Serializer,
-    de::{MapAccess, Visitor},
-};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
+use super::binary::{Binary, Listed};
 use crate::{
+    extensions::Extensions,
     membership::{Member, MemberRole, Membership, MembershipChange, MembershipStep},
     types::NodeId,
 };
@@ -111,15 +109,6 @@ fn removed_in(listed: &[(NodeId, Member)]) -> Option<BTreeSet<NodeId>> {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Membership")]
-struct Binary {
-    members: Listed,
-    genesis: u64,
-    changed: bool,
-    version: u32,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename = "Membership")]
 struct Text {
     members: BTreeMap<NodeId, Member>,
     genesis: u64,
@@ -129,72 +118,57 @@ struct Text {
     pending_promotions: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "Extensions::is_empty")]
+    extensions: Extensions,
 }
 
 impl Serialize for Membership {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Membership { members, genesis, changed, version, pending, removed } = self.clone();
+        let Membership { members, genesis, changed, version, pending, removed, extensions } = self.clone();
         let (Uncompared(pending), Uncompared(removed)) = (pending, removed);
         if serializer.is_human_readable() {
-            return Text { members, genesis, changed, version, pending_promotions: pending, removed }
-                .serialize(serializer);
+            return Text {
+                members,
+                genesis,
+                changed,
+                version,
+                pending_promotions: pending,
+                removed,
+                extensions,
+            }
+            .serialize(serializer);
         }
         let copies =
             |(node, member)| std::iter::repeat_n((node, member), 1 + usize::from(pending.contains(&node)));
         let first = members.keys().next().filter(|_| !removed.is_empty());
         let extra = first.map(|first| (*first, record_of_removed(&removed)));
         let members = Listed(extra.into_iter().chain(members.into_iter().flat_map(copies)).collect());
-        Binary { members, genesis, changed, version }.serialize(serializer)
+        Binary { members, genesis, changed, version, extensions }.serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Membership {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
-        let Text { members, genesis, changed, version, pending_promotions, removed } =
+        let Text { members, genesis, changed, version, pending_promotions, removed, extensions } =
             if deserializer.is_human_readable() {
                 Text::deserialize(deserializer)?
             } else {
-                let Binary { members: Listed(listed), genesis, changed, version } =
+                let Binary { members: Listed(listed), genesis, changed, version, extensions } =
                     Binary::deserialize(deserializer)?;
                 let twice = listed.windows(2).filter(|pair| pair[0] == pair[1]);
                 let pending_promotions = twice.map(|pair| pair[0].0).collect();
                 let removed = removed_in(&listed).unwrap_or_default();
                 let members = listed.into_iter().collect();
-                Text { members, genesis, changed, version, pending_promotions, removed }
+                Text { members, genesis, changed, version, pending_promotions, removed, extensions }
             };
+        if let Some(tag) = extensions.unknown_required() {
+            return Err(Error::custom(format!(
+                "the membership has extension {tag}, which needs a later release"
+            )));
+        }
         let (pending, removed) = (Uncompared::default(), Uncompared(removed));
-        let mut membership = Membership { members, genesis, changed, version, pending, removed };
+        let mut membership = Membership { members, genesis, changed, version, pending, removed, extensions };
         membership.add_promotions(pending_promotions.into_iter());
         Ok(membership)
-    }
-}
-
-/// A map that keeps duplicate keys.
-struct Listed(Vec<(NodeId, Member)>);
-
-impl Serialize for Listed {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(node, member)| (node, member)))
-    }
-}
-
-impl<'de> Deserialize<'de> for Listed {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Listed, D::Error> {
-        deserializer.deserialize_map(Listed(Vec::new()))
-    }
-}
-
-impl<'de> Visitor<'de> for Listed {
-    type Value = Listed;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a map of members")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Listed, A::Error> {
-        while let Some(member) = map.next_entry()? {
-            self.0.push(member);
-        }
-        Ok(self)
     }
 }

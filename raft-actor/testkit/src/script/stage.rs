@@ -220,6 +220,8 @@ impl Play {
                     }
                 }
             }
+            "input" => serde_json::from_str(&rest.join(" "))
+                .map_err(|error| format!("the input is not written as in a trace: {error}"))?,
             "snapshot" => Input::TakeSnapshot,
             "change" => {
                 self.changes += 1;

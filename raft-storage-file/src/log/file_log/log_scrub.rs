@@ -4,6 +4,8 @@
 //! changes while its segment is part of the log, not even in a truncation. But a purge recycles the file, so
 //! a bad frame counts only if the log still has the segment afterwards.
 
+use std::path::Path;
+
 use raft_actor::{
     storage::{Findings, Scrubber, StorageError},
     types::LogIndex,
@@ -44,12 +46,19 @@ impl Cursor {
 }
 
 impl<L: StoreAccess> Scrubber for LogScrubber<L> {
-    fn check(&mut self, bytes_max: u64) -> Result<Findings, StorageError> {
+    fn check(&mut self, mut bytes_max: u64) -> Result<Findings, StorageError> {
         self.checks += 1;
         let retries = self.checks.is_multiple_of(RETRY_EVERY);
-        let check =
-            move |store: &mut Store| store.live_files.check_all().map(|()| store.check_space(retries));
-        let mut findings = self.log.with_store(check)?.unwrap_or_default();
+        let is_free = !self.is_damaged;
+        let check = move |store: &mut Store| {
+            store.live_files.check_all()?;
+            Ok((store.check_space(retries), store.suspect.take_if(|_| is_free)))
+        };
+        let (mut findings, suspect) = self.log.with_store(check)?.unwrap_or_default();
+        if let Some(id) = suspect {
+            // The node can't restart with this segment, so the rate limit does not apply.
+            (self.cursor, self.last_segment_id, bytes_max) = (Cursor::start_of(id), Some(id), u64::MAX);
+        }
         let bytes_max = bytes_max.max(std::mem::take(&mut self.is_damaged).into());
         while findings.bytes_read < bytes_max && !findings.is_pass_complete && !self.is_damaged {
             self.continue_pass(bytes_max, &mut findings)?;
@@ -112,6 +121,12 @@ impl<L: StoreAccess> LogScrubber<L> {
 }
 
 impl Store {
+    /// Passes the damage that a read has found on to the scrub.
+    pub(crate) fn report_damage(&mut self, path: &Path) {
+        let segment = self.segments.iter().find(|segment| segment.path == path);
+        self.suspect = self.suspect.max(segment.map(|segment| segment.header.id));
+    }
+
     /// Measures the space, and warns if the log cannot get its next segment.
     fn check_space(&mut self, retries: bool) -> Findings {
         let (folder, newest) = (self.folder.layout.log(), &self.newest_segment().header);

@@ -4,6 +4,9 @@
 //! leadership, and asks for it back afterwards. A node repeats its request or its report every heartbeat
 //! interval, so nothing is stored, and a new leader soon knows who is busy. Every wait has a limit: a lost
 //! message or an older release can cause a pause, but never prevents the work.
+//!
+//! Leadership moves only in a [healthy](super::health_check) cluster. In any other, the leader does its work
+//! itself.
 
 use std::{
     collections::BTreeMap,
@@ -11,12 +14,16 @@ use std::{
     time::Duration,
 };
 
-use super::TurnSignals;
+use super::{
+    TurnSignals,
+    health_check::{HealthCheck, Verdict},
+};
 use crate::{
     actors::{consensus::peers::Peers, messages::Job},
     config::Config,
     core::{Input, Raft},
     message::{Housekeeping, Message},
+    status::StateDigest,
     types::{LogIndex, NodeId, Role, Term, Time},
 };
 
@@ -56,6 +63,7 @@ pub(crate) struct Turns {
     /// The term of the node that leads during this node's turn.
     stand_in_term: Option<Term>,
     no_transfer_before: Time,
+    pub(super) check: Option<HealthCheck>,
 }
 
 /// A turn lasts until the work is done, and the state machine has caught up.
@@ -65,6 +73,8 @@ pub(super) struct Turn {
     /// The number of jobs that pause the state machine, or are about to.
     pub(super) pauses: usize,
     pub(super) has_snapshot: bool,
+    /// Whether this node has begun a round of digests as the leader, and has yet to compute its own.
+    pub(super) leads_round: bool,
     /// The backups of this turn, which live until they are written and checked, and their start.
     pub(super) backups: Vec<(Weak<()>, Time)>,
     /// The commit index at the end of the last pause.
@@ -104,18 +114,33 @@ impl Turns {
         self.waiting.push(job);
     }
 
-    pub(super) fn begin(&mut self, raft: &mut Raft) -> &mut Turn {
-        raft.set_housekeeping(true);
-        self.signals.is_behind.store(true, Ordering::Relaxed);
+    fn set_behind(&self, is_behind: bool, inputs: &mut Vec<Input>) {
+        if self.signals.is_behind.swap(is_behind, Ordering::Relaxed) != is_behind {
+            inputs.push(Input::Housekeeping { is_busy: is_behind });
+        }
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        self.check.as_ref().map_or(Verdict::Pending, |check| check.verdict)
+    }
+
+    pub(super) fn begin(&mut self, raft: &Raft, inputs: &mut Vec<Input>) -> &mut Turn {
+        self.set_behind(true, inputs);
         self.own.get_or_insert_with(|| Turn { term: raft.term(), ..Turn::default() })
     }
 
     /// Tells the leader that the turn continues, or ends it. `has_digest` says that one is still to come.
-    pub(super) fn report(&mut self, has_digest: bool, raft: &mut Raft, peers: &mut Peers, now: Time) {
+    pub(super) fn report(
+        &mut self,
+        has_digest: bool,
+        raft: &Raft,
+        peers: &mut Peers,
+        inputs: &mut Vec<Input>,
+        now: Time,
+    ) {
         let Some(turn) = &self.own else { return };
         let is_behind = turn.pauses > 0 || has_digest || raft.applied_index() < turn.backlog_end;
-        raft.set_housekeeping(is_behind);
-        self.signals.is_behind.store(is_behind, Ordering::Relaxed);
+        self.set_behind(is_behind, inputs);
         let is_open =
             |(view, since): &(Weak<()>, Time)| view.strong_count() > 0 && now.since(*since) < BACKUP_MAX;
         // The check of a backup should end before this node leads again.
@@ -143,7 +168,8 @@ impl Turns {
         }
         if raft.role() == Role::Leader {
             (self.last_response, self.is_granted) = (now, false);
-            let stays = self.signals.tasks.any() && self.has_led_enough(raft, now);
+            let is_unhealthy = matches!(self.verdict(), Verdict::Unhealthy | Verdict::Diverged);
+            let stays = (self.signals.tasks.any() || is_unhealthy) && self.has_led_enough(raft, now);
             return self.is_free(raft, now) && (stays || !raft.has_stand_in());
         }
         // The first entry of the stand-in proves its election.
@@ -158,7 +184,14 @@ impl Turns {
     }
 
     /// Returns the transfer that is due, if this node leads.
-    pub(super) fn transfer(&mut self, raft: &Raft, now: Time) -> Option<Input> {
+    pub(super) fn transfer(
+        &mut self,
+        digests: &[StateDigest],
+        raft: &Raft,
+        peers: &mut Peers,
+        now: Time,
+    ) -> Option<Input> {
+        let check = self.check.take();
         if raft.role() != Role::Leader {
             (self.predecessor, self.no_transfer_before) = (None, now);
             self.busy.clear();
@@ -177,21 +210,26 @@ impl Turns {
         if now < self.no_transfer_before || self.is_held() {
             return None;
         }
-        let to = match (&self.own, self.predecessor) {
-            (_, Some((node, _))) => raft.stand_in(Some(node))?,
+        let (wanted, is_for_turn) = match (&self.own, self.predecessor) {
+            (_, Some((node, _))) => (Some(node), false),
             // This node has won an election during its turn.
-            (Some(turn), _) if turn.term < raft.term() && turn.pauses > 0 => raft.stand_in(None)?,
-            _ => self.stand_in(raft, now).inspect(|_| self.stand_in_term = raft.term().next())?,
+            (Some(turn), _) if turn.term < raft.term() && turn.pauses > 0 => (None, false),
+            _ if self.is_due(raft, now) => (None, true),
+            _ => return None,
         };
+        let check = self.check.insert(check.unwrap_or_else(|| HealthCheck::new(now)));
+        check.update(digests, raft, peers, self.timeout, now);
+        let to = raft.stand_in(wanted).filter(|_| check.verdict == Verdict::Healthy)?;
+        self.stand_in_term = raft.term().next().filter(|_| is_for_turn);
         self.no_transfer_before = now.after(RETRY_AFTER);
         Some(Input::PlannedTransfer { to })
     }
 
-    /// Returns who would lead if this leader could take its turn now.
-    fn stand_in(&self, raft: &Raft, now: Time) -> Option<NodeId> {
-        let is_due =
+    /// Returns whether the next turn is that of this leader.
+    fn is_due(&self, raft: &Raft, now: Time) -> bool {
+        let waits =
             !self.waiting.is_empty() && self.has_led_enough(raft, now) && now >= self.no_transfer_before;
-        (is_due && !self.is_held() && self.is_free(raft, now)).then(|| raft.stand_in(None))?
+        waits && !self.is_held() && self.is_free(raft, now)
     }
 
     /// Returns whether this node leads, and knows that nobody has a turn.
@@ -215,7 +253,7 @@ impl Turns {
         }
         match message {
             Housekeeping::Request => {
-                let is_next = self.is_free(raft, now) && self.stand_in(raft, now).is_none();
+                let is_next = self.is_free(raft, now) && !self.is_due(raft, now);
                 if !is_next && !self.busy.contains_key(&from) {
                     return Some(Housekeeping::Wait);
                 }

@@ -100,10 +100,6 @@ impl Digests {
         (self.in_progress, self.is_large) = (self.in_progress - 1, true);
     }
 
-    pub(crate) fn resumed(&mut self) {
-        self.in_progress += 1;
-    }
-
     /// The turn of a leader appends entries without commands, which must not cause the next turn.
     fn has_changed(&self) -> bool {
         self.has_commands || !self.is_large

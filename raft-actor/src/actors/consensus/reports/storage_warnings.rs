@@ -22,6 +22,7 @@ pub(crate) struct StorageWarnings(BTreeMap<Topic, String>);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
     LogFull,
+    Unreadable,
     Scrub(Scrubbed),
     NextSnapshot,
 }
@@ -57,6 +58,17 @@ impl StorageWarnings {
             )
         };
         self.set(node, Topic::LogFull, error.map(describe));
+    }
+
+    /// Records the error of a read that has found damage, or that the damage is gone.
+    pub(crate) fn set_unreadable(&mut self, node: NodeId, error: Option<&str>) {
+        let describe = |error: &str| {
+            format!(
+                "node {node} replaces a damaged log entry with a snapshot; act only if this warning \
+                 stays: {error}"
+            )
+        };
+        self.set(node, Topic::Unreadable, error.map(describe));
     }
 
     pub(crate) fn log_full(&self) -> Option<&String> {

@@ -1,0 +1,93 @@
+//! The check before each transfer for a turn: every member works, and no replicas are known to differ.
+//!
+//! The core knows the first part. For the second, the leader requests the recent digests of the replicas.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    actors::consensus::peers::Peers,
+    core::Raft,
+    extensions::{Extensions, Tagged, tag},
+    message::Message,
+    status::{Comparison, StateDigest},
+    types::{NodeId, Time},
+};
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct DigestsRequest {
+    pub(super) id: u64,
+}
+
+impl Tagged for DigestsRequest {
+    const TAG: u32 = tag::DIGESTS_REQUEST;
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct DigestsResponse {
+    pub(super) id: u64,
+    pub(super) digests: Vec<StateDigest>,
+}
+
+impl Tagged for DigestsResponse {
+    const TAG: u32 = tag::DIGESTS_RESPONSE;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Pending,
+    Healthy,
+    Unhealthy,
+    Diverged,
+}
+
+/// Lasts while a transfer is due.
+pub(super) struct HealthCheck {
+    began: Time,
+    /// Whether every member works, and since when that is so.
+    works: (bool, Time),
+    digests: BTreeMap<NodeId, Vec<StateDigest>>,
+    pub(super) verdict: Verdict,
+}
+
+impl HealthCheck {
+    pub(super) fn new(now: Time) -> HealthCheck {
+        HealthCheck { began: now, works: (true, now), digests: BTreeMap::new(), verdict: Verdict::Pending }
+    }
+
+    pub(super) fn receive(&mut self, from: NodeId, response: DigestsResponse) {
+        if response.id == self.began.0 {
+            self.digests.insert(from, response.digests);
+        }
+    }
+
+    /// Requests the missing digests, and updates the verdict.
+    pub(super) fn update(
+        &mut self,
+        own: &[StateDigest],
+        raft: &Raft,
+        peers: &mut Peers,
+        timeout: Duration,
+        now: Time,
+    ) {
+        let missing = Vec::from_iter(raft.responsive_replicas().filter(|it| !self.digests.contains_key(it)));
+        for node in &missing {
+            peers.send(*node, Message::Extension(Extensions::of(&DigestsRequest { id: self.began.0 })));
+        }
+        if self.works.0 != raft.is_cluster_healthy() {
+            self.works = (!self.works.0, now);
+        }
+        let digests = self.digests.iter().map(|(node, digests)| (*node, &digests[..]));
+        let comparison = Comparison::of(&digests.chain([(raft.id(), own)]).collect());
+        let (works, has_lasted) = (self.works.0, now.since(self.works.1) >= timeout);
+        self.verdict = match works {
+            _ if comparison.divergence.is_some() => Verdict::Diverged,
+            // An older release never responds.
+            true if missing.is_empty() || has_lasted => Verdict::Healthy,
+            // A reconnect is no reason to pause all writes.
+            false if has_lasted => Verdict::Unhealthy,
+            _ => Verdict::Pending,
+        };
+    }
+}

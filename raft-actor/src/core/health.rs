@@ -1,0 +1,101 @@
+//! Whether the members work, as their leader sees it. Turns and spares both depend on this.
+//!
+//! A response proves little: a node also responds while its disk is full or hangs, and while its state
+//! machine hangs. So the leader measures the time since a member was last up to date, or has stored more.
+
+use std::time::Duration;
+
+use super::{
+    progress::{Progress, SnapshotTransfer},
+    state::Raft,
+};
+use crate::types::{LogIndex, NodeId, Time};
+
+/// What the leader has seen of a peer at its heartbeats.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Activity {
+    watched_since: Option<Time>,
+    /// The last response that has shown progress.
+    progressed_at: Option<Time>,
+    match_index: LogIndex,
+    /// The most that the peer has stored of a snapshot. An attempt that fails and restarts is no progress.
+    snapshot_bytes: u64,
+    /// Until this time, the peer's turn explains why it declines leadership.
+    busy_until: Time,
+}
+
+impl Raft {
+    pub(super) fn watch_peers(&mut self) {
+        let Some(leadership) = self.leadership_mut().filter(|it| it.is_heartbeat_due) else { return };
+        let mut peers = std::mem::take(&mut leadership.peers);
+        peers.values_mut().for_each(|peer| peer.activity = self.activity_of(peer));
+        if let Some(leadership) = self.leadership_mut() {
+            leadership.peers = peers;
+        }
+    }
+
+    fn activity_of(&self, peer: &Progress) -> Activity {
+        let (before, match_index) = (peer.activity, peer.match_index());
+        let watched =
+            Activity { watched_since: before.watched_since.or(Some(self.now)), match_index, ..before };
+        let snapshot_bytes = peer.snapshot.as_ref().map_or(0, SnapshotTransfer::stored_bytes);
+        let follows = match_index > before.match_index || match_index >= self.commit_index;
+        if (follows && self.is_able(peer)) || snapshot_bytes > before.snapshot_bytes {
+            Activity { progressed_at: peer.last_reply(), snapshot_bytes, ..watched }
+        } else {
+            watched
+        }
+    }
+
+    pub(super) fn peer_is_busy(&mut self, node: NodeId) {
+        let until = self.now.after(self.config.election_timeout_max);
+        if let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&node)) {
+            peer.activity.busy_until = until;
+        }
+    }
+
+    /// Returns whether a peer reports that it can store and apply entries, at the latest after its turn.
+    fn is_able(&self, peer: &Progress) -> bool {
+        self.is_ready(peer) || self.now < peer.activity.busy_until
+    }
+
+    /// Returns for how long a member has made no progress under this leader. An empty node with its id counts
+    /// as progress, because the member is about to be repaired.
+    pub(super) fn silence_of(&self, node: NodeId) -> Duration {
+        let Some(peer) = self.leadership().and_then(|it| it.peers.get(&node)) else { return Duration::ZERO };
+        let Activity { progressed_at, watched_since, .. } = peer.activity;
+        let last = progressed_at.max(peer.only_empty.map(|(_, last)| last)).or(watched_since);
+        last.map_or(Duration::ZERO, |last| self.now.since(last))
+    }
+
+    /// Returns whether a member keeps up with the log, and could vote in an election.
+    pub(super) fn works(&self, node: NodeId) -> bool {
+        if node == self.id {
+            return !self.is_log_full() && self.disk_stalled_for(self.now).is_none();
+        }
+        let Some(peer) = self.leadership().and_then(|it| it.peers.get(&node)) else { return false };
+        // Under load, a distant peer always lacks some entries, so its retention never ends.
+        let is_rebuilding = peer.snapshot.is_some()
+            || (peer.retention.is_some_and(|it| it.lasts(self.now)) && !self.is_close(peer));
+        peer.activity.progressed_at.is_some_and(|at| self.now.since(at) < self.config.election_timeout_max)
+            && self.is_able(peer)
+            && !(is_rebuilding || peer.is_disconnected || peer.is_fenced)
+    }
+
+    pub(super) fn is_close(&self, peer: &Progress) -> bool {
+        self.commit_index.0.saturating_sub(peer.match_index().0) <= self.config.promotion_lag_max
+    }
+
+    /// Returns whether this node leads, the membership is settled, and every member works. A learner that is
+    /// gone does not count, because a replaced voter stays one.
+    pub(crate) fn is_cluster_healthy(&self) -> bool {
+        let (log_id, members) = self.log.membership();
+        let counts = |node: &NodeId| {
+            members.is_voter(*node) || members.pending_promotions().contains(node) || self.responds(*node)
+        };
+        self.leadership().is_some()
+            && !members.is_joint()
+            && log_id.index <= self.commit_index
+            && members.nodes().filter(counts).all(|node| self.works(node))
+    }
+}

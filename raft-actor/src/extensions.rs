@@ -1,0 +1,55 @@
+//! The one place for additions to messages and to the membership, whose released layouts can't grow.
+//!
+//! A tag stands for one type in one encoding, for good. To change an encoding, take a new tag. A node ignores
+//! a tag that it does not know, and keeps it in a membership. But it refuses a membership with an unknown odd
+//! tag, so choose an odd one for a fact that changes the meaning of the log.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::stored::decode_exact;
+
+/// The tags of this release. The page "Wire format" of the book lists them, too.
+pub(crate) mod tag {
+    pub(crate) const DIGESTS_REQUEST: u32 = 2;
+    pub(crate) const DIGESTS_RESPONSE: u32 = 4;
+}
+
+/// A value that [`Extensions`] can hold.
+pub(crate) trait Tagged: Serialize + DeserializeOwned {
+    const TAG: u32;
+}
+
+/// Tagged values that only the framework interprets. A transport passes them on with serde, so it needs no
+/// change when a release adds a value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+#[non_exhaustive]
+pub struct Extensions(BTreeMap<u32, Bytes>);
+
+impl Extensions {
+    pub(crate) fn of<T: Tagged>(value: &T) -> Extensions {
+        let bytes = postcard::to_allocvec(value).expect("Postcard can encode the framework's own types");
+        Extensions(BTreeMap::from([(T::TAG, bytes.into())]))
+    }
+
+    /// Returns `None` if the value is missing or malformed.
+    pub(crate) fn get<T: Tagged>(&self) -> Option<T> {
+        decode_exact(self.0.get(&T::TAG)?)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.0.values().map(|value| 16 + value.len() as u64).sum()
+    }
+
+    /// Returns a tag that this release neither knows nor may ignore.
+    pub(crate) fn unknown_required(&self) -> Option<u32> {
+        self.0.keys().copied().find(|tag| tag % 2 == 1)
+    }
+}
