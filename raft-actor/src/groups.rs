@@ -11,6 +11,7 @@ mod transport;
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use self::{
+    addresses::Addresses,
     runtime::GroupRuntime,
     transport::{GroupTransport, SharedTransport},
 };
@@ -105,8 +106,9 @@ impl Groups {
     ) -> Groups {
         let runtime: SharedRuntime = Arc::new(runtime);
         let addresses = addresses.into_iter().map(|(node, address)| (node, address.into())).collect();
-        let transport = SharedTransport::new(id, addresses, Arc::new(transport), runtime.clone());
-        let (transport, running) = (Arc::new(transport), Arc::new(RunningGroups::new()));
+        let running = Arc::new(RunningGroups::new());
+        let addresses = Addresses::new(addresses, Arc::new(transport), Arc::downgrade(&running));
+        let transport = Arc::new(SharedTransport::new(id, addresses, runtime.clone()));
         Groups { id, runtime, transport, running, observers: Arc::new(|_| None) }
     }
 

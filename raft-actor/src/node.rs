@@ -49,6 +49,8 @@ mod admission;
 mod any;
 mod builder;
 mod feed;
+#[doc(hidden)]
+pub mod joining;
 mod launch;
 mod leading;
 mod outbox;
@@ -373,7 +375,7 @@ impl<S: BatchStateMachine> Node<S> {
     pub fn inbox(&self) -> Arc<dyn Inbox> {
         let Shared { id, group, .. } = *self.0;
         let (consensus, shutdown) = (self.0.consensus.clone(), self.0.shutdown.clone());
-        Arc::new(NodeInbox { id, group, consensus, shutdown })
+        Arc::new(NodeInbox { id, group, disk: self.0.expected_peers.own_disk(), consensus, shutdown })
     }
 
     /// Transfers leadership to the node `to`, or to the most up-to-date voter if `to` is `None`. Returns when
@@ -721,6 +723,7 @@ impl<S: BatchStateMachine> fmt::Debug for Node<S> {
 struct NodeInbox {
     id: NodeId,
     group: GroupId,
+    disk: u64,
     consensus: Addr<ToConsensus>,
     shutdown: Arc<ShutdownState>,
 }
@@ -739,5 +742,9 @@ impl Inbox for NodeInbox {
 
     async fn closed(&self) {
         self.shutdown.stopped().await;
+    }
+
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        (self.disk != 0).then_some((self.group, self.disk))
     }
 }

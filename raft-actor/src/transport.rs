@@ -8,7 +8,10 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 
-use crate::{message::Envelope, types::NodeId};
+use crate::{
+    message::Envelope,
+    types::{GroupId, NodeId},
+};
 
 /// Opens connections to other nodes.
 ///
@@ -69,6 +72,12 @@ pub trait PeerLink: Send {
     fn address(&self) -> Option<&str> {
         None
     }
+
+    /// Returns the [`Inbox::disk`] of the process that has accepted this connection. Without it, the node
+    /// tells two processes with one id apart only by the addresses that they announce.
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        None
+    }
 }
 
 /// Receives the messages that have arrived for a node. [`Node::inbox`](crate::node::Node::inbox) returns the
@@ -83,6 +92,12 @@ pub trait Inbox: Send + Sync + 'static {
     /// implementation never returns.
     async fn closed(&self) {
         std::future::pending().await
+    }
+
+    /// Identifies the data directory of the process by its lowest group, and the incarnation of that group's
+    /// log. A transport passes this to each peer that connects, for [`PeerLink::disk`].
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        None
     }
 }
 

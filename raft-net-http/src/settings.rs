@@ -345,9 +345,8 @@ impl From<&Settings> for Listen {
         }
         let mut members: BTreeMap<NodeId, String> = settings.addresses();
         let address: Option<String> = members.remove(&settings.node_id);
-        // A witness would join as a full member.
-        let asks: bool = settings.join && !settings.witness && !members.is_empty();
-        listen.join = asks.then_some(Join { address, members });
+        listen.join =
+            (!members.is_empty()).then_some(Join { address, members, is_witness: settings.witness });
         match &settings.peer_address {
             Some(address) => listen.with_peer_address(address),
             None => listen,

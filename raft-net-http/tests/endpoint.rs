@@ -201,6 +201,32 @@ async fn if_two_processes_use_the_same_node_id_the_newer_one_is_rejected() {
     older.connect(TWO, &server.address()).await.map(drop).expect("the older process can open its link again");
 }
 
+fn from_disk(incarnation: u64) -> Vec<Envelope> {
+    let mut envelope = numbered(1);
+    envelope.identity.incarnation = incarnation;
+    vec![envelope]
+}
+
+#[tokio::test]
+async fn processes_with_different_disks_keep_their_links_but_a_newer_copy_does_not() {
+    let inbox = Collector::new();
+    let server = Server::node_2(inbox.clone());
+    let [older, member, newer, copy] = [(); 4].map(|()| transport(CLUSTER, ONE));
+    let mut links = Vec::new();
+    for (process, disk) in [(&member, 7), (&older, 8), (&newer, 9)] {
+        links.push((process.connect(TWO, &server.address()).await.unwrap(), disk));
+        for (link, disk) in links.iter_mut().rev() {
+            link.send(&mut from_disk(*disk)).await.unwrap();
+            assert_eq!(received(&inbox, 1).await, from_disk(*disk));
+        }
+    }
+    let mut link = copy.connect(TWO, &server.address()).await.unwrap();
+    link.send(&mut from_disk(7)).await.unwrap();
+    timeout(PATIENCE, std::future::poll_fn(|task| link.poll_closed(task))).await.unwrap();
+    assert!(rejection(&copy, TWO, &server).await.starts_with("two processes use node id 1"));
+    assert!(inbox.is_empty());
+}
+
 #[tokio::test]
 async fn a_closed_endpoint_closes_its_links_and_rejects_new_ones() {
     let endpoint = Endpoint::new(CLUSTER, TWO, Collector::new());

@@ -233,7 +233,9 @@ impl Consensus {
             ToConsensus::Applied { index } => self.collect_applied(index, now),
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => peers.connection_refused(peer, raft, inputs, now),
-            ToConsensus::PeerConnected { peer, address } => self.peer_connected(peer, address, now),
+            ToConsensus::PeerConnected { peer, address, disk } => {
+                self.peer_connected(peer, address, disk, now)
+            }
             ToConsensus::WritesNotForwarded { id } => clients.forwarding.writes_not_sent(id),
             ToConsensus::SnapshotRejected { snapshot, reason } => self.snapshot_rejected(&snapshot, &reason),
             ToConsensus::LogFull(error) => {
@@ -251,8 +253,8 @@ impl Consensus {
         }
     }
 
-    fn peer_connected(&mut self, peer: NodeId, address: String, now: Time) {
-        self.peers.connection_opened(peer, address, &self.raft);
+    fn peer_connected(&mut self, peer: NodeId, address: String, disk: Option<u64>, now: Time) {
+        self.peers.connection_opened(peer, address, disk, &self.raft);
         self.reports.events.publish(now, EventKind::PeerConnected { peer });
         self.clients.peer_connected(peer);
     }
@@ -301,16 +303,14 @@ impl Consensus {
     fn receive(&mut self, envelope: Envelope, now: Time) {
         let Consensus { raft, peers, clients, inputs, .. } = self;
         let Envelope { from, identity, message, .. } = envelope;
-        if let Message::AnnounceAddress(announced) = &message {
-            peers.address_announced(from, announced.address.clone(), raft);
-        }
+        peers.note_sender(from, identity, &message, raft, now);
         // Don't check messages with a term, because the core checks their senders itself. Don't check reports
         // of a mismatch either: two nodes of different clusters reject each other, and learn the reason this
         // way.
         let skips_identity_check =
             message.term().is_some() || matches!(message, Message::IdentityMismatch(_));
         if !skips_identity_check && let Some(reason) = raft.identity_mismatch(from, identity) {
-            return peers.reject(from, identity.genesis, reason, raft, now);
+            return peers.reject(from, Some(identity), reason, raft, now);
         }
         if raft.leader() == Some(from) {
             clients.forwarding.heard_from_leader(now);

@@ -15,13 +15,14 @@ pub(crate) use self::{
     read::{Condition, Read, downcast},
     waiter::{EntryWaiter, ReceivedWrite, Waiter},
 };
+use super::expected_disk::ExpectedDisk;
 use crate::{
     core::{Input, LogReader},
     entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
     error::{DigestError, SnapshotError},
     events::Subscriber,
     membership::{ChangeError, MembershipChange, TransferError},
-    message::{Envelope, Message},
+    message::{Envelope, IdentityMismatch, Message},
     meters::Meters,
     runtime::{Slot, Watch, mailbox::Addr},
     status::{StateDigest, Status},
@@ -99,6 +100,8 @@ pub(crate) enum ToConsensus {
     PeerConnected {
         peer: NodeId,
         address: String,
+        /// The incarnation that the peer has reported for this group.
+        disk: Option<u64>,
     },
     /// The peer does not accept a connection at the address of a `ToReplicator::Probe`.
     ProbeFailed {
@@ -288,8 +291,17 @@ pub(crate) enum ToReplicator {
     ChangeAddress(String),
     /// The addresses to try in turn while there is no connection.
     ChangeCandidates(Vec<String>),
-    /// Open a second connection to this address, and report `ToConsensus::ProbeFailed` if that fails.
+    /// Keep only a connection that passes this check.
+    Expect(Arc<ExpectedDisk>),
+    /// Open a second connection to this address. Report `ToConsensus::ProbeFailed` unless it reaches the same
+    /// process as the first one.
     Probe(String),
+    /// Open a second connection, and tell the process with this disk why it is rejected.
+    Reject {
+        address: String,
+        disk: u64,
+        reason: IdentityMismatch,
+    },
     /// This node has another identity now, for example because it has joined a cluster.
     ChangeIdentity(SenderIdentity),
     /// Send the remaining messages and stop.

@@ -13,6 +13,7 @@
 pub(crate) mod applier;
 pub(crate) mod consensus;
 pub(crate) mod election_timer;
+pub(crate) mod expected_disk;
 pub(crate) mod log_store;
 pub(crate) mod messages;
 pub(crate) mod replicator;

@@ -8,14 +8,18 @@ use std::{
     time::Duration,
 };
 
-use super::messages::{ToConsensus, ToReplicator};
+use super::{
+    expected_disk::ExpectedDisk,
+    messages::{ToConsensus, ToReplicator},
+};
 use crate::{
     core::Input,
-    message::{Envelope, Message},
+    message::{Envelope, IdentityMismatch, Message},
     runtime::{
         Affinity, Backoff, Runtime as _,
         actor::{Actor, Context},
         mailbox::Addr,
+        sleep,
     },
     transport::{PeerLink, Transport, TransportError},
     types::{GroupId, NodeId, SenderIdentity, Time},
@@ -30,6 +34,9 @@ const RECONNECT_MIN: Duration = Duration::from_millis(2);
 /// an election. It is also long enough not to flood the peer with attempts.
 const RECONNECT_MAX: Duration = Duration::from_millis(100);
 
+/// How long a connection for a single message stays open, so that closing it does not lose the message.
+const LINGER: Duration = Duration::from_secs(1);
+
 /// The sender and the receiver of a connection.
 pub(crate) struct Route {
     pub(crate) group: GroupId,
@@ -43,6 +50,7 @@ pub(crate) struct Replicator {
     route: Route,
     /// The addresses to try in turn, the most likely one first.
     candidates: Vec<String>,
+    expected: Arc<ExpectedDisk>,
     transport: Arc<dyn Transport>,
     consensus: Addr<ToConsensus>,
     connection: Connection,
@@ -81,6 +89,7 @@ impl Replicator {
         Replicator {
             route,
             candidates: Vec::new(),
+            expected: Arc::default(),
             transport,
             consensus,
             connection,
@@ -104,9 +113,13 @@ impl Replicator {
     }
 
     async fn connect(&mut self, context: &Context<ToReplicator>) {
-        let Route { from, to, address, .. } = &mut self.route;
-        match self.transport.connect(*to, address).await {
-            Ok(link) => {
+        let Route { group, from, to, address, .. } = &mut self.route;
+        let checked = self.transport.connect(*to, address).await.and_then(|link| {
+            let disk = disk_in(*group, &*link);
+            self.expected.check(*to, link.address().unwrap_or(address), disk).map(|()| (link, disk))
+        });
+        match checked {
+            Ok((link, disk)) => {
                 if self.logs {
                     tracing::info!(node = %from, peer = %to, %address, "connected");
                 }
@@ -114,7 +127,7 @@ impl Replicator {
                 self.connection = Connection::Open { link, since: context.now(), closed_by_peer: None };
                 self.backoff.reset();
                 self.failure_logged = false;
-                self.consensus.send(ToConsensus::PeerConnected { peer: *to, address: address.clone() });
+                self.consensus.send(ToConsensus::PeerConnected { peer: *to, address: address.clone(), disk });
             }
             Err(error) => {
                 // The peer may well be running if nothing listens at one of its less likely addresses.
@@ -137,12 +150,41 @@ impl Replicator {
     /// An outdated address can take a timeout to fail, so another task waits for it.
     fn probe(&self, address: String, context: &Context<ToReplicator>) {
         let (transport, consensus, peer) = (self.transport.clone(), self.consensus.clone(), self.route.to);
+        let disk = if let Connection::Open { link, .. } = &self.connection { link.disk() } else { None };
         let probe = async move {
-            if transport.connect_for_elections(peer, &address).await.is_err() {
+            let opened = transport.connect_for_elections(peer, &address).await;
+            if !opened.is_ok_and(|link| disk.is_none() || link.disk() == disk) {
                 consensus.send(ToConsensus::ProbeFailed { peer, address });
             }
         };
         context.runtime().spawn("probe", Affinity::Group(self.route.group), Box::pin(probe));
+    }
+
+    fn reject(&self, address: String, disk: u64, reason: IdentityMismatch, context: &Context<ToReplicator>) {
+        let (transport, runtime) = (self.transport.clone(), context.runtime().clone());
+        let Route { group, from, to, identity, .. } = self.route;
+        let mut batch =
+            vec![Envelope { group, from, to, identity, message: Message::IdentityMismatch(reason) }];
+        // After a failure, a later announcement of that process causes another attempt.
+        let reject = async move {
+            if let Ok(mut link) = transport.connect_for_elections(to, &address).await
+                && disk_in(group, &*link).is_none_or(|reached| reached == disk)
+                && link.send(&mut batch).await.is_ok()
+            {
+                sleep(&runtime, LINGER).await;
+            }
+        };
+        context.runtime().spawn("rejection", Affinity::Group(group), Box::pin(reject));
+    }
+
+    fn expect(&mut self, expected: Arc<ExpectedDisk>, context: &Context<ToReplicator>) {
+        self.expected = expected;
+        let Route { group, to, address, .. } = &self.route;
+        if let Connection::Open { link, .. } = &self.connection
+            && let Err(error) = self.expected.check(*to, address, disk_in(*group, &**link))
+        {
+            self.failed(&error, context);
+        }
     }
 
     /// Called when the connection is lost. Reconnects at once to find out whether the peer's process still
@@ -182,6 +224,11 @@ impl Replicator {
     }
 }
 
+/// Returns the incarnation that the peer has reported, if it is that of this group.
+fn disk_in(group: GroupId, link: &dyn PeerLink) -> Option<u64> {
+    link.disk().filter(|disk| disk.0 == group).map(|disk| disk.1)
+}
+
 impl Actor for Replicator {
     type Message = ToReplicator;
 
@@ -195,6 +242,8 @@ impl Actor for Replicator {
                 }
                 ToReplicator::ChangeIdentity(identity) => self.route.identity = identity,
                 ToReplicator::ChangeCandidates(candidates) => self.candidates = candidates,
+                ToReplicator::Expect(expected) => self.expect(expected, context),
+                ToReplicator::Reject { address, disk, reason } => self.reject(address, disk, reason, context),
                 ToReplicator::Probe(address) => self.probe(address, context),
                 ToReplicator::ChangeAddress(address) if address == self.route.address => {}
                 ToReplicator::ChangeAddress(address) => {

@@ -97,6 +97,11 @@ impl Raft {
         self.differs_from_records(peer, identity).filter(|reason| !is_excused(reason))
     }
 
+    /// Returns the incarnation that this node's log records for a peer, or 0 if it can't rely on that log.
+    pub(crate) fn expected_incarnation(&self, peer: NodeId) -> u64 {
+        if self.is_recorded() { self.membership().incarnation(peer) } else { 0 }
+    }
+
     pub(super) fn differs_from_records(
         &self,
         peer: NodeId,

@@ -60,6 +60,12 @@ impl Raft {
         }
     }
 
+    /// Returns whether an empty node responds to this leader in the place of a member.
+    pub(crate) fn has_empty_disk(&self, node: NodeId) -> bool {
+        let replies = self.leadership().and_then(|leadership| leadership.peers.get(&node)?.only_empty);
+        replies.is_some_and(|(_, last)| self.now.since(last) < self.config.election_timeout_max)
+    }
+
     /// Takes step 1 or 2 for one member, if this node leads and can change the members.
     pub(super) fn repair_lost_disk(&mut self) {
         let Some(leadership) = self.leadership() else { return };
@@ -98,6 +104,11 @@ impl Raft {
         // A second cluster can record a node that joins, but a repair has changed the members.
         let was_repaired = self.config.self_repair && self.is_settled_member();
         was_repaired && recorded != 0 && recorded == identity.incarnation
+    }
+
+    /// Returns the incarnation for which a peer has vouched.
+    pub(crate) fn vouched_incarnation(&self, peer: NodeId) -> Option<u64> {
+        self.identity.vouched.get(&peer).copied()
     }
 
     pub(super) fn note_voucher(&mut self, from: NodeId, sender: SenderIdentity, message: &Message) {

@@ -57,16 +57,14 @@ impl Raft {
 
     /// Returns the membership after the change of a caller, or after a node has asked to join.
     fn requested_target(&self, change: &MembershipChange) -> Result<Membership, ChangeError> {
-        let admits_nodes = self.config.self_repair && self.is_main_group();
+        let records_removals = self.config.self_repair && self.is_main_group();
         match change.requested_join() {
-            Some((node, _)) if !admits_nodes || !self.may_change_unasked() => {
-                Err(MembershipError::NotAMember(node).into())
-            }
+            Some((node, _)) if !self.admits_nodes() => Err(MembershipError::NotAMember(node).into()),
             Some((node, address)) if self.is_id_in_use(node, address) => {
                 Err(MembershipError::AlreadyAMember(node).into())
             }
             Some((node, address)) => Ok(self.membership().admit(node, address)?),
-            None if admits_nodes => Ok(self.target(change)?.with_removals_since(self.membership())),
+            None if records_removals => Ok(self.target(change)?.with_removals_since(self.membership())),
             None => self.target(change),
         }
     }
@@ -78,11 +76,19 @@ impl Raft {
     }
 
     /// Returns whether this leader is in contact with a member that has this id, but another address.
-    pub(crate) fn is_id_in_use(&self, node: NodeId, address: &str) -> bool {
+    fn is_id_in_use(&self, node: NodeId, address: &str) -> bool {
+        self.membership().address(node).is_some_and(|logged| logged != address) && self.is_in_contact(node)
+    }
+
+    /// Returns whether this node leads, is connected to a member, and accepts its replies.
+    pub(crate) fn is_in_contact(&self, node: NodeId) -> bool {
         let peer = self.leadership().and_then(|leadership| leadership.peers.get(&node));
-        self.membership().address(node).is_some_and(|logged| logged != address)
-            && self.responds(node)
-            && peer.is_none_or(|peer| !peer.is_disconnected)
+        self.responds(node) && peer.is_none_or(|peer| !peer.is_disconnected)
+    }
+
+    /// Returns whether this node, as the leader, grants requests to join.
+    pub(crate) fn admits_nodes(&self) -> bool {
+        self.config.self_repair && self.is_main_group() && self.may_change_unasked()
     }
 
     /// Promotes a learner whose promotion is pending, once it has stored the current membership.

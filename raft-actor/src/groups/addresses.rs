@@ -2,24 +2,30 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use super::connection::Channel;
 use crate::{
+    node::running_groups::RunningGroups,
     transport::{PeerLink, Transport, TransportError},
-    types::NodeId,
+    types::{GroupId, NodeId},
 };
 
 /// Knows where the nodes are, and opens connections to them.
 pub(super) struct Addresses {
+    groups: Weak<RunningGroups>,
     known: Mutex<BTreeMap<NodeId, String>>,
     transport: Arc<dyn Transport>,
 }
 
 impl Addresses {
-    pub(super) fn new(known: BTreeMap<NodeId, String>, transport: Arc<dyn Transport>) -> Addresses {
-        Addresses { known: Mutex::new(known), transport }
+    pub(super) fn new(
+        known: BTreeMap<NodeId, String>,
+        transport: Arc<dyn Transport>,
+        groups: Weak<RunningGroups>,
+    ) -> Addresses {
+        Addresses { groups, known: Mutex::new(known), transport }
     }
 
     pub(super) fn known(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
@@ -37,12 +43,12 @@ impl Addresses {
         wanted: BTreeSet<String>,
     ) -> Result<(Box<dyn PeerLink>, String), TransportError> {
         let first: String = self.known().get(&peer).map_or(in_use, String::as_str).to_owned();
-        let error: TransportError = match self.open(channel, peer, &first).await {
+        let error: TransportError = match self.open_checked(channel, peer, &first).await {
             Ok(link) => return Ok((link, first)),
             Err(error) => error,
         };
         for other in wanted.into_iter().filter(|other| *other != first) {
-            if let Ok(link) = self.open(channel, peer, &other).await {
+            if let Ok(link) = self.open_checked(channel, peer, &other).await {
                 // The program may have set a newer address in the meantime.
                 if let Some(address) = self.known().get_mut(&peer).filter(|address| **address == first) {
                     address.clone_from(&other);
@@ -51,6 +57,30 @@ impl Addresses {
             }
         }
         Err(error)
+    }
+
+    /// Returns an error if a link has reached the wrong process. The peer's lowest group decides for all,
+    /// because the groups record different disks during a repair.
+    pub(super) fn check(
+        &self,
+        peer: NodeId,
+        address: &str,
+        link: &dyn PeerLink,
+    ) -> Result<(), TransportError> {
+        let (group, disk) = link.disk().unzip();
+        let expected =
+            self.groups.upgrade().and_then(|it| it.expected_disk(group.unwrap_or(GroupId(0)), peer));
+        expected.map_or(Ok(()), |expected| expected.check(peer, address, disk))
+    }
+
+    async fn open_checked(
+        &self,
+        channel: Channel,
+        peer: NodeId,
+        address: &str,
+    ) -> Result<Box<dyn PeerLink>, TransportError> {
+        let link = self.open(channel, peer, address).await?;
+        self.check(peer, address, &*link).map(|()| link)
     }
 
     pub(super) async fn open(

@@ -17,7 +17,7 @@ use crate::{
     message::Envelope,
     runtime::{Affinity, Backoff, SharedRuntime, sleep},
     transport::{PeerLink, TransportError},
-    types::NodeId,
+    types::{GroupId, NodeId},
 };
 
 /// The limits for the delay before the next attempt to connect. They are the same as for a single group.
@@ -47,6 +47,8 @@ pub(super) struct Connection(Mutex<State>);
 struct State {
     /// The address of the last connection, or the first one that a group has asked for.
     address: String,
+    /// The disk that the last connection has reached.
+    disk: Option<(GroupId, u64)>,
     /// The addresses that groups have asked for since the last attempt to connect.
     wanted: BTreeSet<String>,
     /// The number of the open connection.
@@ -186,9 +188,11 @@ async fn run(
         let error = match opened {
             Ok((link, address)) => {
                 connection.lock().address.clone_from(&address);
+                connection.lock().disk = link.disk();
                 tracing::info!(%node, %peer, %address, ?channel, "connected");
                 failure_logged = false;
-                let Err(error) = connection.serve(link, &runtime).await else { return };
+                let check = |link: &dyn PeerLink| addresses.check(peer, &address, link);
+                let Err(error) = connection.serve(link, check, &runtime).await else { return };
                 error
             }
             Err(error) => error,
@@ -235,6 +239,7 @@ impl Connection {
     async fn serve(
         &self,
         mut link: Box<dyn PeerLink>,
+        check: impl Fn(&dyn PeerLink) -> Result<(), TransportError>,
         runtime: &SharedRuntime,
     ) -> Result<(), TransportError> {
         self.inform_groups(|state| {
@@ -265,6 +270,7 @@ impl Connection {
             });
             let Some(full) = next.await? else { return Ok(()) };
             full.into_iter().for_each(Waker::wake);
+            check(&*link)?;
             link.send(&mut batch).await?;
         }
     }
@@ -313,6 +319,10 @@ impl Sender {
     /// Returns the address at which the connection has reached the peer.
     pub(super) fn address(&self) -> String {
         self.connection.lock().address.clone()
+    }
+
+    pub(super) fn disk(&self) -> Option<(GroupId, u64)> {
+        self.connection.lock().disk
     }
 
     /// Adds messages to the next batch. Waits while this group's part of the batch is full.

@@ -16,7 +16,7 @@ use crate::{
     message::{Envelope, Message},
     runtime::SharedRuntime,
     transport::{PeerLink, Transport, TransportError},
-    types::NodeId,
+    types::{GroupId, NodeId},
 };
 
 /// The connections that all groups share.
@@ -35,13 +35,8 @@ struct Peer {
 }
 
 impl SharedTransport {
-    pub(super) fn new(
-        from: NodeId,
-        addresses: BTreeMap<NodeId, String>,
-        transport: Arc<dyn Transport>,
-        runtime: SharedRuntime,
-    ) -> SharedTransport {
-        let addresses = Arc::new(Addresses::new(addresses, transport));
+    pub(super) fn new(from: NodeId, addresses: Addresses, runtime: SharedRuntime) -> SharedTransport {
+        let addresses = Arc::new(addresses);
         SharedTransport { from, addresses, runtime, peers: Mutex::default() }
     }
 
@@ -76,10 +71,10 @@ impl Transport for GroupTransport {
     async fn connect(&self, to: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
         let Peer { main, elections } = self.0.peer(to);
         let main = Sender::open(main, address).await?;
-        Ok(Box::new(GroupLink { address: main.address(), main, elections }))
+        Ok(Box::new(GroupLink { address: main.address(), disk: main.disk(), main, elections }))
     }
 
-    /// A group calls this only to test an address, which the shared connections would ignore.
+    /// A group calls this only to reach one particular address, which the shared connections would ignore.
     async fn connect_for_elections(
         &self,
         to: NodeId,
@@ -94,6 +89,7 @@ struct GroupLink {
     main: Sender,
     elections: Arc<Connection>,
     address: String,
+    disk: Option<(GroupId, u64)>,
 }
 
 #[async_trait]
@@ -111,6 +107,10 @@ impl PeerLink for GroupLink {
 
     fn address(&self) -> Option<&str> {
         Some(&self.address)
+    }
+
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        self.disk
     }
 }
 

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 
 use super::{AnyNode, Node, Shared, any::Untyped};
 use crate::{
-    actors::consensus::snapshot_limits::SnapshotLimits,
+    actors::{consensus::snapshot_limits::SnapshotLimits, expected_disk::ExpectedDisk},
     error::StartError,
     message::Envelope,
     runtime::{BoxFuture, Shares, Slots, Watch},
@@ -128,6 +128,14 @@ impl RunningGroups {
         running.peek().is_none() || running.any(|(node, _)| node.accepts_peer(peer))
     }
 
+    /// Returns the disk that a group expects of a peer.
+    pub(crate) fn expected_disk(&self, group: GroupId, peer: NodeId) -> Option<Arc<ExpectedDisk>> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        // A group that has stopped no longer follows the members.
+        let (node, _) = groups.get(&group)?.as_ref().filter(|(node, _)| !node.has_stopped())?;
+        node.0.expected_peers.disk_of(peer)
+    }
+
     /// Makes the transport close its connections.
     pub(crate) fn close(&self) {
         self.is_closed.set(true);
@@ -138,7 +146,9 @@ impl RunningGroups {
 impl Inbox for RunningGroups {
     fn deliver(&self, mut batch: Vec<Envelope>) {
         for envelope in batch.extract_if(.., |envelope| envelope.message.is_for_process()) {
-            if !self.extension.get().is_some_and(|extension| extension.deliver(envelope)) {
+            let expected = self.expected_disk(envelope.group, envelope.from);
+            let is_stray = expected.is_some_and(|expected| expected.is_other(envelope.identity.incarnation));
+            if is_stray || !self.extension.get().is_some_and(|extension| extension.deliver(envelope)) {
                 tracing::debug!("dropped a message that belongs to no group");
             }
         }
@@ -156,6 +166,11 @@ impl Inbox for RunningGroups {
 
     async fn closed(&self) {
         self.is_closed.wait_for(|is_closed| *is_closed).await;
+    }
+
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        groups.values().next()?.as_ref()?.1.disk()
     }
 }
 

@@ -210,7 +210,9 @@ impl Peers {
     }
 
     async fn send(&self, to: NodeId, message: Message) -> Result<(), WriteError> {
-        let identity = SenderIdentity { incarnation: 0, genesis: self.lock().nodes.genesis() };
+        let incarnation =
+            self.groups.inbox().disk().filter(|disk| disk.0 == MAP_GROUP).map_or(0, |disk| disk.1);
+        let identity = SenderIdentity { incarnation, genesis: self.lock().nodes.genesis() };
         let mut batch = vec![Envelope { group: MAP_GROUP, from: self.groups.id(), to, identity, message }];
         let link = self.lock().links.entry(to).or_default().clone();
         let mut link = link.lock().await;

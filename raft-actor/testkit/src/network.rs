@@ -31,7 +31,7 @@ use raft_actor::{
     message::Envelope,
     runtime::{Affinity, SharedRuntime, sleep_until, timeout},
     transport::{Inbox, PeerLink, Transport, TransportError},
-    types::{NodeId, Time},
+    types::{GroupId, NodeId, Time},
 };
 
 /// Maximum extra delay of a reordered or duplicated message if no delay is configured.
@@ -58,6 +58,8 @@ struct State {
     /// can be detected.
     attached: BTreeMap<NodeId, (u64, Arc<dyn Inbox>)>,
     generations: u64,
+    /// The node id of each machine that runs a process under another id than its own.
+    hosted: BTreeMap<NodeId, NodeId>,
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// Extra delay per direction, as (from, to).
     slow: BTreeMap<(NodeId, NodeId), Duration>,
@@ -102,6 +104,7 @@ impl Network {
             random: fastrand::Rng::with_seed(seed),
             attached: BTreeMap::new(),
             generations: 0,
+            hosted: BTreeMap::new(),
             cuts: BTreeSet::new(),
             slow: BTreeMap::new(),
             frozen: BTreeSet::new(),
@@ -120,6 +123,12 @@ impl Network {
     /// id, but it rejects the address of another node.
     pub fn address(node: NodeId) -> String {
         format!("memory:{node}")
+    }
+
+    /// Lets the unused id `machine` stand for a second process with the id `node`. That process has the
+    /// [address](Network::address) of `machine`, and all other methods know it as `machine`.
+    pub fn host(&self, machine: NodeId, node: NodeId) {
+        self.lock().hosted.insert(machine, node);
     }
 
     /// Makes `node` reachable and delivers its messages to `inbox`. Links to an earlier run of the node
@@ -372,23 +381,26 @@ impl NetworkTransport {
         is_for_elections: bool,
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         let address = address.to_owned();
-        if let Some(found) = address.strip_prefix("memory:").filter(|id| *id != peer.to_string()) {
+        let named = address.strip_prefix("memory:");
+        let hosts_peer = |machine: &NodeId| self.network.lock().hosted.get(machine) == Some(&peer);
+        let to = named.and_then(|id| id.parse().ok()).map(NodeId).filter(hosts_peer).unwrap_or(peer);
+        if let Some(found) = named.filter(|id| *id != to.to_string()) {
             let reason = format!("this is node {found}, not node {peer}");
             return Err(TransportError::Refused { peer, address, reason });
         }
-        let generation = self.network.lock().attached.get(&peer).map(|(generation, _)| *generation);
+        let generation = self.network.lock().attached.get(&to).map(|(generation, _)| *generation);
         let route = match generation {
             Some(generation) => {
-                let route = Route { from: self.node, to: peer, is_for_elections, generation };
+                let route = Route { from: self.node, to, is_for_elections, generation };
                 self.network.until_read(route).await.map(|()| route)
             }
             None => Err(Lost::NotAttached),
         };
-        match route.and_then(|route| self.network.lock().inbox(route).map(|_| route)) {
-            Ok(route) => {
+        match route.and_then(|route| self.network.lock().inbox(route).map(|inbox| (route, inbox))) {
+            Ok((route, inbox)) => {
                 let network = self.network.clone();
-                let in_flight = Arc::default();
-                Ok(Box::new(NetworkLink { network, route, address, broken: false, in_flight }))
+                let (disk, in_flight) = (inbox.disk(), Arc::default());
+                Ok(Box::new(NetworkLink { network, route, address, disk, broken: false, in_flight }))
             }
             Err(Lost::NotAttached) => Err(TransportError::NotListening { peer, address }),
             Err(lost) => Err(TransportError::Unreachable { peer, address, source: Box::new(lost) }),
@@ -418,6 +430,7 @@ struct NetworkLink {
     network: Network,
     route: Route,
     address: String,
+    disk: Option<(GroupId, u64)>,
     broken: bool,
     in_flight: Arc<Mutex<InFlight>>,
 }
@@ -454,6 +467,10 @@ impl PeerLink for NetworkLink {
         }
         drop(state);
         Poll::Ready(self.unreachable(Lost::Broken))
+    }
+
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        self.disk
     }
 }
 

@@ -12,11 +12,15 @@ use async_trait::async_trait;
 use raft_actor::{
     Config, Consistency, GroupId, Groups, Node, NodeId, Position, Queries, ShardId, Sharded, ShardedNode,
     SnapshotView, StateMachine, StateMachineError,
-    node::AnyNode,
-    runtime::Runtime,
+    message::Envelope,
+    node::{
+        AnyNode,
+        joining::{Admission, admit, ask_to_join},
+    },
+    runtime::{Affinity, Runtime, sleep},
     shards::shard_of,
     storage::{GroupStorage, StorageError, Storages},
-    transport::{PeerLink, Transport, TransportError},
+    transport::{Inbox, PeerLink, Transport, TransportError},
 };
 use raft_actor_testkit::{MemoryLog, MemorySnapshots, Network, SimNode};
 
@@ -72,6 +76,8 @@ pub(super) type Listeners = Arc<Mutex<BTreeMap<u64, (String, Process)>>>;
 
 #[derive(Clone)]
 pub(super) struct Machine {
+    pub(super) number: u64,
+    /// Differs from the number if two machines have one id.
     pub(super) id: NodeId,
     pub(super) tasks: SimNode,
     pub(super) network: Network,
@@ -82,6 +88,10 @@ pub(super) struct Machine {
     /// The addresses that this machine can't reach.
     pub(super) blocked: Vec<String>,
     pub(super) join: bool,
+    /// Whether the program asks by itself, like the HTTP server.
+    pub(super) asks_to_join: bool,
+    /// Older releases do not.
+    pub(super) reports_disk: bool,
     pub(super) self_repair: bool,
     pub(super) voters: u64,
     pub(super) voter_timeout: Duration,
@@ -96,6 +106,13 @@ pub(super) enum Process {
 }
 
 impl Process {
+    fn id(&self) -> NodeId {
+        match self {
+            Process::Plain(node) => node.id(),
+            Process::Sharded(groups, _) => groups.id(),
+        }
+    }
+
     pub(super) fn replicas(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
         match self {
             Process::Plain(node) => [(GroupId(0), Arc::new(node.clone()) as _)].into(),
@@ -146,15 +163,45 @@ impl Machine {
             let node = builder.runtime(self.tasks.clone()).start().await.unwrap();
             (node.inbox(), Process::Plain(node))
         };
-        self.network.attach(self.id, inbox);
-        self.listeners.lock().unwrap().insert(self.id.0, (self.address.clone(), process));
+        self.network.host(NodeId(self.number), self.id);
+        self.network
+            .attach(NodeId(self.number), if self.reports_disk { inbox } else { Arc::new(Unreported(inbox)) });
+        if self.self_repair && self.asks_to_join {
+            let (it, node) = (self.clone(), process.replicas()[&GroupId(0)].clone());
+            let task =
+                async move { ask_to_join(node, || it.ask_members(), |time| sleep(&it.tasks, time)).await };
+            self.tasks.spawn("join", Affinity::Any, Box::pin(task));
+        }
+        self.listeners.lock().unwrap().insert(self.number, (self.address.clone(), process));
+    }
+
+    async fn ask_members(&self) -> Vec<Admission> {
+        let mut responses = Vec::new();
+        for (member, address) in self.members.iter().filter(|it| *it.0 != self.id) {
+            if let Some((_, process)) = self.find(*member, address) {
+                responses.push(admit(&*process.replicas()[&GroupId(0)], self.id, &self.address, false).await);
+            }
+        }
+        responses
+    }
+
+    /// Returns the number of the machine at an address, and its process.
+    fn find(&self, peer: NodeId, address: &str) -> Option<(u64, Process)> {
+        // "host1 via proxy" is another route to "host1".
+        let host = address.split(" via ").next().filter(|_| !self.blocked.iter().any(|it| it == address))?;
+        let listeners = self.listeners.lock().unwrap();
+        let (number, (_, process)) = listeners.iter().find(|(_, it)| it.0 == host && it.1.id() == peer)?;
+        Some((*number, process.clone()))
+    }
+
+    /// Returns the address of the peer in the [`Network`].
+    fn route(&self, peer: NodeId, address: &str) -> String {
+        Network::address(self.find(peer, address).map_or(peer, |(number, _)| NodeId(number)))
     }
 
     fn check(&self, peer: NodeId, address: &str) -> Result<(), TransportError> {
-        let (address, listener) = (address.to_owned(), self.listeners.lock().unwrap().get(&peer.0).cloned());
-        // "host1 via proxy" is another route to "host1".
-        let host = address.split(" via ").next().filter(|_| !self.blocked.contains(&address)).unwrap_or("");
-        let accepts = match listener.filter(|(listens_at, _)| listens_at == host) {
+        let address = address.to_owned();
+        let accepts = match self.find(peer, &address) {
             None => return Err(TransportError::NotListening { peer, address }),
             Some((_, Process::Plain(node))) => node.accepts_peer(self.id),
             Some((_, Process::Sharded(groups, _))) => groups.accepts_peer(self.id),
@@ -164,10 +211,20 @@ impl Machine {
     }
 }
 
+/// Hides the disk of an inbox.
+struct Unreported(Arc<dyn Inbox>);
+
+impl Inbox for Unreported {
+    fn deliver(&self, batch: Vec<Envelope>) {
+        self.0.deliver(batch);
+    }
+}
+
 #[async_trait]
 impl Transport for Machine {
     async fn connect(&self, peer: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
-        let link = self.network.transport(self.id).connect(peer, address).await?;
+        let link =
+            self.network.transport(NodeId(self.number)).connect(peer, &self.route(peer, address)).await?;
         self.check(peer, address).map(|()| link)
     }
 
@@ -176,7 +233,8 @@ impl Transport for Machine {
         peer: NodeId,
         address: &str,
     ) -> Result<Box<dyn PeerLink>, TransportError> {
-        let link = self.network.transport(self.id).connect_for_elections(peer, address).await?;
+        let transport = self.network.transport(NodeId(self.number));
+        let link = transport.connect_for_elections(peer, &self.route(peer, address)).await?;
         self.check(peer, address).map(|()| link)
     }
 }

@@ -2,6 +2,8 @@
 
 mod addresses;
 mod bootstrap;
+mod duplicates;
+mod joining;
 mod machine;
 mod moves;
 mod random;

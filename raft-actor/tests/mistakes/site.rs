@@ -56,6 +56,7 @@ impl Site {
         let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
         let (network, listeners) = (Network::new(runtime.clone(), simulator.seed()), Listeners::default());
         let machine = |id| Machine {
+            number: id,
             id: NodeId(id),
             tasks: simulator.node(&format!("machine {id}")),
             network: network.clone(),
@@ -65,6 +66,8 @@ impl Site {
             members: BTreeMap::new(),
             blocked: Vec::new(),
             join: false,
+            asks_to_join: false,
+            reports_disk: true,
             self_repair: false,
             voters: 0,
             voter_timeout: Duration::from_secs(20),
@@ -91,7 +94,9 @@ impl Site {
 
     /// Writes these members with their current addresses into the settings of some nodes.
     pub(super) fn list(&self, nodes: &[u64], members: &[u64]) {
-        let members = BTreeMap::from_iter(members.iter().map(|id| (NodeId(*id), self.address(*id))));
+        let members = BTreeMap::from_iter(
+            members.iter().map(|id| self.machine(*id)).map(|it| (it.id, it.address.clone())),
+        );
         nodes.iter().for_each(|id| self.machine(*id).members = members.clone());
     }
 
@@ -202,12 +207,16 @@ impl Site {
     }
 
     pub(super) async fn health(&self) -> Health {
+        self.health_of(&self.running()).await
+    }
+
+    pub(super) async fn health_of(&self, machines: &[u64]) -> Health {
         let evidence = async |process| match process {
             Process::Plain(node) => node.status().await.into(),
             Process::Sharded(groups, _) => groups.evidence().await,
         };
-        let ask = async |id| Some((NodeId(id), self.call(id, evidence).await?));
-        let nodes = join_all(self.running().into_iter().map(ask)).await.into_iter().flatten().collect();
+        let ask = async |id| self.call(id, evidence).await.map(|evidence| (self.machine(id).id, evidence));
+        let nodes = join_all(machines.iter().copied().map(ask)).await.into_iter().flatten().collect();
         Health::of(&nodes)
     }
 

@@ -47,7 +47,7 @@ pub(crate) struct Survey {
     statuses: BTreeMap<NodeId, Statuses>,
     evidence: BTreeMap<NodeId, Evidence>,
     pub(crate) health: Health,
-    /// Replaces the verdict if the node that has asked was removed. The members seem silent to such a node.
+    /// Replaces the verdict if the node that has asked was removed or replaced, and so lacks responses.
     removal: Option<Summary>,
 }
 
@@ -178,7 +178,28 @@ impl Survey {
             }
         }
         self.health = Health::of(&self.evidence);
-        self.removal = self.removal_of(asked);
+        self.removal = self.removal_of(asked).or_else(|| self.replacement_of(asked));
+    }
+
+    /// Returns the verdict for a process whose id belongs to a working member with another disk.
+    fn replacement_of(&self, asked: NodeId) -> Option<Summary> {
+        let (group, own) = self.evidence.get(&asked)?.groups.first_key_value()?;
+        let hears_member = |peer: &&Status| {
+            let silence = peer.peers.get(&asked).and_then(|it| it.last_contact);
+            let responds =
+                peer.leader == Some(asked) || (silence.is_some() && silence <= peer.election_timeout);
+            let has_other_disk = ![0, own.incarnation].contains(&peer.membership.incarnation(asked));
+            responds && has_other_disk && !peer.unreachable.contains(&asked)
+        };
+        let peer = self.evidence.values().filter_map(|node| node.groups.get(group)).find(hears_member)?;
+        let address = peer.addresses.get(&asked).filter(|it| Some(*it) != own.addresses.get(&asked))?;
+        own.leader.is_none().then(|| Summary {
+            headline: format!("Two processes use node id {asked}."),
+            meaning: format!(
+                "The member runs at {address}. The cluster rejects the process that you have asked."
+            ),
+            advice: "Stop the rejected process, and ask a member.".to_owned(),
+        })
     }
 
     /// Only a node with a leader rejects a stranger, so the cluster works without the node that has asked.

@@ -1,22 +1,16 @@
 //! Accepts links in an actix-web application, and delivers the messages that arrive to the node's inbox.
 //!
-//! The first half of this file decides which links are open, and does not know the web server. There is one
-//! link per peer and [`Channel`]. If a peer opens the same link again, it no longer uses the first one, so
-//! that one is closed. If two processes use the same node id, the one that started first keeps its links.
-//!
-//! The second half is the actix-web code. Each link has one task, which reads all messages that have arrived,
-//! and delivers them together. The task never waits for the node: [`Inbox::deliver`] drops messages if the
-//! node is overloaded. While the task is busy, the connection fills up, so a sender that is too fast has to
-//! wait.
+//! Each link has one task, which reads all messages that have arrived, and delivers them together. The task
+//! never waits for the node: [`Inbox::deliver`] drops messages if the node is overloaded. While the task is
+//! busy, the connection fills up, so a sender that is too fast has to wait.
 
 mod admit;
+mod links;
 mod respond;
 
 use std::{
-    collections::BTreeMap,
-    net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use actix_web::{
@@ -37,111 +31,21 @@ use raft_actor::{
 };
 use tracing::{debug, error, info, warn};
 
-pub(crate) use self::admit::Admission;
-use self::respond::{Responder, respond};
+use self::{
+    links::Links,
+    respond::{Responder, respond},
+};
 use crate::{
     auth::{caller::Caller, tls::Tls},
-    common::{close_after::close_after, log_limit::LogLimit},
+    common::close_after::close_after,
     nodes::Nodes,
-    peer::handshake::{Channel, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, REQUEST_PATH},
+    peer::handshake::{
+        Channel, DISK_HEADER, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, REQUEST_PATH,
+    },
     wire::{self, FrameLimits, WireError},
 };
 
 const LOG_TARGET: &str = "raft_net_http::endpoint";
-
-/// How long a process keeps its link after its last message, although another process uses the same node id.
-/// Without a limit, a connection that sends nothing could keep a node from its peers.
-const ALIVE_FOR: Duration = Duration::from_secs(2);
-
-/// How many rejected nodes to remember, so that each rejection is logged only once.
-const REJECTED_MAX: usize = 256;
-
-/// The links of an endpoint.
-#[derive(Default)]
-struct Links {
-    open: BTreeMap<(NodeId, Channel), Link>,
-    opened: u64,
-    is_closed: bool,
-    rejected: BTreeMap<Option<NodeId>, HandshakeError>,
-    log_limit: LogLimit,
-}
-
-/// An open link from a peer.
-struct Link {
-    number: u64,
-    /// `None` if the process does not identify itself.
-    process: Option<Process>,
-    address: Option<IpAddr>,
-    /// When the link was opened, or when it last received a message.
-    last_used: Instant,
-    task: AbortHandle,
-}
-
-impl Links {
-    /// Adds a link and returns its number. Closes the links from the same node that it replaces: the previous
-    /// one for the same channel, and those of another process.
-    fn open(
-        &mut self,
-        (from, channel): (NodeId, Channel),
-        process: Option<Process>,
-        address: Option<IpAddr>,
-        task: AbortHandle,
-    ) -> Result<u64, HandshakeError> {
-        if self.is_closed {
-            return Err(HandshakeError::ShuttingDown);
-        }
-        let all = (from, Channel::Main)..=(from, Channel::Elections);
-        for link in self.open.range(all.clone()).map(|(_, link)| link) {
-            if let Link { process: Some(current), address, last_used, .. } = link
-                && process.is_some_and(|process| current.started < process.started)
-                && last_used.elapsed() < ALIVE_FOR
-            {
-                return Err(HandshakeError::IdInUse { node: from, process: *current, address: *address });
-            }
-        }
-        self.rejected.remove(&Some(from));
-        self.opened += 1;
-        let is_replaced =
-            |key: &(NodeId, Channel), link: &mut Link| key.1 == channel || link.process != process;
-        for (_, previous) in self.open.extract_if(all, is_replaced) {
-            previous.task.abort();
-        }
-        let link = Link { number: self.opened, process, address, last_used: Instant::now(), task };
-        self.open.insert((from, channel), link);
-        Ok(self.opened)
-    }
-
-    /// Notes that a link has received a message.
-    fn note_message(&mut self, key: (NodeId, Channel)) {
-        if let Some(link) = self.open.get_mut(&key) {
-            link.last_used = Instant::now();
-        }
-    }
-
-    /// Removes a link, unless another one has replaced it.
-    fn remove(&mut self, key: (NodeId, Channel), number: u64) {
-        if self.open.get(&key).is_some_and(|link| link.number == number) {
-            self.open.remove(&key);
-        }
-    }
-
-    fn close(&mut self) {
-        self.is_closed = true;
-        for link in std::mem::take(&mut self.open).into_values() {
-            link.task.abort();
-        }
-    }
-
-    /// Returns whether to log a rejection. Repeated rejections of a node for the same reason are logged only
-    /// once, and the number of log messages per second is limited.
-    fn is_new_rejection(&mut self, from: Option<NodeId>, error: &HandshakeError) -> bool {
-        if self.rejected.len() >= REJECTED_MAX {
-            self.rejected.clear();
-        }
-        self.rejected.insert(from, error.clone()).as_ref() != Some(error)
-            && self.log_limit.allows(Instant::now())
-    }
-}
 
 /// Why a link has ended. The other node receives this text.
 #[derive(Debug, thiserror::Error)]
@@ -181,6 +85,9 @@ impl LinkEnd {
 
 /// Messages are delivered as soon as they have this size, even if more have arrived.
 const DELIVER_BYTES_MAX: usize = 1 << 20;
+
+/// RFC 6455 §5.5: a control frame has at most 125 bytes, and the code takes two.
+const CLOSE_REASON_BYTES_MAX: usize = 123;
 
 type PeerFilter = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
@@ -317,7 +224,7 @@ impl Endpoint {
         }
     }
 
-    /// Registers a new link, which replaces the previous one from the same node.
+    /// Registers a new link, which replaces the previous one from the same process.
     fn open(
         &self,
         key: (NodeId, Channel),
@@ -351,7 +258,7 @@ impl Endpoint {
     /// Receives messages and delivers them until the link ends.
     async fn receive(
         &self,
-        (from, channel): (NodeId, Channel),
+        (from, number): (NodeId, u64),
         session: &mut Session,
         mut stream: AggregatedMessageStream,
     ) -> LinkEnd {
@@ -362,7 +269,9 @@ impl Endpoint {
                 return LinkEnd::Rejected(error);
             }
             if !batch.is_empty() {
-                self.links().note_message((from, channel));
+                if let Err(error) = self.links().note_messages(from, number, &batch) {
+                    return LinkEnd::Rejected(error);
+                }
                 self.inbox.deliver(batch);
             }
             if let Some(end) = end {
@@ -441,6 +350,10 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
     let bytes_max = endpoint.limits.frame_bytes_max;
     let stream = stream.max_frame_size(bytes_max).aggregate_continuations().max_continuation_size(bytes_max);
     response.headers_mut().insert(HeaderName::from_static(FROM_HEADER), HeaderValue::from(endpoint.node.0));
+    let disk = endpoint.inbox.disk().map(|(group, incarnation)| format!("{}-{incarnation}", group.0));
+    if let Some(Ok(disk)) = disk.map(HeaderValue::try_from) {
+        response.headers_mut().insert(HeaderName::from_static(DISK_HEADER), disk);
+    }
     let (task, registration) = AbortHandle::new_pair();
     let number = match endpoint.open((from, channel), task, &request) {
         Ok(number) => number,
@@ -450,9 +363,9 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
         info!(target: LOG_TARGET, node = %endpoint.node, peer = %from, ?channel, "accepted a link");
     }
     rt::spawn(async move {
-        let receive = endpoint.receive((from, channel), &mut session, stream);
+        let receive = endpoint.receive((from, number), &mut session, stream);
         let end = Abortable::new(receive, registration).await;
-        endpoint.links().remove((from, channel), number);
+        endpoint.links().remove(from, number);
         close(&endpoint, from, session, end.ok()).await;
     });
     response
@@ -478,6 +391,8 @@ async fn close(endpoint: &Endpoint, from: NodeId, session: Session, end: Option<
         }
         _ => warn!(target: LOG_TARGET, %node, peer = %from, "closed a link: {end}"),
     }
+    let mut description = end.to_string();
+    description.truncate(description.floor_char_boundary(CLOSE_REASON_BYTES_MAX));
     // An error means that the connection is already closed.
-    let _ = session.close(Some(CloseReason { code: end.code(), description: Some(end.to_string()) })).await;
+    let _ = session.close(Some(CloseReason { code: end.code(), description: Some(description) })).await;
 }

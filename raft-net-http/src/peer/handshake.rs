@@ -33,6 +33,12 @@ pub(crate) const STREAM_HEADER: &str = "raft-stream";
 /// Marks a request to [`REQUEST_PATH`] with which a node asks to join. It contains the address of that node.
 pub(crate) const JOIN_HEADER: &str = "raft-join";
 
+/// The same for a witness. An older release would ignore an additional header, and add a full member.
+pub(crate) const JOIN_WITNESS_HEADER: &str = "raft-join-witness";
+
+/// In a response, the disk of the node that accepts the link: a group, a hyphen, and an incarnation.
+pub(crate) const DISK_HEADER: &str = "raft-disk";
+
 /// The cluster of the sender, as a decimal number.
 pub const CLUSTER_HEADER: &str = "raft-cluster-id";
 
@@ -139,7 +145,7 @@ impl HandshakeError {
     }
 }
 
-/// The purpose of a link. A node has at most one link of each kind to another node.
+/// The purpose of a link. A process has at most one link of each kind to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Channel {
     /// Carries all messages that have no link of their own.

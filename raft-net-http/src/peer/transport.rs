@@ -28,7 +28,7 @@ use futures_util::{FutureExt, SinkExt, StreamExt};
 use raft_actor::{
     message::Envelope,
     transport::{PeerLink, Transport, TransportError},
-    types::{ClusterId, NodeId},
+    types::{ClusterId, GroupId, NodeId},
 };
 use tokio::{
     net::TcpStream,
@@ -52,8 +52,8 @@ use crate::{
         stream::{Connection, CountingStream, Source, unreachable},
     },
     peer::handshake::{
-        CHANNEL_HEADER, CLUSTER_HEADER, Channel, FROM_HEADER, LINK_PATH, PROCESS_HEADER, Process,
-        SHARDED_HEADER, TO_HEADER, VERSION_HEADER,
+        CHANNEL_HEADER, CLUSTER_HEADER, Channel, DISK_HEADER, FROM_HEADER, LINK_PATH, PROCESS_HEADER,
+        Process, SHARDED_HEADER, TO_HEADER, VERSION_HEADER,
     },
     wire::{self, EncodeError, FrameLimits, VERSION},
 };
@@ -139,8 +139,7 @@ impl HttpTransport {
         self
     }
 
-    /// Opens a WebSocket to another node. `headers` say what it is for. Also returns a counter of the
-    /// bytes that the connection has accepted.
+    /// Opens a WebSocket to another node. `headers` say what it is for.
     pub(crate) async fn open(
         &self,
         peer: NodeId,
@@ -235,7 +234,7 @@ impl HttpTransport {
                 format!("the server there accepts WebSockets, but is not node {peer}; check the address");
             return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
         }
-        Ok((socket, written))
+        Ok((socket, Opened { written, disk: disk(response.headers()) }))
     }
 }
 
@@ -254,8 +253,18 @@ impl Transport for HttpTransport {
     }
 }
 
-/// A WebSocket, and the number of bytes that its connection has accepted.
-type Socket = (WebSocketStream<Box<dyn Connection>>, Arc<AtomicU64>);
+type Socket = (WebSocketStream<Box<dyn Connection>>, Opened);
+
+pub(crate) struct Opened {
+    /// The number of bytes that the connection has accepted.
+    written: Arc<AtomicU64>,
+    disk: Option<(GroupId, u64)>,
+}
+
+fn disk(headers: &HeaderMap) -> Option<(GroupId, u64)> {
+    let (group, incarnation) = headers.get(DISK_HEADER)?.to_str().ok()?.split_once('-')?;
+    Some((GroupId(group.parse().ok()?), incarnation.parse().ok()?))
+}
 
 /// Returns whether a response comes from `peer`.
 fn is_from(headers: &HeaderMap, peer: NodeId) -> bool {
@@ -292,6 +301,8 @@ enum LinkError {
     Silent(Duration),
     #[error("an earlier send has failed or was cancelled")]
     Broken,
+    #[error("the process at this address reports another data directory than before")]
+    OtherDisk,
 }
 
 /// A link from one node to another.
@@ -300,6 +311,7 @@ struct HttpLink {
     peer: NodeId,
     address: String,
     channel: Channel,
+    disk: Option<(GroupId, u64)>,
     /// The version of the certificates with which this link was opened.
     tls_version: Option<u64>,
     /// When to open this link again, if the certificates have been replaced.
@@ -338,6 +350,10 @@ impl PeerLink for HttpLink {
         self.broken = true;
         Poll::Ready(unreachable(self.peer, &self.address, source.into()))
     }
+
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        self.disk
+    }
 }
 
 impl HttpLink {
@@ -348,7 +364,7 @@ impl HttpLink {
         channel: Channel,
     ) -> Result<HttpLink, TransportError> {
         let tls_version = transport.tls.as_ref().map(Tls::version);
-        let (socket, written) = transport
+        let (socket, Opened { written, disk }) = transport
             .open(peer, address, LINK_PATH, &[(CHANNEL_HEADER, channel.header())], CONTROL_BYTES_MAX)
             .await?;
         Ok(HttpLink {
@@ -356,6 +372,7 @@ impl HttpLink {
             peer,
             address: address.to_owned(),
             channel,
+            disk,
             tls_version,
             reopen_after: Instant::now(),
             pings: Pings { sent: Instant::now(), answered: true },
@@ -386,6 +403,7 @@ impl HttpLink {
         });
         timeout(send_timeout, answered).await.unwrap_or(Err(LinkError::Silent(send_timeout)))?;
         match HttpLink::open(&self.transport, self.peer, &self.address, self.channel).await {
+            Ok(link) if link.disk != self.disk => return Err(LinkError::OtherDisk),
             Ok(link) => *self = HttpLink { broken: self.broken, ..link },
             Err(error) => {
                 tracing::warn!(

@@ -7,6 +7,7 @@
 //! These nodes also send their addresses. The node connects to them when it has a reply to send.
 
 mod addresses;
+mod disks;
 mod identity;
 mod moves;
 mod outdated_members;
@@ -15,7 +16,7 @@ mod stalled_peers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use self::{
@@ -23,10 +24,10 @@ use self::{
     stalled_peers::StalledPeers,
 };
 use crate::{
-    actors::messages::ToReplicator,
+    actors::{expected_disk::ExpectedDisk, messages::ToReplicator},
     config::Config,
     core::Raft,
-    message::{AnnounceAddress, Message},
+    message::{AnnounceAddress, IdentityMismatch, Message},
     runtime::mailbox::Addr,
     types::{NodeId, SenderIdentity, Time},
 };
@@ -51,6 +52,7 @@ pub(crate) struct Peers {
 struct Peer {
     /// The addresses that the replicator knows.
     candidates: Vec<String>,
+    expected: Arc<ExpectedDisk>,
     replicator: Addr<ToReplicator>,
     is_reachable: bool,
 }
@@ -65,6 +67,7 @@ impl Peers {
         raft: &Raft,
         config: &Config,
     ) -> Peers {
+        expected.lock().own_disk = raft.identity().incarnation;
         let mut peers = Peers {
             start_replicator,
             identity: raft.identity(),
@@ -84,6 +87,7 @@ impl Peers {
     /// Opens, moves and closes connections, so that they match the peers of the core.
     pub(crate) fn follow_members(&mut self, raft: &Raft) {
         self.close_others(raft);
+        self.expected.lock().disks.retain(|node, _| raft.peers().contains_key(node));
         for (node, address) in self.addresses.follow_members(raft) {
             if let Some(peer) = self.connected.get(&node) {
                 peer.replicator.send(ToReplicator::ChangeAddress(address));
@@ -96,7 +100,7 @@ impl Peers {
             }
         }
         for node in raft.peers().keys() {
-            self.update_candidates(*node);
+            self.update_route(*node, raft);
             // This also opens the connection, so that followers find each other before they need to.
             self.announce_address(*node, raft);
         }
@@ -110,20 +114,39 @@ impl Peers {
         }
     }
 
-    fn update_candidates(&mut self, node: NodeId) {
+    fn update_route(&mut self, node: NodeId, raft: &Raft) {
+        self.addresses.update_expected(node, raft);
+        if raft.peers().contains_key(&node) {
+            self.expected.lock().disks.insert(node, self.addresses.expected(node));
+        }
+        self.update_replicator(node);
+    }
+
+    fn update_replicator(&mut self, node: NodeId) {
         let candidates: Vec<String> = self.addresses.candidates(node);
         if let Some(peer) = self.connected.get_mut(&node).filter(|peer| peer.candidates != candidates) {
             peer.candidates.clone_from(&candidates);
             peer.replicator.send(ToReplicator::ChangeCandidates(candidates));
         }
+        let expected = self.addresses.expected(node);
+        if let Some(peer) = self.connected.get_mut(&node).filter(|peer| peer.expected != expected) {
+            peer.expected = expected.clone();
+            peer.replicator.send(ToReplicator::Expect(expected));
+        }
     }
 
     /// Called when a connection has opened. The peer may have restarted, and forgotten where this node is.
-    pub(crate) fn connection_opened(&mut self, node: NodeId, address: String, raft: &Raft) {
+    pub(crate) fn connection_opened(
+        &mut self,
+        node: NodeId,
+        address: String,
+        disk: Option<u64>,
+        raft: &Raft,
+    ) {
         if self.connected.contains_key(&node) {
             self.set_reachable(node, true);
-            self.addresses.connected(node, address);
-            self.update_candidates(node);
+            self.addresses.connected(node, address, disk);
+            self.update_route(node, raft);
             self.announce_address(node, raft);
         }
     }
@@ -156,8 +179,9 @@ impl Peers {
         if !self.connected.contains_key(&node) {
             let address: String = self.addresses.candidates(node).into_iter().next()?;
             let replicator = (self.start_replicator)(node, address, self.identity);
-            self.connected.insert(node, Peer { candidates: Vec::new(), replicator, is_reachable: true });
-            self.update_candidates(node);
+            let (candidates, expected) = Default::default();
+            self.connected.insert(node, Peer { candidates, expected, replicator, is_reachable: true });
+            self.update_replicator(node);
         }
         self.connected.get(&node).map(|peer| &peer.replicator)
     }
@@ -183,11 +207,40 @@ impl Peers {
         }
     }
 
-    /// Called when a node has sent its address, even if this node rejects it: the reason must reach it.
-    pub(crate) fn address_announced(&mut self, node: NodeId, address: String, raft: &Raft) {
+    /// Called for each message, even if this node rejects its sender: the reason must reach it.
+    pub(crate) fn note_sender(
+        &mut self,
+        from: NodeId,
+        identity: SenderIdentity,
+        message: &Message,
+        raft: &Raft,
+        now: Time,
+    ) {
+        let sender = (from, identity.incarnation);
+        match message {
+            Message::AnnounceAddress(announced) => {
+                self.address_announced(sender, &announced.address, raft, now)
+            }
+            Message::AppendEntries(append)
+                if self.addresses.leader != sender
+                    && append.term >= raft.term()
+                    && raft.identity_mismatch(from, identity).is_none() =>
+            {
+                self.addresses.leader = sender;
+            }
+            _ => {}
+        }
+    }
+
+    fn address_announced(&mut self, (node, disk): (NodeId, u64), address: &str, raft: &Raft, now: Time) {
         let is_reachable: Option<bool> = self.connected.get(&node).map(|peer| peer.is_reachable);
-        self.addresses.announced(node, address, is_reachable == Some(true));
-        self.update_candidates(node);
+        self.addresses.announced((node, disk), address, is_reachable == Some(true), now);
+        self.update_route(node, raft);
+        let has_vouched = raft.vouched_incarnation(node) == Some(disk);
+        if has_vouched && raft.leader().is_some() && self.addresses.expected(node).is_other(disk) {
+            // The core excuses this disk, but its operator needs the reason.
+            self.send_rejection(node, Some(disk), IdentityMismatch::ReplacedDisk { node }, raft, now);
+        }
         if is_reachable.is_none() && raft.is_empty() {
             // A stranger may belong to the cluster that this node has forgotten.
             self.announce_address(node, raft);
@@ -200,7 +253,8 @@ impl Peers {
         // The members in a repaired log can be older than the leader.
         let needs_strangers: bool =
             raft.is_main_group() && (raft.may_be_second_cluster() || raft.fence().is_some());
-        self.expected.set((has_leader && !needs_strangers).then(|| raft.peers().keys().copied().collect()));
+        self.expected.lock().nodes =
+            (has_leader && !needs_strangers).then(|| raft.peers().keys().copied().collect());
     }
 }
 
@@ -213,21 +267,36 @@ impl Drop for Peers {
     }
 }
 
-/// The nodes from which this node expects messages. `None` if it accepts messages from any node.
-///
-/// While a node has a leader, it learns of new members from that leader, so it can reject all other nodes.
-/// Without a leader, it may be new, or may have missed a membership change, so it accepts messages from any
-/// node. So does a node that only a stranger can tell that it has formed a second cluster.
+/// What the transport and the shared connections need to know about the peers.
 #[derive(Default)]
-pub(crate) struct ExpectedPeers(Mutex<Option<BTreeSet<NodeId>>>);
+pub(crate) struct ExpectedPeers(Mutex<Expected>);
+
+#[derive(Default)]
+struct Expected {
+    /// The nodes from which this node expects messages. `None` if it accepts messages from any node.
+    ///
+    /// While a node has a leader, it learns of new members from that leader, so it can reject all other
+    /// nodes. Without a leader, it may be new, or may have missed a membership change, so it accepts messages
+    /// from any node. So does a node that only a stranger can tell that it has formed a second cluster.
+    nodes: Option<BTreeSet<NodeId>>,
+    disks: BTreeMap<NodeId, Arc<ExpectedDisk>>,
+    own_disk: u64,
+}
 
 impl ExpectedPeers {
-    fn set(&self, expected: Option<BTreeSet<NodeId>>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = expected;
+    fn lock(&self) -> MutexGuard<'_, Expected> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn contains(&self, node: NodeId) -> bool {
-        let expected = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        expected.as_ref().is_none_or(|expected| expected.contains(&node))
+        self.lock().nodes.as_ref().is_none_or(|expected| expected.contains(&node))
+    }
+
+    pub(crate) fn disk_of(&self, node: NodeId) -> Option<Arc<ExpectedDisk>> {
+        self.lock().disks.get(&node).cloned()
+    }
+
+    pub(crate) fn own_disk(&self) -> u64 {
+        self.lock().own_disk
     }
 }

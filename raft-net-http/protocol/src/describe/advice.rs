@@ -116,6 +116,9 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
             ),
         };
     }
+    if cause == Cause::LostData {
+        advice += " If another machine has its data, stop this process and start that machine instead.";
+    }
     advice
 }
 

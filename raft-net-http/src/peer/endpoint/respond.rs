@@ -13,7 +13,7 @@ use tokio::{sync::mpsc, time::timeout};
 use super::{Endpoint, admit::admit, rejection};
 use crate::{
     common::close_after::close_after,
-    peer::handshake::{FROM_HEADER, JOIN_HEADER, REQUEST_HEADER},
+    peer::handshake::{FROM_HEADER, JOIN_HEADER, JOIN_WITNESS_HEADER, REQUEST_HEADER},
 };
 
 /// If the other node reads no answer for this long, its connection is closed.
@@ -31,14 +31,16 @@ pub(crate) async fn respond(
     body: web::Payload,
     endpoint: web::Data<Endpoint>,
 ) -> HttpResponse {
-    let joins: bool = request.headers().contains_key(JOIN_HEADER);
+    let is_witness = request.headers().contains_key(JOIN_WITNESS_HEADER);
+    let join_header = if is_witness { JOIN_WITNESS_HEADER } else { JOIN_HEADER };
+    let joins: bool = request.headers().contains_key(join_header);
     let from = match endpoint.check(&request, joins) {
         Ok(from) => from,
         Err(error) => return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner())),
     };
-    let join = endpoint.joinable.as_ref().map(|nodes| move |address| admit(nodes, from, address));
+    let join = endpoint.joinable.as_ref().map(|nodes| move |address| admit(nodes, from, address, is_witness));
     let (header, respond, refusal): (&str, Option<&dyn Fn(String) -> _>, &str) = match joins {
-        true => (JOIN_HEADER, join.as_ref().map(|it| it as _), NO_JOINS),
+        true => (join_header, join.as_ref().map(|it| it as _), NO_JOINS),
         false => (REQUEST_HEADER, endpoint.responder.get().map(|it| it as _), NO_REQUESTS),
     };
     let text = request.headers().get(header).and_then(|value| value.to_str().ok());

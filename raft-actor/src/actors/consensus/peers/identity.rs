@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::Peers;
+use super::{Peer, Peers};
 use crate::{
+    actors::messages::ToReplicator,
     core::{Input, Raft},
     message::{IdentityMismatch, Message, RequestVoteReply},
     types::{NodeId, SenderIdentity, Time},
@@ -13,6 +14,9 @@ impl Peers {
     /// A peer may be silent only because it does not know where this node is. Followers have nothing else to
     /// send to each other, so this also shows whether they could elect a leader together.
     pub(crate) fn announce_to_silent(&mut self, raft: &Raft, interval: Duration, now: Time) {
+        for node in self.addresses.follow_disks(raft, now) {
+            self.update_route(node, raft);
+        }
         let mut silent: Vec<NodeId> = raft.unresponsive_peers(now);
         let leader: Option<NodeId> = raft.leader();
         if now >= self.next_announcement && (leader.is_none() || raft.is_main_group()) {
@@ -21,7 +25,7 @@ impl Peers {
                 silent.extend(raft.peers().keys().filter(|peer| Some(**peer) != leader));
             }
             if leader.is_none() && raft.peers().is_empty() {
-                // Otherwise, a stray node would keep displacing the connection of the member with its id.
+                // An older release keeps one connection per id, so a stray node would displace the member.
                 self.close_others(raft);
             }
             // The first write changes whether this node listens to strangers.
@@ -34,8 +38,8 @@ impl Peers {
 
     /// The core reports a rejection at most once per election timeout, so two nodes cannot flood each other.
     pub(crate) fn core_rejected(&mut self, peer: NodeId, reason: IdentityMismatch, raft: &Raft, now: Time) {
-        // The genesis of the peer is unknown here. It arrives with the peer's address.
-        self.reject(peer, raft.membership().genesis(), reason, raft, now);
+        // The identity of the peer is unknown here. It arrives with the peer's address.
+        self.reject(peer, None, reason, raft, now);
         if raft.leader().is_none() || raft.unresponsive_peers(now).contains(&peer) {
             self.look_elsewhere(peer);
         }
@@ -50,17 +54,47 @@ impl Peers {
     pub(crate) fn reject(
         &mut self,
         peer: NodeId,
-        genesis: u64,
+        sender: Option<SenderIdentity>,
         reason: IdentityMismatch,
         raft: &Raft,
         now: Time,
     ) {
         let own = IdentityMismatch::DifferentCluster { node: raft.id(), refused_by: peer };
+        let genesis = sender.map_or(raft.membership().genesis(), |sender| sender.genesis);
         if reason != own && raft.is_evidence_for(genesis) {
             self.rejections.sent(peer, &reason, raft);
-            self.send(peer, Message::IdentityMismatch(reason));
+            self.send_rejection(peer, sender.map(|sender| sender.incarnation), reason, raft, now);
         } else if !raft.has_yielded() {
             self.rejections.received(peer, own, raft, now);
+        }
+    }
+
+    /// Sends the reason to the rejected process, and not to a member with the same id.
+    pub(super) fn send_rejection(
+        &mut self,
+        peer: NodeId,
+        disk: Option<u64>,
+        reason: IdentityMismatch,
+        raft: &Raft,
+        now: Time,
+    ) {
+        let (expected, reached) = (self.addresses.expected(peer), self.addresses.reached(peer));
+        let reaches_sender = match (reached, disk) {
+            (Some(reached), Some(disk)) => reached == disk,
+            (Some(reached), None) => reached != expected.incarnation,
+            (None, _) => !raft.is_in_contact(peer),
+        };
+        if reaches_sender {
+            self.send(peer, Message::IdentityMismatch(reason.clone()));
+        }
+        let Some(Peer { replicator, is_reachable, .. }) = self.connected.get(&peer) else { return };
+        let needs_connection = |disk: &u64| match reached {
+            Some(reached) if *is_reachable => reached != *disk,
+            _ => raft.is_main_group() && expected.is_other(*disk),
+        };
+        let Some(disk) = disk.filter(needs_connection) else { return };
+        for address in self.addresses.due_rejections(peer, disk, *is_reachable, now) {
+            let _ = replicator.try_send(ToReplicator::Reject { address, disk, reason: reason.clone() });
         }
     }
 
@@ -80,6 +114,12 @@ impl Peers {
                 identity,
                 message: Message::IdentityMismatch(reason),
             });
+        }
+        // A member that follows this node means another process with this id. Nor does another disk speak for
+        // the leader.
+        let is_other_disk = self.addresses.expected(from).is_other(identity.incarnation);
+        if !raft.is_empty() && (raft.is_in_contact(from) || (is_other_disk && raft.leader() == Some(from))) {
+            return;
         }
         if reason == (IdentityMismatch::ReplacedDisk { node: raft.id() }) && raft.can_vouch(from, identity) {
             self.send(from, Message::IdentityMismatch(reason.clone()));

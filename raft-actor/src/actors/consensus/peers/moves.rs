@@ -77,13 +77,14 @@ impl Peers {
         {
             self.moves.reports.insert((node, from), (address.to_owned(), now));
         }
-        // An empty node knows no peers to which it could announce its address. So if a member has lost its
-        // disk and its address at once, only its request to join shows where it is.
+        // If a member has lost its disk and its address at once, only its request to join shows where it is.
         if let Some((node, address)) = change.requested_join()
             && is_member(node)
-            && !raft.is_id_in_use(node, address)
+            && raft.admits_nodes()
+            && !raft.has_empty_disk(node)
         {
-            self.address_announced(node, address.to_owned(), raft);
+            self.addresses.admit(node, Some(address).filter(|_| !raft.is_in_contact(node)), now);
+            self.update_route(node, raft);
         }
     }
 

@@ -24,6 +24,8 @@ const YIELDED: &str = "this node started with an empty data directory although t
     `raftctl member add`; to create a new cluster or to restore a backup, stop all nodes and empty all their \
     directories first";
 
+const DUPLICATE: &str = "if two processes use this node id, only stop the rejected one, or give it a new id";
+
 const RETIRED: &str = "it has formed a second cluster in the meantime, so keep its directory if clients have \
     written to it: `raft-storage recover` makes that data available again";
 
@@ -54,11 +56,12 @@ impl Rejections {
     fn explain(&self, reason: &IdentityMismatch) -> String {
         match reason {
             IdentityMismatch::ReplacedDisk { node } if self.self_repair => format!(
-                "the data directory of node {node} is not the one that the cluster has recorded; if it is \
-                 empty, this heals by itself while the other voters are a quorum, but a removed node needs \
-                 `raftctl member add`; if it has other data, start the node with its own directory, or with \
-                 an empty one"
+                "the data directory of node {node} is not the one that the cluster has recorded; \
+                 {DUPLICATE}; otherwise, if it is empty, this heals by itself while the other voters are a \
+                 quorum, but a removed node needs `raftctl member add`; if it has other data, start the node \
+                 with its own directory, or with an empty one"
             ),
+            IdentityMismatch::ReplacedDisk { .. } => format!("{reason}; but {DUPLICATE}"),
             _ => reason.to_string(),
         }
     }

@@ -1,0 +1,158 @@
+//! Two processes have one node id. The recorded disk keeps its connections and its address.
+
+use raft_actor::{GroupId, MembershipChange, NodeId};
+
+use super::site::{Site, plain_and_sharded};
+
+const ALL: [u64; 3] = [1, 2, 3];
+const ID: NodeId = NodeId(3);
+/// Further machines with that id.
+const SECOND: u64 = 7;
+const THIRD: u64 = 8;
+
+async fn start_empty(site: &Site, machine: u64, join: bool) {
+    site.machine(machine).id = ID;
+    site.reset(&[machine], &[1, 2, machine], None);
+    site.machine(machine).join = join;
+    site.start(&[machine]).await;
+}
+
+/// Replaces machine 3 while it is cut off, and keeps it running.
+async fn replace(site: &Site, self_repair: bool) {
+    if self_repair {
+        site.let_nodes_ask().await;
+    }
+    [1, 2].into_iter().for_each(|other| site.network.partition(ID, NodeId(other)));
+    site.sleep(3000).await;
+    if self_repair {
+        return start_empty(site, SECOND, true).await;
+    }
+    site.remove(3).await;
+    start_empty(site, SECOND, true).await;
+    for group in site.groups() {
+        let add = MembershipChange::new().add_learner(ID, site.address(SECOND)).promote_when_ready(ID);
+        site.change(group, add, |it| it.is_voter(ID)).await;
+    }
+}
+
+async fn assert_member(site: &Site, machine: u64) {
+    let health = site.health_of(&[1, 2, machine]).await;
+    assert!(health.is_healthy() && health.can_lose_a_node(), "{}", site.describe().await);
+    for group in site.groups() {
+        assert_eq!(site.status(machine, group).await.unwrap().refusal, None, "group {group}");
+        for peer in [1, 2] {
+            let status = site.status(peer, group).await.unwrap();
+            assert_eq!(status.addresses[&ID], site.address(machine), "group {group} of node {peer}");
+            assert_eq!(status.membership.address(ID), Some(&*site.address(machine)), "group {group}");
+        }
+    }
+    site.assert_serve(&[machine]).await;
+}
+
+/// Restarts the member, for longer than a repair waits, and some of its peers in the meantime.
+async fn assert_stays_member(site: &Site, machine: u64, restarted: &[u64]) {
+    site.stop(&[machine]);
+    site.start(restarted).await;
+    site.sleep(10_000).await;
+    site.start(&[machine]).await;
+    site.sleep(5000).await;
+    assert_member(site, machine).await;
+}
+
+#[test]
+fn a_replaced_machine_does_not_displace_its_successor() {
+    for (self_repair, reports_disk) in [(true, true), (false, true), (true, false)] {
+        plain_and_sharded(&ALL, async |site| {
+            site.machine(3).reports_disk = reports_disk;
+            replace(&site, self_repair).await;
+            site.sleep(35_000).await;
+            site.move_leader_to(1).await;
+            site.network.heal();
+            site.sleep(5000).await;
+            assert_member(&site, SECOND).await;
+            assert!(site.refusal(3).await.contains("only stop the rejected one"));
+            assert_stays_member(&site, SECOND, &[]).await;
+            // The settings of the peers still name the old machine.
+            assert_stays_member(&site, SECOND, &[1, 2]).await;
+            site.start(&[3]).await;
+            site.sleep(5000).await;
+            assert!(site.refusal(3).await.contains("only stop the rejected one"));
+            site.stop(&[1]);
+            site.assert_serve(&[2, SECOND]).await;
+        });
+    }
+}
+
+#[test]
+fn a_replaced_machine_does_not_cost_its_successor_the_leadership() {
+    plain_and_sharded(&ALL, async |site| {
+        replace(&site, false).await;
+        site.sleep(3000).await;
+        site.move_leader_to(3).await;
+        let term = site.status(SECOND, GroupId(0)).await.unwrap().term;
+        site.network.heal();
+        site.sleep(10_000).await;
+        assert_eq!(site.status(SECOND, GroupId(0)).await.unwrap().term, term);
+    });
+}
+
+/// The log still has the old address, and the data groups still have the old disk.
+#[test]
+fn a_repair_ends_although_the_old_machine_returns_in_the_middle() {
+    plain_and_sharded(&ALL, async |site| {
+        replace(&site, true).await;
+        let new = site.status(SECOND, GroupId(0)).await.unwrap().incarnation;
+        while site.members(1, GroupId(0)).await.incarnation(ID) != new {
+            site.sleep(10).await;
+        }
+        site.network.heal();
+        site.sleep(40_000).await;
+        assert_member(&site, SECOND).await;
+    });
+}
+
+#[test]
+fn an_empty_process_does_not_replace_a_member_that_restarts() {
+    for (self_repair, join) in [(true, true), (true, false), (false, false)] {
+        plain_and_sharded(&ALL, async |site| {
+            if self_repair {
+                site.let_nodes_ask().await;
+            }
+            start_empty(&site, SECOND, join).await;
+            site.sleep(5000).await;
+            assert_member(&site, 3).await;
+            assert_stays_member(&site, 3, &[1]).await;
+            assert!(!site.write(SECOND, 0).await);
+        });
+    }
+}
+
+#[test]
+fn an_emptied_machine_is_not_repaired_at_the_address_that_the_member_has_left() {
+    plain_and_sharded(&ALL, async |site| {
+        replace(&site, true).await;
+        site.sleep(35_000).await;
+        site.unmount(&[3]);
+        site.network.heal();
+        site.start(&[1, 2]).await;
+        site.await_health().await;
+        start_empty(&site, 3, false).await;
+        site.sleep(5000).await;
+        assert_stays_member(&site, SECOND, &[]).await;
+    });
+}
+
+#[test]
+fn a_replaced_machine_does_not_block_the_next_repair() {
+    plain_and_sharded(&ALL, async |site| {
+        replace(&site, true).await;
+        site.sleep(35_000).await;
+        site.network.heal();
+        site.stop(&[SECOND]);
+        site.start(&[1, 2]).await;
+        site.sleep(5000).await;
+        start_empty(&site, THIRD, false).await;
+        site.sleep(45_000).await;
+        assert_member(&site, THIRD).await;
+    });
+}
