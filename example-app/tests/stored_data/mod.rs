@@ -7,6 +7,7 @@ mod later_versions;
 mod machines;
 mod orders;
 mod programs;
+mod queues;
 mod service;
 mod unknown;
 
@@ -14,11 +15,14 @@ use std::{collections::BTreeMap, path::Path};
 
 use crc_fast::CrcAlgorithm;
 
-const CHECKSUMS: [(&str, u32); 16] = [
+const CHECKSUMS: [(&str, u32); 19] = [
     ("first-cluster", 0x4bc6_4448),
     ("first-store", 0xc90e_13e3),
+    ("fourth-queues", 0xd2f5_e67a),
     ("fourth-removal", 0x6f44_5fa0),
+    ("fourth-shards", 0xd895_660b),
     ("fourth-store", 0xc8ea_a3ab),
+    ("fourth-tables", 0xc350_27d5),
     ("later-versions", 0x02ab_301f),
     ("restored-shards", 0x66ce_3537),
     ("second-database", 0xdf4e_15a9),

@@ -161,6 +161,12 @@ async fn the_fourth_store_opens_with_its_last_applied_entry() {
     assert!(open(&files, 0, &[""]) == open(&files, 3, &[""]));
 }
 
+#[test]
+fn the_fourth_shards_open_with_the_last_applied_entry_of_each_group() {
+    assert!(fixture("fourth-shards").contains_key("/data/group1/raft/APPLIED"));
+    check_third("fourth-shards", &["group0", "group1", "group2"]);
+}
+
 fn check_third(name: &str, groups: &[&str]) {
     let files = fixture(name);
     let released = |group| state_in(below(&files, &format!("/snapshot-3/{group}")).last().unwrap().1);
