@@ -200,3 +200,34 @@ fn a_node_asks_again_if_its_admission_is_lost() {
         cluster.status(others[0]).is_some_and(|it| it.members.learners == [NodeId(4)])
     });
 }
+
+/// The witness shows that neither the setting `join` nor a state machine is needed to ask.
+#[test]
+fn a_frozen_machine_that_continues_does_not_displace_its_successor() {
+    let mut cluster = Cluster::new(PROGRAM, 3);
+    (cluster.witness, cluster.flags) = (Some(3), vec!["--self-repair".to_owned()]);
+    cluster.nodes().for_each(|node| cluster.start(node));
+    await_health(&cluster);
+    let leader = cluster.wait_for_leader(TIMEOUT);
+    cluster.freeze(3);
+    cluster.wait_for_log(leader, "has not responded to a ping");
+    let mut successor = Cluster::new(PROGRAM, 3);
+    (successor.witness, successor.flags) = (cluster.witness, cluster.flags.clone());
+    successor.ports[..2].copy_from_slice(&cluster.ports[..2]);
+    successor.start(3);
+    await_health(&successor);
+
+    cluster.thaw(3);
+    cluster.wait_for_log(3, "only stop the rejected one");
+    wait_until(TIMEOUT, "the advice of the old machine", || {
+        let report = Operator::new([cluster.address(3)], TIMEOUT).cluster_health();
+        report.is_ok_and(|it| it.1.summary.meaning.contains(&format!("runs at {}", successor.address(3))))
+    });
+    successor.kill(3);
+    successor.start(3);
+    await_health(&successor);
+    cluster.kill(3 - leader);
+    wait_until(TIMEOUT, "a write that the successor acknowledges", || {
+        cluster.put(leader, "key", "value").0 == 200
+    });
+}
