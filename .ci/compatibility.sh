@@ -3,12 +3,17 @@
 declare -A releases=(
     [0.1.1]=9cbe12146beaa1403b013377f96263d0401cca06
     [0.1.2]=5a2a2d022a65340201613877d249fc09263c299b
+    [0.1.3]=0def10151cd8d597a4bdaffa8338e5c9e677ff83
 )
+# Every run compares with the baseline. Only the step `release` builds the older releases.
+baseline=0.1.3
+older_releases=(0.1.1 0.1.2)
 # The programs of each release that the upgrade tests run. `counter` is the README's `Service`.
-declare -A released_programs=([0.1.1]="example-app raftctl" [0.1.2]="example-app raftctl counter")
+declare -A released_programs=([0.1.1]="example-app raftctl" [0.1.2]="example-app raftctl counter"
+    [0.1.3]="example-app raftctl programs")
 libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
     raftctl raft-actor-protocol raft-service)
-declare -A released_library_count=([0.1.1]=7 [0.1.2]=9)
+declare -A released_library_count=([0.1.1]=7 [0.1.2]=9 [0.1.3]=9)
 # The cache has a directory for each release in here. The format of rustdoc's JSON depends on the toolchain.
 released=$cache/releases-rust-$(rustc --version | cut -d' ' -f2)
 
@@ -46,16 +51,19 @@ build_release() {
     for program in ${released_programs[$1]}; do
         cp "$scratch/target/debug/$program" "$release"
     done
+    # The name of the link selects one of the book's programs.
+    [ ! -e "$release/programs" ] || ln -s programs "$release/counter"
     rm -rf "$scratch/target/doc"
     describe_api cargo_once --lib --manifest-path "$manifest"
     cp "$scratch"/target/doc/raft*.json "$release/api"
 }
 
+# need_releases VERSIONS...
 need_releases() {
     wait_for_tools
     mkdir -p "$released"
     local version
-    for version in "${!releases[@]}"; do
+    for version in "$@"; do
         cached "$released/$version" build_release "$version"
     done
 }
@@ -95,28 +103,43 @@ compare_with() {
     [ -z "$broken" ] || fail "the comparison with $1 has failed for:$broken"
 }
 
-step_semver() {
-    need_releases
+# compare_apis VERSIONS...
+compare_apis() {
+    need_releases "$@"
     need_semver_checks
     need_program jq jq
-    forwards raft-actor-client certificates certificates
-    forwards raft-actor-client tls generate
-    forwards raft-net-http tls certificates
-
     # cargo would not run rustdoc if its HTML were up to date.
-    rm -rf "$CARGO_TARGET_DIR/doc"
+    rm -rf "$CARGO_TARGET_DIR/doc" "$scratch/api"
     describe_api cargo "${documented[@]}"
     collect_api "$CARGO_TARGET_DIR/doc" "$scratch/api"
     { list_features Cargo.toml; list_root_names "$scratch/api"; } >"$scratch/api/offered"
     local version
-    for version in "${!releases[@]}"; do
+    for version in "$@"; do
         compare_with "$version"
     done
 }
 
-step_upgrades() {
-    need_releases
+# upgrade_tests FILTERS...
+upgrade_tests() {
     # The name of the link selects one of the book's programs. cargo builds them for the slow tests of `docs`.
-    ln -s "$(realpath -m "$CARGO_TARGET_DIR/debug/programs")" "$scratch/counter"
-    RELEASES=$released COUNTER=$scratch/counter long_tests -- --include-ignored "$upgrade_filter"
+    ln -sf "$(realpath -m "$CARGO_TARGET_DIR/debug/programs")" "$scratch/counter"
+    RELEASES=$released COUNTER=$scratch/counter long_tests -- --include-ignored "$@"
+}
+
+step_semver() {
+    forwards raft-actor-client certificates certificates
+    forwards raft-actor-client tls generate
+    forwards raft-net-http tls certificates
+    compare_apis "$baseline"
+}
+
+step_upgrades() {
+    need_releases "$baseline"
+    upgrade_tests "$upgrade_filter" --skip "$older_upgrade_filter"
+}
+
+# The checks that a release needs in addition to a full run.
+step_release() {
+    compare_apis "${older_releases[@]}"
+    upgrade_tests "$older_upgrade_filter"
 }

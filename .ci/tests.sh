@@ -1,8 +1,9 @@
 # The steps that run tests. Together, they run all tests of the default targets and of the targets `slow`.
 
-# The step `long_tests` skips exactly the slow tests that `root_tests` and `upgrades` select.
+# The step `long_tests` skips exactly the slow tests that `root_tests`, `upgrades` and `release` select.
 root_filter=::as_root::
 upgrade_filter=long::upgrade::
+older_upgrade_filter=long::upgrade::older_releases::
 
 # For tests that mostly wait.
 many_threads=--test-threads=$((3 * $(nproc)))

@@ -71,7 +71,7 @@ need_rclone() {
 }
 
 compile_tools() {
-    need_releases
+    need_releases "$baseline"
     need_semver_checks
     need_mdbook
     rm -rf "$scratch/target"
