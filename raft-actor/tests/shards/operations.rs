@@ -344,7 +344,10 @@ fn a_new_group_starts_when_there_is_space() {
 fn an_invalid_change_leaves_the_map_as_it_was() {
     simulate(1, async |simulator| {
         let cluster = Cluster::start(&simulator).await;
-        let before = cluster.change(leave(1)).await;
+        cluster.change(leave(1)).await;
+        // A group can repeat the report of a move, which raises the revision.
+        cluster.sleep(1000).await;
+        let before = cluster.settled().await;
         for (change, reason) in [
             (leave(2), "no other group can take the shards of group 2"),
             (leave(9), "there is no data group 9"),
