@@ -15,8 +15,9 @@ use self::{
     transport::{GroupTransport, SharedTransport},
 };
 use crate::{
+    config::Config,
     node::{
-        AnyNode, Node, NodeBuilder, ShutdownOutcome,
+        AnyNode, Node, NodeBuilder, ShutdownOutcome, Survey,
         running_groups::{Extension, RunningGroups},
     },
     observer::Observer,
@@ -24,7 +25,7 @@ use crate::{
     state_machine::{BatchStateMachine, Witness},
     status::{Evidence, PeerState, Status},
     transport::{Inbox, PeerLink, Transport, TransportError},
-    types::{GroupId, NodeId, Role},
+    types::{GroupId, NodeId},
 };
 
 /// A node that was silent for longer is not asked to lead. An idle leader sends a heartbeat every 100 ms.
@@ -209,20 +210,12 @@ impl Groups {
     /// Returns this process's input for [`Health::of`](crate::status::Health::of). It leaves out groups that
     /// the program has shut down.
     pub async fn evidence(&self) -> Evidence {
-        let mut evidence: Evidence =
-            self.extension().map(|extension| extension.evidence()).unwrap_or_default();
-        for (group, node) in self.running.all() {
-            let mut status = node.status().await;
-            if status.failure.is_some() {
-                // The process outlives a failed group, whose last status may still call it the leader.
-                (status.role, status.leader) = (Role::Follower, None);
-                status.peers.clear();
-            }
-            if !node.has_stopped() || status.failure.is_some() {
-                evidence.groups.insert(group, status);
-            }
-        }
-        evidence
+        self.running.evidence().await
+    }
+
+    pub(crate) fn survey(&self, config: &Config) -> Survey {
+        Survey::with_shared(self.id, self.transport.addresses.transport.clone(), self.runtime.clone(), config)
+            .with_members(self.addresses())
     }
 
     /// Spreads the leaders evenly over the nodes, and returns how many groups got another leader.

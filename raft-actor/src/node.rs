@@ -15,6 +15,7 @@ use std::{
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
+pub use self::survey::{ReplicaContents, StoredReplica, Survey};
 pub(crate) use crate::{
     actors::messages::{Impairment, ImpairmentWatch, downcast},
     core::counter_floor,
@@ -40,7 +41,7 @@ use crate::{
     },
     shutdown::ShutdownState,
     state_machine::{BatchStateMachine, MachineType, Witness},
-    status::{StateDigest, Status},
+    status::{Evidence, StateDigest, Status},
     transport::Inbox,
     types::{ClusterTime, GroupId, LogId, NodeId},
 };
@@ -59,6 +60,7 @@ mod retry;
 pub(crate) mod running_groups;
 mod scrub;
 mod startup;
+mod survey;
 
 pub use crate::actors::messages::Consistency;
 pub use any::AnyNode;
@@ -739,5 +741,12 @@ impl Inbox for NodeInbox {
 
     async fn closed(&self) {
         self.shutdown.stopped().await;
+    }
+
+    async fn evidence(&self) -> Evidence {
+        let (reply, status) = oneshot::channel();
+        self.consensus.send(ToConsensus::Status(reply));
+        let groups = status.await.into_iter().map(|status| (self.group, status)).collect();
+        Evidence { groups, ..Evidence::default() }
     }
 }

@@ -54,7 +54,9 @@ impl SnapshotMeta {
     }
 
     /// Returns whether this snapshot is the backup from which the cluster starts, at its original position.
-    pub(crate) fn is_backup_before_skip(&self) -> bool {
+    /// This method is public only for `raft-storage-file` and `raft-service`.
+    #[doc(hidden)]
+    pub fn is_backup_before_skip(&self) -> bool {
         let backup_id = self.id.wrapping_sub(u64::from(self.without_state));
         self.membership_log_id == self.last
             && genesis_of(backup_id, self.last) == self.membership.genesis() & !LOWER_HALF

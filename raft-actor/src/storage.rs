@@ -1,6 +1,6 @@
 //! The traits for storing the log and snapshots.
 
-use std::{io, path::PathBuf};
+use std::{io, path::PathBuf, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -208,7 +208,7 @@ pub struct Findings {
 ///
 /// # Contract
 ///
-/// * Both methods run on a worker thread, and may block. The node can open several groups at a time.
+/// * All methods run on a worker thread, and may block. The node can open several groups at a time.
 /// * `open` returns the data that the group has stored before, or empty storages for a new group.
 /// * `remove` succeeds if the group has no data. The node never opens a removed group again. If a crash
 ///   interrupts `remove`, the node repeats the call.
@@ -218,6 +218,21 @@ pub trait GroupStorage: Send + Sync + 'static {
 
     /// Deletes all data of a group that has stopped.
     fn remove(&self, group: GroupId) -> Result<(), StorageError>;
+
+    /// If a group that has failed to start has damage that `repair` removes, returns the
+    /// [incarnation](LogState::incarnation) of its log. Changes nothing. Default: `None`, so the node stops.
+    fn damage(&self, group: GroupId) -> Option<u64> {
+        let _ = group;
+        None
+    }
+
+    /// Drops the damaged data of a stopped group, and [fences](crate::types::HardState::fenced) its log if
+    /// that loses entries. With `self_repair`, the node calls this once a current leader of the group has
+    /// responded. `unix_time` lets the storage limit how often it repairs. Default: refuses.
+    fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
+        let _ = unix_time;
+        Err(StorageError::Refused(format!("the storage can't repair group {group}; replace the node")))
+    }
 }
 
 /// The storages of one node in one group.
@@ -273,6 +288,11 @@ pub enum StorageError {
         /// The text of the first error.
         first: String,
     },
+    /// With `self_repair`: the node needs a file that is missing, or a response from a leader. Nothing was
+    /// changed.
+    /// What to do: Mount any missing volume, start the other voters, and start the node again.
+    #[error("{0}")]
+    Waiting(String),
 }
 
 impl StorageError {

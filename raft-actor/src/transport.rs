@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 
-use crate::{message::Envelope, types::NodeId};
+use crate::{message::Envelope, status::Evidence, types::NodeId};
 
 /// Opens connections to other nodes.
 ///
@@ -45,6 +45,15 @@ pub trait Transport: Send + Sync + 'static {
         address: &str,
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         self.connect(peer, address).await
+    }
+
+    /// Requests the current status of all groups of `peer`, as its [`Inbox::evidence`] returns it. With
+    /// `self_repair`, a node calls this before it drops data or restores a backup. It may not run yet.
+    ///
+    /// The default implementation fails, so such a repair waits for an operator.
+    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+        let source = "the transport does not implement `Transport::evidence`".into();
+        Err(TransportError::Unreachable { peer, address: address.to_owned(), source })
     }
 }
 
@@ -83,6 +92,11 @@ pub trait Inbox: Send + Sync + 'static {
     /// implementation never returns.
     async fn closed(&self) {
         std::future::pending().await
+    }
+
+    /// Returns the response to [`Transport::evidence`]. The default implementation reports no group.
+    async fn evidence(&self) -> Evidence {
+        Evidence::default()
     }
 }
 

@@ -52,7 +52,7 @@ use raft_actor::{
     backup::BackupReader,
     config::Config,
     groups::Groups,
-    node::NodeBuilder,
+    node::{NodeBuilder, Survey},
     runtime::Runtime,
     shards::{Sharded, ShardedNodeBuilder},
     state_machine::BatchStateMachine,
@@ -309,6 +309,12 @@ impl Settings {
             Some(tls) => transport.with_tls(tls.clone()),
             None => transport,
         }
+    }
+
+    /// Returns the survey of `members` that `SelfRepair` of `raft-storage-file` needs. Only nodes with the
+    /// admin routes respond to it.
+    pub fn survey(&self, runtime: impl Runtime) -> Survey {
+        Survey::new(self.node_id, self.members.clone(), self.transport(), runtime, &self.raft)
     }
 
     /// Returns a guard that accepts requests to all addresses in the settings, and the tokens. So web pages

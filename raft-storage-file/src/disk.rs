@@ -11,6 +11,7 @@ use std::{
     os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::Path,
     sync::Arc,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use raft_actor::runtime::BoxFuture;
@@ -80,6 +81,17 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn free_bytes(&self, folder: &Path) -> Option<u64> {
         let _ = folder;
         None
+    }
+    /// Returns the Unix time of a file's last change. With the default, `None`, unattended repairs have no
+    /// daily limit.
+    fn modified(&self, path: &Path) -> Option<Duration> {
+        let _ = path;
+        None
+    }
+    /// Sets the time that [`Disk::modified`] returns, durably. Default: does nothing.
+    fn set_modified(&self, path: &Path, unix_time: Duration) -> io::Result<()> {
+        let _ = (path, unix_time);
+        Ok(())
     }
 }
 
@@ -220,6 +232,16 @@ impl Disk for RealDisk {
             Err(TryLockError::WouldBlock) => holder_of(file),
             Err(TryLockError::Error(error)) => Err(error),
         }
+    }
+
+    fn modified(&self, path: &Path) -> Option<Duration> {
+        fs::metadata(path).and_then(|file| file.modified()).ok()?.duration_since(UNIX_EPOCH).ok()
+    }
+
+    fn set_modified(&self, path: &Path, unix_time: Duration) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(path)?;
+        file.set_modified(UNIX_EPOCH + unix_time)?;
+        file.sync_all()
     }
 }
 

@@ -24,6 +24,7 @@ mod identity;
 pub mod layout;
 mod log;
 mod removal;
+mod repair_limit;
 mod shared;
 mod snapshots;
 #[cfg(feature = "testkit")]

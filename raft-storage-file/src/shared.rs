@@ -11,6 +11,7 @@
 mod deletion;
 pub(crate) mod group_log;
 pub(crate) mod index;
+mod lost_snapshot;
 pub(crate) mod member;
 pub(crate) mod read;
 mod reclaim;

@@ -26,6 +26,7 @@ mod shared;
 mod simulator;
 mod skip_command;
 mod snapshots;
+mod startup;
 mod suite;
 mod support;
 mod tool;

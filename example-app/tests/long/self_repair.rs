@@ -113,10 +113,10 @@ fn await_repair_event(cluster: &Cluster, node: usize, group: Option<GroupId>) {
     });
 }
 
-fn assert_needs_an_operator(cluster: &mut Cluster, node: usize, reason: &str) {
+fn assert_needs_an_operator(cluster: &mut Cluster, node: usize, code: i32, reason: &str) {
     let (file, damaged) = damage_log(cluster, node, "raft", |cluster| drop(cluster.put(1, "key", "value")));
     cluster.start(node);
-    assert_eq!(cluster.wait_for_end(node, TIMEOUT), Ok(Some(70)));
+    assert_eq!(cluster.wait_for_end(node, TIMEOUT), Ok(Some(code)));
     assert!(cluster.log(node).contains(reason), "{}", cluster.log(node));
     assert!(fs::read(file).unwrap() == damaged, "the files are unchanged");
 }
@@ -135,7 +135,7 @@ fn each_node_heals_under_load_and_no_write_is_lost() {
         assert_eq!(cluster.status(node).unwrap().members.voters.len(), 3);
     }
     assert_eq!(record.stale_reads, Vec::<String>::new());
-    assert_needs_an_operator(&mut cluster, 3, "the last attempt is less than a day old");
+    assert_needs_an_operator(&mut cluster, 3, 70, "the last attempt is less than a day old");
 }
 
 #[test]
@@ -230,6 +230,6 @@ fn a_sharded_node_with_a_log_per_group_repairs_its_damage() {
 fn damage_stays_untouched_if_the_other_voters_are_no_quorum() {
     for voters in [1, 2] {
         let mut cluster = start(voters, "serve", "");
-        assert_needs_an_operator(&mut cluster, 1, "no quorum of other voters");
+        assert_needs_an_operator(&mut cluster, 1, 75, "no quorum of other voters");
     }
 }

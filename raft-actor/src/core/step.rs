@@ -124,6 +124,7 @@ impl Raft {
         self.record_incarnations();
         if self.config.self_repair {
             self.join_if_yielded();
+            self.join_if_restored_again();
             self.repair_lost_disk();
             if self.config.voters > 0 {
                 self.keep_voters();

@@ -14,7 +14,7 @@ use crate::{
 /// Knows where the nodes are, and opens connections to them.
 pub(super) struct Addresses {
     known: Mutex<BTreeMap<NodeId, String>>,
-    transport: Arc<dyn Transport>,
+    pub(super) transport: Arc<dyn Transport>,
 }
 
 impl Addresses {

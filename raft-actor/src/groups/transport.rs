@@ -15,6 +15,7 @@ use super::{
 use crate::{
     message::{Envelope, Message},
     runtime::SharedRuntime,
+    status::Evidence,
     transport::{PeerLink, Transport, TransportError},
     types::NodeId,
 };
@@ -86,6 +87,10 @@ impl Transport for GroupTransport {
         address: &str,
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         self.0.addresses.open(Channel::Elections, to, address).await
+    }
+
+    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+        self.0.addresses.transport.evidence(peer, address).await
     }
 }
 

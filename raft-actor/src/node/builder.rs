@@ -126,6 +126,10 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     /// You can also call this method when the node restarts. It then continues with its own data. If the node
     /// has data of another cluster, it does not start.
     ///
+    /// With [`Config::self_repair`], an empty node first asks the members. If their cluster already runs, or
+    /// if you have called [`NodeBuilder::join`], it skips the restore and joins. A node that has restored
+    /// another backup than that cluster shuts down when it finds the cluster.
+    ///
     /// [`Backup::write_to`]: crate::backup::Backup::write_to
     pub fn restore(mut self, file: impl Into<PathBuf>) -> NodeBuilder<S> {
         self.parts.backup = Some(file.into());

@@ -7,8 +7,8 @@ use std::{
 };
 
 use super::{
-    Node, Shared, Untyped,
-    restore::{FirstState, Restoration},
+    Node, Shared, Survey, Untyped,
+    restore::{ExistingCluster, FirstState, Restoration},
     running_groups::RunningGroups,
     scrub::scrub,
     startup::{Recovered, recover},
@@ -105,18 +105,19 @@ impl Parts {
         let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
         let transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
         let is_witness = state_machine.machine_type().is_witness;
-        let runtime = match self.runtime.take() {
-            Some(runtime) => runtime,
-            None => default_runtime()?,
-        };
-        let snapshots = self.snapshots.clone();
-        let restoration = self.restoration(&*state_machine);
+        let runtime = self.runtime.take().map_or_else(default_runtime, Ok)?;
+        let (snapshots, repairs) = (self.snapshots.clone(), self.config.self_repair);
+        let cluster = self.existing_cluster(&transport, &runtime);
+        let restoration = self.restoration(&*state_machine, cluster.clone());
         let recovered =
-            recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, &*runtime).await?;
+            recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, repairs, &*runtime)
+                .await?;
         let Recovered {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
         } = recovered;
         self.joins |= self.joins_if_empty && state.last() == LogId::ZERO;
+        self.joins |= recovered.skips_backup;
+        let backup = snapshot.clone().filter(SnapshotMeta::is_backup_before_skip);
         // The node has already given up its own first entry. See `Raft::join_if_yielded`.
         self.joins |=
             self.config.self_repair && state.last() == LogId::ZERO && state.hard_state.fence.is_some();
@@ -148,28 +149,33 @@ impl Parts {
         raft.set_cluster_version(self.cluster_version);
         if has_lost_state {
             raft = raft.with_lost_state();
-            tracing::warn!(
-                target: LOG_TARGET,
-                node = %id,
-                "the state is lost or too new: this node needs a snapshot"
-            );
         } else if is_durable {
             raft = raft.with_applied(contained.last.index);
         }
         raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(recovered.applied);
         check_role(raft.membership(), id, is_witness)?;
-        self.log_start(&raft);
+        self.log_start(&raft, has_lost_state);
         let is_alone = reservation.is_none();
         let state = (state_machine, contained, is_durable, recovered.lacks_restore);
         let node = self.start_actors(&runtime, storage, (transport, is_alone), raft, state);
         if let Some(reservation) = reservation {
             reservation.use_for(node.clone());
         }
+        if let Some((cluster, backup)) = cluster.zip(backup) {
+            cluster.watch(&node, backup);
+        }
         Ok(node)
     }
 
-    fn log_start(&self, raft: &Raft) {
+    fn log_start(&self, raft: &Raft, has_lost_state: bool) {
         let id: NodeId = self.id;
+        if has_lost_state {
+            tracing::warn!(
+                target: LOG_TARGET,
+                node = %id,
+                "the state is lost or too new: this node needs a snapshot"
+            );
+        }
         tracing::info!(
             target: LOG_TARGET,
             node = %id,
@@ -234,8 +240,24 @@ impl Parts {
         Ok(membership)
     }
 
+    fn existing_cluster(
+        &self,
+        transport: &Arc<dyn Transport>,
+        runtime: &SharedRuntime,
+    ) -> Option<ExistingCluster> {
+        (self.config.self_repair && self.backup.is_some()).then(|| {
+            let survey = Survey::with_shared(self.id, transport.clone(), runtime.clone(), &self.config);
+            let survey = survey.with_members(self.members.clone());
+            ExistingCluster { survey, node: self.id, group: self.group, joins: self.joins }
+        })
+    }
+
     /// Returns what the node needs to restore the backup, if there is one.
-    fn restoration(&self, state_machine: &dyn AnyMachine) -> Option<Restoration> {
+    fn restoration(
+        &self,
+        state_machine: &dyn AnyMachine,
+        cluster: Option<ExistingCluster>,
+    ) -> Option<Restoration> {
         let file: PathBuf = self.backup.clone()?;
         let is_witness = state_machine.machine_type().is_witness;
         let reason = "a node that joins a cluster receives its data from there; start it without the backup, \
@@ -246,7 +268,7 @@ impl Parts {
         };
         let (version, first_state): (u32, Option<FirstState>) =
             (state_machine.version(), self.first_state.clone());
-        Some(Restoration { file, membership, version, is_witness, first_state })
+        Some(Restoration { file, membership, version, is_witness, first_state, cluster })
     }
 
     /// Returns the permits for writes and for reads. Each group of a process gets a share of them.

@@ -8,11 +8,14 @@
 //! If the node crashes between these two steps, its log is still empty. It does not start without the backup
 //! then, because a snapshot without a log looks like a lost log.
 
+mod existing_cluster;
+
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+pub(super) use self::existing_cluster::ExistingCluster;
 use crate::{
     backup::BackupReader,
     core::TICK,
@@ -37,6 +40,8 @@ pub(super) struct Restoration {
     pub(super) version: u32,
     pub(super) is_witness: bool,
     pub(super) first_state: Option<FirstState>,
+    /// Set with `self_repair`.
+    pub(super) cluster: Option<ExistingCluster>,
 }
 
 /// The data that a node has stored.
@@ -49,11 +54,35 @@ pub(super) struct Stored<'a> {
     pub(super) applied: LogId,
 }
 
+impl Stored<'_> {
+    fn members(&self) -> Option<&Membership> {
+        let of_log = self.state.memberships.last().map(|(_, membership)| membership);
+        of_log.or(self.newest.as_ref().map(|snapshot| &*snapshot.membership))
+    }
+
+    fn genesis(&self) -> u64 {
+        self.members().map_or(0, Membership::genesis)
+    }
+}
+
 impl Restoration {
+    /// Returns whether the node skips the restore, and joins its cluster instead.
+    pub(super) async fn restore(
+        mut self,
+        stored: Stored<'_>,
+        runtime: &dyn Runtime,
+    ) -> Result<bool, StartError> {
+        match self.cluster.take() {
+            Some(cluster) => cluster.restore_or_join(self, stored, runtime).await,
+            None => self.store(stored, runtime).await.map(|()| false),
+        }
+    }
+
     /// Makes the backup the first snapshot of the node, or completes what an earlier start has begun. Does
     /// nothing if the node already belongs to the new cluster.
-    pub(super) async fn restore(self, stored: Stored<'_>, runtime: &dyn Runtime) -> Result<(), StartError> {
-        let Restoration { file, membership, version, is_witness, first_state } = self;
+    async fn store(self, stored: Stored<'_>, runtime: &dyn Runtime) -> Result<(), StartError> {
+        let Restoration { file, membership, version, is_witness, first_state, .. } = self;
+        let (has_members, genesis) = (stored.members().is_some(), stored.genesis());
         let failed = |reason: String| StartError::Backup { file: file.clone(), reason };
         let Stored { log, state, snapshots, newest, applied } = stored;
         let backup = match BackupReader::open(&file) {
@@ -92,13 +121,10 @@ impl Restoration {
             tracing::info!(file = %file.display(), "starting a new cluster from a backup");
             *newest = Some(snapshots.write(snapshot, view).await?);
         } else {
-            let members = state.memberships.last().map(|(_, membership)| membership);
-            let members = members.or(newest.as_ref().map(|snapshot| &*snapshot.membership));
-            if members.is_none() && state.hard_state.fence.is_some() {
+            if !has_members && state.hard_state.fence.is_some() {
                 // A repair has emptied the log. The leader sends the data.
                 return Ok(());
             }
-            let genesis = members.map_or(0, Membership::genesis);
             // A newer backup, from the cluster that was restored, may have replaced the file.
             let was_restored = state.hard_state.term.0 >= TERMS_SKIPPED;
             let is_own_backup = was_restored && backup.membership.genesis() == genesis;

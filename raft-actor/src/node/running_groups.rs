@@ -19,7 +19,7 @@ use crate::{
     state_machine::BatchStateMachine,
     status::Evidence,
     transport::Inbox,
-    types::{GroupId, NodeId},
+    types::{GroupId, NodeId, Role},
 };
 
 /// The number of worker threads that the scrub uses: as many as a single group needs for its two storages.
@@ -156,6 +156,23 @@ impl Inbox for RunningGroups {
 
     async fn closed(&self) {
         self.is_closed.wait_for(|is_closed| *is_closed).await;
+    }
+
+    async fn evidence(&self) -> Evidence {
+        let mut evidence: Evidence =
+            self.extension.get().map(|extension| extension.evidence()).unwrap_or_default();
+        for (group, node) in self.all() {
+            let mut status = node.status().await;
+            if status.failure.is_some() {
+                // The process outlives a failed group, whose last status may still call it the leader.
+                (status.role, status.leader) = (Role::Follower, None);
+                status.peers.clear();
+            }
+            if !node.has_stopped() || status.failure.is_some() {
+                evidence.groups.insert(group, status);
+            }
+        }
+        evidence
     }
 }
 

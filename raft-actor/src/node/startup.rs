@@ -30,6 +30,8 @@ pub(super) struct Recovered {
     pub(super) has_lost_state: bool,
     /// Whether the state machine implements `snapshot`, but not `restore`.
     pub(super) lacks_restore: bool,
+    /// Whether the node joins its cluster instead of restoring the backup.
+    pub(super) skips_backup: bool,
 }
 
 /// Loads the state, or restores it from the latest snapshot. Then removes log entries that contradict the
@@ -39,6 +41,7 @@ pub(super) async fn recover(
     snapshots: Option<&dyn SnapshotStorage>,
     state_machine: Box<dyn AnyMachine>,
     restoration: Option<Restoration>,
+    self_repair: bool,
     runtime: &dyn Runtime,
 ) -> Result<Recovered, StartError> {
     let (has_snapshots, is_witness) = (snapshots.is_some(), state_machine.machine_type().is_witness);
@@ -47,10 +50,12 @@ pub(super) async fn recover(
     let is_durable = records.is_some();
     let mut contained = position_in(&records.unwrap_or_default()).map_err(StartError::Load)?;
     let (mut state, mut newest) = read(log, snapshots).await?;
+    let mut skips_backup = false;
     if let Some(restoration) = restoration {
         let snapshots = snapshots.ok_or(StartError::Missing { part: "snapshot storage" })?;
         let (state, newest, applied) = (&mut state, &mut newest, contained.last);
-        restoration.restore(Stored { log, state, snapshots, newest, applied }, runtime).await?;
+        skips_backup =
+            restoration.restore(Stored { log, state, snapshots, newest, applied }, runtime).await?;
     }
     let newest_index = newest.as_ref().map_or(LogIndex(0), |snapshot| snapshot.last.index);
     if let Some(snapshots) = snapshots
@@ -63,18 +68,14 @@ pub(super) async fn recover(
         let synced;
         (state_machine, synced) = call(runtime, state_machine, |it| it.sync()).await?;
         synced.map_err(StartError::Load)?;
-        match snapshots.adopt_received(&contained).await {
-            Err(StorageError::Contract(_)) => refuse(format!(
-                "the state comes from a snapshot up to {}, which this node has not received, so the database \
-                 belongs to another node; restore the database that belongs to this log, or remove this node \
-                 from the cluster, and add it again without any data",
-                contained.last
-            ))?,
-            adopted => adopted?,
-        }
+        adopt(snapshots, &contained).await?;
         newest = Some(contained.clone());
     }
-    check(&state, newest.as_ref(), is_durable || is_witness)?;
+    check(&state, newest.as_ref(), is_durable || is_witness).map_err(|error| {
+        // The volume of the snapshots may not be mounted yet.
+        let waits = self_repair && newest_index < state.purged().index;
+        if waits { StorageError::Waiting(error.to_string()) } else { error }
+    })?;
     let is_complete = is_durable && continues_at(&contained, &state, newest.as_ref())?;
     let mut has_lost_state = false;
     if let Some(snapshot) = &newest {
@@ -103,7 +104,20 @@ pub(super) async fn recover(
         is_durable,
         has_lost_state,
         lacks_restore,
+        skips_backup,
     })
+}
+
+async fn adopt(snapshots: &dyn SnapshotStorage, contained: &SnapshotMeta) -> Result<(), StorageError> {
+    match snapshots.adopt_received(contained).await {
+        Err(StorageError::Contract(_)) => refuse(format!(
+            "the state comes from a snapshot up to {}, which this node has not received, so the database \
+             belongs to another node; restore the database that belongs to this log, or remove this node \
+             from the cluster, and add it again without any data",
+            contained.last
+        )),
+        adopted => adopted,
+    }
 }
 
 async fn restore(

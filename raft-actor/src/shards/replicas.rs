@@ -22,7 +22,7 @@ use super::{
 use crate::{
     error::{StartError, WriteError},
     groups::Groups,
-    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped},
+    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, ReplicaContents, StoredReplica, Untyped},
     runtime::{Affinity, on_worker, sleep, timeout, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
@@ -38,7 +38,7 @@ const CHECKED_MAX: usize = 128;
 /// How many replicas start at a time. Each needs a worker thread.
 const STARTING_MAX: usize = 4;
 
-/// How long a replica that had no space waits before its next start.
+/// How long a replica that could not start waits before its next start.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Updates the router's copy of the map.
@@ -101,14 +101,14 @@ pub(super) async fn report_members(router: Arc<Router>) {
 /// Runs the groups that the map assigns to this node. Stops them when the group of the map stops.
 pub(super) async fn run_replicas(router: Arc<Router>, storage: Arc<dyn GroupStorage>) {
     let mut replicas =
-        Replicas { router: router.clone(), storage, deleted: BTreeSet::new(), lacks_space: false.into() };
+        Replicas { router: router.clone(), storage, deleted: BTreeSet::new(), must_retry: false.into() };
     loop {
         let map = router.map.get();
         if let Err(reason) = replicas.follow(&map).await {
             router.map_node.fail(reason);
         }
         let changed = async {
-            match replicas.lacks_space.swap(false, Ordering::Relaxed) {
+            match replicas.must_retry.swap(false, Ordering::Relaxed) {
                 true => timeout(router.runtime(), RETRY_AFTER, router.map_changed(&map)).await.unwrap_or(()),
                 false => router.map_changed(&map).await,
             }
@@ -128,8 +128,8 @@ struct Replicas {
     storage: Arc<dyn GroupStorage>,
     /// The former groups whose files this process has already deleted.
     deleted: BTreeSet<GroupId>,
-    /// Whether a replica has not started, because the disk is full.
-    lacks_space: AtomicBool,
+    /// Whether a replica has not started, because the disk is full or its repair has to wait.
+    must_retry: AtomicBool,
 }
 
 impl Replicas {
@@ -170,17 +170,51 @@ impl Replicas {
             if self.router.map_node.has_stopped() {
                 return Ok(());
             }
-            match self.start(id, &map.groups[&id], addresses).await {
+            match self.start_or_repair(id, &map.groups[&id], addresses).await {
+                // The other groups keep running, because the repairs of other nodes may need them.
+                Err(StartError::Storage(StorageError::Waiting(reason))) => {
+                    tracing::error!(group = %id, "self-repair: cannot start the group yet: {reason}");
+                    self.must_retry.store(true, Ordering::Relaxed);
+                    Ok(())
+                }
                 // A new group needs space on all its members at once, so this must not stop them.
                 Err(StartError::Storage(error)) if error.is_no_space() => {
                     tracing::error!(group = %id, "cannot start the group until there is space: {error}");
-                    self.lacks_space.store(true, Ordering::Relaxed);
+                    self.must_retry.store(true, Ordering::Relaxed);
                     Ok(())
                 }
                 started => started.map_err(|error| format!("cannot start group {id}: {error}")),
             }
         };
         try_for_each(ids, STARTING_MAX, start).await
+    }
+
+    async fn start_or_repair(
+        &self,
+        id: GroupId,
+        group: &DataGroup,
+        addresses: &BTreeMap<NodeId, String>,
+    ) -> Result<(), StartError> {
+        let (router, storage) = (&self.router, self.storage.clone());
+        let error = match self.start(id, group, addresses).await {
+            Err(error) if router.config.self_repair => error,
+            started => return started,
+        };
+        let damage = on_worker(router.runtime(), "storage", move || storage.damage(id)).await;
+        let incarnation = damage.flatten().ok_or(error)?;
+        let problem = format!("a file of group {id} is damaged or missing");
+        let replica = StoredReplica { group: id, incarnation, contents: ReplicaContents::History };
+        let survey = router.groups.survey(&router.config).with_members(addresses.clone());
+        survey.ask().await.confirm(&[replica], &problem)?;
+        let (storage, now) = (self.storage.clone(), survey.unix_time());
+        if let Some(Err(error)) =
+            on_worker(router.runtime(), "storage", move || storage.repair(id, now)).await
+        {
+            return Err(StorageError::Waiting(format!("{problem}: {error}")).into());
+        }
+        tracing::warn!(group = %id, "self-repair: repaired the files, because {problem}");
+        router.map_node.publish_self_repair(format!("repairs its files at startup, because {problem}"));
+        self.start(id, group, addresses).await
     }
 
     async fn start(

@@ -30,6 +30,7 @@ use async_trait::async_trait;
 use raft_actor::{
     message::Envelope,
     runtime::{Affinity, SharedRuntime, sleep_until, timeout},
+    status::Evidence,
     transport::{Inbox, PeerLink, Transport, TransportError},
     types::{NodeId, Time},
 };
@@ -361,6 +362,21 @@ impl Transport for NetworkTransport {
         address: &str,
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         self.open(peer, address, true).await
+    }
+
+    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+        let inbox = || {
+            let state = self.network.lock();
+            let is_cut = [(self.node, peer), (peer, self.node)].iter().any(|it| state.cuts.contains(it));
+            let lost = match state.attached.get(&peer) {
+                None => Lost::NotAttached,
+                Some(_) if is_cut => Lost::Cut,
+                Some(_) if state.frozen.contains(&peer) => Lost::Stalled,
+                Some((_, inbox)) => return Ok(inbox.clone()),
+            };
+            Err(TransportError::Unreachable { peer, address: address.to_owned(), source: Box::new(lost) })
+        };
+        Ok(inbox()?.evidence().await)
     }
 }
 

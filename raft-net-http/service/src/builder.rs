@@ -23,7 +23,7 @@ use crate::{
     defaults::with_default,
     logging,
     service::{CustomService, Service},
-    storage,
+    storage::{self, Files},
     witness::serve_witness,
 };
 
@@ -79,10 +79,10 @@ type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<
 
 pub(crate) enum Machine<M> {
     Ready(M),
-    /// Repairs the log, and then opens a state in the data directory that must match the log.
-    /// Adds a description of each repair to the list.
+    /// Opens a state in the data directory that must match the log. Once a leader has responded, it gets the
+    /// list of repairs, and may replace an unusable state.
     #[cfg_attr(not(feature = "redb"), allow(dead_code))]
-    OnDisk(fn(&Settings, &mut Vec<String>) -> Result<M, StateMachineError>),
+    OnDisk(fn(&Settings, Option<&mut Vec<String>>) -> Result<M, StateMachineError>),
 }
 
 /// Replaces parts of a [`Service`], and starts it. Each part defaults to that of [`Service::start`].
@@ -237,20 +237,23 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             );
         }
         let mut repairs = Vec::new();
-        let (machine, is_repaired) = match self.machine {
-            Machine::Ready(machine) => (machine, false),
-            Machine::OnDisk(open) => {
-                (open(&settings, &mut repairs).map_err(|error| error as Box<dyn Error>)?, true)
-            }
+        if !self.has_storage {
+            let files = if self.needs_snapshot_files { Files::LogAndSnapshots } else { Files::Log };
+            repairs.extend(storage::repair(&settings, files).await?);
+        }
+        let machine = match self.machine {
+            Machine::Ready(machine) => Ok(machine),
+            Machine::OnDisk(open) => match open(&settings, None) {
+                Err(error) => storage::await_leader(&settings, error)
+                    .await
+                    .and_then(|()| open(&settings, Some(&mut repairs))),
+                opened => opened,
+            },
         };
+        let machine = machine.map_err(|error| error as Box<dyn Error>)?;
         let mut builder = settings
             .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
             .transport(settings.transport().with_sharding(false));
-        if self.needs_snapshot_files {
-            repairs.extend(storage::repair(&settings));
-        } else if !self.has_storage && !is_repaired {
-            repairs.extend(storage::repair_log(&settings));
-        }
         if !self.has_storage {
             builder = builder.storage(storage::open_log(&settings)?);
         }

@@ -185,7 +185,8 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             Some(with_transport) => with_transport(&settings, runtime),
             None => settings.groups_with(settings.transport().with_sharding(true), runtime),
         };
-        let repair = if uses_files { storage::repair(&settings) } else { None };
+        let repair =
+            if uses_files { storage::repair(&settings, storage::Files::Shards).await? } else { None };
         let builder: ShardedNodeBuilder<M> = match self.storage {
             Some(with_storage) => with_storage(&groups),
             None => ShardedNode::<M>::builder(&groups, storage::group_storage(&settings)?),

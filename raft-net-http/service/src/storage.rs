@@ -2,13 +2,19 @@
 
 use std::{
     error::Error,
-    fs,
+    fmt, fs,
     path::{Path, PathBuf},
 };
 
+use raft_actor::{
+    StateMachineError, TokioRuntime,
+    node::{ReplicaContents, Survey},
+    runtime::BoxFuture,
+    storage::StorageError,
+};
 use raft_net_http::{Settings, settings::SettingsError};
 use raft_storage_file::{
-    FileLog, FileSnapshots, Identity, SharedGroupStorage, layout::is_foreign, repair::self_repair,
+    FileLog, FileSnapshots, Identity, SharedGroupStorage, layout::is_foreign, repair::SelfRepair,
 };
 
 /// The log of the shard map, which every sharded node has.
@@ -42,15 +48,69 @@ fn all_problems(
     if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
 }
 
-/// Repairs the log and the snapshots, which must both have their default storage.
-pub(crate) fn repair(settings: &Settings) -> Option<String> {
-    settings.raft.self_repair.then(|| self_repair(&settings.data, identity(settings)))?
+/// The files that have their default storage, and that the node can't start without.
+#[derive(Clone, Copy)]
+pub(crate) enum Files {
+    /// A database may start without its snapshot, and a program may keep its snapshots elsewhere.
+    Log,
+    LogAndSnapshots,
+    Shards,
 }
 
-/// Repairs only if the log itself is damaged. A database may start without its snapshot, and a program may
-/// keep its snapshots elsewhere.
-pub(crate) fn repair_log(settings: &Settings) -> Option<String> {
-    settings.raft.self_repair.then(|| self_repair(&settings.data.join("raft"), identity(settings)))?
+/// Repairs the files if `self_repair` is on. Without the box, every application would compile the future
+/// again.
+pub(crate) fn repair(
+    settings: &Settings,
+    files: Files,
+) -> BoxFuture<'_, Result<Option<String>, StorageError>> {
+    Box::pin(async move {
+        if !settings.raft.self_repair {
+            return Ok(None);
+        }
+        self_repair(settings, files).run(&survey(settings)?).await
+    })
+}
+
+fn self_repair(settings: &Settings, files: Files) -> SelfRepair {
+    match files {
+        Files::Log => SelfRepair::new(settings.data.join("raft"), identity(settings)),
+        Files::LogAndSnapshots => SelfRepair::new(&settings.data, identity(settings)),
+        Files::Shards => SelfRepair::new(&settings.data, identity(settings)).with_shards(),
+    }
+}
+
+/// The survey has a thread of its own, because the caller's executor may have no timers or sockets.
+fn survey(settings: &Settings) -> Result<Survey, StorageError> {
+    let path = settings.data.clone();
+    let failed = |source| StorageError::Io { operation: "start a thread for", path, source };
+    Ok(settings.survey(TokioRuntime::owned(1).map_err(failed)?))
+}
+
+/// The error of a state on disk that the node may replace once a leader has responded.
+#[derive(Debug)]
+#[cfg_attr(not(feature = "redb"), allow(dead_code))]
+pub(crate) struct NeedsLeader {
+    pub(crate) problem: String,
+    pub(crate) contents: ReplicaContents,
+}
+
+impl fmt::Display for NeedsLeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.problem)
+    }
+}
+
+impl Error for NeedsLeader {}
+
+/// Waits for a leader if `error` is a [`NeedsLeader`], and returns any other error.
+pub(crate) fn await_leader(
+    settings: &Settings,
+    error: StateMachineError,
+) -> BoxFuture<'_, Result<(), StateMachineError>> {
+    Box::pin(async move {
+        let NeedsLeader { problem, contents } = *error.downcast()?;
+        Ok(self_repair(settings, Files::Log).await_leader(&survey(settings)?, contents, &problem).await?)
+    })
 }
 
 pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {

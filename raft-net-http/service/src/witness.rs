@@ -23,7 +23,10 @@ fn serve_boxed(settings: &Settings) -> BoxFuture<'_, ExitCode> {
 
 async fn serve(settings: &Settings) -> ExitCode {
     logging::start();
-    let repair = storage::repair(settings);
+    let repair = match storage::repair(settings, storage::Files::LogAndSnapshots).await {
+        Ok(repair) => repair,
+        Err(error) => return cannot_start(error),
+    };
     let node: Node<Witness> = match start(settings).await {
         Ok(node) => node,
         Err(error) => return cannot_start(error),

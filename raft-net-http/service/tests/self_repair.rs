@@ -4,12 +4,8 @@ use std::{fs, thread, time::Duration};
 
 use raft_actor_client::Operator;
 use raft_harness::wait_for;
-use raft_service::{
-    Service, Settings, ShardedService,
-    raft_actor::{GroupId, NodeId},
-    testing::Cluster,
-};
-use raft_storage_file::{FileSnapshots, Identity};
+use raft_service::{Service, Settings, ShardedService, raft_actor::GroupId, testing::Cluster};
+use raft_storage_file::{FileSnapshots, Identity, repair::self_repair};
 
 use crate::support::{Counters, add, patient};
 
@@ -95,8 +91,6 @@ async fn a_program_that_keeps_its_snapshots_elsewhere_keeps_its_log() {
         assert!(attempt < 6000, "the log is not compacted");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    // With a membership in the log, a repair would know that the other voters have the data.
-    node.set_priority(NodeId(leader), 2).await.unwrap();
     cluster.restart(leader);
     let data = &cluster.node(leader).settings().data;
     assert!(!data.join(".self-repair").exists() && !data.join("raft/.self-repair").exists());
@@ -113,4 +107,29 @@ async fn a_file_of_the_application_is_no_damaged_snapshot() {
     fs::write(cluster.node(1).settings().data.join("index.snap"), "of the application").unwrap();
     cluster.restart(1);
     assert!(cluster.node(1).settings().data.join("index.snap").exists());
+}
+
+#[tokio::test]
+async fn without_a_survey_only_a_repair_that_loses_nothing_takes_place() {
+    let mut cluster = Cluster::start(async |settings| {
+        let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| {}));
+        Ok(raft)
+    });
+    let leader = cluster.leader().await;
+    for _ in 0..20 {
+        cluster.node(leader).write(add("a", 1)).await.unwrap();
+    }
+    cluster.node(leader).node().snapshot().await.unwrap();
+    let settings = cluster.node(leader).settings().clone();
+    let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
+    cluster.kill(leader);
+    let snapshot = fs::read_dir(settings.data.join("snapshots")).unwrap().next().unwrap().unwrap().path();
+    fs::write(snapshot, [7; 100]).unwrap();
+    assert!(self_repair(&settings.data, identity).unwrap().ends_with("nothing is lost"));
+
+    let record = settings.data.join(".self-repair");
+    fs::remove_file(&record).unwrap();
+    assert_eq!(self_repair(&damaged(settings, "raft").data, identity), None);
+    assert!(!record.exists());
 }

@@ -2,7 +2,8 @@
 //! uses a connection of its own, with the same handshake as a link. The other node sends any number of
 //! answers, and then closes the connection.
 //!
-//! Raft itself needs no requests. With them, one node collects the status of the whole cluster.
+//! Raft itself needs no requests. With them, one node collects the status of the whole cluster, and a
+//! starting node finds the leaders.
 
 use std::{sync::LazyLock, time::Duration};
 

@@ -9,6 +9,8 @@
 //! * The connection has accepted no data for as long as the send timeout.
 //! * The other node has not answered a ping within the send timeout. Pings are sent along with messages.
 
+mod evidence;
+
 use std::{
     future::{Future, poll_fn},
     io,
@@ -27,6 +29,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, SinkExt, StreamExt};
 use raft_actor::{
     message::Envelope,
+    status::Evidence,
     transport::{PeerLink, Transport, TransportError},
     types::{ClusterId, NodeId},
 };
@@ -251,6 +254,10 @@ impl Transport for HttpTransport {
         address: &str,
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         Ok(Box::new(HttpLink::open(self, peer, address, Channel::Elections).await?))
+    }
+
+    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+        self.request_evidence(peer, address).await
     }
 }
 

@@ -21,13 +21,13 @@ pub const EXIT_REFUSED: u8 = 1;
 pub const EXIT_FAILED: u8 = 70;
 /// The exit code if the node did not shut down in time, or if the process received a second signal.
 pub const EXIT_FORCED: u8 = 75;
-/// The exit code if the port of the node is in use, its certificate is not valid yet, or its disk is too full
-/// for a start. As after [`EXIT_FORCED`], start the process again.
+/// The exit code if the port of the node is in use, its certificate is not valid yet, its disk is too full
+/// for a start, or its repair has to wait. As after [`EXIT_FORCED`], start the process again.
 pub const EXIT_PORT_BUSY: u8 = 75;
 
 /// Reports why a node could not start, and returns the exit code for the process: [`EXIT_FAILED`] for a
-/// failing disk or a corrupt file, [`EXIT_PORT_BUSY`] for a port in use, a full disk or a certificate that is
-/// not valid yet, and [`EXIT_REFUSED`] for everything else.
+/// failing disk or a corrupt file, [`EXIT_PORT_BUSY`] for a port in use, a full disk, a certificate that is
+/// not valid yet or [`StorageError::Waiting`], and [`EXIT_REFUSED`] for everything else.
 pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     let error = error.into();
     report_error(&format!("cannot start: {error}"));
@@ -42,6 +42,7 @@ pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     };
     match storage {
         Some(error) if error.is_no_space() => ExitCode::from(EXIT_PORT_BUSY),
+        Some(StorageError::Waiting(_)) => ExitCode::from(EXIT_PORT_BUSY),
         Some(StorageError::Io { .. } | StorageError::Corrupt { .. }) => ExitCode::from(EXIT_FAILED),
         _ => ExitCode::from(code_for_refusal(&error.to_string())),
     }

@@ -84,6 +84,10 @@ impl Settings {
         };
         let Some(url) = as_url(&restore) else {
             return match newest_in(&Location::Directory(restore.clone())).filter(|_| !has_data) {
+                Some(advice) if self.raft.self_repair => {
+                    tracing::warn!(target: LOG_TARGET, "restore: {advice}");
+                    Ok(Some(restore))
+                }
                 Some(advice) => Err(format!("restore: {advice}")),
                 None => Ok(Some(restore)),
             };
@@ -93,7 +97,10 @@ impl Settings {
         // A sharded node has data before it has copied all shards.
         if !has_data || (is_sharded && !copy.exists()) {
             match read_url(url, &|source| self.download(url, source, &copy)) {
-                Err(error) if !has_data && !copy.exists() => return Err(format!("restore: {error}")),
+                // With `self_repair`, the node needs no backup if its cluster runs.
+                Err(error) if !has_data && !copy.exists() && !self.raft.self_repair => {
+                    return Err(format!("restore: {error}"));
+                }
                 Err(error) => tracing::warn!(target: LOG_TARGET, error, "continuing without a new download"),
                 Ok(()) => {}
             }

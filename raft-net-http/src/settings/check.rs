@@ -72,7 +72,8 @@ impl Settings {
     /// `is_sharded` is `None` for an unknown kind of program.
     fn check_start(&self, is_new: bool, is_sharded: Option<bool>) -> Result<(), SettingsError> {
         // A node with data needs neither the backup nor the initial members.
-        let backup: Option<&Path> = self.restore.as_deref().filter(|_| is_new);
+        let skips_backup = self.join && self.raft.self_repair;
+        let backup: Option<&Path> = self.restore.as_deref().filter(|_| is_new && !skips_backup);
         let members = if is_new { self.check_members() } else { Ok(()) };
         let results: [(&str, Result<(), String>); 7] = [
             ("address", self.check_exposure(&self.address)),

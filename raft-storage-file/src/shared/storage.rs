@@ -1,12 +1,14 @@
 //! The files of several Raft groups that share one log.
 
 use std::{
+    collections::BTreeSet,
     fmt, io,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         mpsc::{Receiver, channel},
     },
+    time::Duration,
 };
 
 use raft_actor::{
@@ -18,6 +20,7 @@ use raft_actor::{
 
 use super::{
     group_log::GroupLog,
+    lost_snapshot::{LostSnapshot, snapshots_in},
     member::Member,
     record::{Record, State},
     scrub::Scrub,
@@ -30,7 +33,9 @@ use crate::{
     error::{io_error, space_error},
     identity::{Contents, Meta, check_set_aside},
     layout::{GroupLayout, Layout, is_foreign},
+    log::aside::put_aside,
     removal::remove_folder,
+    repair_limit,
 };
 
 /// Stores the logs of all groups of a node in one shared log, in the directory `wal`. One flush covers the
@@ -55,6 +60,8 @@ pub struct SharedGroupStorage {
     /// With a simulator, the storage starts no thread.
     simulator: Option<SharedRuntime>,
     opened: Arc<Mutex<Option<Opened>>>,
+    /// The groups that this process has repaired. Together, they count as one attempt.
+    repaired: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 
 struct Opened {
@@ -75,6 +82,7 @@ impl SharedGroupStorage {
             disk: None,
             simulator: None,
             opened: Arc::default(),
+            repaired: Arc::default(),
         }
     }
 
@@ -88,9 +96,11 @@ impl SharedGroupStorage {
         SharedGroupStorage { disk: Some(disk), ..self }
     }
 
-    /// See [`FileLog::open_simulated`]. The directory must be new, or have a shared log.
+    /// See [`FileLog::open_simulated`]. The directory must be new, or have a shared log. This method is
+    /// public only for the tests of this crate.
     #[cfg(feature = "testkit")]
-    pub(crate) fn simulated(self, runtime: SharedRuntime) -> SharedGroupStorage {
+    #[doc(hidden)]
+    pub fn simulated(self, runtime: SharedRuntime) -> SharedGroupStorage {
         let options = self.options.clone().for_simulator(&*runtime);
         SharedGroupStorage { options, simulator: Some(runtime), ..self }
     }
@@ -188,12 +198,29 @@ impl SharedGroupStorage {
         disk.sync_folder(self.layout.folder()).map_err(io_error("flush directory", self.layout.folder()))
     }
 
+    /// Returns `None` for a group that runs, or has a log of its own.
+    fn lost_snapshot(&self, group: GroupId) -> Result<Option<LostSnapshot>, StorageError> {
+        let Some(member) = Member::read(&*self.disk(), &self.layout.log(group))? else { return Ok(None) };
+        let checked = self.check(member.meta, group)?;
+        let read =
+            move |shared: &mut SharedStore| Ok((!shared.is_open(group)).then(|| shared.log_state(&checked)));
+        let Some(state) = self.shared_log()?.0.link().with(read)? else { return Ok(None) };
+        LostSnapshot::find(&*self.disk(), member, state?.purged().index)
+    }
+
     fn open_member(&self, group: GroupId) -> Result<GroupLog, StorageError> {
         // The lock of the shared log also covers the files of its groups.
         let (log, scrub): (Arc<SharedLog>, Arc<Scrub>) = self.shared_log()?;
         let (disk, layout): (Arc<dyn Disk>, Layout) = (self.disk(), Layout::of(&self.layout.log(group)));
         if Meta::peek(&*disk, &layout).is_none() {
             self.check_mounted(&log, group)?;
+            if snapshots_in(&*disk, &self.layout.snapshots(group)).is_ok_and(|files| !files.is_empty()) {
+                return Err(StorageError::Refused(format!(
+                    "group {group} has a snapshot, but {} has no log; mount its volume or move the files \
+                     back; to give up this replica, also move its snapshots away",
+                    layout.folder().display()
+                )));
+            }
         }
         disk.create_folder(layout.folder()).map_err(space_error("create directory", layout.folder()))?;
         let (member, is_new): (Member, bool) = match Meta::read(&*disk, &layout)? {
@@ -275,6 +302,25 @@ impl GroupStorage for SharedGroupStorage {
             }
             _ => Ok(()),
         }
+    }
+
+    fn damage(&self, group: GroupId) -> Option<u64> {
+        Some(self.lost_snapshot(group).ok()??.member.key.incarnation)
+    }
+
+    fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
+        let Some(LostSnapshot { member, damaged, has_gap }) = self.lost_snapshot(group)? else {
+            return Ok(());
+        };
+        let mut repaired = self.repaired.lock().unwrap_or_else(PoisonError::into_inner);
+        if repaired.is_empty() || repaired.contains(&group) {
+            repair_limit::record(&*self.disk(), self.layout.folder(), unix_time)?;
+        }
+        repaired.insert(group);
+        if has_gap {
+            self.shared_log()?.0.link().with(move |shared| shared.empty_group(&member))?;
+        }
+        damaged.iter().try_for_each(|file| put_aside(&*self.disk(), file).map(drop))
     }
 }
 

@@ -125,6 +125,13 @@ pub(crate) struct SnapshotFile {
 }
 
 impl SnapshotFile {
+    /// Reads only the header, so the rest may be damaged. Returns `None` unless it is intact and names
+    /// `owner`.
+    pub(crate) fn describe(disk: &dyn Disk, path: &Path, owner: Identity) -> Option<SnapshotMeta> {
+        let (header, _) = decode_header(&*disk.open_read_only(path).ok()?, path).ok()?;
+        (owner_of(&header) == owner).then_some(header.snapshot)
+    }
+
     /// Opens a file, and checks that header, footer and size match. If `identity` is given, the file must
     /// belong to that node.
     pub(crate) fn open(

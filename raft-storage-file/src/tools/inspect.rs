@@ -5,6 +5,7 @@
 //! own, to show all damaged places. Damage is not an error: the [`Report`] describes it.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -160,6 +161,32 @@ pub(crate) fn segments_of(disk: &dyn Disk, layout: &Layout) -> Vec<(PathBuf, (Lo
         .collect();
     found.sort_unstable_by_key(|(_, (_, id))| *id);
     found
+}
+
+/// Returns the last address of each node in the readable memberships of a log.
+pub(crate) fn logged_addresses(disk: &Arc<dyn Disk>, log: &Path) -> BTreeMap<NodeId, String> {
+    let (disk, layout, mut addresses) = (ReadOnlyDisk::new(disk), Layout::of(log), BTreeMap::new());
+    let is_shared =
+        matches!(Meta::read_from(&disk, &layout.meta()), Ok(Some(it)) if it.contents == Contents::Records);
+    let mut add = |entry: &Entry| {
+        if let Payload::Membership(membership) = &entry.payload {
+            addresses.extend(membership.addresses());
+        }
+    };
+    let mut each = |piece| match piece {
+        Piece::Frame(_, _, entries) if is_shared => {
+            let records = entries.iter().filter_map(record::Record::decode);
+            records.for_each(|record| record.entries.iter().for_each(&mut add));
+        }
+        Piece::Frame(_, _, entries) => entries.iter().for_each(&mut add),
+        Piece::Damage(..) => {}
+    };
+    for (path, name) in segments_of(&disk, &layout) {
+        // The other segments may still name a member.
+        let _ = Segment::open(&disk, path, name, None)
+            .and_then(|segment| for_each_piece(&segment, end_of_frames(&segment)?.1, &mut each));
+    }
+    addresses
 }
 
 pub(crate) fn inspect_log(disk: &Arc<dyn Disk>, folder: &Path) -> LogReport {

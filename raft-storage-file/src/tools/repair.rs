@@ -2,7 +2,7 @@
 //!
 //! * [`repair`] copies the intact entries to a new segment, and puts the old files aside. The leader then
 //!   sends what is missing.
-//! * [`self_repair`] does that before a node starts, unless an operator should look first.
+//! * [`SelfRepair`] does that before a node starts, once a leader has responded.
 //! * [`set_aside`] renames a directory that cannot be repaired, so that a new node can start in its place.
 //! * [`skip_command`] replaces a command with a no-op if no version of the application can apply it.
 //!
@@ -10,12 +10,14 @@
 
 mod groups;
 mod own_log;
+mod plan;
 mod replica;
 mod rewrite;
 mod salvage;
 mod shared;
 mod snapshots;
 mod unattended;
+mod watched_disk;
 
 use std::{
     path::{Path, PathBuf},
@@ -28,7 +30,7 @@ use raft_actor::{
     types::{HardState, LogId, LogIndex},
 };
 
-pub use self::unattended::self_repair;
+pub use self::unattended::{SelfRepair, self_repair};
 use self::{rewrite::DamagedLog, snapshots::Snapshots};
 use super::{
     data_folder::DataFolder,
@@ -95,8 +97,8 @@ pub struct Loss {
     /// The last entry that the log is known to have had. If it equals `kept`, the damage may have hit no
     /// entry.
     pub last_known: LogIndex,
-    /// Whether the other voters can elect a leader, according to the last membership that is readable.
-    is_replicated: bool,
+    /// Whether this repair causes the loss. Otherwise, the log only has the fence of an earlier one.
+    is_new: bool,
 }
 
 /// Repairs a data directory. If `really` is false, changes nothing and returns what would be done.

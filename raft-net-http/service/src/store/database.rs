@@ -5,7 +5,10 @@ use std::{
     io::ErrorKind,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use crc_fast::{CrcAlgorithm, Digest};
@@ -30,17 +33,30 @@ pub(super) const DAMAGE_NOTE: &str = "DAMAGED";
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
 
+pub(super) fn is_damage(kind: Option<ErrorKind>) -> bool {
+    matches!(kind, Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof))
+}
+
 /// Remembers the first failure of a database. Every later access fails, too.
 pub(super) struct Health {
     directory: PathBuf,
     /// Damage in a new file that is not in use yet must not condemn the current one.
-    notes_damage: bool,
+    notes_damage: AtomicBool,
     failure: OnceLock<StoreError>,
 }
 
 impl Health {
     pub(super) fn new(directory: &Path, notes_damage: bool) -> Arc<Health> {
-        Arc::new(Health { directory: directory.to_owned(), notes_damage, failure: OnceLock::new() })
+        Arc::new(Health {
+            directory: directory.to_owned(),
+            notes_damage: notes_damage.into(),
+            failure: OnceLock::new(),
+        })
+    }
+
+    /// Leaves a note about any damage that later calls find.
+    pub(super) fn note_damage(&self) {
+        self.notes_damage.store(true, Ordering::Relaxed);
     }
 
     /// Runs calls of redb, which can panic on a damaged page. They must not include the application's code.
@@ -58,8 +74,7 @@ impl Health {
             redb::Error::Corrupted(_) => Some(ErrorKind::InvalidData),
             _ => None,
         };
-        let is_damage = matches!(io_kind, Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof));
-        if is_damage && self.notes_damage {
+        if is_damage(io_kind) && self.notes_damage.load(Ordering::Relaxed) {
             // Without the note, the node finds the damage again.
             let _ = fs::write(self.directory.join(DAMAGE_NOTE), error.to_string());
         }

@@ -4,7 +4,6 @@ use std::{
     fs::{self, File},
     io,
     ops::Bound,
-    panic::resume_unwind,
     path::{Path, PathBuf},
     process,
     sync::Arc,
@@ -13,24 +12,24 @@ use std::{
 };
 
 use raft_actor::{
-    Encoding, StateMachineError,
-    entry::SnapshotMeta,
-    state_machine::Records,
-    storage::{LogStorage, SnapshotStorage, StorageError},
+    Encoding, StateMachineError, entry::SnapshotMeta, node::ReplicaContents, state_machine::Records,
+    storage::StorageError,
 };
 use raft_net_http::Settings;
 use raft_storage_file::{
-    FileLog,
     disk::{Disk, Lock, RealDisk},
     inspect::inspect,
     layout::Layout,
 };
 
 use super::{
-    database::{DAMAGE_NOTE, Database, Health, ROWS, Row, store_records, with_checksum},
+    database::{DAMAGE_NOTE, Database, Health, ROWS, Row, is_damage, store_records, with_checksum},
     error::StoreError,
 };
-use crate::{into_send_sync, storage};
+use crate::{
+    into_send_sync,
+    storage::{self, NeedsLeader},
+};
 
 const CURRENT: &str = "state.redb";
 const UNFINISHED: &str = "state.part";
@@ -48,14 +47,14 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Opens or creates the database, and passes it to `load`. With `self_repair`, replaces an unusable one
-    /// with an empty one, which the log or the leader fills, if the other voters are a quorum.
+    /// with an empty one, which the log or the leader fills. Without `repairs`, it fails with
+    /// [`NeedsLeader`] instead.
     pub(super) fn open<T>(
         &self,
         settings: &Settings,
-        repairs: &mut Vec<String>,
+        repairs: Option<&mut Vec<String>>,
         load: impl Fn(Database) -> Result<T, StoreError>,
     ) -> Result<T, StateMachineError> {
-        repairs.extend(storage::repair_log(settings));
         storage::check_log(settings).map_err(into_send_sync)?;
         // The node locks its log only later. A second process must fail before it touches the database.
         let lock = Layout::of(&settings.data.join("raft")).lock();
@@ -65,20 +64,34 @@ impl Directory {
         }
         let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
         if current.try_exists().map_err(failed("find", &current))? {
-            if !note.exists() {
-                match self.open_current().and_then(|it| Ok((it.records()?, load(it)?))) {
-                    Ok((records, _)) if settings.raft.self_repair && is_ahead_of_log(&records, settings) => {}
-                    Ok((_, loaded)) => return Ok(loaded),
-                    Err(_) if note.exists() => {}
+            let damaged = |detail: String| NeedsLeader {
+                problem: format!("the database is damaged{detail}"),
+                contents: ReplicaContents::History,
+            };
+            let unusable = if note.exists() {
+                let cause = fs::read_to_string(&note).unwrap_or_else(|error| error.to_string());
+                damaged(format!(", according to {} ({cause})", note.display()))
+            } else {
+                // The next start finds this damage again, so it needs no note.
+                let health = Health::new(&self.path, false);
+                let opened = self.open_current(health.clone());
+                match opened.and_then(|it| Ok((mismatch(&it.records()?, settings), load(it)?))) {
+                    Ok((Some(mismatch), _)) => mismatch,
+                    Ok((None, loaded)) => {
+                        health.note_damage();
+                        return Ok(loaded);
+                    }
+                    Err(error) if is_damage(error.io_kind) => damaged(format!(" ({error})")),
                     Err(error) => return Err(error.into()),
                 }
-            }
-            let problem = match fs::read_to_string(&note) {
-                Ok(cause) => format!("is damaged, according to {} ({cause})", note.display()),
-                Err(_) => "contains entries that the repaired log has lost".to_owned(),
             };
-            self.put_aside(&problem, settings)?;
-            repairs.push(format!("starts with an empty database, because the old one {problem}"));
+            if settings.raft.self_repair && repairs.is_none() {
+                return Err(unusable.into());
+            }
+            self.put_aside(&unusable.problem, settings)?;
+            if let Some(repairs) = repairs {
+                repairs.push(format!("starts with an empty database, because {unusable}"));
+            }
         }
         RealDisk.create_folder(&self.path).map_err(failed("create", &self.path))?;
         // After a crash, a remaining note would apply to the new database.
@@ -98,8 +111,8 @@ impl Directory {
         }
     }
 
-    fn open_current(&self) -> Result<Database, StoreError> {
-        let (path, health, began) = (self.path.join(CURRENT), Health::new(&self.path, true), Instant::now());
+    fn open_current(&self, health: Arc<Health>) -> Result<Database, StoreError> {
+        let (path, began) = (self.path.join(CURRENT), Instant::now());
         let (redb, file) = health.guard(|| {
             loop {
                 match redb::Builder::new().set_cache_size(self.cache_bytes).open(&path) {
@@ -117,7 +130,6 @@ impl Directory {
 
     fn put_aside(&self, problem: &str, settings: &Settings) -> Result<(), StateMachineError> {
         let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
-        let problem = format!("the database {problem}");
         let refuse = |reason: &str| {
             let mut message = format!(
                 "{problem}{reason}; if another node has the state, move the database away, and otherwise \
@@ -130,9 +142,6 @@ impl Directory {
         };
         if !settings.raft.self_repair {
             return refuse("");
-        }
-        if !has_other_quorum(settings)? {
-            return refuse(", and the node's files show no quorum of other voters for a self-repair");
         }
         let aside = |number: u32| current.with_added_extension(format!("damaged-{number}"));
         let mut number = 1;
@@ -213,37 +222,30 @@ impl Directory {
     }
 }
 
-/// Returns whether the other voters can elect a leader, according to the last stored membership, if any.
-fn has_other_quorum(settings: &Settings) -> Result<bool, StateMachineError> {
-    if FileLog::is_new(settings.data.join("raft")) {
-        return Ok(false);
-    }
-    let mut log = storage::open_log(settings).map_err(into_send_sync)?;
-    let snapshots = storage::open_snapshots(settings).map_err(into_send_sync)?;
-    let read = || -> Result<_, StateMachineError> {
-        let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-        Ok((runtime.block_on(log.recover())?, runtime.block_on(snapshots.recover())?))
+/// Returns why a database can't continue with the log, if `self_repair` handles that.
+fn mismatch(records: &Records, settings: &Settings) -> Option<NeedsLeader> {
+    let position = records.get(&b"position"[..]).filter(|_| settings.raft.self_repair)?;
+    let position: SnapshotMeta = Encoding::Postcard.decode(position).ok()?;
+    let is_backup = position.is_backup_before_skip();
+    let problem = if !Layout::of(&settings.data.join("raft")).meta().exists() {
+        "contains entries"
+    // Only a snapshot has an id. The node completes an interrupted install when it starts.
+    } else if (position.id == 0 || is_backup) && is_ahead_of_log(&position, settings) {
+        "contains entries that the repaired log has lost"
+    } else {
+        return None;
     };
-    // `block_on` panics on a thread of the caller's runtime.
-    let (log, snapshot) = thread::scope(|it| it.spawn(read).join()).unwrap_or_else(|it| resume_unwind(it))?;
-    let memberships = snapshot.map(|it| (it.last, *it.membership)).into_iter().chain(log.memberships);
-    let is_other = |node| node != settings.node_id;
-    Ok(memberships.max_by_key(|(id, _)| id.index).is_some_and(|(_, members)| {
-        members.has_quorum(is_other) && members.nodes().any(|node| is_other(node) && members.can_lead(node))
-    }))
+    let contents = if is_backup { ReplicaContents::Backup } else { ReplicaContents::History };
+    Some(NeedsLeader { problem: format!("the database {problem}"), contents })
 }
 
 /// Returns whether a repair has cut off entries that the database contains. The node can't start with both.
-fn is_ahead_of_log(records: &Records, settings: &Settings) -> bool {
-    let position = records.get(&b"position"[..]).map(|it| Encoding::Postcard.decode::<SnapshotMeta>(it));
-    let Some(Ok(position)) = position else { return false };
+fn is_ahead_of_log(position: &SnapshotMeta, settings: &Settings) -> bool {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    // Only a snapshot has an id. The node completes an interrupted install when it starts.
-    position.id == 0
-        && inspect(&disk, &settings.data.join("raft")).is_ok_and(|report| {
-            let mut logs = report.logs.iter().filter_map(|log| log.content);
-            logs.any(|log| log.hard_state.fence.is_some() && log.last.index < position.last.index)
-        })
+    inspect(&disk, &settings.data.join("raft")).is_ok_and(|report| {
+        let mut logs = report.logs.iter().filter_map(|log| log.content);
+        logs.any(|log| log.hard_state.fence.is_some() && log.last.index < position.last.index)
+    })
 }
 
 fn remove(file: &Path) -> io::Result<()> {

@@ -73,7 +73,7 @@ impl Latest {
 impl<S: Store> StoreMachine<S> {
     pub(super) fn open(
         settings: &Settings,
-        repairs: &mut Vec<String>,
+        repairs: Option<&mut Vec<String>>,
     ) -> Result<StoreMachine<S>, StateMachineError> {
         Schema(S::TABLES).check()?;
         let directory = Directory { path: settings.data.join("store"), cache_bytes: S::CACHE_BYTES };

@@ -92,11 +92,25 @@ async fn self_repair_keeps_the_database_of_a_single_voter_or_of_an_unknown_membe
             fs::remove_dir_all(data.path().join("raft")).unwrap();
         }
         let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
-        assert!(error.to_string().contains("no quorum of other voters"), "{error}");
-        assert_eq!(cannot_start(error), ExitCode::from(70));
+        let reason = if has_log { "waits for a current leader" } else { "has no log" };
+        assert!(error.to_string().contains(reason), "{error}");
+        assert_eq!(cannot_start(error), ExitCode::from(75));
+        assert_eq!(data.path().join("raft").exists(), has_log);
         assert!(data.path().join(DATABASE).exists());
         assert!(!data.path().join("store/state.redb.damaged-1").exists());
     }
+}
+
+#[tokio::test]
+async fn self_repair_creates_no_log_next_to_a_database_with_entries() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    raft.write(add("apple")).await.unwrap();
+    raft.node().shutdown().await;
+    fs::remove_dir_all(data.path().join("raft")).unwrap();
+    let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
+    assert_eq!(cannot_start(error), ExitCode::from(75));
+    assert!(!data.path().join("raft").exists());
 }
 
 #[tokio::test]

@@ -1,91 +1,187 @@
 //! Repairs a data directory without an operator, before its node starts.
 
 use std::{
-    fs::{self, File},
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::{Duration, UNIX_EPOCH},
 };
 
-use raft_actor::storage::StorageError;
+use raft_actor::{
+    node::{ReplicaContents, Survey},
+    storage::StorageError,
+};
 
-use super::{Repaired, refuse, repair_with};
+use super::{
+    own_log,
+    plan::{Directory, Plan, Step, waiting},
+    put_aside, refuse, repair_with,
+    snapshots::Snapshots,
+};
 use crate::{
     Identity,
     disk::{Disk, RealDisk},
-    error::io_error,
-    tools::inspect::{Verdict, inspect},
+    repair_limit,
+    shared::member::Member,
+    tools::{
+        data_folder::DataFolder,
+        inspect::{Verdict, logged_addresses},
+        shared_log,
+    },
 };
 
-/// An empty file, whose time is that of the last repair. Nodes and tools ignore hidden names.
-const LAST_REPAIR: &str = ".self-repair";
-
-/// Damage that repeats sooner suggests a failing disk.
-const INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
+/// Does the repairs of [`SelfRepair`] that need no response from a leader: those of damage that costs no
+/// entry and no vote. For any other, it logs the reason, and the start fails as it would without this call.
+pub fn self_repair(folder: &Path, node: Identity) -> Option<String> {
+    let repair = SelfRepair::new(folder, node);
+    let done = repair.0.plan().and_then(|plan| match plan.filter(|plan| plan.step == Step::Repair) {
+        None => Ok(None),
+        Some(plan) if plan.replicas.is_empty() => {
+            repair.carry_out(plan, UNIX_EPOCH.elapsed().unwrap_or_default()).map(Some)
+        }
+        Some(Plan { problem, .. }) => refuse(format!(
+            "{problem}, and this program can't ask a leader for the data; run `raft-storage repair` while \
+             the other voters have a leader, or use `SelfRepair` in the program"
+        )),
+    });
+    done.inspect_err(|error| repair.give_up(error)).ok()?
+}
 
 /// Checks the data directory of a node that is about to start, and [repairs](super::repair) any damage.
-/// After a repair, returns its description for `Admin::report_startup_repairs` of `raft-actor-admin`.
 ///
-/// If the state is in a database, or the snapshots are elsewhere, pass the directory of the log instead. Then
-/// only damage in the log counts, because the node may start without an intact snapshot in its files.
-///
-/// It changes nothing if the other voters of a group could not elect a leader without this node, if the last
-/// such repair is less than a day old, or if [`repair`](super::repair) refuses. It logs the reason, and the
-/// start then fails as it would without this call.
-pub fn self_repair(folder: &Path, node: Identity) -> Option<String> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    // The node itself reports all other problems, such as a directory that is in use or has another owner.
-    let report = inspect(&disk, folder).ok()?;
-    let is_own = report.logs.iter().all(|log| log.owner.is_none_or(|owner| owner == node.into()));
-    let (Verdict::Damaged { file, .. }, true) = (report.verdict(), is_own) else { return None };
-    let (node, file) = (node.node_id, file.display());
-    // An application can have files of its own with the extension of a snapshot.
-    let is_foreign = |file: &&PathBuf| {
-        file.extension().is_some_and(|it| it == "snap")
-            && !file.parent().is_some_and(|it| it.ends_with("snapshots"))
-    };
-    if let Some(other) = report.snapshots.iter().map(|snapshot| &snapshot.file).find(is_foreign) {
-        tracing::warn!(%node, "self-repair: repairs nothing, because it would rename {}", other.display());
-        return None;
+/// If the repair costs an entry or a vote, or if a file is missing or unreadable, it first needs a response
+/// from a current leader of each affected group. It also drops a restored state that has never served, if the
+/// cluster runs with other data.
+#[derive(Clone, Debug)]
+pub struct SelfRepair(Directory);
+
+impl SelfRepair {
+    /// Prepares the repair of a data directory.
+    ///
+    /// If the state is in a database, or the snapshots are elsewhere, pass the directory of the log instead.
+    /// Then only damage in the log counts, because the node may start without an intact snapshot in its
+    /// files.
+    pub fn new(folder: impl Into<PathBuf>, node: Identity) -> SelfRepair {
+        SelfRepair(Directory {
+            disk: Arc::new(RealDisk),
+            path: folder.into(),
+            owner: node,
+            is_sharded: false,
+        })
     }
-    match repair_if_replicated(&disk, folder) {
-        Ok(Repaired { losses, put_aside, .. }) => {
-            let rest = if losses.is_empty() { "nothing is lost" } else { "the leader sends what is lost" };
-            let reason = format!("{file} is damaged; {rest}");
-            tracing::warn!(%node, ?put_aside, "self-repair: repaired the files, because {reason}");
-            Some(format!("repairs its files at startup, because {reason}"))
+
+    /// Uses your own implementation of [`Disk`].
+    pub fn with_disk(self, disk: Arc<dyn Disk>) -> SelfRepair {
+        SelfRepair(Directory { disk, ..self.0 })
+    }
+
+    /// Use this for a sharded node with a [`SharedGroupStorage`](crate::SharedGroupStorage). That node starts
+    /// without the data groups whose snapshots are damaged, and repairs them while it runs.
+    pub fn with_shards(self) -> SelfRepair {
+        SelfRepair(Directory { is_sharded: true, ..self.0 })
+    }
+
+    /// Returns the description of the repair, if there was one, for `Admin::report_startup_repairs` of
+    /// `raft-actor-admin`. Blocks while it reads and writes the files.
+    ///
+    /// If the last repair is less than a day old, or if [`repair`](super::repair) refuses, this method logs
+    /// the reason, and the start fails as it would without the call.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::Waiting`] if no leader has responded within a few seconds, or if the repair needs a
+    /// file that is missing or unreadable. No file has changed. Don't open the storage, and try again later.
+    pub async fn run(&self, survey: &Survey) -> Result<Option<String>, StorageError> {
+        match self.repair_with_leaders(survey).await {
+            Err(error) if !matches!(error, StorageError::Waiting(_)) => {
+                self.give_up(&error);
+                Ok(None)
+            }
+            result => result,
         }
-        Err(error) => {
-            tracing::error!(%node, "self-repair: {file} is damaged, and needs an operator: {error}");
-            None
+    }
+
+    /// Waits for a leader that can replace the database next to this log. This method is public only for
+    /// `raft-service`.
+    #[doc(hidden)]
+    pub async fn await_leader(
+        &self,
+        survey: &Survey,
+        contents: ReplicaContents,
+        problem: &str,
+    ) -> Result<(), StorageError> {
+        let no_log = || waiting(&format!("{problem}, and {} has no log", self.0.path.display()));
+        let replica = self.0.replica(&self.0.path, contents).ok_or_else(no_log)?;
+        self.with_stored_members(survey).await_leaders(&[replica], problem).await
+    }
+
+    async fn repair_with_leaders(&self, survey: &Survey) -> Result<Option<String>, StorageError> {
+        let Some(plan) = self.0.plan()? else { return Ok(None) };
+        if let Some(first) = plan.replicas.first() {
+            let survey = self.with_stored_members(survey);
+            match plan.step {
+                Step::DropBackup { genesis, .. } if survey.is_superseded(first.group, genesis).await => {}
+                Step::DropBackup { .. } => return Ok(None),
+                _ => survey.await_leaders(&plan.replicas, &plan.problem).await?,
+            }
+            // A volume may have been mounted in the meantime.
+            let Some(current) = self.0.plan()? else { return Ok(None) };
+            if current != plan {
+                return Err(waiting("two checks of the data directory had different results"));
+            }
         }
+        self.carry_out(plan, survey.unix_time()).map(Some)
+    }
+
+    /// The settings may name no member that still exists.
+    fn with_stored_members(&self, survey: &Survey) -> Survey {
+        let Directory { disk, path, .. } = &self.0;
+        let logs = DataFolder::find(&**disk, path).unwrap_or_default().logs;
+        logs.iter().fold(survey.clone(), |survey, log| {
+            let snapshots = self.0.snapshots(log).into_iter();
+            let of_snapshots = BTreeMap::from_iter(snapshots.flat_map(|(_, it)| it.membership.addresses()));
+            survey.with_members(of_snapshots).with_members(logged_addresses(disk, log))
+        })
+    }
+
+    fn carry_out(&self, Plan { problem, step, .. }: Plan, now: Duration) -> Result<String, StorageError> {
+        let Directory { disk, path, owner, .. } = &self.0;
+        // An unused backup says nothing about the health of the disk.
+        if !matches!(step, Step::DropBackup { .. }) {
+            repair_limit::record(&**disk, path, now)
+                .or_else(|error| refuse(format!("{problem}: {error}")))?;
+        }
+        let (has_loss, put_aside) = match step {
+            Step::Repair => {
+                repair_with(disk, path, true, true).map(|it| (!it.losses.is_empty(), it.put_aside))?
+            }
+            Step::Empty { log } => (true, empty_log(disk, &log, Vec::new())?),
+            Step::DropBackup { log, snapshot, .. } => (true, empty_log(disk, &log, vec![snapshot])?),
+        };
+        let rest = if has_loss { "the leader sends what is lost" } else { "nothing is lost" };
+        let node = owner.node_id;
+        tracing::warn!(%node, ?put_aside, "self-repair: repaired the files, because {problem}; {rest}");
+        Ok(format!("repairs its files at startup, because {problem}; {rest}"))
+    }
+
+    fn give_up(&self, error: &StorageError) {
+        tracing::error!(node = %self.0.owner.node_id, "self-repair: this node needs an operator: {error}");
     }
 }
 
-fn repair_if_replicated(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Repaired, StorageError> {
-    let record = folder.join(LAST_REPAIR);
-    let last = fs::metadata(&record).and_then(|file| file.modified());
-    // After a step of the clock, the record can be in the future.
-    let age = |last: SystemTime| last.elapsed().unwrap_or_else(|ahead| ahead.duration());
-    if last.is_ok_and(|last| age(last) < INTERVAL_MIN) {
-        return refuse(format!(
-            "the last attempt is less than a day old, so the disk may be failing; replace it, or delete {} \
-             to allow another repair",
-            record.display()
-        ));
-    }
-    let repair = |really: bool| repair_with(disk, folder, really, true);
-    if let Some(loss) = repair(false)?.losses.iter().find(|loss| !loss.is_replicated) {
-        return refuse(format!(
-            "{} would lose entries or a vote, and its readable files show no quorum of other voters",
-            loss.folder.display()
-        ));
-    }
-    // A repair that fails must not repeat at every start either.
-    let recorded = File::create(&record).and_then(|file| {
-        file.set_modified(SystemTime::now())?;
-        file.sync_all()
-    });
-    recorded.map_err(io_error("write", &record))?;
-    repair(true)
+/// Empties and fences a compacted log, and then puts its snapshots aside. Returns the renamed files.
+fn empty_log(
+    disk: &Arc<dyn Disk>,
+    log: &Path,
+    snapshots: Vec<PathBuf>,
+) -> Result<Vec<PathBuf>, StorageError> {
+    let Some(member) = Member::read(&**disk, log)? else {
+        return Ok(
+            own_log::repair(disk, (log, log), &Snapshots::unusable(snapshots), &Verdict::Valid)?.put_aside
+        );
+    };
+    let mut shared = shared_log::open_around(disk, &member, true)?;
+    shared.empty_group(&member)?;
+    shared.store.close()?;
+    snapshots.iter().map(|file| put_aside(&**disk, file)).collect()
 }

@@ -1,0 +1,56 @@
+//! Repairs a stopped group whose snapshot is damaged or missing, while the other groups use the shared log.
+
+use std::path::{Path, PathBuf};
+
+use raft_actor::{storage::StorageError, types::LogIndex};
+
+use super::{
+    member::Member,
+    record::{Record, State},
+    store::SharedStore,
+};
+use crate::{disk::Disk, error::io_error, layout::is_foreign, snapshots::snapshot_file::SnapshotFile};
+
+/// Lists the complete snapshots in a directory.
+pub(super) fn snapshots_in(disk: &dyn Disk, folder: &Path) -> Result<Vec<PathBuf>, StorageError> {
+    let names = disk.list(folder).map_err(io_error("list", folder))?;
+    Ok(names.iter().filter(|it| it.ends_with(".snap") && !is_foreign(it)).map(|it| folder.join(it)).collect())
+}
+
+pub(super) struct LostSnapshot {
+    pub(super) member: Member,
+    pub(super) damaged: Vec<PathBuf>,
+    /// Whether the log starts after the newest intact snapshot.
+    pub(super) has_gap: bool,
+}
+
+impl LostSnapshot {
+    /// Checks the snapshots of a group whose log starts after `purged`.
+    pub(super) fn find(
+        disk: &dyn Disk,
+        member: Member,
+        purged: LogIndex,
+    ) -> Result<Option<LostSnapshot>, StorageError> {
+        let (mut damaged, mut covered) = (Vec::new(), LogIndex(0));
+        for path in snapshots_in(disk, &member.data()?.snapshots(member.key.group))? {
+            match SnapshotFile::open(disk, &path, None).and_then(|it| it.verify().map(|()| it.snapshot)) {
+                Ok(snapshot) => covered = covered.max(snapshot.last.index),
+                Err(StorageError::Corrupt { .. }) => damaged.push(path),
+                Err(error) => return Err(error),
+            }
+        }
+        let has_gap = covered < purged;
+        Ok((has_gap || !damaged.is_empty()).then_some(LostSnapshot { member, damaged, has_gap }))
+    }
+}
+
+impl SharedStore {
+    /// Empties the log of a stopped group, and fences it.
+    pub(crate) fn empty_group(&mut self, member: &Member) -> Result<(), StorageError> {
+        let group = member.key.group;
+        let hard_state = self.log_state(member)?.hard_state.fenced().ok_or_else(|| {
+            StorageError::Refused(format!("group {group} is in the highest term, so it cannot be fenced"))
+        })?;
+        self.append(&[Record::without_entries(member.key, State { hard_state, ..State::default() })])
+    }
+}

@@ -1,0 +1,138 @@
+//! A node drops nothing until a current leader has responded.
+
+use std::path::PathBuf;
+
+use raft_actor::GroupId;
+use raft_storage_file::{disk::Disk, simulated_disk::Unflushed};
+
+use super::cluster::{ALL, Cluster, plain_and_sharded, simulate};
+
+const NO_LEADER: &str = "waits for a current leader of group";
+
+impl Cluster {
+    fn files(&self, id: u64, group: u32, directory: &str) -> Vec<PathBuf> {
+        let group =
+            if self.is_sharded && directory != "wal" { format!("group{group}") } else { String::new() };
+        let mut files = self.disks[&id].paths();
+        files.retain(|file| file.starts_with(format!("/node/{group}/{directory}")));
+        assert!(!files.is_empty());
+        files
+    }
+
+    fn unmount(&self, id: u64, group: u32, directory: &str) {
+        self.files(id, group, directory).iter().for_each(|file| self.disks[&id].remove(file).unwrap());
+    }
+
+    fn damage_snapshot(&self, id: u64, group: u32) {
+        self.files(id, group, "snapshots").iter().for_each(|file| self.disks[&id].flip_bit(file, 30, 0));
+    }
+}
+
+#[test]
+fn all_nodes_keep_their_data_if_they_start_before_a_volume_is_mounted() {
+    plain_and_sharded(async |cluster| {
+        cluster.compact().await;
+        cluster.stop(&ALL);
+        let shared = cluster.is_sharded.then_some(("wal", "has no log"));
+        for (directory, reason) in
+            [("snapshots", NO_LEADER), ("raft", "has no log")].into_iter().chain(shared)
+        {
+            for id in ALL {
+                let mounted = cluster.disks[&id].crash(Unflushed::Kept);
+                cluster.unmount(id, 0, directory);
+                cluster.assert_waits(id, reason).await;
+                cluster.disks.insert(id, mounted);
+            }
+        }
+        cluster.start(&ALL).await;
+        cluster.assert_heals().await;
+    });
+}
+
+#[test]
+fn a_damaged_missing_or_unreadable_file_heals_only_once_a_leader_responds() {
+    let faults: [fn(&Cluster); 3] = [
+        |cluster| cluster.damage_snapshot(3, 0),
+        |cluster| cluster.unmount(3, 0, "snapshots"),
+        |cluster| {
+            let files = cluster.files(3, 0, if cluster.is_sharded { "wal" } else { "raft" });
+            let segment = files.iter().rfind(|it| it.extension().is_some_and(|it| it == "seg"));
+            cluster.disks[&3].lose_sector(segment.unwrap(), 0);
+        },
+    ];
+    for fault in faults {
+        plain_and_sharded(async |cluster| {
+            cluster.compact().await;
+            cluster.stop(&[2, 3]);
+            fault(cluster);
+            cluster.assert_waits(3, NO_LEADER).await;
+            cluster.start(&[2, 3]).await;
+            cluster.assert_heals().await;
+        });
+    }
+}
+
+#[test]
+fn a_node_without_members_in_its_settings_asks_those_in_its_files() {
+    plain_and_sharded(async |cluster| {
+        cluster.compact().await;
+        cluster.stop(&[3]);
+        for file in cluster.files(3, 0, "snapshots") {
+            cluster.disks[&3].damage(&file, |bytes| *bytes.last_mut().unwrap() ^= 1);
+        }
+        (cluster.members, cluster.join) = (vec![3], true);
+        cluster.start(&[3]).await;
+        cluster.assert_heals().await;
+    });
+}
+
+#[test]
+fn the_leader_of_a_second_cluster_is_no_evidence() {
+    plain_and_sharded(async |cluster| {
+        cluster.compact().await;
+        cluster.stop(&[3]);
+        cluster.damage_snapshot(3, 0);
+        cluster.wipe(&[1, 2]);
+        cluster.start(&[1, 2]).await;
+        cluster.assert_waits(3, "has not recorded this disk").await;
+    });
+}
+
+#[test]
+fn nodes_with_damage_in_different_groups_do_not_wait_for_each_other() {
+    simulate(true, async |cluster| {
+        cluster.compact().await;
+        cluster.stop(&ALL);
+        cluster.damage_snapshot(1, 1);
+        cluster.unmount(2, 2, "snapshots");
+        cluster.damage_snapshot(3, 0);
+        for _ in 0..2 {
+            cluster.start(&ALL).await;
+            cluster.assert_heals().await;
+        }
+    });
+}
+
+#[test]
+fn a_data_group_without_a_leader_keeps_its_log_and_starts_when_its_volume_returns() {
+    simulate(true, async |cluster| {
+        cluster.compact().await;
+        cluster.stop(&ALL);
+        let mounted = ALL.map(|id| cluster.disks[&id].crash(Unflushed::Kept));
+        let files = ALL.map(|id| cluster.files(id, 1, "snapshots"));
+        ALL.into_iter().for_each(|id| cluster.unmount(id, 1, "snapshots"));
+        cluster.start(&ALL).await;
+        cluster.sleep(20).await;
+        for ((id, mounted), files) in ALL.into_iter().zip(mounted).zip(files) {
+            assert!(cluster.replicas(id).into_keys().eq([0, 2].map(GroupId)));
+            for file in files {
+                cluster.disks[&id]
+                    .create(&file)
+                    .unwrap()
+                    .write_at(0, &mounted.bytes(&file).unwrap())
+                    .unwrap();
+            }
+        }
+        cluster.assert_heals().await;
+    });
+}
