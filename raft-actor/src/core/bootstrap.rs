@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     message::{IdentityMismatch, Message, RequestVote},
-    snapshot::{LOWER_HALF, TERMS_SKIPPED},
+    snapshot::LOWER_HALF,
     types::{HardState, LogId, LogIndex, NOBODY, NodeId, SenderIdentity, Term},
 };
 
@@ -53,34 +53,8 @@ impl Raft {
         id == last && (last == FIRST || is_backup()) && self.is_initial()
     }
 
-    /// Returns whether this initial member has a backup, and no entry that records a disk. The first
-    /// heartbeat makes it [skip](super::skip), even if that leader rejects it, so it need not be new.
-    fn has_only_backup(&self) -> bool {
-        let (members, purged) = (self.membership(), self.log.purged());
-        (self.skip.is_some() || (purged.term.0 >= TERMS_SKIPPED && self.log.last() == purged))
-            && self.voted_for().is_none()
-            && self.identity.incarnation != 0
-            && members.unrecorded().eq(members.nodes())
-            && self.is_initial()
-    }
-
-    /// Lets a node join that has only its backup, and a fence: the cluster has continued from this backup
-    /// with another disk of the node. The backup is the start of that cluster's history, so the node keeps
-    /// it.
-    pub(super) fn join_if_restored_again(&mut self) {
-        if self.is_fenced() && self.has_only_backup() {
-            self.identity.is_joining = true;
-            self.report_repair(
-                "skips the rest of the restore and joins, because the cluster exists".to_owned(),
-            );
-        }
-    }
-
     /// Returns whether this node would yield to evidence of another cluster.
     pub(crate) fn is_empty(&self) -> bool {
-        if self.config.self_repair && self.has_only_backup() {
-            return true;
-        }
         self.is_new() || (self.is_initial() && !self.identity.is_joining && self.log.has_only_elections())
     }
 
@@ -197,6 +171,17 @@ impl Raft {
                 let is_replaced = self.log.purged() != LogId::ZERO && genesis ^ sender.genesis > LOWER_HALF;
                 node == self.id && genesis != sender.genesis && !is_replaced
             }
+        }
+    }
+
+    /// Lets a node join that has only its backup, and a fence: the cluster has continued from this backup
+    /// with another disk of the node. The backup is the start of that history, so the node keeps it.
+    pub(super) fn join_if_restored_again(&mut self) {
+        if self.is_fenced() && self.skip.is_some() && self.is_new() {
+            self.identity.is_joining = true;
+            // The connections must send the new identity.
+            self.effects.push(Effect::PeersChanged { peers: self.peers.addresses.clone() });
+            self.report_repair("skips the restore and joins, because the cluster exists".to_owned());
         }
     }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use raft_service::{
     ClientConfig, ClusterTime,
-    raft_actor::{Client, NodeId},
+    raft_actor::{Client, Consistency, NodeId},
     raft_actor_client,
     store::{StoreMachine, StoreService},
     testing::Cluster,
@@ -112,4 +112,28 @@ async fn self_repair_replaces_a_database_that_is_ahead_of_the_repaired_log() {
     cluster.restart(leader);
     assert!(cluster.node(leader).settings().data.join("store/state.redb.damaged-1").exists());
     until(cluster.node(leader), |tables| count(tables, "apple") == 20).await;
+}
+
+#[tokio::test]
+async fn self_repair_replaces_a_database_that_was_restored_while_the_cluster_was_down() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup");
+    let restore = file.clone();
+    let mut cluster = Cluster::start(async move |mut settings| {
+        settings.raft.self_repair = true;
+        settings.restore = (settings.node_id == NodeId(3) && restore.exists()).then(|| restore.clone());
+        serve(settings).await
+    });
+    let client = client(&cluster).await;
+    client.write(add("apple")).await.unwrap();
+    let backup = cluster.node(1).node().backup(Consistency::Linearizable).await.unwrap();
+    backup.write_to(cluster.node(1).settings().cluster_id, &mut fs::File::create(file).unwrap()).unwrap();
+    client.write(add("apple")).await.unwrap();
+    let data = cluster.node(3).settings().data.clone();
+    (1..=3).for_each(|id| cluster.kill(id));
+    fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).unwrap();
+    [3, 1, 2].into_iter().for_each(|id| cluster.restart(id));
+    assert_eq!(tokio::time::timeout(TIMEOUT, cluster.node(3).node().stopped()).await, Ok(None));
+    cluster.restart(3);
+    until(cluster.node(3), |tables| count(tables, "apple") == 2).await;
 }

@@ -147,8 +147,8 @@ impl Directory {
                 && !file.parent().is_some_and(|it| it.ends_with("snapshots"))
         };
         if let Some(other) = report.snapshots.iter().map(|snapshot| &snapshot.file).find(is_foreign) {
-            let node = self.owner.node_id;
-            tracing::warn!(%node, "self-repair: repairs nothing, because it would rename {}", other.display());
+            let (node, other) = (self.owner.node_id, other.display());
+            tracing::warn!(%node, "self-repair: repairs nothing, because it would rename {other}");
             return Ok(None);
         }
         let problem = absence.clone().unwrap_or_else(|| format!("{} is damaged", file.display()));
