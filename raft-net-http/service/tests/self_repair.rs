@@ -1,13 +1,13 @@
 //! A service repairs its damaged files when it starts.
 
-use std::{fs, thread, time::Duration};
+use std::{fs, os::unix::fs::symlink, thread, time::Duration};
 
 use raft_actor_client::Operator;
 use raft_harness::wait_for;
 use raft_service::{Service, Settings, ShardedService, raft_actor::GroupId, testing::Cluster};
 use raft_storage_file::{FileSnapshots, Identity, repair::self_repair};
 
-use crate::support::{Counters, add, patient};
+use crate::support::{Counters, add, patient, settings};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -132,4 +132,31 @@ async fn without_a_survey_only_a_repair_that_loses_nothing_takes_place() {
     fs::remove_file(&record).unwrap();
     assert_eq!(self_repair(&damaged(settings, "raft").data, identity), None);
     assert!(!record.exists());
+}
+
+#[tokio::test]
+async fn a_node_waits_for_snapshots_whose_directory_is_missing_or_unreadable() {
+    let (data, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut settings = settings(data.path(), &[("address", "127.0.0.1:7001")]);
+    (settings.raft.self_repair, settings.raft.trailing_entries) = (true, 0);
+    let start = || Service::builder(Counters::default()).settings(settings.clone()).start();
+    let raft = start().await.unwrap();
+    raft.write(add("a", 1)).await.unwrap();
+    raft.node().snapshot().await.unwrap();
+    raft.write(add("a", 1)).await.unwrap();
+    raft.node().shutdown().await;
+
+    let (snapshots, moved) = (data.path().join("snapshots"), volume.path().join("snapshots"));
+    fs::rename(&snapshots, &moved).unwrap();
+    let error = start().await.err().unwrap().to_string();
+    assert!(error.contains("waits for a current leader"), "{error}");
+    // A loop is unreadable even for root.
+    symlink(&snapshots, &snapshots).unwrap();
+    let error = start().await.err().unwrap().to_string();
+    assert!(error.contains("is unreadable"), "{error}");
+
+    fs::remove_file(&snapshots).and_then(|()| fs::rename(moved, snapshots)).unwrap();
+    let raft = start().await.unwrap();
+    assert_eq!(raft.read(|it| it.0["a"]).await.unwrap(), 2);
+    raft.node().shutdown().await;
 }

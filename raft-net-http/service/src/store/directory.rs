@@ -82,6 +82,10 @@ impl Directory {
                         return Ok(loaded);
                     }
                     Err(error) if is_damage(error.io_kind) => damaged(format!(" ({error})")),
+                    // An unreadable file may be intact.
+                    Err(error) if error.io_kind.is_some() && settings.raft.self_repair => {
+                        return Err(StorageError::Waiting(error.to_string()).into());
+                    }
                     Err(error) => return Err(error.into()),
                 }
             };

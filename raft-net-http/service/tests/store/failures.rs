@@ -113,6 +113,16 @@ async fn self_repair_creates_no_log_next_to_a_database_with_entries() {
     assert!(!data.path().join("raft").exists());
 }
 
+/// A directory in the place of a file is unreadable even for root.
+#[tokio::test]
+async fn self_repair_waits_for_an_unreadable_database() {
+    let data = tempfile::tempdir().unwrap();
+    fs::create_dir_all(data.path().join(DATABASE)).unwrap();
+    let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
+    assert_eq!(cannot_start(error), ExitCode::from(75));
+    assert_eq!(fs::read_dir(data.path().join("store")).unwrap().count(), 1);
+}
+
 #[tokio::test]
 async fn self_repair_keeps_a_snapshot_that_a_fenced_node_installed_just_before_a_crash() {
     let data = tempfile::tempdir().unwrap();

@@ -87,7 +87,7 @@ impl Directory {
                 let absence = failures.read.get().cloned().or_else(|| self.missing_file(&report));
                 self.plan_repair(&report, &file, absence)
             }
-            _ => Ok(report.logs.iter().find_map(|log| self.plan_for_intact(log))),
+            _ => Ok(report.logs.iter().find_map(|log| self.plan_for_intact(log, &report))),
         }
     }
 
@@ -191,8 +191,8 @@ impl Directory {
             && logs.all(|log| log != self.main_log() && self.is_member(&log))
     }
 
-    fn plan_for_intact(&self, report: &LogReport) -> Option<Plan> {
-        let (content, log) = (report.content?, report.folder.clone());
+    fn plan_for_intact(&self, of_log: &LogReport, report: &Report) -> Option<Plan> {
+        let (content, log) = (of_log.content?, of_log.folder.clone());
         let snapshots = self.snapshots(&log);
         if let [(file, snapshot)] = &snapshots[..]
             && snapshot.is_backup_before_skip()
@@ -210,7 +210,8 @@ impl Directory {
             });
         }
         let covered = snapshots.iter().map(|(_, it)| it.last.index).max().unwrap_or_default();
-        if !self.is_sharded || log != self.main_log() || content.purged.index <= covered {
+        let are_all = self.is_sharded || (log != self.path && report.snapshots.is_empty());
+        if !are_all || log != self.main_log() || content.purged.index <= covered {
             return None;
         }
         Some(Plan {
