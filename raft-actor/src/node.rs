@@ -50,6 +50,8 @@ mod admission;
 mod any;
 mod builder;
 mod feed;
+#[doc(hidden)]
+pub mod joining;
 mod launch;
 mod leading;
 mod outbox;
@@ -375,7 +377,7 @@ impl<S: BatchStateMachine> Node<S> {
     pub fn inbox(&self) -> Arc<dyn Inbox> {
         let Shared { id, group, .. } = *self.0;
         let (consensus, shutdown) = (self.0.consensus.clone(), self.0.shutdown.clone());
-        Arc::new(NodeInbox { id, group, consensus, shutdown })
+        Arc::new(NodeInbox { id, group, disk: self.0.expected_peers.own_disk(), consensus, shutdown })
     }
 
     /// Transfers leadership to the node `to`, or to the most up-to-date voter if `to` is `None`. Returns when
@@ -723,6 +725,7 @@ impl<S: BatchStateMachine> fmt::Debug for Node<S> {
 struct NodeInbox {
     id: NodeId,
     group: GroupId,
+    disk: u64,
     consensus: Addr<ToConsensus>,
     shutdown: Arc<ShutdownState>,
 }
@@ -748,5 +751,9 @@ impl Inbox for NodeInbox {
         self.consensus.send(ToConsensus::Status(reply));
         let groups = status.await.into_iter().map(|status| (self.group, status)).collect();
         Evidence { groups, ..Evidence::default() }
+    }
+
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        (self.disk != 0).then_some((self.group, self.disk))
     }
 }

@@ -8,7 +8,11 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 
-use crate::{message::Envelope, status::Evidence, types::NodeId};
+use crate::{
+    message::Envelope,
+    status::Evidence,
+    types::{GroupId, NodeId},
+};
 
 /// Opens connections to other nodes.
 ///
@@ -78,6 +82,12 @@ pub trait PeerLink: Send {
     fn address(&self) -> Option<&str> {
         None
     }
+
+    /// Returns the [`Inbox::disk`] of the process that has accepted this connection. Without it, the node
+    /// tells two processes with one id apart only by the addresses that they announce.
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        None
+    }
 }
 
 /// Receives the messages that have arrived for a node. [`Node::inbox`](crate::node::Node::inbox) returns the
@@ -97,6 +107,12 @@ pub trait Inbox: Send + Sync + 'static {
     /// Returns the response to [`Transport::evidence`]. The default implementation reports no group.
     async fn evidence(&self) -> Evidence {
         Evidence::default()
+    }
+
+    /// Identifies the data directory of the process by its lowest group, and the incarnation of that group's
+    /// log. A transport passes this to each peer that connects, for [`PeerLink::disk`].
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        None
     }
 }
 
