@@ -85,8 +85,7 @@ impl Survey {
         let mut responses = Responses { node: self.node, ..Responses::default() };
         let (mut asked, mut next) = (BTreeSet::new(), self.members.clone());
         loop {
-            next.retain(|it| it.0 != self.node && !responses.nodes.contains_key(&it.0));
-            next.retain(|it| asked.insert(it.clone()));
+            next.retain(|it| it.0 != self.node && asked.insert(it.clone()));
             if next.is_empty() {
                 return responses;
             }
@@ -98,7 +97,7 @@ impl Survey {
                             next.extend(status.membership.addresses());
                             next.extend(status.addresses.clone());
                         }
-                        responses.nodes.insert(peer, evidence);
+                        responses.nodes.push((peer, evidence));
                     }
                     Ok(Some(Err(error))) => {
                         responses.is_stranger |= error.is_not_a_member(self.node);
@@ -173,7 +172,8 @@ pub(super) fn is_same_backup(one: u64, other: u64) -> bool {
 #[derive(Default)]
 pub(crate) struct Responses {
     node: NodeId,
-    nodes: BTreeMap<NodeId, Evidence>,
+    /// A replaced machine can respond with the id of its successor.
+    nodes: Vec<(NodeId, Evidence)>,
     errors: BTreeMap<NodeId, String>,
     /// Whether a peer follows a leader whose cluster lacks this node.
     pub(super) is_stranger: bool,
@@ -209,13 +209,19 @@ impl Responses {
             self.leader(*group).is_some_and(|it| it.membership.incarnation(self.node) == replica.incarnation)
         };
         // The files of a program with one group do not name it.
-        let single = self.nodes.values().filter(|it| it.groups.len() == 1 && replica.group == GroupId(0));
+        let single = self
+            .nodes
+            .iter()
+            .map(|(_, it)| it)
+            .filter(|it| it.groups.len() == 1 && replica.group == GroupId(0));
         replica.incarnation != 0 && single.flat_map(|it| it.groups.keys()).chain([&replica.group]).any(knows)
     }
 
     /// Returns whether the shard map no longer has a group. A node can still have its files.
     fn has_left(&self, group: GroupId) -> bool {
-        let layout = self.leader(GroupId(0)).and_then(|it| self.nodes[&it.id].layout.as_ref());
+        let Some(leader) = self.leader(GroupId(0)) else { return false };
+        let process = self.nodes.iter().find(|(_, it)| it.groups.get(&GroupId(0)) == Some(leader));
+        let layout = process.and_then(|(_, it)| it.layout.as_ref());
         group != GroupId(0)
             && layout.is_some_and(|it| !it.members.is_empty() && !it.members.contains_key(&group))
     }
@@ -249,7 +255,7 @@ impl Responses {
         if self.nodes.is_empty() && self.errors.is_empty() {
             return "it knows no quorum of other voters; if there is one, list it in `members`".to_owned();
         }
-        let errors = self.errors.iter().filter(|(node, _)| !self.nodes.contains_key(node));
+        let errors = self.errors.iter().filter(|(node, _)| self.nodes.iter().all(|it| it.0 != **node));
         let text = "no quorum of other voters follows one".to_owned();
         errors.fold(text, |text, (_, error)| format!("{text}; {error}"))
     }
@@ -295,7 +301,7 @@ mod tests {
             let mut responses = responses(|_, _| ());
             let members = [(GroupId(in_map), BTreeSet::new())].into();
             let layout = ShardLayout { members, ..ShardLayout::default() };
-            responses.nodes.get_mut(&NodeId(1)).unwrap().layout = Some(layout);
+            responses.nodes[0].1.layout = Some(layout);
             let replicas = [MAIN, StoredReplica { group: GroupId(1), ..MAIN }];
             assert_eq!(responses.confirm(&replicas, "").is_ok(), is_confirmed);
         }

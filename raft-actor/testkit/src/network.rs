@@ -362,7 +362,7 @@ pub struct NetworkTransport {
 #[async_trait]
 impl Transport for NetworkTransport {
     async fn connect(&self, peer: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
-        self.open(peer, address, false).await
+        Ok(Box::new(self.open(peer, address, false).await?))
     }
 
     async fn connect_for_elections(
@@ -370,22 +370,18 @@ impl Transport for NetworkTransport {
         peer: NodeId,
         address: &str,
     ) -> Result<Box<dyn PeerLink>, TransportError> {
-        self.open(peer, address, true).await
+        Ok(Box::new(self.open(peer, address, true).await?))
     }
 
     async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
-        let inbox = || {
-            let state = self.network.lock();
-            let is_cut = [(self.node, peer), (peer, self.node)].iter().any(|it| state.cuts.contains(it));
-            let lost = match state.attached.get(&peer) {
-                None => Lost::NotAttached,
-                Some(_) if is_cut => Lost::Cut,
-                Some(_) if state.frozen.contains(&peer) => Lost::Stalled,
-                Some((_, inbox)) => return Ok(inbox.clone()),
-            };
-            Err(TransportError::Unreachable { peer, address: address.to_owned(), source: Box::new(lost) })
+        let route = self.open(peer, address, false).await?.route;
+        let inbox = match self.network.lock() {
+            state if state.cuts.contains(&(route.to, route.from)) => Err(Lost::Cut),
+            state => state.inbox(route),
         };
-        Ok(inbox()?.evidence().await)
+        let failed =
+            |lost| TransportError::Unreachable { peer, address: address.into(), source: Box::new(lost) };
+        Ok(inbox.map_err(failed)?.evidence().await)
     }
 }
 
@@ -395,7 +391,7 @@ impl NetworkTransport {
         peer: NodeId,
         address: &str,
         is_for_elections: bool,
-    ) -> Result<Box<dyn PeerLink>, TransportError> {
+    ) -> Result<NetworkLink, TransportError> {
         let address = address.to_owned();
         let named = address.strip_prefix("memory:");
         let hosts_peer = |machine: &NodeId| self.network.lock().hosted.get(machine) == Some(&peer);
@@ -416,7 +412,7 @@ impl NetworkTransport {
             Ok((route, inbox)) => {
                 let network = self.network.clone();
                 let (disk, in_flight) = (inbox.disk(), Arc::default());
-                Ok(Box::new(NetworkLink { network, route, address, disk, broken: false, in_flight }))
+                Ok(NetworkLink { network, route, address, disk, broken: false, in_flight })
             }
             Err(Lost::NotAttached) => Err(TransportError::NotListening { peer, address }),
             Err(lost) => Err(TransportError::Unreachable { peer, address, source: Box::new(lost) }),
