@@ -174,6 +174,17 @@ impl Raft {
         }
     }
 
+    /// Lets a node join that has only its backup, and a fence: the cluster has continued from this backup
+    /// with another disk of the node. The backup is the start of that history, so the node keeps it.
+    pub(super) fn join_if_restored_again(&mut self) {
+        if self.is_fenced() && self.skip.is_some() && self.is_new() {
+            self.identity.is_joining = true;
+            // The connections must send the new identity.
+            self.effects.push(Effect::PeersChanged { peers: self.peers.addresses.clone() });
+            self.report_repair("skips the restore and joins, because the cluster exists".to_owned());
+        }
+    }
+
     fn yield_to_cluster(&mut self) {
         if self.is_repaired() {
             return;

@@ -16,7 +16,7 @@ use crate::{
 pub(super) struct Addresses {
     groups: Weak<RunningGroups>,
     known: Mutex<BTreeMap<NodeId, String>>,
-    transport: Arc<dyn Transport>,
+    pub(super) transport: Arc<dyn Transport>,
 }
 
 impl Addresses {
