@@ -374,13 +374,14 @@ impl Transport for NetworkTransport {
     }
 
     async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+        let to = self.machine_at(peer, address);
         let inbox = || {
             let state = self.network.lock();
-            let is_cut = [(self.node, peer), (peer, self.node)].iter().any(|it| state.cuts.contains(it));
-            let lost = match state.attached.get(&peer) {
+            let is_cut = [(self.node, to), (to, self.node)].iter().any(|it| state.cuts.contains(it));
+            let lost = match state.attached.get(&to) {
                 None => Lost::NotAttached,
                 Some(_) if is_cut => Lost::Cut,
-                Some(_) if state.frozen.contains(&peer) => Lost::Stalled,
+                Some(_) if state.frozen.contains(&to) => Lost::Stalled,
                 Some((_, inbox)) => return Ok(inbox.clone()),
             };
             Err(TransportError::Unreachable { peer, address: address.to_owned(), source: Box::new(lost) })
@@ -390,6 +391,11 @@ impl Transport for NetworkTransport {
 }
 
 impl NetworkTransport {
+    fn machine_at(&self, peer: NodeId, address: &str) -> NodeId {
+        let named = address.strip_prefix("memory:").and_then(|id| id.parse().ok()).map(NodeId);
+        named.filter(|machine| self.network.lock().hosted.get(machine) == Some(&peer)).unwrap_or(peer)
+    }
+
     async fn open(
         &self,
         peer: NodeId,
@@ -398,8 +404,7 @@ impl NetworkTransport {
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         let address = address.to_owned();
         let named = address.strip_prefix("memory:");
-        let hosts_peer = |machine: &NodeId| self.network.lock().hosted.get(machine) == Some(&peer);
-        let to = named.and_then(|id| id.parse().ok()).map(NodeId).filter(hosts_peer).unwrap_or(peer);
+        let to = self.machine_at(peer, &address);
         if let Some(found) = named.filter(|id| *id != to.to_string()) {
             let reason = format!("this is node {found}, not node {peer}");
             return Err(TransportError::Refused { peer, address, reason });
