@@ -14,6 +14,7 @@ mod fuzz;
 mod identity;
 mod interface;
 mod leftovers;
+mod mixed;
 mod modes;
 mod new_cluster;
 mod nodes;

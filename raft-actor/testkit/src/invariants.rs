@@ -5,13 +5,14 @@
 
 mod held;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 pub use self::held::{Held, HeldLog, Kept};
 
 use raft_actor::{
     core::Raft,
     entry::{Entry, SnapshotMeta},
+    membership::Membership,
     message::{AppendOutcome, Message, ReadId},
     types::{ClusterTime, HardState, LogId, LogIndex, NodeId, Role, Term},
 };
@@ -122,6 +123,7 @@ struct Seen {
     term: Term,
     commit_index: LogIndex,
     applied: LogIndex,
+    members: Option<Arc<Membership>>,
     /// If the node leads: its term, its last entry, and the match index of each peer.
     leading: Option<(Term, LogId, BTreeMap<NodeId, LogIndex>)>,
 }
@@ -403,6 +405,9 @@ impl Invariants {
         })?;
         let checked = view.unchanged.min(seen.commit_index);
         seen.commit_index = commit_index;
+        // In one step, a leader can commit an entry and then append new members.
+        let is_changed = seen.members.as_deref() != Some(raft.membership());
+        let former = is_changed.then(|| seen.members.replace(Arc::new(raft.membership().clone()))).flatten();
         // A snapshot covers only entries that were committed before it was taken.
         let purged = view.log.purged();
         ensure(purged == LogId::ZERO || self.is_committed(purged), STATE_MACHINE_SAFETY, || {
@@ -420,8 +425,9 @@ impl Invariants {
                     format!("n{id} has committed {entry}, but another node has committed {committed}")
                 })?,
                 None => {
+                    let is_stored = |members: &Membership| members.has_quorum(|node| on_disk(node, entry));
                     ensure(
-                        raft.membership().has_quorum(|node| on_disk(node, entry)),
+                        is_stored(raft.membership()) || former.as_deref().is_some_and(is_stored),
                         COMMITTED_IS_ON_A_QUORUM,
                         || {
                             format!(

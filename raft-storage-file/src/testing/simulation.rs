@@ -10,18 +10,23 @@ use std::{
 };
 
 use raft_actor::{
-    runtime::{SharedRuntime, sleep},
+    runtime::{BoxFuture, SharedRuntime, sleep},
     storage::{GroupStorage, StorageError},
     types::{ClusterId, NodeId},
 };
-use raft_actor_testkit::simulation::{Disk, DiskFault, Storages};
+use raft_actor_testkit::simulation::{Disk, DiskFault, Storages, mixed::Startup};
 
 use super::simulated_disk::{SimulatedDisk, Unflushed};
-use crate::{FileLog, FileSnapshots, Identity, Options, SharedGroupStorage, tools::repair::repair};
+use crate::{
+    FileLog, FileSnapshots, Identity, Options, SharedGroupStorage,
+    disk::Disk as _,
+    tools::repair::{SelfRepair, repair},
+};
 
 const NODE: &str = "/node";
 const LOG: &str = "/node/raft";
 const SNAPSHOTS: &str = "/node/snapshots";
+const UNMOUNTED: &str = "/unmounted";
 
 /// Small enough that a simulation seals, deletes and recycles segments.
 const SEGMENT_BYTES: u64 = 16 << 10;
@@ -116,6 +121,43 @@ impl Disk for SimulatedStorage {
     fn copy(&self) -> Option<Arc<dyn Disk>> {
         let disk = Mutex::new(self.disk().crash(Unflushed::Dropped));
         Some(Arc::new(SimulatedStorage { flush_max: self.flush_max, disk }))
+    }
+
+    fn select_bit(&self, chance: u64) -> Option<Box<dyn FnOnce() -> bool>> {
+        let (disk, mut random) = (self.disk().clone(), fastrand::Rng::with_seed(chance));
+        let mut paths = disk.paths();
+        paths.retain(|path| path.extension().is_some_and(|it| it == "seg" || it == "snap"));
+        let path = random.choice(paths)?;
+        let bytes = disk.bytes(&path)?;
+        // Zeros are mostly padding and free space.
+        let used = bytes.chunks_exact(32).enumerate().filter(|(_, chunk)| *chunk != [0; 32]);
+        let offset = random.choice(Vec::from_iter(used))?.0 * 32 + random.usize(..32);
+        Some(Box::new(move || {
+            let is_there = disk.bytes(&path).is_some_and(|now| now.starts_with(&bytes[..=offset]));
+            if is_there {
+                disk.flip_bit(&path, offset as u64, random.u32(..8));
+            }
+            is_there
+        }))
+    }
+
+    fn mount_snapshots(&self, is_mounted: bool) -> bool {
+        let (from, to) = if is_mounted { (UNMOUNTED, NODE) } else { (NODE, UNMOUNTED) };
+        let disk = self.disk();
+        let moved = disk.paths().into_iter().filter_map(|path| {
+            let target = Path::new(to).join(path.strip_prefix(from).ok()?);
+            let folder = target.parent().filter(|it| it.ends_with("snapshots"))?;
+            disk.rename(&path, &target).and_then(|()| disk.sync_folder(folder)).ok()
+        });
+        moved.count() > 0
+    }
+
+    fn self_repair(&self, start: Startup) -> BoxFuture<'static, Result<Option<String>, StorageError>> {
+        let identity = Identity { cluster_id: ClusterId(1), node_id: start.node };
+        let repair = SelfRepair::new(if start.has_database { LOG } else { NODE }, identity);
+        let repair = repair.with_disk(Arc::new(self.disk().clone()));
+        let repair = if start.has_shards { repair.with_shards() } else { repair };
+        Box::pin(async move { repair.run(&start.survey).await })
     }
 
     fn end_faults(&self) {

@@ -12,7 +12,7 @@ use std::{
     fmt::Write,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -97,13 +97,17 @@ pub(super) struct Machine<P> {
     pub(super) was_upgraded: bool,
     /// The node that the disk belongs to. `None` if the disk is empty.
     pub(super) id: Option<NodeId>,
+    /// The machine's name on the network, if it is not the id. See [`Network::host`].
+    pub(super) host: Option<NodeId>,
     /// Whether the node has begun with an empty disk in a running cluster.
     pub(super) joins: bool,
     pub(super) node: Option<P>,
     /// Whether a fault uses this machine at the moment: see [`Reserved`].
-    is_reserved: bool,
+    pub(super) is_reserved: bool,
     /// Whether the node may stop on its own or refuse to start, because its disk is broken.
     pub(super) may_fail: bool,
+    /// See [`NodeContext::is_superseded`].
+    pub(super) is_superseded: Arc<AtomicBool>,
     /// Increases whenever a node is started or stopped. Tasks use it to check whether their node is still the
     /// current one.
     generation: u64,
@@ -176,10 +180,12 @@ impl<P: Process> Engine<P> {
             is_upgraded: setup.is_upgraded,
             was_upgraded: false,
             id: (number <= setup.nodes).then_some(NodeId(number)),
+            host: None,
             joins: false,
             node: None,
             is_reserved: false,
             may_fail: false,
+            is_superseded: Arc::default(),
             generation: 0,
         };
         *engine.machines() = (1..=setup.nodes + SPARE_MACHINES).map(machine).collect();
@@ -201,9 +207,9 @@ impl<P: Process> Engine<P> {
     }
 
     pub(super) fn context(&self, index: usize) -> NodeContext {
-        let Machine { id, sim_node, speed, .. } = self.machine(index);
+        let Machine { id, sim_node, speed, is_superseded, .. } = self.machine(index);
         let (node, monitor) = (id.unwrap_or_default(), self.monitor.clone());
-        NodeContext { node, runtime: Arc::new(sim_node), speed, monitor }
+        NodeContext { node, runtime: Arc::new(sim_node), speed, monitor, is_superseded }
     }
 
     fn new_disk(&self) -> Arc<dyn Disk> {
@@ -260,6 +266,11 @@ impl<P: Process> Engine<P> {
         let machines = self.machines();
         let ids = machines.iter().enumerate().filter_map(|(index, machine)| Some((machine.id?, index)));
         ids.collect()
+    }
+
+    /// Returns the name of a node on the network.
+    pub(super) fn host_of(&self, id: NodeId) -> NodeId {
+        self.machines().iter().find(|it| it.id == Some(id)).and_then(|it| it.host).unwrap_or(id)
     }
 
     /// Reserves the machine of a running node.
@@ -339,8 +350,9 @@ impl<P: Process> Engine<P> {
         }
     }
 
-    /// Starts the node whose disk is in this machine. Returns `None` if the start panics.
-    async fn boot(self: &Arc<Self>, index: usize) -> Option<Result<(), StartError>> {
+    /// Starts the node whose disk is in this machine. Returns `None` if the start panics, or the machine
+    /// crashes.
+    pub(super) async fn boot(self: &Arc<Self>, index: usize) -> Option<Result<(), StartError>> {
         let (sim_node, generation) = self.on_machine(index, |machine| {
             machine.generation += 1;
             machine.was_upgraded |= machine.is_upgraded;
@@ -350,8 +362,9 @@ impl<P: Process> Engine<P> {
         let start = (self.launch)(self.clone(), index);
         // The receiver may have been dropped.
         sim_node.spawn("boot", Affinity::Any, Box::pin(async move { drop(reply.send(start.await)) }));
-        Some(started.await.ok()?.map(|node| {
-            self.network.attach(node.id(), node.inbox());
+        let started = started.await.ok().filter(|_| self.machine(index).generation == generation)?;
+        Some(started.map(|node| {
+            self.network.attach(self.host_of(node.id()), node.inbox());
             self.on_machine(index, |machine| machine.node = Some(node.clone()));
             self.runtime.spawn("watch", Affinity::Any, self.clone().watch(node, index, generation));
         }))
@@ -493,8 +506,8 @@ impl<P: Process> Engine<P> {
 
     /// Ends the tasks of a machine.
     fn end_process(&self, index: usize, torn: u64) {
-        let Machine { id, disk, sim_node, .. } = self.machine(index);
-        id.into_iter().for_each(|id| self.network.detach(id));
+        let Machine { id, host, disk, sim_node, .. } = self.machine(index);
+        host.or(id).into_iter().for_each(|host| self.network.detach(host));
         // Cut the power of the disk first, so that destructors cannot write to it.
         disk.cut_power(torn);
         sim_node.crash();

@@ -346,7 +346,7 @@ pub(super) enum Fault {
 
 impl Fault {
     /// Chooses the parameters of a fault.
-    fn draw(kind: FaultKind, chance: &mut Chance) -> Fault {
+    pub(super) fn draw(kind: FaultKind, chance: &mut Chance) -> Fault {
         let target = chance.number();
         match kind {
             FaultKind::Crash => {

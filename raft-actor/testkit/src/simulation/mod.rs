@@ -25,6 +25,8 @@
 pub mod coverage;
 mod engine;
 mod faults;
+#[doc(hidden)]
+pub mod mixed;
 mod monitor;
 mod seeds;
 mod sharded;

@@ -23,7 +23,7 @@ use raft_actor::{
     core::{Effect, Input, Raft},
     entry::{Entry, LogState, LogWrite, Payload},
     observer::{Observer, Step},
-    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, Time},
+    types::{ClusterTime, GroupId, HardState, LogId, LogIndex, NodeId, Role, Time},
 };
 
 /// All parts of a run report their events here. In a sharded run, each group has a monitor of its own, too.
@@ -86,9 +86,15 @@ struct NodeState {
     /// highest index that a purge may have removed.
     truncating: Option<LogIndex>,
     purging: LogIndex,
+    /// The hard states of the writes in progress. A crash may keep any of them.
+    storing: Vec<HardState>,
     /// The last entry of the newest durable snapshot. After a restart, the node continues from there, even if
     /// its log does not contain this entry.
     snapshot: LogId,
+    /// Whether a fault has hidden or damaged that snapshot.
+    may_lack_snapshot: bool,
+    /// Whether a fault has touched its files. A repair may then purge what the snapshot covers.
+    is_damaged: bool,
     /// Whether the node waits for a snapshot, because it has lost its state.
     lacks_state: bool,
     /// The disk was replaced by an old copy, so the state that the next restart finds is not predictable.
@@ -254,6 +260,14 @@ impl Monitor {
         self.lock().nodes.entry(id).or_default().is_replaced = true;
     }
 
+    /// Records that a fault has damaged or hidden files of a node.
+    pub(super) fn files_were_damaged(&self, id: NodeId) {
+        let mut state = self.lock();
+        let known = state.nodes.entry(id).or_default();
+        (known.may_lack_snapshot, known.is_damaged) = (true, true);
+        state.groups.values().for_each(|group| group.files_were_damaged(id));
+    }
+
     /// Records that a fault removes the state of a node.
     pub(super) fn state_was_lost(&self, id: NodeId) {
         self.lock().nodes.entry(id).or_default().lacks_state = true;
@@ -348,6 +362,7 @@ impl Monitor {
             }
             let known = state.nodes.entry(node).or_default();
             known.disk = held;
+            known.storing.clear();
             (known.truncating, known.purging) = (None, known.disk.purged().index);
             outcome
         };
@@ -360,6 +375,7 @@ impl Monitor {
         let known = state.nodes.entry(node).or_default();
         let lowest = writes.iter().filter_map(|write| write.truncate_from).min();
         known.truncating = known.truncating.into_iter().chain(lowest).min();
+        known.storing.extend(writes.iter().filter_map(|write| write.hard_state));
     }
 
     /// Records that a node's log storage has acknowledged these writes.
@@ -370,6 +386,7 @@ impl Monitor {
             known.disk.write(write);
         }
         known.truncating = None;
+        known.storing.clear();
     }
 
     /// Records that a node's log storage begins a purge, and checks that a snapshot covers it.
@@ -392,12 +409,18 @@ impl Monitor {
     pub(super) fn snapshot_stored(&self, node: NodeId, last: LogId) {
         let mut state = self.lock();
         let known = state.nodes.entry(node).or_default();
+        known.may_lack_snapshot &= last.index <= known.snapshot.index;
         known.snapshot = std::cmp::max_by_key(known.snapshot, last, |id| id.index);
     }
 
     /// Checks that the recovered snapshot is at least as new as the last durable one.
     pub(super) fn snapshot_recovered(&self, node: NodeId, last: Option<LogId>) {
-        let kept = self.lock().nodes.entry(node).or_default().snapshot;
+        let kept = self
+            .lock()
+            .nodes
+            .get(&node)
+            .filter(|it| !it.may_lack_snapshot)
+            .map_or(LogId::ZERO, |it| it.snapshot);
         self.report(ensure(last.unwrap_or_default().index >= kept.index, FLUSHED_IS_KEPT, || {
             format!("n{node} had a durable snapshot that ends at {kept}, but recovered {last:?}")
         }));
@@ -409,7 +432,7 @@ impl NodeState {
     /// Returns whether the recovered log was repaired. A repaired log may lack acknowledged entries.
     fn is_repaired(&self, found: &Kept) -> bool {
         let fence = found.hard_state.fence;
-        fence.is_some() && fence != self.disk.hard_state.fence
+        fence.is_some() && fence != self.disk.hard_state.fence && !self.storing.contains(&found.hard_state)
     }
 
     /// Checks that the recovered log contains all acknowledged data, except for changes by a write or purge
@@ -427,7 +450,8 @@ impl NodeState {
             });
         }
         let purged = found.purged();
-        ensure(purged.index <= self.purging.max(self.disk.purged().index), FLUSHED_IS_KEPT, || {
+        let covered = if self.is_damaged { self.purged() } else { self.disk.purged() };
+        ensure(purged.index <= self.purging.max(covered.index), FLUSHED_IS_KEPT, || {
             format!("n{node} recovered a log that is purged through {purged}, but no purge was requested")
         })?;
         let end = self.truncating.map_or(self.disk.last().index, LogIndex::previous);

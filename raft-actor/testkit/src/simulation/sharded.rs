@@ -21,6 +21,7 @@ mod server;
 mod upgrades;
 
 pub use self::releases::{Releases, ShardedWorkload};
+pub(super) use self::{disks::MonitoredGroups, host::first_failure};
 use super::{Coverage, Failure, Report, Simulation, seeds};
 
 /// A simulation of sharded clusters, from [`Simulation::sharded`]. Cheap to clone.

@@ -4,7 +4,10 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -16,9 +19,10 @@ use crate::memory::{MemoryLog, MemorySnapshots};
 pub use raft_actor::storage::Storages;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
-    runtime::{SharedRuntime, sleep, sleep_until},
+    node::Survey,
+    runtime::{BoxFuture, SharedRuntime, sleep, sleep_until},
     storage::{GroupStorage, LogStorage, Scrubber, SnapshotStorage, StorageError},
-    types::{LogId, LogIndex, NodeId, Time},
+    types::{GroupId, LogId, LogIndex, NodeId, Time},
 };
 
 /// Returns an empty disk for a seed.
@@ -65,6 +69,36 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Ends all faults. Data that they have damaged stays damaged.
     fn end_faults(&self);
+
+    // The other methods serve the mixed simulation.
+
+    /// Selects a stored bit. The result flips it, or returns false if the data is gone by then.
+    #[doc(hidden)]
+    fn select_bit(&self, _chance: u64) -> Option<Box<dyn FnOnce() -> bool>> {
+        None
+    }
+
+    /// Hides the snapshots of a stopped node, or brings them back. Returns whether there are any.
+    #[doc(hidden)]
+    fn mount_snapshots(&self, _is_mounted: bool) -> bool {
+        false
+    }
+
+    /// Runs the storage's repair at startup, and returns what it has done.
+    #[doc(hidden)]
+    fn self_repair(&self, _start: Startup) -> BoxFuture<'static, Result<Option<String>, StorageError>> {
+        Box::pin(async { Ok(None) })
+    }
+}
+
+/// A node that is about to open its disk.
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct Startup {
+    pub node: NodeId,
+    pub survey: Survey,
+    pub has_shards: bool,
+    pub has_database: bool,
 }
 
 /// Faults of a disk.
@@ -289,9 +323,21 @@ pub(super) struct NodeContext {
     pub(super) runtime: SharedRuntime,
     pub(super) speed: DiskSpeed,
     pub(super) monitor: Arc<Monitor>,
+    /// A monitor knows one process per id. When another machine takes the id, only clients check this one.
+    pub(super) is_superseded: Arc<AtomicBool>,
 }
 
 impl NodeContext {
+    pub(super) fn report(&self, event: impl FnOnce(&Arc<Monitor>, NodeId)) {
+        if !self.is_superseded.load(Ordering::Relaxed) {
+            event(&self.monitor, self.node);
+        }
+    }
+
+    pub(super) fn of_group(&self, group: GroupId) -> NodeContext {
+        NodeContext { monitor: self.monitor.of_group(group), ..self.clone() }
+    }
+
     /// Wraps the storages, so that their calls take time and the monitor sees them.
     pub(super) fn watch(&self, Storages { log, snapshots }: Storages) -> Storages {
         Storages {
@@ -325,15 +371,15 @@ impl LogStorage for MonitoredLog {
     async fn recover(&mut self) -> Result<LogState, StorageError> {
         self.context.delay().await;
         let state = self.log.recover().await?;
-        self.context.monitor.log_recovered(self.context.node, &state);
+        self.context.report(|monitor, node| monitor.log_recovered(node, &state));
         Ok(state)
     }
 
     async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
         self.context.delay().await;
-        self.context.monitor.write_began(self.context.node, writes);
+        self.context.report(|monitor, node| monitor.write_began(node, writes));
         self.log.write(writes).await.inspect_err(|error| self.context.note_space(error))?;
-        self.context.monitor.write_acknowledged(self.context.node, writes);
+        self.context.report(|monitor, node| monitor.write_acknowledged(node, writes));
         self.context.delay().await;
         Ok(())
     }
@@ -358,9 +404,9 @@ impl LogStorage for MonitoredLog {
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.context.delay().await;
-        self.context.monitor.purge_began(self.context.node, through);
+        self.context.report(|monitor, node| monitor.purge_began(node, through));
         self.log.purge(through).await?;
-        self.context.monitor.purge_acknowledged(self.context.node, through);
+        self.context.report(|monitor, node| monitor.purge_acknowledged(node, through));
         Ok(())
     }
 }
@@ -380,7 +426,7 @@ impl SnapshotStorage for MonitoredSnapshots {
         self.context.delay().await;
         let found = self.snapshots.recover().await?;
         let last = found.as_ref().map(|snapshot| snapshot.last);
-        self.context.monitor.snapshot_recovered(self.context.node, last);
+        self.context.report(|monitor, node| monitor.snapshot_recovered(node, last));
         Ok(found)
     }
 
@@ -388,7 +434,7 @@ impl SnapshotStorage for MonitoredSnapshots {
         self.context.delay().await;
         let snapshot =
             self.snapshots.write(snapshot, view).await.inspect_err(|error| self.context.note_space(error))?;
-        self.context.monitor.snapshot_stored(self.context.node, snapshot.last);
+        self.context.report(|monitor, node| monitor.snapshot_stored(node, snapshot.last));
         self.context.delay().await;
         Ok(snapshot)
     }
@@ -416,7 +462,7 @@ impl SnapshotStorage for MonitoredSnapshots {
     async fn adopt_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
         self.context.delay().await;
         self.snapshots.adopt_received(snapshot).await?;
-        self.context.monitor.snapshot_stored(self.context.node, snapshot.last);
+        self.context.report(|monitor, node| monitor.snapshot_stored(node, snapshot.last));
         Ok(())
     }
 

@@ -103,7 +103,7 @@ impl<P: Process> Engine<P> {
         let reserved = self.reserve(target)?;
         let (id, sim_node) =
             self.on_machine(reserved.index, |machine| (machine.id, machine.sim_node.clone()));
-        let id = id?;
+        let id = self.host_of(id?);
         self.network.freeze(id);
         sim_node.pause();
         self.sleep(lasts).await;

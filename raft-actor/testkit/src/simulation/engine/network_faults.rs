@@ -68,6 +68,7 @@ impl<P: Process> Engine<P> {
         if cut.is_empty() {
             return None;
         }
+        let cut = Vec::from_iter(cut.iter().map(|(from, to)| (self.host_of(*from), self.host_of(*to))));
         cut.iter().for_each(|(from, to)| self.network.cut(*from, *to));
         self.sleep(lasts).await;
         cut.iter().for_each(|(from, to)| self.network.repair(*from, *to));

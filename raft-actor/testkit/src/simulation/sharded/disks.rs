@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use crate::simulation::{
@@ -86,15 +87,22 @@ impl GroupStorage for Separate {
 }
 
 /// Reports the calls of each group to the monitor of that group.
-pub(super) struct MonitoredGroups(pub(super) Arc<dyn GroupStorage>, pub(super) NodeContext);
+pub(in crate::simulation) struct MonitoredGroups(pub Arc<dyn GroupStorage>, pub NodeContext);
 
 impl GroupStorage for MonitoredGroups {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
-        let context = NodeContext { monitor: self.1.monitor.of_group(group), ..self.1.clone() };
-        Ok(context.watch(self.0.open(group)?))
+        Ok(self.1.of_group(group).watch(self.0.open(group)?))
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         self.0.remove(group)
+    }
+
+    fn damage(&self, group: GroupId) -> Option<u64> {
+        self.0.damage(group)
+    }
+
+    fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
+        self.0.repair(group, unix_time)
     }
 }

@@ -57,17 +57,22 @@ impl<W: ShardedWorkload> Process for Arc<Host<W>> {
     }
 
     async fn stopped(&self) -> Option<String> {
-        let map = self.groups.nodes().remove(&MAP_GROUP)?;
-        loop {
-            let has_ended = timeout(&self.tasks, WATCH_EVERY, map.stopped()).await.is_some();
-            for (group, replica) in self.groups.nodes().into_iter().filter(|(_, it)| it.has_stopped()) {
-                if let Some(reason) = replica.stopped().await {
-                    return Some(format!("group {group}: {reason}"));
-                }
+        first_failure(&self.groups, &self.tasks).await
+    }
+}
+
+/// [`Process::stopped`] for a process with several groups.
+pub(in crate::simulation) async fn first_failure(groups: &Groups, runtime: &dyn Runtime) -> Option<String> {
+    let map = groups.nodes().remove(&MAP_GROUP)?;
+    loop {
+        let has_ended = timeout(runtime, WATCH_EVERY, map.stopped()).await.is_some();
+        for (group, replica) in groups.nodes().into_iter().filter(|(_, it)| it.has_stopped()) {
+            if let Some(reason) = replica.stopped().await {
+                return Some(format!("group {group}: {reason}"));
             }
-            if has_ended {
-                return None;
-            }
+        }
+        if has_ended {
+            return None;
         }
     }
 }

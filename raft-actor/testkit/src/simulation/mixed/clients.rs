@@ -1,0 +1,112 @@
+//! The clients, and the checks of their responses.
+
+use std::{cell::RefCell, slice};
+
+use futures_util::future::join_all;
+
+use super::{
+    NO_HARM,
+    cluster::Cluster,
+    counters::{KEYS, Query},
+    server::Server,
+};
+use crate::{
+    linearizability::revisions_are_in_order,
+    simulation::{Chance, EXACTLY_ONCE, LINEARIZABLE, coverage, engine::Process},
+};
+use raft_actor::{Consistency, WriteError};
+
+const CLIENTS: u64 = 3;
+
+/// The calls for each key. They continue across a restore.
+pub(super) type History = RefCell<[Calls; KEYS as usize]>;
+
+#[derive(Default)]
+pub(super) struct Calls {
+    /// The successful calls, for [`revisions_are_in_order`].
+    responses: Vec<(u64, u64, i64, bool)>,
+    /// The number of writes that were not rejected.
+    writes_max: i64,
+}
+
+impl Cluster<'_> {
+    /// Never returns.
+    pub(super) async fn run_clients(&self, round: u64) {
+        let client = async |number| {
+            let mut chance = Chance::stream(self.seed, "client", round * CLIENTS + number);
+            loop {
+                self.sleep(chance.millis(1, 600)).await;
+                let mut servers = self.servers();
+                servers.extend(self.twin.borrow().clone());
+                let Some(server) = servers.get(chance.below(servers.len() as u64) as usize) else { continue };
+                let key = chance.below(KEYS.into()) as u8;
+                match chance.below(5) {
+                    0 => self.read(server, key, Consistency::Lease).await,
+                    1 => self.read(server, key, Consistency::Linearizable).await,
+                    _ => self.write(server, key, *chance.pick(&[0, 0, 100, 100, 500, 5000])).await,
+                };
+            }
+        };
+        join_all((0..CLIENTS).map(client)).await;
+    }
+
+    async fn write(&self, server: &Server, key: u8, padding: usize) -> bool {
+        let began = self.runtime.now().0;
+        self.history.borrow_mut()[key as usize].writes_max += 1;
+        let result = server.write((key, vec![1; padding].into())).await;
+        let calls = &mut self.history.borrow_mut()[key as usize];
+        self.monitor.note(match result {
+            Ok(revision) => {
+                calls.responses.push((began, self.runtime.now().0, revision, true));
+                coverage::ACKNOWLEDGED
+            }
+            Err(WriteError::Unknown) => coverage::UNKNOWN,
+            Err(_) => {
+                calls.writes_max -= 1;
+                coverage::REJECTED
+            }
+        });
+        result.is_ok()
+    }
+
+    async fn read(&self, server: &Server, key: u8, level: Consistency) -> bool {
+        let began = self.runtime.now().0;
+        let revision = server.read(level, Query { key, deviation: None }).await;
+        let response = revision.map(|revision| (began, self.runtime.now().0, revision, false));
+        self.history.borrow_mut()[key as usize].responses.extend(response);
+        self.monitor.note(if revision.is_some() { coverage::READS } else { coverage::READS_FAILED });
+        revision.is_some()
+    }
+
+    /// Checks that one of these nodes serves a read, and perhaps a write, of every key.
+    pub(super) async fn serves(&self, servers: &[Server], writes: bool) -> Result<(), String> {
+        let server =
+            servers.get(self.runtime.random() as usize % servers.len().max(1)).ok_or("no node runs")?;
+        let check = async |key| {
+            if !self.read(server, key, Consistency::Linearizable).await {
+                return Err(format!("reads fail on node {}", server.id()));
+            }
+            let works = !writes || self.write(server, key, 0).await;
+            works.then_some(()).ok_or_else(|| format!("writes fail on node {}", server.id()))
+        };
+        join_all((0..KEYS).map(check)).await.into_iter().collect()
+    }
+
+    /// Reads every key on every node, and checks all responses so far. A lost write lowers a revision.
+    pub(super) async fn check_data(&self) {
+        for server in &self.servers() {
+            let check = async || self.serves(slice::from_ref(server), false).await;
+            self.expect(NO_HARM, "after all repairs", check).await;
+        }
+        for (key, Calls { responses, writes_max }) in self.history.borrow().iter().enumerate() {
+            if let Err(what) = revisions_are_in_order(responses) {
+                self.monitor.fail(LINEARIZABLE, format!("key {key}: {what}"));
+            }
+            if let Some((.., revision, _)) = responses.iter().find(|it| it.2 > *writes_max) {
+                self.monitor.fail(EXACTLY_ONCE, format!("key {key} is {revision} after {writes_max} writes"));
+            }
+        }
+        // The monitor reports a violation only when it polls again.
+        self.sleep(super::cluster::POLL_INTERVAL).await;
+    }
+}

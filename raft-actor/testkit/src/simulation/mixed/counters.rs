@@ -1,0 +1,54 @@
+//! The application of the mixed simulation. Each response contains the revision of its key.
+
+use std::{cell::Cell, collections::BTreeMap};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use raft_actor::{Position, Queries, Sharded, StateMachine};
+
+pub(super) const KEYS: u8 = 6;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Counters {
+    counts: BTreeMap<u8, i64>,
+    /// Only digests and snapshots show this, so the responses of a diverged replica can still be checked.
+    deviation: Cell<u64>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Query {
+    pub(super) key: u8,
+    /// Changes the state of the replica that responds.
+    pub(super) deviation: Option<u64>,
+}
+
+impl StateMachine for Counters {
+    /// The key to increment, and padding that fills the log.
+    type Command = (u8, Bytes);
+    type Output = i64;
+
+    fn apply(&mut self, _: Position, (key, _): (u8, Bytes)) -> i64 {
+        *self.counts.entry(key).and_modify(|count| *count += 1).or_insert(1)
+    }
+}
+
+impl Queries for Counters {
+    type Query = Query;
+    type Answer = i64;
+
+    fn answer(&self, query: Query) -> i64 {
+        self.deviation.set(query.deviation.unwrap_or(self.deviation.get()));
+        self.counts.get(&query.key).copied().unwrap_or(0)
+    }
+}
+
+impl Sharded for Counters {
+    fn command_key((key, _): &(u8, Bytes)) -> Option<impl AsRef<[u8]>> {
+        Some([*key])
+    }
+
+    fn query_key(query: &Query) -> Option<impl AsRef<[u8]>> {
+        Some([query.key])
+    }
+}

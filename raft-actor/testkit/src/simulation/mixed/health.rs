@@ -1,0 +1,89 @@
+//! Judges replicas by their logs and members. It does not use the product's `Health`, which is under test.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+
+use super::cluster::Cluster;
+use crate::simulation::engine::Process;
+use raft_actor::{GroupId, NodeId, Status, runtime::timeout, status::Comparison, types::Role};
+
+/// The statuses of all replicas that respond.
+pub(super) struct View(pub(super) BTreeMap<(GroupId, NodeId), Status>);
+
+impl View {
+    pub(super) fn leaders(&self) -> BTreeMap<GroupId, &Status> {
+        let mut leaders = Vec::from_iter(self.0.iter().filter(|(_, it)| it.role == Role::Leader));
+        leaders.sort_by_key(|(_, it)| it.term);
+        leaders.into_iter().map(|((group, _), status)| (*group, status)).collect()
+    }
+
+    /// Checks that a replica is a recorded member, and has the leader's log and committed membership.
+    pub(super) fn works(&self, group: GroupId, id: NodeId) -> Result<&Status, String> {
+        let leader = self.leaders().remove(&group).ok_or_else(|| format!("group {group} has no leader"))?;
+        let members = &leader.membership;
+        let problem = match self.0.get(&(group, id)) {
+            None => "does not run",
+            Some(it) if members.incarnation(id) != it.incarnation => "is not recorded",
+            Some(it) if it.fence.is_some() => "is fenced",
+            Some(it) if it.leader != Some(leader.id) || it.is_log_full => "does not follow the leader",
+            Some(it) if it.flushed_index < leader.commit_index => "is behind",
+            Some(it) if it.applied_index < leader.membership_log_id.index => "has not applied the members",
+            Some(_) if members.is_joint() || members.pending_promotions().contains(&id) => "awaits a change",
+            Some(it) => return Ok(it),
+        };
+        Err(format!("node {id} {problem} in group {group}"))
+    }
+
+    /// Returns whether the digests of two replicas show that their states differ.
+    pub(super) fn differ(&self, group: GroupId, nodes: [NodeId; 2]) -> bool {
+        let digests = nodes.into_iter().filter_map(|id| Some((id, &self.0.get(&(group, id))?.digests[..])));
+        Comparison::of(&digests.collect()).divergence.is_some()
+    }
+}
+
+impl Cluster<'_> {
+    pub(super) async fn view(&self) -> View {
+        let replicas = Vec::from_iter(self.running().iter().flat_map(Process::replicas));
+        let statuses = replicas.iter().map(async |replica| {
+            let status = timeout(&*self.runtime, Duration::from_millis(10), replica.status()).await?;
+            (!replica.has_stopped()).then_some(((replica.group(), replica.id()), status))
+        });
+        View(join_all(statuses).await.into_iter().flatten().collect())
+    }
+
+    /// Returns whether the leader decides who votes in this group.
+    pub(super) fn has_spares(&self, group: GroupId) -> bool {
+        self.config.voters > 0 && group == GroupId(0)
+    }
+
+    pub(super) fn groups_of(&self, id: NodeId) -> Vec<GroupId> {
+        self.layout.borrow().iter().filter(|(_, ids)| ids.contains(&id)).map(|(group, _)| *group).collect()
+    }
+
+    /// Checks that these nodes work, and have their votes, in all their groups.
+    pub(super) async fn have_roles(&self, ids: impl IntoIterator<Item = NodeId>) -> Result<(), String> {
+        let view = self.view().await;
+        for id in ids {
+            for group in self.groups_of(id) {
+                if !view.works(group, id)?.membership.is_voter(id) && !self.has_spares(group) {
+                    return Err(format!("node {id} has no vote in group {group}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that group 0 has as many working voters as at the start.
+    pub(super) async fn has_voters(&self) -> Result<(), String> {
+        let view = self.view().await;
+        let votes = |id: &NodeId| view.works(GroupId(0), *id).is_ok_and(|it| it.membership.is_voter(*id));
+        let count = self.ids().into_keys().filter(votes).count() as u64;
+        if count < self.recipe.setup.nodes { Err(format!("only {count} voters work")) } else { Ok(()) }
+    }
+
+    pub(super) async fn is_healthy(&self) -> Result<(), String> {
+        self.have_roles(self.ids().into_keys()).await?;
+        self.has_voters().await
+    }
+}

@@ -1,0 +1,31 @@
+//! A few seeds of the mixed simulation. The example `mixed` runs thousands.
+
+use std::sync::Arc;
+
+use raft_actor_testkit::simulation::{
+    Report,
+    mixed::{self, Pairs},
+};
+use raft_storage_file::simulation::SimulatedStorage;
+
+fn run(seed: u64) -> (Report, Pairs) {
+    mixed::run(seed, |seed| Arc::new(SimulatedStorage::new(seed))).unwrap_or_else(|it| panic!("{it}"))
+}
+
+#[test]
+fn automation_does_no_harm_where_features_and_faults_meet() {
+    let mut pairs = Pairs::default();
+    [1, 10, 22, 36, 48, 83].into_iter().for_each(|seed| pairs.add(&run(seed).1));
+    let met = Vec::from_iter(pairs.counts().into_iter().filter(|it| it.1 > 0).map(|it| it.0));
+    let has_met = |pair: &str| met.iter().any(|it| it == pair);
+    for pair in ["Turns + FullDisks", "Shards + Restore", "Spares + SmallDisk", "SelfRepair + MissingVolume"]
+    {
+        assert!(has_met(pair), "{pair} is not in {met:?}");
+    }
+    assert!(!has_met("Witness + Shards"));
+}
+
+#[test]
+fn a_mixed_run_depends_only_on_its_seed() {
+    assert_eq!(run(1), run(1));
+}
