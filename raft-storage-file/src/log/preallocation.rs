@@ -118,8 +118,9 @@ fn write_zeros(
     // Direct I/O needs memory that starts at a multiple of the block size. An allocation with a given
     // alignment would need unsafe code, so this takes the aligned part of a larger one.
     let block_bytes = BLOCK_BYTES as usize;
-    let memory = vec![0; piece_bytes as usize + block_bytes];
-    let zeros = &memory[memory.as_ptr().align_offset(block_bytes)..][..piece_bytes as usize];
+    let zero_bytes = piece_bytes.min(bytes) as usize;
+    let memory = vec![0; zero_bytes + block_bytes];
+    let zeros = &memory[memory.as_ptr().align_offset(block_bytes)..][..zero_bytes];
     let mut offset = 0;
     while offset < bytes && !control.is_cancelled.load(Ordering::Relaxed) {
         let is_paced = control.is_paced.load(Ordering::Relaxed);
