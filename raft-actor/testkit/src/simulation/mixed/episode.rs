@@ -6,12 +6,12 @@ use futures_util::future::{join, join_all};
 
 use super::{
     NO_HARM,
-    cluster::{Cluster, POLL_INTERVAL, Phase},
+    cluster::{Cluster, Phase},
     during,
     faults::{DISABLING, SHORT},
     ingredients::{FAULTS, Ingredient},
 };
-use crate::simulation::{CONVERGES, Chance, coverage, engine::Process};
+use crate::simulation::{ANSWERS, CONVERGES, Chance, coverage, engine::Process};
 use raft_actor::{GroupId, NodeId, runtime::timeout};
 
 /// Faults begin during this time. It is longer than the five seconds after which a lost disk is repaired.
@@ -38,9 +38,8 @@ impl Cluster<'_> {
         };
         let checks = async {
             self.sleep(FAULTS_TIME).await;
-            while short_faults.get() > 0 {
-                self.sleep(POLL_INTERVAL).await;
-            }
+            let ended = async || (short_faults.get() == 0).then_some(()).ok_or("it does not end".to_owned());
+            self.expect(ANSWERS, "a short fault", ended).await;
             self.sleep(SETTLING_TIME).await;
             self.phase.set(Phase::Lasting);
             self.check_housekeeping().await;

@@ -140,7 +140,7 @@ impl Cluster<'_> {
         self.sleep(lasts + POLL_INTERVAL).await;
         // A fault that keeps the machine for good has stopped or frozen the node.
         let is_gone = || self.hit_by(&[DeadMachine]).contains(&id) || self.ids()[&id] != index;
-        while !is_gone() && self.stop(id, 0).is_none() {
+        while !is_gone() && self.reserve_at(index).map(|_| self.crash(index, 0)).is_none() {
             self.sleep(POLL_INTERVAL).await;
         }
         disk.mount_snapshots(true);
