@@ -10,8 +10,8 @@ pub(crate) struct ExpectedDisk {
     pub(crate) incarnation: u64,
     /// The only addresses at which another disk may respond, and so be repaired.
     pub(super) replaceable_at: Vec<String>,
-    /// A disk that must give way even there.
-    pub(super) excluded: Option<u64>,
+    /// The disks that must give way even there.
+    pub(super) excluded: Vec<u64>,
     /// The addresses that only another disk has announced, each with that disk.
     pub(super) foreign: Vec<(u64, String)>,
 }
@@ -35,7 +35,8 @@ impl ExpectedDisk {
         reported: Option<u64>,
     ) -> Result<(), TransportError> {
         let other = self.disk_at(address, reported).filter(|disk| self.is_other(*disk));
-        if other.is_none() || (other != self.excluded && self.replaceable_at.iter().any(|it| it == address)) {
+        let is_replaceable = || self.replaceable_at.iter().any(|it| it == address);
+        if other.is_none_or(|disk| !self.excluded.contains(&disk) && is_replaceable()) {
             return Ok(());
         }
         let source = "the process there has another data directory than the member".into();

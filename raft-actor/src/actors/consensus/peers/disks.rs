@@ -5,7 +5,7 @@
 //!   join. The leader repairs the disk that replies to it, so this also limits repairs.
 //! * As soon as the member's disk announces itself, another disk loses the connection even there.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{actors::expected_disk::ExpectedDisk, types::Time};
 
@@ -36,7 +36,8 @@ pub(super) struct Disks {
     /// The oldest one first.
     announced: Vec<Announcement>,
     admitted: Option<(String, Time)>,
-    excluded: Option<(u64, Time)>,
+    /// With a single exclusion, two old machines would take the connection in turn.
+    excluded: BTreeMap<u64, Time>,
 }
 
 struct Announcement {
@@ -50,7 +51,7 @@ impl Disks {
     pub(super) fn set_member(&mut self, member: u64, vouched: Option<u64>) -> bool {
         let is_changed = (self.member, self.vouched) != (member, vouched);
         if self.member != member {
-            (self.last_address, self.excluded) = (None, None);
+            (self.last_address, self.excluded) = (None, BTreeMap::new());
         }
         (self.member, self.vouched) = (member, vouched);
         is_changed
@@ -59,7 +60,7 @@ impl Disks {
     /// Returns whether anything has changed.
     pub(super) fn expire(&mut self, in_use: Option<&String>, now: Time) -> bool {
         let admitted = self.admitted.take_if(|(address, until)| *until <= now && Some(&*address) != in_use);
-        self.excluded.take_if(|(_, until)| *until <= now).is_some() || admitted.is_some()
+        self.excluded.extract_if(.., |_, until| *until <= now).count() > 0 || admitted.is_some()
     }
 
     pub(super) fn is_member(&self, disk: u64) -> bool {
@@ -110,7 +111,7 @@ impl Disks {
     }
 
     pub(super) fn exclude(&mut self, disk: u64, now: Time) {
-        self.excluded = Some((disk, now.after(EXCLUDED_FOR)));
+        self.excluded.insert(disk, now.after(EXCLUDED_FOR));
     }
 
     /// `listed` are the addresses from the log and the settings. They can belong to a replaced machine, so
@@ -126,7 +127,7 @@ impl Disks {
         ExpectedDisk {
             incarnation: self.member,
             replaceable_at: own.iter().chain(self.admitted()).chain(vouched).cloned().collect(),
-            excluded: self.excluded.map(|(disk, _)| disk),
+            excluded: self.excluded.keys().copied().collect(),
             foreign: self
                 .announced
                 .iter()
