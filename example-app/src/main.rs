@@ -32,7 +32,7 @@ async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
     // `store/limits.rs` limits the work of each command and read, so a worker thread would only cost time.
     // Without such limits, remove this line: a slow command would delay the heartbeats.
     node.raft.apply_inline = true;
-    let repair = settings.self_repair(false).await?;
+    let repair = settings.repair_files(false).await?;
     // The store has its own encoding and snapshots. Otherwise, `Service::builder` would provide them.
     let service =
         Service::custom(Store::default()).settings(node).storage(settings.open_log()?).start().await?;

@@ -6,7 +6,10 @@ use std::path::PathBuf;
 use raft_actor::{TokioRuntime, backup::BackupReader, storage::StorageError};
 use raft_actor_client::normalize_log_filter;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
-use raft_storage_file::{FileLog, Identity, Options, repair::SelfRepair};
+use raft_storage_file::{
+    FileLog, Identity, Options,
+    repair::{SelfRepair, self_repair},
+};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 use crate::compat;
@@ -109,13 +112,18 @@ impl Settings {
 
     /// With `self_repair`, repairs damaged files and describes the repair. A `Service` does this only if it
     /// opens the files itself.
-    pub async fn self_repair(&self, is_sharded: bool) -> Result<Option<String>, StorageError> {
+    pub async fn repair_files(&self, is_sharded: bool) -> Result<Option<String>, StorageError> {
         if !self.node.raft.self_repair {
             return Ok(None);
         }
         let repair = SelfRepair::new(&self.node.data, self.identity());
         let repair = if is_sharded { repair.with_shards() } else { repair };
         repair.run(&self.node.survey(TokioRuntime::current())).await
+    }
+
+    /// Does only those repairs of [`Settings::repair_files`] that need no leader.
+    pub fn self_repair(&self) -> Option<String> {
+        self.node.raft.self_repair.then(|| self_repair(&self.node.data, self.identity()))?
     }
 
     /// Opens the log, with files of `segment_bytes`.

@@ -14,7 +14,7 @@ use raft_net_http::{Endpoint, run};
 use raft_storage_file::FileSnapshots;
 
 pub(crate) async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
-    let repair = settings.self_repair(false).await?;
+    let repair = settings.repair_files(false).await?;
     let builder =
         settings.node.configure(Node::witness(settings.node.node_id))?.storage(settings.open_log()?);
     let builder =

@@ -18,7 +18,7 @@ pub async fn serve(
     initial_groups: u32,
     shards: u32,
 ) -> Result<ExitCode, Box<dyn Error>> {
-    let repair = settings.self_repair(true).await?;
+    let repair = settings.repair_files(true).await?;
     let options = Options::default().with_segment_bytes(settings.segment_bytes);
     let storage = SharedGroupStorage::new(&settings.node.data, settings.identity()).with_options(options);
     let builder = CustomShardedService::<Store>::custom().settings(settings.node.clone()).storage(storage);
