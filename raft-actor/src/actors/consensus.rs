@@ -213,9 +213,7 @@ impl Consensus {
             ToConsensus::Digest { time, reply } => reports.digests.request(time, reply, now),
             // The caller may have stopped waiting. That is not an error.
             ToConsensus::Status(reply) => drop(reply.send(self.status(now))),
-            ToConsensus::Meters(reply) => {
-                _ = reply.send(Meters { unreachable: peers.unreachable(), ..reports.metering.meters.clone() })
-            }
+            ToConsensus::Meters(reply) => drop(reply.send(self.meters())),
             ToConsensus::Subscribe(subscriber) => {
                 let (status, unreachable) = (self.status(now), self.peers.unreachable());
                 self.reports.events.subscribe(subscriber, status, unreachable, now, &self.raft);
@@ -467,6 +465,10 @@ impl Consensus {
             self.step(now);
         }
         self.shutdown.finish_transfer(&self.raft, &mut self.peers, now);
+    }
+
+    fn meters(&self) -> Meters {
+        Meters { unreachable: self.peers.unreachable(), ..self.reports.metering.meters.clone() }
     }
 
     /// Returns the status of the core, with the problems that only this actor knows.
