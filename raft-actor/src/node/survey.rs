@@ -158,8 +158,11 @@ impl Survey {
     }
 
     /// Returns whether the group has a current leader that does not continue from the backup with `genesis`.
+    /// It must have recorded an earlier disk of this node. Empty nodes can form a cluster by mistake.
     pub async fn is_superseded(&self, group: GroupId, genesis: u64) -> bool {
-        self.ask().await.leader(group).is_some_and(|it| !is_same_backup(it.membership.genesis(), genesis))
+        let responses = self.ask().await;
+        let members = responses.leader(group).map(|leader| &leader.membership);
+        members.is_some_and(|it| it.incarnation(self.node) != 0 && !is_same_backup(it.genesis(), genesis))
     }
 }
 

@@ -149,7 +149,7 @@ async fn a_node_waits_for_snapshots_whose_directory_is_missing_or_unreadable() {
     let (snapshots, moved) = (data.path().join("snapshots"), volume.path().join("snapshots"));
     fs::rename(&snapshots, &moved).unwrap();
     let error = start().await.err().unwrap().to_string();
-    assert!(error.contains("waits for a current leader"), "{error}");
+    assert!(error.contains("has no snapshot"), "{error}");
     // A loop is unreadable even for root.
     symlink(&snapshots, &snapshots).unwrap();
     let error = start().await.err().unwrap().to_string();

@@ -312,6 +312,14 @@ impl GroupStorage for SharedGroupStorage {
         let Some(LostSnapshot { member, damaged, has_gap }) = self.lost_snapshot(group)? else {
             return Ok(());
         };
+        let folder = self.layout.snapshots(group);
+        if snapshots_in(&*self.disk(), &folder)?.is_empty() {
+            return Err(StorageError::Waiting(format!(
+                "{} has no snapshot; mount its volume; if the files are lost and the other voters are a \
+                 quorum, empty the data directory",
+                folder.display()
+            )));
+        }
         let mut repaired = self.repaired.lock().unwrap_or_else(PoisonError::into_inner);
         if repaired.is_empty() || repaired.contains(&group) {
             repair_limit::record(&*self.disk(), self.layout.folder(), unix_time)?;

@@ -249,9 +249,7 @@ impl Cluster {
     pub(super) async fn back_up(&self, file: &Path) {
         let (id, consistency, mut bytes) = (ClusterId(1), Consistency::Linearizable, Vec::new());
         match &self.processes[&1] {
-            Process::Plain(node) => {
-                _ = node.backup(consistency).await.unwrap().write_to(id, &mut bytes).unwrap()
-            }
+            Process::Plain(node) => node.backup(consistency).await.unwrap().write_to(id, &mut bytes).unwrap(),
             Process::Sharded(_, node) => {
                 let mut backup = node.backup(id, consistency).await.unwrap();
                 while let Some(piece) = backup.next_piece().await.unwrap() {

@@ -35,7 +35,7 @@ fn all_nodes_keep_their_data_if_they_start_before_a_volume_is_mounted() {
         cluster.stop(&ALL);
         let shared = cluster.is_sharded.then_some(("wal", "has no log"));
         for (directory, reason) in
-            [("snapshots", NO_LEADER), ("raft", "has no log")].into_iter().chain(shared)
+            [("snapshots", "has no snapshot"), ("raft", "has no log")].into_iter().chain(shared)
         {
             for id in ALL {
                 let mounted = cluster.disks[&id].crash(Unflushed::Kept);
@@ -50,10 +50,9 @@ fn all_nodes_keep_their_data_if_they_start_before_a_volume_is_mounted() {
 }
 
 #[test]
-fn a_damaged_missing_or_unreadable_file_heals_only_once_a_leader_responds() {
-    let faults: [fn(&Cluster); 3] = [
+fn a_damaged_or_unreadable_file_heals_only_once_a_leader_responds() {
+    let faults: [fn(&Cluster); 2] = [
         |cluster| cluster.damage_snapshot(3, 0),
-        |cluster| cluster.unmount(3, 0, "snapshots"),
         |cluster| {
             let files = cluster.files(3, 0, if cluster.is_sharded { "wal" } else { "raft" });
             let segment = files.iter().rfind(|it| it.extension().is_some_and(|it| it == "seg"));
@@ -104,7 +103,7 @@ fn nodes_with_damage_in_different_groups_do_not_wait_for_each_other() {
         cluster.compact().await;
         cluster.stop(&ALL);
         cluster.damage_snapshot(1, 1);
-        cluster.unmount(2, 2, "snapshots");
+        cluster.damage_snapshot(2, 2);
         cluster.damage_snapshot(3, 0);
         for _ in 0..2 {
             cluster.start(&ALL).await;
@@ -134,5 +133,22 @@ fn a_data_group_without_a_leader_keeps_its_log_and_starts_when_its_volume_return
             }
         }
         cluster.assert_heals().await;
+    });
+}
+
+#[test]
+fn a_node_waits_for_its_snapshot_volume_even_if_a_leader_responds() {
+    plain_and_sharded(async |cluster| {
+        cluster.compact().await;
+        if cluster.is_sharded {
+            cluster.stop(&[3]);
+            cluster.unmount(3, 1, "snapshots");
+            cluster.start(&[3]).await;
+            cluster.sleep(20).await;
+            assert!(cluster.replicas(3).into_keys().eq([0, 2].map(GroupId)));
+        }
+        cluster.stop(&[3]);
+        cluster.unmount(3, 0, "snapshots");
+        cluster.assert_waits(3, "has no snapshot").await;
     });
 }

@@ -70,6 +70,9 @@ fn a_node_does_not_restore_next_to_a_cluster_that_was_never_restored() {
         cluster.back_up(file.path()).await;
         cluster.restore = Some(file.path().into());
         cluster.assert_lost_disk_heals(3).await;
+        cluster.stop(&ALL);
+        cluster.start(&ALL).await;
+        cluster.assert_heals().await;
     });
 }
 
@@ -129,5 +132,23 @@ fn a_deliberate_restore_works_with_a_late_node_that_still_runs_with_its_old_data
         cluster.wipe(&[3]);
         cluster.start(&[3]).await;
         cluster.assert_heals().await;
+    });
+}
+
+#[test]
+fn a_restored_node_keeps_its_state_beside_a_cluster_of_empty_nodes() {
+    plain_and_sharded(async |cluster| {
+        let _file = cluster.prepare_restore().await;
+        cluster.wipe(&ALL);
+        cluster.start(&[1]).await;
+        let restored = cluster.replicas(1)[&GroupId(0)].status().await.membership;
+        cluster.stop(&[1]);
+        let restore = cluster.restore.take();
+        cluster.start(&[2, 3]).await;
+        cluster.sleep(10).await;
+        cluster.restore = restore;
+        cluster.start(&[1]).await;
+        cluster.sleep(10).await;
+        assert_eq!(cluster.replicas(1)[&GroupId(0)].status().await.membership, restored);
     });
 }

@@ -57,8 +57,15 @@ impl ExistingCluster {
                     .to_owned(),
             )));
         }
+        let may_have_joined = stored.members().is_some_and(|members| members.is_changed());
         match restoration.store(stored, runtime).await {
-            // A node that has skipped the restore has other data than the backup.
+            // A node that has skipped the restore has other data than the backup. It must start without a
+            // leader, because all nodes can be in that situation.
+            Err(StartError::Backup { .. }) if may_have_joined => {
+                self.report_skip(&file, "keeps the data that it already has");
+                Ok(false)
+            }
+            // Its log may still end before the change that has added it.
             Err(error @ StartError::Backup { .. }) => {
                 let responses = self.survey.ask_until(|it| it.leader(self.group).is_some()).await;
                 responses.leader(self.group).filter(|it| it.membership.genesis() == genesis).ok_or(error)?;

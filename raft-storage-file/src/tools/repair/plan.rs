@@ -80,6 +80,7 @@ impl Directory {
             return Err(waiting(problem));
         }
         self.check_log_exists(&report)?;
+        self.check_snapshot_exists(&report)?;
         match (report.verdict(), failures.open.get()) {
             (Verdict::Damaged { .. } | Verdict::Unknown { .. }, Some(problem)) => Err(waiting(problem)),
             (Verdict::Unknown { .. }, _) => failures.read.get().map_or(Ok(None), |it| Err(waiting(it))),
@@ -111,6 +112,21 @@ impl Directory {
             true => Ok(()),
             false => Err(waiting(&format!("there are snapshots, but {} has no log", log.display()))),
         }
+    }
+
+    /// Keeps the node from receiving a snapshot into an empty mount point. It would look healthy, so a
+    /// rolling restart would empty the logs of all nodes.
+    fn check_snapshot_exists(&self, report: &Report) -> Result<(), StorageError> {
+        let log = self.main_log();
+        let folder = log.with_file_name("snapshots");
+        let content =
+            report.logs.iter().find(|it| it.folder == log && log != self.path).and_then(|it| it.content);
+        let mut files = report.snapshots.iter().filter(|it| it.verdict != Verdict::Unfinished);
+        let has_snapshot = files.any(|it| !self.is_sharded || it.file.starts_with(&folder));
+        if !has_snapshot && content.is_some_and(|it| it.purged.index > LogIndex(0)) {
+            return Err(waiting(&format!("the log is compacted, but {} has no snapshot", folder.display())));
+        }
+        Ok(())
     }
 
     /// Returns this node's snapshots next to a log, if their headers are readable.
