@@ -19,13 +19,17 @@ fn assert_reports_the_repair(operator: Operator) {
 }
 
 /// Damages the log of a node that restarts.
-pub(crate) fn damaged(mut settings: Settings, log: &str) -> Settings {
+pub(crate) fn damaged(settings: Settings, log: &str) -> Settings {
+    with_damaged_blocks(settings, log, 1)
+}
+
+fn with_damaged_blocks(mut settings: Settings, log: &str, count: usize) -> Settings {
     for file in fs::read_dir(settings.data.join(log).join("log")).into_iter().flatten() {
         let file = file.unwrap().path();
         if file.extension().is_some_and(|it| it == "seg") {
             let mut bytes = fs::read(&file).unwrap();
             let blocks = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 4096;
-            bytes[(blocks - 5) * 4096 + 20] ^= 1;
+            (0..count).for_each(|number| bytes[(blocks - 5 - number) * 4096 + 20] ^= 1);
             fs::write(&file, bytes).unwrap();
         }
     }
@@ -130,7 +134,8 @@ async fn without_a_survey_only_a_repair_that_loses_nothing_takes_place() {
 
     let record = settings.data.join(".self-repair");
     fs::remove_file(&record).unwrap();
-    assert_eq!(self_repair(&damaged(settings, "raft").data, identity), None);
+    // A single block can be a frame without entries.
+    assert_eq!(self_repair(&with_damaged_blocks(settings, "raft", 5).data, identity), None);
     assert!(!record.exists());
 }
 
