@@ -214,7 +214,11 @@ impl SharedGroupStorage {
         let (disk, layout): (Arc<dyn Disk>, Layout) = (self.disk(), Layout::of(&self.layout.log(group)));
         if Meta::peek(&*disk, &layout).is_none() {
             self.check_mounted(&log, group)?;
-            if snapshots_in(&*disk, &self.layout.snapshots(group)).is_ok_and(|files| !files.is_empty()) {
+            // A log with a damaged META has other advice.
+            let is_empty = disk.list(layout.folder()).unwrap_or_default().iter().all(|it| is_foreign(it));
+            if is_empty
+                && snapshots_in(&*disk, &self.layout.snapshots(group)).is_ok_and(|files| !files.is_empty())
+            {
                 return Err(StorageError::Refused(format!(
                     "group {group} has a snapshot, but {} has no log; mount its volume or move the files \
                      back; to give up this replica, also move its snapshots away",
