@@ -56,16 +56,21 @@ fn last_file(directory: &Path, extension: &str) -> PathBuf {
 }
 
 fn used_blocks(file: &Path) -> usize {
-    fs::read(file).unwrap().iter().rposition(|byte| *byte != 0).unwrap() / 4096
+    fs::read(file).unwrap().iter().rposition(|byte| *byte != 0).unwrap_or(0) / 4096
 }
 
 /// Kills a node, and flips bits in its log, between entries that `write` adds. The memberships come before
 /// those, and stay readable. Some frames have no entries, so this damages several blocks. Returns the file
 /// with its new content.
 fn damage_log(cluster: &mut Cluster, node: usize, log: &str, write: fn(&Cluster)) -> (PathBuf, Vec<u8>) {
-    let file = last_file(&cluster.data(node).join(log).join("log"), "seg");
-    let first = used_blocks(&file) + 5;
+    let directory = cluster.data(node).join(log).join("log");
+    let (mut file, mut first) = (PathBuf::new(), 0);
     wait_until(TIMEOUT, "a longer log", || {
+        // The log may have begun its next segment.
+        let last = last_file(&directory, "seg");
+        if last != file {
+            (first, file) = (used_blocks(&last) + 5, last);
+        }
         write(cluster);
         used_blocks(&file) >= first + 12
     });
