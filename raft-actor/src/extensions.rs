@@ -1,8 +1,8 @@
 //! The one place for additions to messages and to the membership, whose released layouts can't grow.
 //!
-//! A tag stands for one type in one encoding, for good. To change an encoding, take a new tag. A node ignores
-//! a tag that it does not know, and keeps it in a membership. But it refuses a membership with an unknown odd
-//! tag, so choose an odd one for a fact that changes the meaning of the log.
+//! Each value has a numeric tag. The type and the encoding of a tag never change, so a new encoding needs a
+//! new tag. A node ignores an unknown tag, and keeps it in a membership. But it refuses a membership with an
+//! unknown odd tag, so choose an odd one for a fact that changes the meaning of the log.
 
 use std::collections::BTreeMap;
 
