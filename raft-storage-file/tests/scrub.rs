@@ -202,9 +202,8 @@ fn a_node_that_cannot_replace_a_file_on_a_full_disk_warns_until_it_can() {
             assert!(warning.contains(part), "{warning}");
         }
         disk.set_bytes_max(None);
-        sleep(&runtime, SECOND * 2).await;
-        assert!(!node.status().await.storage_warning.unwrap().contains("next segment"));
-        sleep(&runtime, SECOND * 300).await;
+        sleep(&runtime, SECOND * 10).await;
+        assert_eq!(node.status().await.storage_warning, None);
         assert_heals(&runtime, &machines, node).await;
     });
 }

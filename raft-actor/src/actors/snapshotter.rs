@@ -124,8 +124,8 @@ impl Snapshotter {
                 Err(error) if is_optional => {
                     tracing::error!(
                         "cannot write a snapshot for another node, or to replace damaged data ({error}); \
-                         this node continues, and tries again in a few minutes; if the disk is full, free \
-                         some space"
+                         this node continues, and tries again in a few minutes, or when the disk has more \
+                         free space"
                     );
                     consensus.send(Input::FullSnapshotFailed.into());
                 }

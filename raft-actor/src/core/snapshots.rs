@@ -173,6 +173,7 @@ impl Raft {
     pub(super) fn snapshot_taken(&mut self, snapshot: SnapshotMeta) {
         self.snapshots.is_taking = false;
         self.snapshots.is_unsupported = false;
+        self.space.has_failed_optional &= self.now < self.snapshots.full_refused_until;
         self.snapshots.failure.take_if(|failure| !(failure.is_full && snapshot.without_state));
         self.keep_latest(snapshot);
         self.limit_trailing_bytes();

@@ -37,6 +37,8 @@ pub(super) struct Space {
     pub(super) is_short: bool,
     /// Whether the last snapshot from the leader did not fit.
     has_refused_snapshot: bool,
+    /// Whether the last snapshot for a peer, or to replace damaged data, has failed.
+    pub(super) has_failed_optional: bool,
     /// The most free space with which a snapshot has failed, and whether the next report still counts.
     failed_with: u64,
     has_just_failed: bool,
@@ -135,7 +137,18 @@ impl Raft {
 
     /// Returns whether a snapshot waits for its next attempt, because it did not fit.
     fn awaits_space(&self) -> bool {
-        self.snapshot_lacks_space() || (self.space.has_refused_snapshot && self.snapshots.failures > 0)
+        self.snapshot_lacks_space()
+            || (self.space.has_failed_optional && self.now < self.snapshots.full_refused_until)
+            || (self.space.has_refused_snapshot && self.snapshots.failures > 0)
+    }
+
+    /// The pause after this failure is long, so more free space must end it.
+    pub(super) fn optional_snapshot_failed(&mut self) {
+        if !std::mem::replace(&mut self.space.has_failed_optional, true) {
+            self.space.failed_with = 0;
+        }
+        self.space.has_just_failed = true;
+        self.full_snapshot_failed();
     }
 
     /// Called before a failure for lack of space is recorded.

@@ -102,7 +102,7 @@ impl Raft {
             Input::Purged { through } => self.log_purged(through),
             Input::SnapshotRestored { id } => self.snapshot_restored(id),
             Input::SnapshotRejected { id } => self.snapshot_rejected(id),
-            Input::FullSnapshotFailed => self.full_snapshot_failed(),
+            Input::FullSnapshotFailed => self.optional_snapshot_failed(),
             Input::ApplyBlocked { since } => self.applying.blocked_since = Some(since),
             Input::ApplyResumed => self.apply_resumed(),
             Input::SnapshotDamaged => self.snapshot_damaged(),

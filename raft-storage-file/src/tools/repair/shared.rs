@@ -97,8 +97,11 @@ pub(super) fn rewrite(
         // The records of a removed or converted group can outlive it.
         let exists = member.is_some() || (without_meta.contains(&key.group) && !hard_state.is_retired());
         if exists && (hard_state != replica.state.hard_state || is_fenced(hard_state)) {
-            let is_new = !remains.has_state() || !has_entries;
-            losses.push(snapshots.loss(&data.group(key.group), kept, last, is_new));
+            let members = replica.memberships.last_key_value().map(|(index, (_, it))| (*index, it));
+            // A replica that has only just started has no entries, and so no members.
+            let is_new = last == LogIndex(0) && snapshots.covered() == LogId::ZERO && members.is_none();
+            let is_replicated = is_new || snapshots.has_other_quorum(node, members);
+            losses.push(snapshots.loss(&data.group(key.group), kept, last, is_replicated));
             done.hard_state = hard_state;
         }
         if snapshots.lack(purged) {

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use raft_actor::{
     entry::SnapshotMeta,
+    membership::Membership,
     storage::StorageError,
-    types::{HardState, LogId, LogIndex},
+    types::{HardState, LogId, LogIndex, NodeId},
 };
 
 use super::{Loss, is_fenced, refuse};
@@ -20,6 +21,8 @@ pub(super) struct Snapshots {
     /// The newest intact snapshot.
     pub(super) newest: Option<SnapshotMeta>,
     pub(super) damaged: Vec<PathBuf>,
+    /// The newest snapshot with an intact header.
+    described: Option<SnapshotMeta>,
     /// Whether these are all snapshots of the log. A program can keep them where the tool does not look.
     are_all: bool,
 }
@@ -36,6 +39,8 @@ impl Snapshots {
         let mut found = Snapshots::default();
         for path in files.iter().filter(|path| path.extension().is_some_and(|it| it == "snap")) {
             let file = SnapshotFile::open(disk, path, None);
+            let headers = found.described.take().into_iter().chain(file.iter().map(|it| it.snapshot.clone()));
+            found.described = headers.max_by_key(|it| it.last.index);
             match file.and_then(|file| file.verify().map(|()| file.snapshot)) {
                 Ok(snapshot) if snapshot.last.index < found.covered().index => {}
                 Ok(snapshot) => found.newest = Some(snapshot),
@@ -44,11 +49,6 @@ impl Snapshots {
             }
         }
         Ok(found)
-    }
-
-    /// Describes a log that has no other snapshots than these, and can use none of them.
-    pub(super) fn unusable(files: Vec<PathBuf>) -> Snapshots {
-        Snapshots { newest: None, damaged: files, are_all: true }
     }
 
     /// Adds the knowledge that `log` has no other snapshots, if its usual directory for them exists.
@@ -101,15 +101,25 @@ impl Snapshots {
         if applied > kept.last.max(self.covered()) { last.max(applied.index) } else { last }
     }
 
+    /// Returns whether the other voters of `node` can elect a leader. `logged` is the last readable
+    /// membership in its log.
+    pub(super) fn has_other_quorum(&self, node: NodeId, logged: Option<(LogIndex, &Membership)>) -> bool {
+        let of_snapshot = self.described.as_ref().map(|it| (it.last.index, &*it.membership));
+        of_snapshot.into_iter().chain(logged).max_by_key(|(index, _)| *index).is_some_and(|(_, members)| {
+            members.has_quorum(|it| it != node)
+                && members.nodes().any(|it| it != node && members.can_lead(it))
+        })
+    }
+
     /// Describes the loss of a log in `folder`, which had the entries up to `last` or more.
-    pub(super) fn loss(&self, folder: &Path, kept: Kept, last: LogIndex, is_new: bool) -> Loss {
+    pub(super) fn loss(&self, folder: &Path, kept: Kept, last: LogIndex, is_replicated: bool) -> Loss {
         let kept = kept.last.index.max(self.covered().index);
-        Loss { folder: folder.to_owned(), kept, last_known: last.max(kept), is_new }
+        Loss { folder: folder.to_owned(), kept, last_known: last.max(kept), is_replicated }
     }
 
     /// Describes the loss of an intact log that ends with `last`, if it has a fence already. A repair adds
     /// nothing to that loss.
     pub(super) fn earlier_loss(&self, folder: &Path, hard_state: HardState, last: LogId) -> Option<Loss> {
-        is_fenced(hard_state).then(|| self.loss(folder, Kept { purged: last, last }, last.index, false))
+        is_fenced(hard_state).then(|| self.loss(folder, Kept { purged: last, last }, last.index, true))
     }
 }
