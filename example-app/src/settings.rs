@@ -121,7 +121,7 @@ impl Settings {
         repair.run(&self.node.survey(TokioRuntime::current())).await
     }
 
-    /// Does only those repairs of [`Settings::repair_files`] that need no leader.
+    /// Repairs damaged files without asking a leader. Prefer [`Settings::repair_files`].
     pub fn self_repair(&self) -> Option<String> {
         self.node.raft.self_repair.then(|| self_repair(&self.node.data, self.identity()))?
     }

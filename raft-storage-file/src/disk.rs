@@ -93,6 +93,16 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
         let _ = (path, unix_time);
         Ok(())
     }
+    /// Returns the number that [`Disk::set_mark`] has attached to a directory. With the default, 0, a deleted
+    /// snapshot looks like an unmounted volume, and needs an operator.
+    fn mark(&self, folder: &Path) -> u64 {
+        let _ = folder;
+        0
+    }
+    /// Attaches a number to a directory itself, so that it outlives the files in it. A disk may lose it.
+    fn set_mark(&self, folder: &Path, mark: u64) {
+        let _ = (folder, mark);
+    }
 }
 
 /// An open file.
@@ -129,6 +139,9 @@ pub enum Lock {
 /// The file system of this machine. New files and directories are private to their owner.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
+
+#[cfg(any(target_os = "linux", target_os = "macos"))]
+const MARK: &str = "user.raft-actor.mark";
 
 impl Disk for RealDisk {
     fn create_folder(&self, folder: &Path) -> io::Result<()> {
@@ -204,6 +217,18 @@ impl Disk for RealDisk {
         // Some file systems report no size at all.
         let space = rustix::fs::statvfs(folder).ok().filter(|space| space.f_blocks > 0)?;
         Some(space.f_bavail.saturating_mul(space.f_frsize))
+    }
+
+    #[cfg(any(target_os = "linux", target_os = "macos"))]
+    fn mark(&self, folder: &Path) -> u64 {
+        let mut bytes = [0; 8];
+        rustix::fs::getxattr(folder, MARK, &mut bytes[..]).map_or(0, |_| u64::from_le_bytes(bytes))
+    }
+
+    #[cfg(any(target_os = "linux", target_os = "macos"))]
+    fn set_mark(&self, folder: &Path, mark: u64) {
+        // Some file systems have no extended attributes.
+        let _ = rustix::fs::setxattr(folder, MARK, &mark.to_le_bytes(), rustix::fs::XattrFlags::empty());
     }
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {

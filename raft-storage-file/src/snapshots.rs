@@ -199,6 +199,12 @@ impl SnapshotStorage for FileSnapshots {
     }
 }
 
+/// Returns whether this very directory has held a snapshot that covers `index`. The empty mount point of its
+/// volume has not.
+pub(crate) fn has_covered(disk: &dyn Disk, folder: &Path, index: LogIndex) -> bool {
+    disk.mark(folder) >= index.0
+}
+
 fn no_such(id: u64) -> StorageError {
     StorageError::Contract(format!("snapshot {id:016x} does not exist"))
 }

@@ -201,7 +201,13 @@ impl Replicas {
             started => return started,
         };
         let damage = on_worker(router.runtime(), "storage", move || storage.damage(id)).await;
-        let incarnation = damage.flatten().ok_or(error)?;
+        let incarnation = damage.flatten().ok_or_else(|| match error {
+            // A missing volume or a wrong permission can hit all nodes, and can end while they run.
+            StartError::Storage(error @ (StorageError::Refused(_) | StorageError::Io { .. })) => {
+                StorageError::Waiting(error.to_string()).into()
+            }
+            error => error,
+        })?;
         let problem = format!("a file of group {id} is damaged or missing");
         let replica = StoredReplica { group: id, incarnation, contents: ReplicaContents::History };
         let survey = router.groups.survey(&router.config).with_members(addresses.clone());

@@ -114,7 +114,7 @@ async fn a_file_of_the_application_is_no_damaged_snapshot() {
 }
 
 #[tokio::test]
-async fn without_a_survey_only_a_repair_that_loses_nothing_takes_place() {
+async fn without_a_survey_a_damaged_file_is_repaired_but_a_missing_one_is_not() {
     let mut cluster = Cluster::start(async |settings| {
         let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
         tokio::spawn(raft.clone().serve(|_| {}));
@@ -134,9 +134,50 @@ async fn without_a_survey_only_a_repair_that_loses_nothing_takes_place() {
 
     let record = settings.data.join(".self-repair");
     fs::remove_file(&record).unwrap();
-    // A single block can be a frame without entries.
-    assert_eq!(self_repair(&with_damaged_blocks(settings, "raft", 5).data, identity), None);
+    let (vote, moved) = (settings.data.join("raft/HARDSTATE"), settings.data.join("moved"));
+    fs::rename(&vote, &moved).unwrap();
+    assert_eq!(self_repair(&settings.data, identity), None);
     assert!(!record.exists());
+
+    fs::rename(moved, vote).unwrap();
+    // A single block can be a frame without entries.
+    let repair = self_repair(&with_damaged_blocks(settings, "raft", 5).data, identity);
+    assert!(repair.unwrap().ends_with("the leader sends what is lost"));
+}
+
+#[tokio::test]
+async fn a_sharded_node_waits_for_the_volume_of_a_group() {
+    let (data, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut settings = patient(settings(data.path(), &[("address", "127.0.0.1:7001")]));
+    settings.raft.self_repair = true;
+    let start = || {
+        ShardedService::<Counters>::builder().settings(settings.clone()).initial_groups(2).shards(2).start()
+    };
+    let raft = start().await.unwrap();
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    for key in keys {
+        raft.write(add(key, 1)).await.unwrap();
+    }
+    raft.groups().shutdown().await;
+    drop(raft);
+    for group in ["group0", "group1"] {
+        fs::rename(data.path().join(group), volume.path().join(group)).unwrap();
+        fs::create_dir(data.path().join(group)).unwrap();
+    }
+    let mount = |group| fs::rename(volume.path().join(group), data.path().join(group)).unwrap();
+    let error = start().await.err().unwrap().to_string();
+    assert!(error.contains("waits for its files"), "{error}");
+
+    mount("group0");
+    let raft = start().await.unwrap();
+    let runs = |group| raft.groups().nodes().contains_key(&GroupId(group));
+    wait_for(TIMEOUT, "group 2", || runs(2).then_some(()));
+    mount("group1");
+    wait_for(TIMEOUT, "group 1", || runs(1).then_some(()));
+    for key in keys {
+        assert_eq!(raft.write(add(key, 1)).await.unwrap(), 2);
+    }
+    raft.groups().shutdown().await;
 }
 
 #[tokio::test]

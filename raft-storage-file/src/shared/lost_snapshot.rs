@@ -20,8 +20,8 @@ pub(super) fn snapshots_in(disk: &dyn Disk, folder: &Path) -> Result<Vec<PathBuf
 pub(super) struct LostSnapshot {
     pub(super) member: Member,
     pub(super) damaged: Vec<PathBuf>,
-    /// Whether the log starts after the newest intact snapshot.
-    pub(super) has_gap: bool,
+    /// The last purged entry, if no intact snapshot covers it.
+    pub(super) gap: Option<LogIndex>,
 }
 
 impl LostSnapshot {
@@ -39,8 +39,8 @@ impl LostSnapshot {
                 Err(error) => return Err(error),
             }
         }
-        let has_gap = covered < purged;
-        Ok((has_gap || !damaged.is_empty()).then_some(LostSnapshot { member, damaged, has_gap }))
+        let gap = (covered < purged).then_some(purged);
+        Ok((gap.is_some() || !damaged.is_empty()).then_some(LostSnapshot { member, damaged, gap }))
     }
 }
 

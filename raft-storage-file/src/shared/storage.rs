@@ -1,7 +1,6 @@
 //! The files of several Raft groups that share one log.
 
 use std::{
-    collections::BTreeSet,
     fmt, io,
     path::{Path, PathBuf},
     sync::{
@@ -36,6 +35,7 @@ use crate::{
     log::aside::put_aside,
     removal::remove_folder,
     repair_limit,
+    snapshots::has_covered,
 };
 
 /// Stores the logs of all groups of a node in one shared log, in the directory `wal`. One flush covers the
@@ -60,8 +60,6 @@ pub struct SharedGroupStorage {
     /// With a simulator, the storage starts no thread.
     simulator: Option<SharedRuntime>,
     opened: Arc<Mutex<Option<Opened>>>,
-    /// The groups that this process has repaired. Together, they count as one attempt.
-    repaired: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 
 struct Opened {
@@ -82,7 +80,6 @@ impl SharedGroupStorage {
             disk: None,
             simulator: None,
             opened: Arc::default(),
-            repaired: Arc::default(),
         }
     }
 
@@ -313,23 +310,24 @@ impl GroupStorage for SharedGroupStorage {
     }
 
     fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
-        let Some(LostSnapshot { member, damaged, has_gap }) = self.lost_snapshot(group)? else {
+        let Some(LostSnapshot { member, damaged, gap }) = self.lost_snapshot(group)? else {
             return Ok(());
         };
         let folder = self.layout.snapshots(group);
-        if snapshots_in(&*self.disk(), &folder)?.is_empty() {
+        let is_unmounted = |purged| !has_covered(&*self.disk(), &folder, purged);
+        if gap.is_some_and(is_unmounted) && snapshots_in(&*self.disk(), &folder)?.is_empty() {
             return Err(StorageError::Waiting(format!(
                 "{} has no snapshot; mount its volume; if the files are lost and the other voters are a \
                  quorum, empty the data directory",
                 folder.display()
             )));
         }
-        let mut repaired = self.repaired.lock().unwrap_or_else(PoisonError::into_inner);
-        if repaired.is_empty() || repaired.contains(&group) {
-            repair_limit::record(&*self.disk(), self.layout.folder(), unix_time)?;
+        {
+            // Several groups start at once.
+            let _one_at_a_time = self.opened();
+            repair_limit::record(&*self.disk(), self.layout.folder(), Some(group), unix_time)?;
         }
-        repaired.insert(group);
-        if has_gap {
+        if gap.is_some() {
             self.shared_log()?.0.link().with(move |shared| shared.empty_group(&member))?;
         }
         damaged.iter().try_for_each(|file| put_aside(&*self.disk(), file).map(drop))

@@ -44,6 +44,7 @@ impl Folder {
             return Ok(());
         }
         condition.newest = Some(snapshot.clone());
+        self.disk.set_mark(&self.path, snapshot.last.index.0);
         let own = self.path.join(name_of(snapshot));
         for path in std::mem::take(&mut condition.damaged).keys().filter(|path| **path != own) {
             remove_file(&*self.disk, path)?;

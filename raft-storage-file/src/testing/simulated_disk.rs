@@ -72,6 +72,7 @@ struct State {
     /// The number of writes until one is damaged.
     damages_after: Option<u64>,
     bytes_max: Option<u64>,
+    marks: BTreeMap<PathBuf, u64>,
 }
 
 impl SimulatedDisk {
@@ -139,7 +140,8 @@ impl SimulatedDisk {
             Unflushed::Dropped => false,
             Unflushed::Torn(_) => random.bool(),
         });
-        let after = State { image, bytes_max: state.bytes_max, ..State::default() };
+        let after =
+            State { image, bytes_max: state.bytes_max, marks: state.marks.clone(), ..State::default() };
         SimulatedDisk { state: Arc::new(Mutex::new(after)) }
     }
 
@@ -297,6 +299,14 @@ impl Disk for SimulatedDisk {
     fn free_bytes(&self, _: &Path) -> Option<u64> {
         let state = self.state();
         Some(state.bytes_max?.saturating_sub(state.image.bytes()))
+    }
+
+    fn mark(&self, folder: &Path) -> u64 {
+        self.state().marks.get(folder).copied().unwrap_or(0)
+    }
+
+    fn set_mark(&self, folder: &Path, mark: u64) {
+        self.state().marks.insert(folder.to_owned(), mark);
     }
 
     fn settled(&self) -> Option<BoxFuture<'static, ()>> {

@@ -147,6 +147,7 @@ impl Disk for SimulatedStorage {
         let moved = disk.paths().into_iter().filter_map(|path| {
             let target = Path::new(to).join(path.strip_prefix(from).ok()?);
             let folder = target.parent().filter(|it| it.ends_with("snapshots"))?;
+            disk.set_mark(path.parent()?, 0);
             disk.rename(&path, &target).and_then(|()| disk.sync_folder(folder)).ok()
         });
         moved.count() > 0

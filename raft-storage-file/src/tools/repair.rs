@@ -99,6 +99,8 @@ pub struct Loss {
     pub last_known: LogIndex,
     /// Whether this repair causes the loss. Otherwise, the log only has the fence of an earlier one.
     is_new: bool,
+    /// Whether the other voters can elect a leader, according to the last membership that is readable.
+    is_replicated: bool,
 }
 
 /// Repairs a data directory. If `really` is false, changes nothing and returns what would be done.

@@ -20,7 +20,14 @@ impl Cluster {
     }
 
     fn unmount(&self, id: u64, group: u32, directory: &str) {
-        self.files(id, group, directory).iter().for_each(|file| self.disks[&id].remove(file).unwrap());
+        for file in self.files(id, group, directory) {
+            self.disks[&id].remove(&file).unwrap();
+            self.disks[&id].set_mark(file.parent().unwrap(), 0);
+        }
+    }
+
+    fn delete_snapshot(&self, id: u64, group: u32) {
+        self.files(id, group, "snapshots").iter().for_each(|file| self.disks[&id].remove(file).unwrap());
     }
 
     fn damage_snapshot(&self, id: u64, group: u32) {
@@ -51,7 +58,8 @@ fn all_nodes_keep_their_data_if_they_start_before_a_volume_is_mounted() {
 
 #[test]
 fn a_damaged_or_unreadable_file_heals_only_once_a_leader_responds() {
-    let faults: [fn(&Cluster); 2] = [
+    let faults: [fn(&Cluster); 3] = [
+        |cluster| cluster.delete_snapshot(3, 0),
         |cluster| cluster.damage_snapshot(3, 0),
         |cluster| {
             let files = cluster.files(3, 0, if cluster.is_sharded { "wal" } else { "raft" });
@@ -103,7 +111,7 @@ fn nodes_with_damage_in_different_groups_do_not_wait_for_each_other() {
         cluster.compact().await;
         cluster.stop(&ALL);
         cluster.damage_snapshot(1, 1);
-        cluster.damage_snapshot(2, 2);
+        cluster.delete_snapshot(2, 2);
         cluster.damage_snapshot(3, 0);
         for _ in 0..2 {
             cluster.start(&ALL).await;

@@ -13,7 +13,7 @@ use raft_actor::{
 };
 
 use super::{
-    Repaired, fenced, is_fenced, last_applied, lock_log, put_aside,
+    Loss, Repaired, fenced, is_fenced, last_applied, lock_log, put_aside,
     rewrite::DamagedLog,
     salvage::Salvage,
     snapshots::{Kept, Snapshots},
@@ -102,7 +102,8 @@ fn rewrite(
     let has_loss = !is_complete || is_fenced(hard_state);
     let members = members.as_ref().map(|(index, members)| (*index, &**members));
     let is_replicated = snapshots.has_other_quorum(meta.identity.node_id, members);
-    let losses = Vec::from_iter(has_loss.then(|| snapshots.loss(named, kept, last, is_replicated)));
+    let loss = Loss { is_replicated, ..snapshots.loss(named, kept, last, !is_complete) };
+    let losses = Vec::from_iter(has_loss.then_some(loss));
     let put_aside = log.replace(new, hard_state)?;
     Ok(Repaired { put_aside, losses, ..Repaired::new(why, (kept.purged, kept.last), hard_state) })
 }

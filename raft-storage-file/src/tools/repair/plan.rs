@@ -21,7 +21,7 @@ use crate::{
     disk::Disk,
     identity::{Contents, Meta},
     layout::{GroupLayout, Layout},
-    snapshots::snapshot_file::SnapshotFile,
+    snapshots::{has_covered, snapshot_file::SnapshotFile},
     tools::{
         data_folder::snapshots_next_to,
         inspect::{LogReport, Report, Verdict, inspect},
@@ -39,8 +39,9 @@ pub(super) struct Plan {
 
 #[derive(PartialEq)]
 pub(super) enum Step {
-    /// Runs [`repair`](super::repair).
-    Repair,
+    /// Runs [`repair`](super::repair). `is_evident` says that the files alone show both the damage, and a
+    /// quorum of other voters for each loss.
+    Repair { is_evident: bool },
     /// Empties a log whose snapshot is missing, where the tool can't know that.
     Empty { log: PathBuf },
     /// Drops a restored state that has never served, if the cluster does not continue from that backup.
@@ -107,6 +108,13 @@ impl Directory {
         if self.is_member(&log) && self.disk.open_read_only(&Layout::of(&shared).meta()).is_err() {
             return Err(waiting(&format!("{} has no log that this node can open", shared.display())));
         }
+        // A node creates the directory of group 0's log before its first record.
+        let has_records = |it: &LogReport| it.content.is_some_and(|it| it.last.index > LogIndex(0));
+        let is_mount_point = |group: &Path| self.disk.list(group).is_ok() && self.disk.list(&log).is_err();
+        if self.is_sharded && report.logs.iter().any(has_records) && log.parent().is_some_and(is_mount_point)
+        {
+            return Err(waiting(&format!("{} has no log", log.display())));
+        }
         let has_log = report.logs.iter().any(|it| it.folder == log || !self.is_sharded);
         match has_log || self.snapshots(&log).is_empty() {
             true => Ok(()),
@@ -123,7 +131,7 @@ impl Directory {
             report.logs.iter().find(|it| it.folder == log && log != self.path).and_then(|it| it.content);
         let mut files = report.snapshots.iter().filter(|it| it.verdict != Verdict::Unfinished);
         let has_snapshot = files.any(|it| !self.is_sharded || it.file.starts_with(&folder));
-        if !has_snapshot && content.is_some_and(|it| it.purged.index > LogIndex(0)) {
+        if !has_snapshot && content.is_some_and(|it| !has_covered(&*self.disk, &folder, it.purged.index)) {
             return Err(waiting(&format!("the log is compacted, but {} has no snapshot", folder.display())));
         }
         Ok(())
@@ -193,7 +201,8 @@ impl Directory {
                 replicas.push(first.ok_or_else(|| waiting(&problem))?);
             }
         }
-        Ok(Some(Plan { problem, step: Step::Repair, replicas }))
+        let is_evident = absence.is_none() && losses.iter().all(|loss| loss.is_replicated);
+        Ok(Some(Plan { problem, step: Step::Repair { is_evident }, replicas }))
     }
 
     /// Returns whether only snapshots of data groups are damaged. The running node repairs these, because

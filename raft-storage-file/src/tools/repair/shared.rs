@@ -101,7 +101,9 @@ pub(super) fn rewrite(
             // A replica that has only just started has no entries, and so no members.
             let is_new = last == LogIndex(0) && snapshots.covered() == LogId::ZERO && members.is_none();
             let is_replicated = is_new || snapshots.has_other_quorum(node, members);
-            losses.push(snapshots.loss(&data.group(key.group), kept, last, is_replicated));
+            let loss =
+                snapshots.loss(&data.group(key.group), kept, last, !remains.has_state() || !has_entries);
+            losses.push(Loss { is_replicated, ..loss });
             done.hard_state = hard_state;
         }
         if snapshots.lack(purged) {

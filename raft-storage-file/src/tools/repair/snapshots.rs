@@ -51,6 +51,11 @@ impl Snapshots {
         Ok(found)
     }
 
+    /// Describes a log that has no other snapshots than these, and can use none of them.
+    pub(super) fn unusable(files: Vec<PathBuf>) -> Snapshots {
+        Snapshots { damaged: files, are_all: true, ..Snapshots::default() }
+    }
+
     /// Adds the knowledge that `log` has no other snapshots, if its usual directory for them exists.
     pub(super) fn of_log(self, disk: &dyn Disk, log: &Path) -> Snapshots {
         Snapshots { are_all: has_all_snapshots(disk, log), ..self }
@@ -112,14 +117,14 @@ impl Snapshots {
     }
 
     /// Describes the loss of a log in `folder`, which had the entries up to `last` or more.
-    pub(super) fn loss(&self, folder: &Path, kept: Kept, last: LogIndex, is_replicated: bool) -> Loss {
+    pub(super) fn loss(&self, folder: &Path, kept: Kept, last: LogIndex, is_new: bool) -> Loss {
         let kept = kept.last.index.max(self.covered().index);
-        Loss { folder: folder.to_owned(), kept, last_known: last.max(kept), is_replicated }
+        Loss { folder: folder.to_owned(), kept, last_known: last.max(kept), is_new, is_replicated: true }
     }
 
     /// Describes the loss of an intact log that ends with `last`, if it has a fence already. A repair adds
     /// nothing to that loss.
     pub(super) fn earlier_loss(&self, folder: &Path, hard_state: HardState, last: LogId) -> Option<Loss> {
-        is_fenced(hard_state).then(|| self.loss(folder, Kept { purged: last, last }, last.index, true))
+        is_fenced(hard_state).then(|| self.loss(folder, Kept { purged: last, last }, last.index, false))
     }
 }

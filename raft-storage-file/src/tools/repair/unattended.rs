@@ -30,19 +30,25 @@ use crate::{
     },
 };
 
-/// Does the repairs of [`SelfRepair`] that need no response from a leader: those of damage that costs no
-/// entry and no vote. For any other, it logs the reason, and the start fails as it would without this call.
+/// Checks the data directory of a node that is about to start, and [repairs](super::repair) damaged files.
+/// After a repair, returns its description. Prefer [`SelfRepair`]: this function can't ask a leader, so it
+/// also drops damaged entries if the other nodes have lost them too.
+///
+/// It changes nothing if a file is missing or unreadable, if the other voters of a group could not elect a
+/// leader without this node, if the last such repair is less than a day old, or if
+/// [`repair`](super::repair) refuses. It logs the reason, and the start then fails as it would without this
+/// call.
 pub fn self_repair(folder: &Path, node: Identity) -> Option<String> {
     let repair = SelfRepair::new(folder, node);
-    let done = repair.0.plan().and_then(|plan| match plan.filter(|plan| plan.step == Step::Repair) {
-        None => Ok(None),
-        Some(plan) if plan.replicas.is_empty() => {
+    let done = repair.0.plan().and_then(|plan| match plan {
+        Some(plan @ Plan { step: Step::Repair { is_evident: true }, .. }) => {
             repair.carry_out(plan, UNIX_EPOCH.elapsed().unwrap_or_default()).map(Some)
         }
-        Some(Plan { problem, .. }) => refuse(format!(
+        Some(Plan { problem, step: Step::Repair { .. }, .. }) => refuse(format!(
             "{problem}, and this program can't ask a leader for the data; run `raft-storage repair` while \
              the other voters have a leader, or use `SelfRepair` in the program"
         )),
+        _ => Ok(None),
     });
     done.inspect_err(|error| repair.give_up(error)).ok()?
 }
@@ -148,11 +154,11 @@ impl SelfRepair {
         let Directory { disk, path, owner, .. } = &self.0;
         // An unused backup says nothing about the health of the disk.
         if !matches!(step, Step::DropBackup { .. }) {
-            repair_limit::record(&**disk, path, now)
+            repair_limit::record(&**disk, path, None, now)
                 .or_else(|error| refuse(format!("{problem}: {error}")))?;
         }
         let (has_loss, put_aside) = match step {
-            Step::Repair => {
+            Step::Repair { .. } => {
                 repair_with(disk, path, true, true).map(|it| (!it.losses.is_empty(), it.put_aside))?
             }
             Step::Empty { log } => (true, empty_log(disk, &log, Vec::new())?),
