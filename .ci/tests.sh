@@ -104,3 +104,11 @@ step_counts() {
     need_program valgrind valgrind
     cargo run --release --quiet --manifest-path "$manifest"
 }
+
+step_seeds() {
+    # A release build would compile for longer, and lack the debug assertions.
+    local target=$CARGO_TARGET_DIR/seeds
+    CARGO_PROFILE_DEV_OPT_LEVEL=1 cargo build --locked --target-dir "$target" -p raft-storage-file \
+        --example mixed
+    printf '%s\n' 0 1500 | xargs -n 1 -P 2 "$target/debug/examples/mixed" --seeds 1500 --first
+}

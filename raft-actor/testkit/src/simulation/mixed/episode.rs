@@ -54,7 +54,9 @@ impl Cluster<'_> {
         };
         join(join_all(plan.into_iter().map(cause)), Box::pin(checks)).await;
         self.repair_the_rest().await;
-        self.hit.take();
+        self.hit
+            .borrow_mut()
+            .retain(|(id, fault)| *fault == Ingredient::BitFlip && !self.tolerates([*id].into()));
         self.machines().iter_mut().for_each(|machine| machine.may_fail = false);
     }
 
@@ -133,7 +135,9 @@ impl Cluster<'_> {
         let lost = lost();
         self.expect_service("after the node has healed", |id| !lost.contains(&id)).await;
         // Neither a witness nor a learner with priority 0 is exchanged for a spare.
-        let is_special = |id: &NodeId| self.recipe.is_witness(*id) && lost.contains(id);
+        let view = self.view().await;
+        let votes = |id: &NodeId| view.leaders().values().all(|it| it.membership.is_voter(*id));
+        let is_special = |id: &NodeId| self.recipe.is_witness(*id) && (lost.contains(id) || !votes(id));
         let is_replaceable = lost.len() <= 1 && !self.ids().keys().any(is_special);
         if self.has_spares(GroupId(0)) && is_replaceable && !self.recipe.has(Ingredient::PriorityZero) {
             self.expect(CONVERGES, "with a spare", async || self.has_voters().await).await;

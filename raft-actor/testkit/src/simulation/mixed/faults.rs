@@ -178,6 +178,9 @@ impl Cluster<'_> {
     }
 
     async fn replace_frozen(&self, id: NodeId) -> Option<()> {
+        let is_recorded = async || self.view().await.is_recorded(id);
+        let has_data = is_recorded().await;
+        self.can_disable(id).then_some(())?;
         let free = self.machines().iter().position(|it| it.id.is_none() && !it.is_reserved)?;
         let (old, new, host) = (self.reserve_node(id)?, self.reserve_at(free)?, self.host_of(id));
         let Machine { node, sim_node, is_superseded, .. } = self.machine(old.index);
@@ -202,7 +205,10 @@ impl Cluster<'_> {
             self.monitor.note(TWINS);
             self.twin.replace(Some(twin));
             let _fault = self.journal.begin(Twin, &self.runtime, format!("the old node {id} continues"));
-            self.until(Phase::Attended).await;
+            // Two empty processes would have an equal claim to the id.
+            while self.phase.get() < Phase::Attended && (has_data || is_recorded().await) {
+                self.sleep(POLL_INTERVAL).await;
+            }
             self.twin.take();
         }
         self.crash(old.index, 0);

@@ -35,6 +35,25 @@ impl View {
         Err(format!("node {id} {problem} in group {group}"))
     }
 
+    /// Returns whether a node's own log records its disk.
+    pub(super) fn is_recorded(&self, id: NodeId) -> bool {
+        self.0.get(&(GroupId(0), id)).is_some_and(|it| it.membership.incarnation(id) == it.incarnation)
+    }
+
+    /// Returns whether a replica of a node has missed the replacement of every disk that could lead.
+    pub(super) fn rejects_all_leaders(&self, id: NodeId) -> bool {
+        self.leaders().into_iter().any(|(group, Status { membership: now, .. })| {
+            let own = self.0.get(&(group, id)).filter(|it| it.leader.is_none());
+            let mut leaders = now
+                .voters()
+                .into_iter()
+                .filter(|it| *it != id && now.priority(*it) > 0 && !now.is_witness(*it));
+            own.is_some_and(|own| {
+                leaders.all(|it| ![0, now.incarnation(it)].contains(&own.membership.incarnation(it)))
+            })
+        })
+    }
+
     /// Returns whether the digests of two replicas show that their states differ.
     pub(super) fn differ(&self, group: GroupId, nodes: [NodeId; 2]) -> bool {
         let digests = nodes.into_iter().filter_map(|id| Some((id, &self.0.get(&(group, id))?.digests[..])));

@@ -85,10 +85,13 @@ impl Cluster<'_> {
         (lacks_voters && !members.is_voter(id)).then(|| change.promote(id))
     }
 
-    /// Makes the cluster healthy, and leaves no damage for the next episode.
+    /// Makes the cluster healthy, and restarts each damaged node that the cluster can do without.
     pub(super) async fn repair_the_rest(&self) {
         self.attend().await;
         for id in self.hit_by(&[Ingredient::BitFlip]) {
+            if !self.tolerates([id].into()) {
+                continue;
+            }
             let index = self.ids()[&id];
             let work = self.begin(Ingredient::Operator, id);
             self.crash(index, 0);
@@ -102,10 +105,19 @@ impl Cluster<'_> {
         }
     }
 
+    /// Returns whether the manual says to empty the data directory of a node.
+    async fn needs_empty_disk(&self, id: NodeId) -> bool {
+        let is_unrecorded = |error: &String| error.contains("has not recorded this disk");
+        let was_removed = self.hit_by(&[Ingredient::Operator]).contains(&id)
+            && self.start_errors.borrow().get(&id).is_some_and(is_unrecorded);
+        let is_damaged = was_removed || self.unrepaired.borrow().contains(&id);
+        is_damaged || (!self.config.self_repair && self.view().await.rejects_all_leaders(id))
+    }
+
     async fn attend(&self) {
         let attempt = async || {
             for (id, index) in self.ids() {
-                if self.unrepaired.borrow().contains(&id) {
+                if self.needs_empty_disk(id).await {
                     self.monitor.note(DISKS_EMPTIED);
                     self.empty_disk(id, index);
                 }
