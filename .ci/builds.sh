@@ -4,7 +4,7 @@
 separate_workspaces=(*/benches/*/Cargo.toml raft-actor/fuzz/Cargo.toml docs/sqlite/Cargo.toml)
 
 # With an example among the targets, cargo resolves features as for the lints, and reuses their dependencies.
-documented=(--lib --bin raft-storage --bin mutants --example torture)
+documented=(--lib --bin raft-storage --bin mutants --example simulate)
 
 # Makes the lock file of a separate workspace from the main one, so that both use the same versions.
 lock_as_the_workspace() {

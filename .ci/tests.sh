@@ -112,3 +112,15 @@ step_seeds() {
         --example mixed
     printf '%s\n' 0 1500 | xargs -n 1 -P 2 "$target/debug/examples/mixed" --seeds 1500 --first
 }
+
+step_torture() {
+    need_program ip iproute2
+    need_program strace strace
+    # This builds the programs with the features of the other steps.
+    cargo test --workspace --locked --test slow --no-run
+    local runner=env run
+    [ "$EUID" -eq 0 ] || runner=sudo
+    for run in plain:1 cloned:2 stored:3 sharded:5; do
+        $runner "$CARGO_TARGET_DIR/debug/torture" "${run%:*}" --seed "${run#*:}" --seconds 600
+    done
+}

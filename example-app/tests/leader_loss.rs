@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     PROGRAM,
-    harness::{Cluster, torture::kill_leaders},
+    harness::{Cluster, leaders::kill_leaders},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -307,6 +307,7 @@ fn the_table_in_contributing_lists_every_dependency_with_its_packages() {
         ("raftctl", "raft-net-http/ctl"),
         ("raft-service", "raft-net-http/service"),
         ("raft-harness", "raft-net-http/harness"),
+        ("raft-torture", "raft-net-http/torture"),
         ("example-app", "example-app"),
         ("docs", "docs"),
     ];

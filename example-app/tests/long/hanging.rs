@@ -4,15 +4,11 @@
 use std::time::Duration;
 
 use raft_harness::process::signal;
+use raft_harness::strace::{can_trace, strace};
 
 use super::{
     PROGRAM,
-    harness::{
-        Cluster,
-        shim::Shim,
-        torture::{can_trace, strace},
-        wait_until,
-    },
+    harness::{Cluster, shim::Shim, wait_until},
     membership::run,
 };
 

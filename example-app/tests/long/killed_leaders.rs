@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     PROGRAM,
-    harness::{Cluster, load::Load, torture::kill_leaders, wait_until},
+    harness::{Cluster, leaders::kill_leaders, load::Load, wait_until},
 };
 
 const WITNESS: usize = 3;

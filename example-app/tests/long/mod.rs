@@ -12,7 +12,6 @@ mod rolling_restarts;
 mod self_repair;
 mod simulate;
 mod spares;
-mod torture;
 mod traces;
 mod upgrade;
 mod watches;

@@ -16,6 +16,7 @@ pub mod http;
 #[cfg(feature = "in-process")]
 pub mod in_process;
 pub mod mock;
+pub mod network;
 #[cfg(feature = "pins")]
 pub mod pins;
 pub mod ports;
@@ -24,6 +25,7 @@ mod processes;
 #[cfg(feature = "shapes")]
 pub mod shapes;
 pub mod small_disk;
+pub mod strace;
 mod wait;
 
 pub use processes::Processes;

@@ -9,7 +9,12 @@ use std::{
 
 /// Starts a server that calls `respond` with the first line of each request. Returns its address.
 pub fn serve(respond: impl Fn(&str, &mut TcpStream) + Send + Sync + 'static) -> String {
-    let (listener, respond) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(respond));
+    serve_on("127.0.0.1", respond)
+}
+
+/// Does the same on another address of this machine.
+pub fn serve_on(host: &str, respond: impl Fn(&str, &mut TcpStream) + Send + Sync + 'static) -> String {
+    let (listener, respond) = (TcpListener::bind((host, 0)).unwrap(), Arc::new(respond));
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {
         for stream in listener.incoming() {

@@ -169,6 +169,13 @@ impl Processes {
         self.send_signal(node, "CONT");
     }
 
+    /// Returns the status of a node that has exited since the last call.
+    pub fn take_exit(&mut self, node: usize) -> Option<ExitStatus> {
+        let status = self.running[node - 1].as_mut()?.try_wait().expect("the process is a child")?;
+        self.running[node - 1] = None;
+        Some(status)
+    }
+
     /// Waits until a node exits on its own. Returns its exit code, or `None` if a signal killed it. Returns
     /// an error if the node is still running after `at_most`.
     pub fn wait_for_end(&mut self, node: usize, at_most: Duration) -> Result<Option<i32>, Duration> {

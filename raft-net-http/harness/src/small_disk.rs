@@ -34,7 +34,8 @@ impl SmallDisk {
 
     /// Uses up all free space.
     pub fn fill(&self) {
-        let mut ballast = File::create(self.directory.join("ballast")).expect("the file can be created");
+        let ballast = File::options().create(true).append(true).open(self.directory.join("ballast"));
+        let mut ballast = ballast.expect("the file can be created");
         while ballast.write_all(&[7; 4096]).is_ok() {}
     }
 

@@ -1,11 +1,10 @@
 //! Starts a cluster of the example application, sends requests to it, and checks the result.
 
 pub mod audit;
+pub mod leaders;
 pub mod load;
-pub mod network;
 #[cfg(target_os = "linux")]
 pub mod shim;
-pub mod torture;
 
 use std::{
     collections::BTreeMap,
@@ -32,8 +31,6 @@ pub struct Cluster {
     /// The command of the program that runs a node. Empty for a `Service`, which has no commands.
     pub subcommand: &'static str,
     processes: Processes,
-    /// A network in which each node has its own host. Without it, all nodes use the loopback interface.
-    network: Option<network::Network>,
     /// Programs that run a node at its next start, for example `strace` and its options.
     pub under: BTreeMap<usize, Vec<String>>,
     /// Environment variables that a node gets at its next start.
@@ -56,7 +53,6 @@ impl Cluster {
             program: program.as_ref().to_owned(),
             subcommand: "serve",
             processes: Processes::new(nodes),
-            network: None,
             under: BTreeMap::new(),
             variables: BTreeMap::new(),
             flags: Vec::new(),
@@ -102,8 +98,7 @@ impl Cluster {
 
     /// Returns the command that runs a node.
     pub fn command(&self, node: usize) -> Command {
-        let inside = self.network.iter().flat_map(|network| network.inside(node));
-        let mut words = inside.chain(self.under.get(&node).cloned().unwrap_or_default());
+        let mut words = self.under.get(&node).into_iter().flatten();
         let mut command = match words.next() {
             Some(first) => {
                 let mut command = Command::new(first);

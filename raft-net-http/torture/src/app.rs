@@ -1,0 +1,108 @@
+//! The test application. Each increment of a counter appears in the feed, and after a deadline in the outbox.
+
+mod memory;
+mod stored;
+
+use std::{env, process::ExitCode, time::Duration};
+
+use clap::ValueEnum;
+use raft_service::{
+    EventStream, FeedEvent, LastEventId, Queries, Service, ShardedService, StateMachineError, store, web,
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+pub(crate) use self::memory::Memory;
+use self::stored::Stored;
+
+/// The command line belongs to the node's settings, so these two are environment variables.
+pub const FORM_VARIABLE: &str = "TEST_APP_FORM";
+pub(crate) const WEBHOOK_VARIABLE: &str = "TEST_APP_WEBHOOK";
+
+pub(crate) const SHARDS: u32 = 4;
+pub(crate) const DATA_GROUPS: u32 = 2;
+
+const REMIND_AFTER: Duration = Duration::from_millis(500);
+
+/// A reader that reconnects during the longest fault does not fall behind.
+const FEED_CAPACITY: u16 = 5000;
+
+/// A fault fills the outbox, so deadlines also meet its backpressure.
+const OUTBOX_CAPACITY: u16 = 50;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Form {
+    Plain,
+    Cloned,
+    Stored,
+    Sharded,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// Returns the new count. The other commands return 0.
+    Increment {
+        key: String,
+    },
+    Put {
+        key: String,
+        value: String,
+    },
+    Delivered(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Incremented {
+    pub(crate) key: String,
+    pub(crate) count: u64,
+}
+
+/// Runs a node with the settings of this process.
+pub async fn serve(form: Form) -> ExitCode {
+    match form {
+        Form::Plain => serve_one_group(Service::start(Memory::<false>::default()).await).await,
+        Form::Cloned => serve_one_group(Service::start(Memory::<true>::default()).await).await,
+        Form::Stored => serve_one_group(store::builder::<Stored>().start_or_exit().await).await,
+        Form::Sharded => serve_shards().await,
+    }
+}
+
+async fn serve_one_group<S: 'static, M: Queries<Command = Command, Output = u64>>(
+    raft: Service<S, M>,
+) -> ExitCode {
+    raft.deliver("webhook", Command::Delivered, post);
+    let events = |raft: Service<S, M>, key: web::Path<String>, after: LastEventId| async move {
+        EventStream::new(raft.follow(after.number()).await, counts_of(key.into_inner()))
+    };
+    raft.with_queries().serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
+}
+
+async fn serve_shards() -> ExitCode {
+    let raft =
+        ShardedService::<Memory>::builder().shards(SHARDS).initial_groups(DATA_GROUPS).start_or_exit().await;
+    raft.deliver("webhook", Command::Delivered, post);
+    let events = |raft: ShardedService<Memory>, key: web::Path<String>, after: LastEventId| async move {
+        EventStream::new(raft.follow(key.as_bytes(), after.number()).await, counts_of(key.into_inner()))
+    };
+    raft.serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
+}
+
+fn counts_of(key: String) -> impl Fn(FeedEvent<Incremented>) -> Option<u64> {
+    move |event| (event.value.key == key).then_some(event.value.count)
+}
+
+async fn post(event: FeedEvent<Incremented>) -> Result<(), StateMachineError> {
+    let address = env::var(WEBHOOK_VARIABLE).map_err(|error| format!("{WEBHOOK_VARIABLE}: {error}"))?;
+    let Incremented { key, count } = &event.value;
+    let request = format!("POST /{key}/{count}/{} HTTP/1.0\r\n\r\n", event.idempotency_key());
+    let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
+    stream.write_all(request.as_bytes()).await?;
+    stream.read_to_string(&mut response).await?;
+    match response.split(' ').nth(1) {
+        Some("200") => Ok(()),
+        _ => Err(format!("the webhook has responded with {response:?}").into()),
+    }
+}

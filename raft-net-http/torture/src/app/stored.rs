@@ -1,0 +1,62 @@
+//! The state in the store on disk.
+
+use raft_service::{
+    ClusterTime, Position,
+    store::{AnyTable, FeedTable, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction, View},
+};
+
+use super::{Command, FEED_CAPACITY, Incremented, OUTBOX_CAPACITY, REMIND_AFTER};
+
+const COUNTS: Table<String, u64> = Table::new("counts");
+const VALUES: Table<String, String> = Table::new("values");
+const REMINDERS: Table<(ClusterTime, (String, u64)), ()> = Table::new("reminders");
+const FEED: FeedTable<Incremented> = FeedTable::new("feed", FEED_CAPACITY as u64);
+const OUTBOX: OutboxTable<Incremented> = OutboxTable::new("outbox", OUTBOX_CAPACITY as u64);
+
+pub(super) struct Stored;
+
+impl Store for Stored {
+    type Command = Command;
+    type Output = u64;
+    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &VALUES, &REMINDERS, &FEED, &OUTBOX];
+
+    fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<u64> {
+        match command {
+            Command::Increment { key } => {
+                let count = tables.get(COUNTS, &key)?.unwrap_or(0) + 1;
+                tables.insert(COUNTS, &key, &count)?;
+                tables.insert(REMINDERS, &(at.time.after(REMIND_AFTER), (key.clone(), count)), &())?;
+                tables.publish(FEED, at, &Incremented { key, count })?;
+                return Ok(count);
+            }
+            Command::Put { key, value } => tables.insert(VALUES, &key, &value)?,
+            Command::Delivered(number) => tables.acknowledge(OUTBOX, number)?,
+        }
+        Ok(0)
+    }
+
+    fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
+        Ok(tables.range(REMINDERS, ..)?.next().transpose()?.map(|((due, _), ())| due))
+    }
+
+    fn fire(tables: &mut Transaction, at: Position) -> StoreResult<()> {
+        loop {
+            let first = tables.range(REMINDERS, ..)?.next().transpose()?;
+            let Some(((due, (key, count)), ())) = first else { return Ok(()) };
+            if due > at.time || tables.enqueue(OUTBOX, at, &Incremented { key: key.clone(), count })?.is_err()
+            {
+                return Ok(());
+            }
+            tables.remove(REMINDERS, &(due, (key, count)))?;
+        }
+    }
+}
+
+impl StoreQueries for Stored {
+    type Query = String;
+    type Answer = u64;
+
+    fn answer(tables: &View, _: ClusterTime, key: String) -> StoreResult<u64> {
+        Ok(tables.get(COUNTS, &key)?.unwrap_or(0))
+    }
+}

@@ -1,0 +1,273 @@
+//! Causes the faults from outside: with signals, routes, files, and system calls that `strace` intercepts.
+
+use std::{
+    fs::{self, File},
+    io::Read,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    process::ExitStatus,
+    time::Duration,
+};
+
+use clap::ValueEnum;
+use raft_harness::{
+    network::Network,
+    strace::{can_trace, strace},
+};
+use raft_service::raft_actor::{GroupId, NodeId, ShardId, shards::MapChange};
+use serde_json::json;
+
+use crate::{
+    Result,
+    app::{Command, DATA_GROUPS, Form, SHARDS},
+    cluster::{NODES, VOTERS},
+    load::random_key,
+    torture::{Torture, VOTER_TIMEOUT},
+};
+
+const NO_SPACE: &str = "No space left";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Fault {
+    /// SIGKILL
+    Kill,
+    /// SIGKILL to all nodes
+    KillAll,
+    /// SIGTERM, and a start before or after the spare has taken over
+    Stop,
+    /// SIGSTOP and SIGCONT
+    Pause,
+    /// A node loses all its links, their outgoing direction, or one link. Needs root and `ip`
+    Partition,
+    /// A node returns empty. Sometimes, all nodes are killed during its repair
+    Wipe,
+    /// A bit flips in the log or a snapshot of a running node, which then restarts
+    Damage,
+    /// A file system is full for a while. Needs root
+    Fill,
+    /// Even writes to existing blocks fail with ENOSPC, as with copy-on-write. Needs `strace`
+    NoSpace,
+    /// An fsync fails with EIO. Needs `strace`
+    FlushFails,
+    /// SIGKILL just before a write to a file. Needs `strace`
+    KillAtWrite,
+    /// SIGKILL just before an fsync. Needs `strace`
+    KillAtFlush,
+    /// SIGKILL just before a rename. Needs `strace`
+    KillAtRename,
+}
+
+impl Fault {
+    /// The store needs an operator after a full or damaged disk.
+    pub(crate) fn applies_to(self, form: Form) -> bool {
+        form != Form::Stored || ![Fault::Damage, Fault::Fill, Fault::NoSpace].contains(&self)
+    }
+}
+
+impl Torture {
+    /// Returns when the cause of the fault has ended.
+    pub(crate) fn cause(&mut self, fault: Fault, node: usize) -> Result {
+        if self.cluster.form == Form::Sharded {
+            let (shard, to) = (ShardId(self.random.u32(..SHARDS)), GroupId(self.random.u32(1..=DATA_GROUPS)));
+            let change = MapChange::Move { shard, to };
+            self.wait("availability: a move", |it| {
+                Ok(it.cluster.operator(node).change_shard_map(&change)?)
+            })?;
+        }
+        // The spare of a sharded cluster writes nothing under load.
+        let writer = if self.cluster.form == Form::Sharded { node.min(VOTERS) } else { node };
+        let nth = self.random.u32(1..30);
+        match fault {
+            Fault::Kill => self.kill([node]),
+            Fault::KillAll => self.kill(1..=NODES),
+            Fault::Stop => self.stop_cleanly(node),
+            Fault::Pause => {
+                self.cluster.signal(node, "STOP");
+                self.endure_loss(node).map(|()| self.cluster.signal(node, "CONT"))
+            }
+            Fault::Partition => self.partition(node),
+            Fault::Wipe => self.wipe(node),
+            Fault::Damage => self.damage(node),
+            Fault::Fill => self.fill(writer),
+            Fault::NoSpace => self.fail_all_writes(writer, nth),
+            Fault::FlushFails => self.fail_flush(writer, nth),
+            Fault::KillAtWrite => self.end_at(writer, &format!("pwrite64:signal=KILL:when={nth}"), None),
+            Fault::KillAtFlush => {
+                self.end_at(writer, &format!("fdatasync,fsync:signal=KILL:when={nth}"), None)
+            }
+            // strace counts per thread, and a snapshot has a thread of its own.
+            Fault::KillAtRename => self.end_at(writer, "/^rename:signal=KILL:when=1", None),
+        }
+    }
+
+    fn kill(&mut self, nodes: impl IntoIterator<Item = usize>) -> Result {
+        nodes.into_iter().for_each(|node| self.cluster.signal(node, "KILL"));
+        self.await_writes()
+    }
+
+    fn stop(&mut self, node: usize, signal: &str) -> Result<ExitStatus> {
+        self.cluster.stop(node, signal);
+        self.wait("supervisor: an exit", |it| {
+            Ok(it.cluster.processes.take_exit(node).ok_or("the node runs")?)
+        })
+    }
+
+    fn stop_cleanly(&mut self, node: usize) -> Result {
+        let status = self.stop(node, "TERM")?;
+        if !status.success() {
+            return Err(format!("supervisor: after SIGTERM, node {node} has ended with {status}").into());
+        }
+        self.endure_loss(node)?;
+        self.cluster.start(node)
+    }
+
+    /// Checks that the others work without a node, and that they report its loss.
+    fn endure_loss(&mut self, node: usize) -> Result {
+        self.await_writes()?;
+        if !self.wait("health: a report", |it| it.is_reported(node))? {
+            return Err(format!("health: the cluster calls itself healthy without node {node}").into());
+        }
+        self.pause(VOTER_TIMEOUT * 3 / 2)
+    }
+
+    /// Returns whether another node reports a problem. That of a voter must make the cluster unhealthy.
+    fn is_reported(&self, node: usize) -> Result<bool> {
+        let health = self.cluster.health(next(node))?;
+        let voters = self.cluster.operator(next(node)).cluster()?.members.voters;
+        let has_shards = self.cluster.form == Form::Sharded && node <= VOTERS;
+        let votes = has_shards || voters.contains(&NodeId(node as u64));
+        Ok(if votes { !health.is_healthy } else { !health.problems.is_empty() })
+    }
+
+    fn partition(&mut self, node: usize) -> Result {
+        let (is_partial, is_one_way) = [(false, false), (false, true), (true, false)][self.random.usize(..3)];
+        let change_links = |torture: &Torture, change: fn(&Network, usize, usize)| {
+            let network = torture.cluster.network.as_ref().expect("this fault has a network");
+            for peer in (1..=NODES).filter(|it| if is_partial { *it == next(node) } else { *it != node }) {
+                change(network, node, peer);
+                if !is_one_way {
+                    change(network, peer, node);
+                }
+            }
+        };
+        change_links(self, Network::cut);
+        self.endure_loss(node)?;
+        change_links(self, Network::heal);
+        Ok(())
+    }
+
+    fn wipe(&mut self, node: usize) -> Result {
+        self.stop(node, "KILL")?;
+        // The directory itself can be a mount point.
+        for entry in fs::read_dir(self.cluster.processes.data(node))? {
+            let path = entry?.path();
+            if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+        }
+        self.cluster.start(node)?;
+        if self.random.u8(..3) == 0 {
+            self.pause(Duration::from_secs(7))?;
+            self.kill(1..=NODES)?;
+        }
+        Ok(())
+    }
+
+    fn damage(&mut self, node: usize) -> Result {
+        let data = self.cluster.processes.data(node);
+        // A node repairs itself only once a day.
+        if data.join(".self-repair").exists() {
+            fs::remove_file(data.join(".self-repair"))?;
+        }
+        // The node can delete a file at any time.
+        self.wait("a file to damage", |it| {
+            let path = it.random.choice(logs_and_snapshots(&data)).ok_or("there is none")?;
+            let (file, mut bytes) = (File::options().read(true).write(true).open(path)?, Vec::new());
+            (&file).take(1 << 20).read_to_end(&mut bytes)?;
+            let used = Vec::from_iter((0..bytes.len()).filter(|offset| bytes[*offset] != 0));
+            // Damage to the last write would look like a torn write.
+            let offset = *it.random.choice(&used[..used.len() / 2]).ok_or("the file is empty")?;
+            Ok(file.write_all_at(&[bytes[offset] ^ 1], offset as u64)?)
+        })?;
+        self.pause(Duration::from_secs(3))?;
+        self.kill([node])
+    }
+
+    fn fill(&mut self, node: usize) -> Result {
+        let logged = self.cluster.processes.log(node).len();
+        self.cluster.disks[node - 1].fill();
+        self.wait("a full disk", |it| {
+            // A compaction frees space, and the log has allocated some in advance.
+            it.cluster.disks[node - 1].fill();
+            let put = Command::Put { key: random_key().to_owned(), value: "v".repeat(100_000) };
+            it.cluster.operator(next(node)).write(&json!(put))?;
+            it.check_logged(node, logged, NO_SPACE)
+        })?;
+        self.wait("health: a full disk", |it| {
+            it.cluster.disks[node - 1].fill();
+            if !it.is_reported(node)? { Err("it is not reported".into()) } else { Ok(()) }
+        })?;
+        self.await_writes()?;
+        self.pause(VOTER_TIMEOUT * 3 / 2)?;
+        self.cluster.disks[node - 1].clear();
+        Ok(())
+    }
+
+    fn fail_all_writes(&mut self, node: usize, nth: u32) -> Result {
+        let logged = self.cluster.processes.log(node).len();
+        self.restart_traced(node, &format!("pwrite64,ftruncate,fallocate:error=ENOSPC:when={nth}+"))?;
+        self.wait("a failed write", |it| it.check_logged(node, logged, NO_SPACE))?;
+        self.await_writes()?;
+        match self.stop(node, "KILL")?.code() {
+            None | Some(75) => self.cluster.start(node),
+            Some(code) => {
+                Err(format!("supervisor: without space, node {node} has exited with {code}").into())
+            }
+        }
+    }
+
+    fn fail_flush(&mut self, node: usize, nth: u32) -> Result {
+        let logged = self.cluster.processes.log(node).len();
+        self.end_at(node, &format!("fdatasync,fsync:error=EIO:when={nth}"), Some(70))?;
+        self.check_logged(node, logged, "Input/output error")
+    }
+
+    /// Injects a fault that must end the node with `code`, and starts the node again as an operator would.
+    fn end_at(&mut self, node: usize, injection: &str, code: Option<i32>) -> Result {
+        self.restart_traced(node, injection)?;
+        let status = self.wait("supervisor: an injected fault", |it| {
+            it.cluster.processes.take_exit(node).ok_or_else(|| {
+                let snapshots = it.cluster.operator(node).take_snapshots();
+                format!("node {node} runs after these snapshots: {snapshots:?}").into()
+            })
+        })?;
+        if status.code() != code {
+            return Err(format!("supervisor: after {injection}, node {node} has ended with {status}").into());
+        }
+        self.await_writes()?;
+        self.cluster.start(node)
+    }
+
+    fn restart_traced(&mut self, node: usize, injection: &str) -> Result {
+        can_trace()?;
+        self.stop(node, "KILL")?;
+        self.cluster.spawn_under(node, strace(injection))
+    }
+
+    fn check_logged(&self, node: usize, offset: usize, words: &str) -> Result {
+        match self.cluster.processes.log(node)[offset..].contains(words) {
+            true => Ok(()),
+            false => Err(format!("node {node} has not logged {words:?}").into()),
+        }
+    }
+}
+
+fn next(node: usize) -> usize {
+    node % NODES + 1
+}
+
+fn logs_and_snapshots(path: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().flat_map(|entry| logs_and_snapshots(&entry.path())).collect(),
+        Err(_) if path.extension().is_some_and(|it| it == "seg" || it == "snap") => vec![path.to_owned()],
+        Err(_) => Vec::new(),
+    }
+}

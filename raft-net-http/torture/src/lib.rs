@@ -1,0 +1,18 @@
+//! Tests what users run: a `Service` in each form of state, as real processes under a supervisor.
+
+#![allow(missing_docs, reason = "this package is not published")]
+
+pub mod app;
+mod cluster;
+mod faults;
+mod ledger;
+mod load;
+mod torture;
+
+pub use self::{
+    faults::Fault,
+    torture::{Plan, run},
+};
+
+/// An error describes a failed check, or what the machine lacks.
+pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
