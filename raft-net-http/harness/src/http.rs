@@ -1,7 +1,7 @@
 //! HTTP clients without TLS.
 
 use std::{
-    io::{self, BufRead, BufReader, Read, Write},
+    io::{self, Read, Write},
     net::{TcpStream, ToSocketAddrs},
     time::Duration,
 };
@@ -33,29 +33,6 @@ fn write(stream: &mut TcpStream, request: &str, headers: &str, body: &str) -> io
     stream.write_all(
         format!("{request} HTTP/1.1\r\n{headers}content-length: {length}\r\n\r\n{body}").as_bytes(),
     )
-}
-
-/// A connection for benchmarks. A full HTTP client would take CPU time from the nodes.
-pub struct Connection(BufReader<TcpStream>);
-
-impl Connection {
-    pub fn open(address: &str) -> io::Result<Connection> {
-        Ok(Connection(BufReader::new(TcpStream::connect(address)?)))
-    }
-
-    /// Sends a request such as `GET /path`, and returns the body of the response. Fails unless the status is
-    /// 200.
-    pub fn request(&mut self, request: &str, body: &str) -> io::Result<Vec<u8>> {
-        write(self.0.get_mut(), request, "host: localhost\r\n", body)?;
-        let mut head = String::new();
-        while self.0.read_line(&mut head)? > 2 {}
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-        let Some(length) = length.filter(|_| head.starts_with("HTTP/1.1 200")) else {
-            return Err(io::Error::other(format!("a request has failed: {head:?}")));
-        };
-        let mut body = vec![0; length];
-        self.0.read_exact(&mut body).map(|()| body)
-    }
 }
 
 /// Reads until the received text ends with `end`.
