@@ -10,7 +10,7 @@ use std::{
 };
 
 use raft_harness::{Processes, network::Network, small_disk::SmallDisk};
-use raft_service::raft_actor_client::{HealthReport, Operator};
+use raft_service::{raft_actor::GroupId, raft_actor_client::{HealthReport, Operator}};
 
 use crate::{
     Result,
@@ -97,6 +97,12 @@ impl Cluster {
 
     pub(crate) fn operator(&self, node: usize) -> Operator {
         Operator::new([self.processes.address(node)], Duration::from_secs(5))
+    }
+
+    /// Addresses the only group, or with shards the group with this id.
+    pub(crate) fn operator_of(&self, node: usize, group: u32) -> Operator {
+        let operator = self.operator(node);
+        if self.form == Form::Sharded { operator.with_group(GroupId(group)) } else { operator }
     }
 
     /// Returns what `raftctl health` gets from this node.

@@ -133,7 +133,7 @@ impl Torture {
     /// Returns whether another node reports a problem. That of a voter must make the cluster unhealthy.
     fn is_reported(&self, node: usize) -> Result<bool> {
         let health = self.cluster.health(next(node))?;
-        let voters = self.cluster.operator(next(node)).cluster()?.members.voters;
+        let voters = self.cluster.operator_of(next(node), 0).cluster()?.members.voters;
         let has_shards = self.cluster.form == Form::Sharded && node <= VOTERS;
         let votes = has_shards || voters.contains(&NodeId(node as u64));
         Ok(if votes { !health.is_healthy } else { !health.problems.is_empty() })
@@ -235,7 +235,7 @@ impl Torture {
         self.restart_traced(node, injection)?;
         let status = self.wait("supervisor: an injected fault", |it| {
             it.cluster.processes.take_exit(node).ok_or_else(|| {
-                let snapshots = it.cluster.operator(node).take_snapshots();
+                let snapshots = it.cluster.operator_of(node, 1).take_snapshots();
                 format!("node {node} runs after these snapshots: {snapshots:?}").into()
             })
         })?;
