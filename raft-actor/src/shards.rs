@@ -40,6 +40,7 @@ mod map;
 mod migration;
 mod node;
 mod peers;
+mod repair;
 mod replica;
 mod replicas;
 mod requests;

@@ -221,6 +221,13 @@ pub trait GroupStorage: Send + Sync + 'static {
     /// Deletes all data of a group that has stopped.
     fn remove(&self, group: GroupId) -> Result<(), StorageError>;
 
+    /// From now on, treats a partly missing replica as damage, and keeps the rest of it, unless its group is
+    /// one of the `unused` ones. With `self_repair`, the node calls this before it opens a group, and after
+    /// each change of the shard map. It must not block. Default: does nothing.
+    fn protect_replicas(&self, unused: &[GroupId]) {
+        let _ = unused;
+    }
+
     /// If a group that has failed to start has damage that `repair` removes, returns the
     /// [incarnation](LogState::incarnation) of its log. Changes nothing. Default: `None`, so the node stops.
     fn damage(&self, group: GroupId) -> Option<u64> {

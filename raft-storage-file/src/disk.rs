@@ -93,11 +93,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
         let _ = (path, unix_time);
         Ok(())
     }
-    /// Returns the number that [`Disk::set_mark`] has attached to a directory. With the default, 0, a deleted
-    /// snapshot looks like an unmounted volume, and needs an operator.
-    fn mark(&self, folder: &Path) -> u64 {
+    /// Returns the number that [`Disk::set_mark`] has attached to a directory, or 0. With the default,
+    /// `None`, self-repair can't tell an unmounted volume from deleted files, and relies on the leader alone.
+    fn mark(&self, folder: &Path) -> Option<u64> {
         let _ = folder;
-        0
+        None
     }
     /// Attaches a number to a directory itself, so that it outlives the files in it. A disk may lose it.
     fn set_mark(&self, folder: &Path, mark: u64) {
@@ -220,9 +220,10 @@ impl Disk for RealDisk {
     }
 
     #[cfg(any(target_os = "linux", target_os = "macos"))]
-    fn mark(&self, folder: &Path) -> u64 {
+    fn mark(&self, folder: &Path) -> Option<u64> {
         let mut bytes = [0; 8];
-        rustix::fs::getxattr(folder, MARK, &mut bytes[..]).map_or(0, |_| u64::from_le_bytes(bytes))
+        let read = rustix::fs::getxattr(folder, MARK, &mut bytes[..]);
+        (read != Err(rustix::io::Errno::NOTSUP)).then_some(u64::from_le_bytes(bytes))
     }
 
     #[cfg(any(target_os = "linux", target_os = "macos"))]

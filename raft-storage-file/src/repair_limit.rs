@@ -48,6 +48,12 @@ pub(crate) fn record(
     })
 }
 
+/// Forgets an attempt that has met a full disk, which is no sign of a failing one.
+pub(crate) fn cancel(disk: &dyn Disk, folder: &Path) {
+    // If the record stays, the next start names it.
+    let _ = disk.remove(&folder.join(LAST_REPAIR));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

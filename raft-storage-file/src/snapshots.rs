@@ -199,10 +199,10 @@ impl SnapshotStorage for FileSnapshots {
     }
 }
 
-/// Returns whether this very directory has held a snapshot that covers `index`. The empty mount point of its
-/// volume has not.
+/// Returns whether this very directory may have held a snapshot that covers `index`. The empty mount point of
+/// its volume has not.
 pub(crate) fn has_covered(disk: &dyn Disk, folder: &Path, index: LogIndex) -> bool {
-    disk.mark(folder) >= index.0
+    disk.mark(folder).is_none_or(|mark| mark >= index.0)
 }
 
 fn no_such(id: u64) -> StorageError {

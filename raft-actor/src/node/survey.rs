@@ -180,9 +180,15 @@ pub(crate) struct Responses {
     errors: BTreeMap<NodeId, String>,
     /// Whether a peer follows a leader whose cluster lacks this node.
     pub(super) is_stranger: bool,
+    is_own_cluster: bool,
 }
 
 impl Responses {
+    /// Accepts a leader that has removed a replica, and so has no record of its disk.
+    pub(crate) fn of_own_cluster(self) -> Responses {
+        Responses { is_own_cluster: true, ..self }
+    }
+
     pub(super) fn statuses(&self, group: GroupId) -> impl Iterator<Item = &Status> {
         self.nodes.iter().filter_map(move |(node, it)| it.groups.get(&group).filter(|it| it.id == *node))
     }
@@ -232,7 +238,7 @@ impl Responses {
     /// Fails with [`StorageError::Waiting`] unless the cluster can do without each of the replicas.
     pub(crate) fn confirm(&self, replicas: &[StoredReplica], problem: &str) -> Result<(), StorageError> {
         // A group has no record of a replica that is new or removed, so another group identifies the cluster.
-        let is_own_cluster = replicas.iter().any(|it| self.knows_disk(it));
+        let is_own_cluster = self.is_own_cluster || replicas.iter().any(|it| self.knows_disk(it));
         for StoredReplica { group, contents, .. } in replicas.iter().filter(|it| !self.knows_disk(it)) {
             let is_unneeded = |leader: &Status| match contents {
                 ReplicaContents::History => is_own_cluster && !leader.membership.is_voter(self.node),

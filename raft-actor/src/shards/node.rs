@@ -12,6 +12,7 @@ use super::{
         FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap,
         too_many_groups,
     },
+    repair::repair,
     replicas::{follow_map, report_members, run_replicas, with_storage},
     requests::{Reply, Request},
     restore::{first_map, restore_cluster},
@@ -29,7 +30,7 @@ use crate::{
     runtime::{Affinity, BoxFuture, until},
     sessions::{SessionCommand, SessionOutput},
     state_machine::StateMachineError,
-    storage::GroupStorage,
+    storage::{GroupStorage, StorageError},
     types::{ClusterId, GroupId, NodeId, ShardId},
 };
 
@@ -379,7 +380,17 @@ impl Parts {
 
     async fn start_tasks(self, application: &'static dyn Application) -> Result<Arc<Router>, StartError> {
         let Parts { groups, storage, config, initial_groups, shards, joins, backup } = self;
-        let mut builder = with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default()).await?;
+        if config.self_repair {
+            storage.protect_replicas(&[]);
+        }
+        let open = || with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default());
+        let mut builder = match open().await {
+            Err(error @ StorageError::Waiting(_)) if config.self_repair => {
+                repair(&groups, storage.clone(), groups.survey(&config), MAP_GROUP, error.into()).await?;
+                open().await
+            }
+            opened => opened,
+        }?;
         if let Some(file) = backup.clone() {
             let version: u32 = allowed_version(application, &config);
             builder = builder.restore_as(file, Arc::new(move |file| first_map(application, file, version)));

@@ -15,6 +15,7 @@ use super::{
     extension::ShardExtension,
     map::{DataGroup, MapCommand, MapMachine, ShardMap},
     migration::Migrations,
+    repair::repair,
     replica::Replica,
     routing::Router,
     unreadable,
@@ -22,7 +23,7 @@ use super::{
 use crate::{
     error::{StartError, WriteError},
     groups::Groups,
-    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, ReplicaContents, StoredReplica, Untyped},
+    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped},
     runtime::{Affinity, on_worker, sleep, timeout, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
@@ -139,6 +140,10 @@ impl Replicas {
         // with the log of the group report its real members.
         let runs_here =
             |group: &DataGroup| group.members.contains(&router.groups.id()) || group.members.is_empty();
+        if router.config.self_repair {
+            let elsewhere = map.groups.iter().filter(|(_, group)| !runs_here(group)).map(|(id, _)| id);
+            self.storage.protect_replicas(&Vec::from_iter(elsewhere.chain(&map.former_groups).copied()));
+        }
         let running: BTreeSet<GroupId> = router.routes().replicas.keys().copied().collect();
         let missing = map.groups.iter().filter(|(id, group)| runs_here(group) && !running.contains(id));
         self.start_all(map, missing.map(|(id, _)| *id).collect()).await?;
@@ -200,25 +205,8 @@ impl Replicas {
             Err(error) if router.config.self_repair => error,
             started => return started,
         };
-        let damage = on_worker(router.runtime(), "storage", move || storage.damage(id)).await;
-        let incarnation = damage.flatten().ok_or_else(|| match error {
-            // A missing volume or a wrong permission can hit all nodes, and can end while they run.
-            StartError::Storage(error @ (StorageError::Refused(_) | StorageError::Io { .. })) => {
-                StorageError::Waiting(error.to_string()).into()
-            }
-            error => error,
-        })?;
-        let problem = format!("a file of group {id} is damaged or missing");
-        let replica = StoredReplica { group: id, incarnation, contents: ReplicaContents::History };
         let survey = router.groups.survey(&router.config).with_members(addresses.clone());
-        survey.ask().await.confirm(&[replica], &problem)?;
-        let (storage, now) = (self.storage.clone(), survey.unix_time());
-        if let Some(Err(error)) =
-            on_worker(router.runtime(), "storage", move || storage.repair(id, now)).await
-        {
-            return Err(StorageError::Waiting(format!("{problem}: {error}")).into());
-        }
-        tracing::warn!(group = %id, "self-repair: repaired the files, because {problem}");
+        let problem = repair(&router.groups, storage, survey, id, error).await?;
         router.map_node.publish_self_repair(format!("repairs its files at startup, because {problem}"));
         self.start(id, group, addresses).await
     }

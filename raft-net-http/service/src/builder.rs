@@ -46,7 +46,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
     pub fn builder(state: S) -> ServiceBuilder<S> {
         let mut builder: ServiceBuilder<S> =
             ServiceBuilder::new(Machine::Ready(SerdeMachine::new(state)), |machine| machine);
-        builder.needs_snapshot_files = true;
+        builder.files = Files::LogAndSnapshots;
         builder
     }
 }
@@ -95,8 +95,7 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
     steps: Vec<Step<M>>,
     has_storage: bool,
     has_snapshots: bool,
-    /// Whether the state certainly comes from the default files, so that the node can't start without them.
-    needs_snapshot_files: bool,
+    files: Files,
     /// Set from the moment that the builder reads the settings of the process.
     early_exit: Option<EarlyExit>,
 }
@@ -104,6 +103,7 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
 impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     pub(crate) fn new(machine: Machine<M>, state: fn(&M) -> &S) -> ServiceBuilder<S, M> {
         ServiceBuilder {
+            files: if matches!(machine, Machine::OnDisk(_)) { Files::Store } else { Files::Log },
             machine,
             state,
             settings: None,
@@ -111,7 +111,6 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             steps: Vec::new(),
             has_storage: false,
             has_snapshots: false,
-            needs_snapshot_files: false,
             early_exit: None,
         }
     }
@@ -216,7 +215,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         mut self,
         change: impl FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send + 'static,
     ) -> ServiceBuilder<S, M> {
-        self.needs_snapshot_files = false;
+        self.files = Files::Log;
         self.steps.push(Box::new(change));
         self
     }
@@ -238,8 +237,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         }
         let mut repairs = Vec::new();
         if !self.has_storage {
-            let files = if self.needs_snapshot_files { Files::LogAndSnapshots } else { Files::Log };
-            repairs.extend(storage::repair(&settings, files).await?);
+            repairs.extend(storage::repair(&settings, self.files).await?);
         }
         let machine = match self.machine {
             Machine::Ready(machine) => Ok(machine),

@@ -53,6 +53,8 @@ fn all_problems(
 pub(crate) enum Files {
     /// A database may start without its snapshot, and a program may keep its snapshots elsewhere.
     Log,
+    /// The store needs only the header of its snapshot.
+    Store,
     LogAndSnapshots,
     Shards,
 }
@@ -74,6 +76,7 @@ pub(crate) fn repair(
 fn self_repair(settings: &Settings, files: Files) -> SelfRepair {
     match files {
         Files::Log => SelfRepair::new(settings.data.join("raft"), identity(settings)),
+        Files::Store => self_repair(settings, Files::Log).with_database(),
         Files::LogAndSnapshots => SelfRepair::new(&settings.data, identity(settings)),
         Files::Shards => SelfRepair::new(&settings.data, identity(settings)).with_shards(),
     }

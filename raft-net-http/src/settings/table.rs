@@ -128,7 +128,7 @@ table! {
     optional("restore", "orders.backup") => restore: read_location(values, name),
         "Backup, as a file or as s3://bucket/path/file. If the data directory is empty, the node starts a\n\
          new cluster with its data. Use the same backup, and a new `cluster_id`, on all initial members.\n\
-         After that, it never changes the data of a node, but keeps a lost disk from healing by itself. A\n\
+         With `self_repair`, it joins a running cluster instead. This never changes the data of a node. A\n\
          sharded node needs the backup until `raftctl health` succeeds.";
     new("witness", "false") => witness: values.flag(name),
         "Run as a witness, which votes and keeps the log, but has no state machine. Also list the node in\n\

@@ -95,7 +95,8 @@ impl LockedLog {
 
     /// Reads the whole log, and prepares it for new entries.
     pub(crate) fn recover(self) -> Result<(Store, LogState), StorageError> {
-        self.check()?.start()
+        let (disk, segments) = (self.folder.disk.clone(), self.folder.layout.log());
+        self.check()?.start().inspect(|_| disk.set_mark(&segments, 1))
     }
 
     /// Reads and checks the whole log. Restores damaged copies, and adds a seal if a crash has prevented it.

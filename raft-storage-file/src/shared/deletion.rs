@@ -15,6 +15,15 @@ use super::{
 use crate::{error::io_error, identity::Meta, layout::Layout, removal::unless_missing};
 
 impl SharedStore {
+    /// Returns the incarnation of the newest replica of a group that has entries or a vote.
+    pub(super) fn newest_replica(&self, group: GroupId) -> Option<u64> {
+        let replicas =
+            self.index.replicas.iter().filter(|(key, it)| key.group == group && it.state.has_data());
+        replicas
+            .max_by_key(|(_, it)| (it.state.hard_state.term, it.state.last))
+            .map(|(key, _)| key.incarnation)
+    }
+
     /// Returns whether a replica is certainly gone: its directory is, or has another META. An empty directory
     /// can be a volume that is not mounted.
     pub(crate) fn is_deleted(&self, key: Key) -> bool {
@@ -24,6 +33,7 @@ impl SharedStore {
         let layout: Layout = Layout::of(&self.layout.log(key.group));
         match Meta::peek(self.disk(), &layout) {
             Some(meta) => Member::of(meta, layout).is_none_or(|member| member.key != key),
+            None if self.protected.contains(key.group) => false,
             None => groups_in(self.disk(), &self.layout).is_ok_and(|groups| !groups.contains(&key.group)),
         }
     }

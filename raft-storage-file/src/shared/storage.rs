@@ -23,7 +23,7 @@ use super::{
     member::Member,
     record::{Record, State},
     scrub::Scrub,
-    store::{SharedStore, lacks},
+    store::{Protected, SharedStore, lacks},
     threads::SharedLog,
 };
 use crate::{
@@ -60,6 +60,7 @@ pub struct SharedGroupStorage {
     /// With a simulator, the storage starts no thread.
     simulator: Option<SharedRuntime>,
     opened: Arc<Mutex<Option<Opened>>>,
+    protected: Protected,
 }
 
 struct Opened {
@@ -80,6 +81,7 @@ impl SharedGroupStorage {
             disk: None,
             simulator: None,
             opened: Arc::default(),
+            protected: Protected::default(),
         }
     }
 
@@ -119,8 +121,9 @@ impl SharedGroupStorage {
             }
             let _ = closed.recv();
         }
-        let store: SharedStore =
+        let mut store: SharedStore =
             SharedStore::open(self.disk(), self.layout.clone(), self.identity, self.options.clone())?;
+        store.protected = self.protected.clone();
         let (closing, closed) = channel();
         let log: Arc<SharedLog> = Arc::new(SharedLog::start(store, self.simulator.clone(), closing)?);
         let scrub: Arc<Scrub> = Arc::new(Scrub::new(log.link()));
@@ -157,7 +160,27 @@ impl SharedGroupStorage {
                 return Err(lacks(&self.layout, &member));
             }
         }
+        // Without this handle, the log would close between the next two steps.
+        let _log = self.shared_log()?;
+        if self.orphan(group)?.is_some() {
+            let problem =
+                format!("the shared log has data of group {group}, but {} has no META", folder.display());
+            return Err(StorageError::Waiting(problem));
+        }
         Ok(Box::new(self.open_member(group)?))
+    }
+
+    /// Returns the incarnation of a protected replica that has records, but no META.
+    fn orphan(&self, group: GroupId) -> Result<Option<u64>, StorageError> {
+        let has_meta =
+            |log: PathBuf| Meta::read_from(&*self.disk(), &Layout::of(&log).meta()).map(|it| it.is_some());
+        if !self.protected.contains(group)
+            || has_meta(self.layout.log(group))?
+            || !has_meta(self.layout.shared())?
+        {
+            return Ok(None);
+        }
+        self.shared_log()?.0.link().with(move |shared| Ok(shared.newest_replica(group)))
     }
 
     /// Returns an error if a META belongs to another node or group.
@@ -172,10 +195,7 @@ impl SharedGroupStorage {
     /// replica would let the old one go.
     fn check_mounted(&self, log: &SharedLog, group: GroupId) -> Result<(), StorageError> {
         let (disk, folder): (Arc<dyn Disk>, PathBuf) = (self.disk(), self.layout.group(group));
-        let has_data = move |shared: &mut SharedStore| {
-            let mut replicas = shared.index.replicas.iter();
-            Ok(replicas.any(|(key, replica)| key.group == group && replica.state.has_data()))
-        };
+        let has_data = move |shared: &mut SharedStore| Ok(shared.newest_replica(group).is_some());
         if disk.list(&self.layout.log(group)).is_ok() || !log.link().with(has_data)? {
             return Ok(());
         }
@@ -305,11 +325,19 @@ impl GroupStorage for SharedGroupStorage {
         }
     }
 
+    fn protect_replicas(&self, unused: &[GroupId]) {
+        self.protected.set_all_but(unused);
+    }
+
     fn damage(&self, group: GroupId) -> Option<u64> {
-        Some(self.lost_snapshot(group).ok()??.member.key.incarnation)
+        self.orphan(group).ok()?.or_else(|| Some(self.lost_snapshot(group).ok()??.member.key.incarnation))
     }
 
     fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
+        if self.orphan(group)?.is_some() {
+            // The new replica heals like a lost disk.
+            return self.open_member(group).map(drop);
+        }
         let Some(LostSnapshot { member, damaged, gap }) = self.lost_snapshot(group)? else {
             return Ok(());
         };

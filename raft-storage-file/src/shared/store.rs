@@ -5,13 +5,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use raft_actor::{
     entry::{Entry, LogState, LogWrite, Payload},
     storage::StorageError,
-    types::{HardState, LogId, LogIndex, NodeId, Term},
+    types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
 
 use super::{
@@ -46,6 +46,7 @@ pub(crate) struct SharedStore {
     pub(super) open: BTreeSet<Key>,
     /// The replicas whose directories disappeared while they were open.
     pub(super) awaited: BTreeSet<Key>,
+    pub(super) protected: Protected,
     /// The configured size of a segment.
     pub(super) segment_bytes: u64,
     /// The records up to this one are in damaged segments, so everything that is needed must leave them.
@@ -56,6 +57,20 @@ pub(crate) struct SharedStore {
     pub(super) cursor: LogIndex,
     /// The free space at the last check.
     pub(super) free_bytes: u64,
+}
+
+/// The groups whose records stay although their directories are missing. By default, there are none.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Protected(Arc<Mutex<Option<Vec<GroupId>>>>);
+
+impl Protected {
+    pub(super) fn set_all_but(&self, unused: &[GroupId]) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(unused.to_vec());
+    }
+
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|it| !it.contains(&group))
+    }
 }
 
 impl SharedStore {
@@ -76,6 +91,7 @@ impl SharedStore {
             layout,
             open: BTreeSet::new(),
             awaited: BTreeSet::new(),
+            protected: Protected::default(),
             segment_bytes,
             damaged_through: LogIndex(0),
             unreadable: BTreeMap::new(),

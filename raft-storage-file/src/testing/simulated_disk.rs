@@ -301,8 +301,8 @@ impl Disk for SimulatedDisk {
         Some(state.bytes_max?.saturating_sub(state.image.bytes()))
     }
 
-    fn mark(&self, folder: &Path) -> u64 {
-        self.state().marks.get(folder).copied().unwrap_or(0)
+    fn mark(&self, folder: &Path) -> Option<u64> {
+        Some(self.state().marks.get(folder).copied().unwrap_or(0))
     }
 
     fn set_mark(&self, folder: &Path, mark: u64) {

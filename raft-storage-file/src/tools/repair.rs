@@ -17,6 +17,7 @@ mod salvage;
 mod shared;
 mod snapshots;
 mod unattended;
+mod volumes;
 mod watched_disk;
 
 use std::{

@@ -69,9 +69,13 @@ fn an_idle_log_shrinks_after_a_purge_or_a_removal() {
 
 #[test]
 fn a_missing_directory_keeps_its_entries_unless_it_was_deleted_and_their_space_is_needed() {
-    for (case, writes, returns) in
-        [("stopped", 1, true), ("stopped", 300, false), ("running", 300, true), ("unmounted", 300, true)]
-    {
+    for (case, writes, returns) in [
+        ("stopped", 1, true),
+        ("stopped", 300, false),
+        ("running", 300, true),
+        ("unmounted", 300, true),
+        ("protected", 300, true),
+    ] {
         let data = tempfile::tempdir().unwrap();
         let (group, moved) = (data.path().join("group1"), data.path().join("moved"));
         let mut node = Node::on(SharedGroupStorage::new(data.path(), IDENTITY).with_options(options()));
@@ -80,6 +84,10 @@ fn a_missing_directory_keeps_its_entries_unless_it_was_deleted_and_their_space_i
         let running = node.groups.remove(&1).filter(|_| case == "running");
         fs::rename(&group, &moved).unwrap();
         drop(running);
+        if case == "protected" {
+            node.storage.protect_replicas(&[]);
+            assert!(node.start(1).unwrap_err().to_string().contains("has no META"));
+        }
         if case == "unmounted" {
             fs::create_dir(&group).unwrap();
             assert!(node.start(1).unwrap_err().to_string().contains("mount its volume"));

@@ -160,3 +160,48 @@ fn a_node_waits_for_its_snapshot_volume_even_if_a_leader_responds() {
         cluster.assert_waits(3, "has no snapshot").await;
     });
 }
+
+#[test]
+fn a_node_waits_for_the_volume_of_its_segments_even_if_a_leader_responds() {
+    simulate(false, async |cluster| {
+        cluster.stop(&[3]);
+        cluster.unmount(3, 0, "raft/log");
+        cluster.assert_waits(3, "has no log").await;
+    });
+}
+
+#[test]
+fn only_a_leader_lets_a_new_replica_replace_the_records_of_a_missing_directory() {
+    simulate(true, async |cluster| {
+        cluster.join = true;
+        for group in [0, 1] {
+            cluster.stop(&[3]);
+            cluster.unmount(3, group, "raft");
+            cluster.start(&[3]).await;
+            cluster.assert_heals().await;
+        }
+        cluster.stop(&ALL);
+        ALL.into_iter().for_each(|id| cluster.unmount(id, 1, "raft"));
+        cluster.start(&ALL).await;
+        cluster.sleep(20).await;
+        for disk in cluster.disks.values() {
+            assert!(!disk.paths().iter().any(|path| path.starts_with("/node/group1")));
+        }
+    });
+}
+
+#[test]
+fn a_repair_on_a_full_disk_waits_for_space() {
+    simulate(false, async |cluster| {
+        cluster.compact().await;
+        cluster.stop(&[3]);
+        cluster.damage_snapshot(3, 0);
+        cluster.disks[&3].set_bytes_max(Some(0));
+        let error = cluster.try_start(3).await.unwrap_err().to_string();
+        assert!(error.contains("waits for free space"), "{error}");
+        assert!(cluster.disks[&3].bytes("/node/.self-repair".as_ref()).is_none());
+        cluster.disks[&3].set_bytes_max(None);
+        cluster.start(&[3]).await;
+        cluster.assert_heals().await;
+    });
+}

@@ -106,11 +106,17 @@ fn a_node_that_has_restored_a_newer_backup_stops_and_drops_it() {
 #[test]
 fn an_empty_node_waits_if_it_has_neither_the_backup_nor_a_leader() {
     plain_and_sharded(async |cluster| {
-        drop(cluster.restore_all().await);
+        let file = cluster.restore_all().await;
+        let bytes = fs::read(&file).unwrap();
         cluster.wipe(&[3]);
         cluster.isolate(3);
-        let result = cluster.try_start(3).await;
-        assert!(matches!(result, Err(StartError::Storage(StorageError::Waiting(_)))), "{result:?}");
+        for length in [bytes.len() - 1, 0] {
+            fs::write(&file, &bytes[..length]).unwrap();
+            let result = cluster.try_start(3).await;
+            assert!(matches!(result, Err(StartError::Storage(StorageError::Waiting(_)))), "{result:?}");
+            cluster.stop(&[3]);
+        }
+        drop(file);
         cluster.network.heal();
         cluster.start(&[3]).await;
         cluster.assert_heals().await;

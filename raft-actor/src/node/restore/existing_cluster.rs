@@ -41,7 +41,14 @@ impl ExistingCluster {
         let file = restoration.file.clone();
         if stored.state.last() == LogId::ZERO && stored.newest.is_none() && stored.applied == LogId::ZERO {
             let Some(reason) = self.reason_to_join(&file, stored.state.is_new()).await? else {
-                return restoration.store(stored, runtime).await.map(|()| false);
+                return match restoration.store(stored, runtime).await {
+                    Err(error @ StartError::Backup { .. }) => {
+                        let reason =
+                            format!("{error}; this empty node waits for that, or for a current leader");
+                        Err(StorageError::Waiting(reason).into())
+                    }
+                    result => result.map(|()| false),
+                };
             };
             self.report_skip(&file, &format!("joins the cluster, because {reason}"));
             return Ok(true);

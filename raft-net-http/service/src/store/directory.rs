@@ -19,7 +19,7 @@ use raft_net_http::Settings;
 use raft_storage_file::{
     disk::{Disk, Lock, RealDisk},
     inspect::inspect,
-    layout::Layout,
+    layout::{Layout, is_foreign},
 };
 
 use super::{
@@ -62,6 +62,9 @@ impl Directory {
         {
             storage::open_log(settings).map_err(into_send_sync)?;
         }
+        if settings.raft.self_repair {
+            self.check_volume(settings)?;
+        }
         let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
         if current.try_exists().map_err(failed("find", &current))? {
             let damaged = |detail: String| NeedsLeader {
@@ -79,6 +82,7 @@ impl Directory {
                     Ok((Some(mismatch), _)) => mismatch,
                     Ok((None, loaded)) => {
                         health.note_damage();
+                        RealDisk.set_mark(&self.path, 1);
                         return Ok(loaded);
                     }
                     Err(error) if is_damage(error.io_kind) => damaged(format!(" ({error})")),
@@ -92,15 +96,33 @@ impl Directory {
             if settings.raft.self_repair && repairs.is_none() {
                 return Err(unusable.into());
             }
-            self.put_aside(&unusable.problem, settings)?;
+            self.put_aside(&unusable, settings)?;
             if let Some(repairs) = repairs {
                 repairs.push(format!("starts with an empty database, because {unusable}"));
             }
         }
         RealDisk.create_folder(&self.path).map_err(failed("create", &self.path))?;
+        RealDisk.set_mark(&self.path, 1);
         // After a crash, a remaining note would apply to the new database.
         remove(&note).and_then(|()| RealDisk.sync_folder(&self.path)).map_err(failed("remove", &note))?;
         Ok(load(self.replace(&Records::new(), &mut || Ok(None))?)?)
+    }
+
+    /// Keeps the node from creating a database in a mount point. It would look healthy, so a rolling restart
+    /// would do the same to all nodes, and the volumes would then hide every current copy.
+    fn check_volume(&self, settings: &Settings) -> Result<(), StorageError> {
+        let has_log = Layout::of(&settings.data.join("raft")).meta().exists();
+        let is_new = has_log && RealDisk.mark(&self.path) == Some(0);
+        let problem = match RealDisk.list(&self.path) {
+            Ok(names) if is_new && names.iter().all(|it| is_foreign(it)) => "has no database".to_owned(),
+            Err(error) if self.path.symlink_metadata().is_ok() => format!("is unreadable: {error}"),
+            _ => return Ok(()),
+        };
+        Err(StorageError::Waiting(format!(
+            "{} {problem}; this node changes nothing, and waits for its files; check the volume and the \
+             permissions; if the database is lost, start once without `self_repair`",
+            self.path.display()
+        )))
     }
 
     /// Converts a failure of the disk to a [`StorageError`], from which the process derives its exit code.
@@ -132,7 +154,9 @@ impl Directory {
         Ok(Database::new(redb, health, file))
     }
 
-    fn put_aside(&self, problem: &str, settings: &Settings) -> Result<(), StateMachineError> {
+    fn put_aside(&self, problem: &NeedsLeader, settings: &Settings) -> Result<(), StateMachineError> {
+        // An unused backup says nothing about the health of the disk.
+        let counts = problem.contents != ReplicaContents::Backup;
         let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
         let refuse = |reason: &str| {
             let mut message = format!(
@@ -150,13 +174,13 @@ impl Directory {
         let aside = |number: u32| current.with_added_extension(format!("damaged-{number}"));
         let mut number = 1;
         while let Ok(time) = fs::metadata(aside(number)).and_then(|file| file.modified()) {
-            if time.elapsed().unwrap_or_else(|ahead| ahead.duration()) < REPAIR_INTERVAL_MIN {
+            if counts && time.elapsed().unwrap_or_else(|ahead| ahead.duration()) < REPAIR_INTERVAL_MIN {
                 return refuse(", less than a day after a self-repair; check the disk");
             }
             number += 1;
         }
-        let dated =
-            File::options().write(true).open(&current).and_then(|it| it.set_modified(SystemTime::now()));
+        let time = if counts { SystemTime::now() } else { SystemTime::UNIX_EPOCH };
+        let dated = File::options().write(true).open(&current).and_then(|it| it.set_modified(time));
         dated.and_then(|()| fs::rename(&current, aside(number))).map_err(failed("rename", &current))?;
         let (node, put_aside) = (settings.node_id, aside(number));
         tracing::warn!(%node, ?put_aside, "self-repair: starts with an empty database, because {problem}");

@@ -113,6 +113,29 @@ async fn self_repair_creates_no_log_next_to_a_database_with_entries() {
     assert!(!data.path().join("raft").exists());
 }
 
+#[tokio::test]
+async fn self_repair_creates_no_database_in_a_mount_point_but_replaces_a_deleted_one() {
+    let (data, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    raft.write(add("apple")).await.unwrap();
+    raft.node().shutdown().await;
+    let (store, moved) = (data.path().join("store"), volume.path().join("store"));
+    let assert_waits = async || {
+        let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
+        assert_eq!(cannot_start(error), ExitCode::from(75));
+    };
+    fs::rename(&store, &moved).unwrap();
+    std::os::unix::fs::symlink(volume.path().join("unmounted"), &store).unwrap();
+    assert_waits().await;
+    fs::remove_file(&store).and_then(|()| fs::create_dir(&store)).unwrap();
+    assert_waits().await;
+    // This fails unless the mount point is still empty.
+    fs::rename(&moved, &store).unwrap();
+
+    fs::remove_file(data.path().join(DATABASE)).unwrap();
+    start::<Shop>(self_repairing(data.path())).await.unwrap().node().shutdown().await;
+}
+
 /// A directory in the place of a file is unreadable even for root.
 #[tokio::test]
 async fn self_repair_waits_for_an_unreadable_database() {

@@ -136,4 +136,6 @@ async fn self_repair_replaces_a_database_that_was_restored_while_the_cluster_was
     assert_eq!(tokio::time::timeout(TIMEOUT, cluster.node(3).node().stopped()).await, Ok(None));
     cluster.restart(3);
     until(cluster.node(3), |tables| count(tables, "apple") == 2).await;
+    let dropped = fs::metadata(cluster.node(3).settings().data.join("store/state.redb.damaged-1")).unwrap();
+    assert_eq!(dropped.modified().unwrap(), std::time::UNIX_EPOCH, "it does not count as today's repair");
 }

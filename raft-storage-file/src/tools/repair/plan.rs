@@ -21,7 +21,7 @@ use crate::{
     disk::Disk,
     identity::{Contents, Meta},
     layout::{GroupLayout, Layout},
-    snapshots::{has_covered, snapshot_file::SnapshotFile},
+    snapshots::snapshot_file::SnapshotFile,
     tools::{
         data_folder::snapshots_next_to,
         inspect::{LogReport, Report, Verdict, inspect},
@@ -55,6 +55,8 @@ pub(super) struct Directory {
     pub(super) path: PathBuf,
     pub(super) owner: Identity,
     pub(super) is_sharded: bool,
+    /// Whether `path` is a log that needs a snapshot next to it, although that file's state may be damaged.
+    pub(super) has_database: bool,
 }
 
 pub(super) fn waiting(problem: &str) -> StorageError {
@@ -80,8 +82,7 @@ impl Directory {
         if let Some(problem) = failures.list.get() {
             return Err(waiting(problem));
         }
-        self.check_log_exists(&report)?;
-        self.check_snapshot_exists(&report)?;
+        self.check_volumes(&report)?;
         match (report.verdict(), failures.open.get()) {
             (Verdict::Damaged { .. } | Verdict::Unknown { .. }, Some(problem)) => Err(waiting(problem)),
             (Verdict::Unknown { .. }, _) => failures.read.get().map_or(Ok(None), |it| Err(waiting(it))),
@@ -94,7 +95,7 @@ impl Directory {
     }
 
     /// Returns the usual directory of the only log, or of that of the shard map.
-    fn main_log(&self) -> PathBuf {
+    pub(super) fn main_log(&self) -> PathBuf {
         match self.is_sharded {
             true => GroupLayout::of(&self.path).log(GroupId(0)),
             false if self.path.ends_with("raft") => self.path.clone(),
@@ -102,48 +103,17 @@ impl Directory {
         }
     }
 
-    /// Keeps the node from creating a log in an empty mount point.
-    fn check_log_exists(&self, report: &Report) -> Result<(), StorageError> {
-        let (log, shared) = (self.main_log(), GroupLayout::of(&self.path).shared());
-        if self.is_member(&log) && self.disk.open_read_only(&Layout::of(&shared).meta()).is_err() {
-            return Err(waiting(&format!("{} has no log that this node can open", shared.display())));
-        }
-        // A node creates the directory of group 0's log before its first record.
-        let has_records = |it: &LogReport| it.content.is_some_and(|it| it.last.index > LogIndex(0));
-        let is_mount_point = |group: &Path| self.disk.list(group).is_ok() && self.disk.list(&log).is_err();
-        if self.is_sharded && report.logs.iter().any(has_records) && log.parent().is_some_and(is_mount_point)
-        {
-            return Err(waiting(&format!("{} has no log", log.display())));
-        }
-        let has_log = report.logs.iter().any(|it| it.folder == log || !self.is_sharded);
-        match has_log || self.snapshots(&log).is_empty() {
-            true => Ok(()),
-            false => Err(waiting(&format!("there are snapshots, but {} has no log", log.display()))),
-        }
-    }
-
-    /// Keeps the node from receiving a snapshot into an empty mount point. It would look healthy, so a
-    /// rolling restart would empty the logs of all nodes.
-    fn check_snapshot_exists(&self, report: &Report) -> Result<(), StorageError> {
-        let log = self.main_log();
-        let folder = log.with_file_name("snapshots");
-        let content =
-            report.logs.iter().find(|it| it.folder == log && log != self.path).and_then(|it| it.content);
-        let mut files = report.snapshots.iter().filter(|it| it.verdict != Verdict::Unfinished);
-        let has_snapshot = files.any(|it| !self.is_sharded || it.file.starts_with(&folder));
-        if !has_snapshot && content.is_some_and(|it| !has_covered(&*self.disk, &folder, it.purged.index)) {
-            return Err(waiting(&format!("the log is compacted, but {} has no snapshot", folder.display())));
-        }
-        Ok(())
+    pub(super) fn snapshot_files(&self, log: &Path) -> Vec<PathBuf> {
+        let mut files = snapshots_next_to(&*self.disk, log).unwrap_or_default();
+        files.retain(|file| file.extension().is_some_and(|it| it == "snap"));
+        files
     }
 
     /// Returns this node's snapshots next to a log, if their headers are readable.
     pub(super) fn snapshots(&self, log: &Path) -> Vec<(PathBuf, SnapshotMeta)> {
-        let mut files = snapshots_next_to(&*self.disk, log).unwrap_or_default();
-        files.retain(|file| file.extension().is_some_and(|it| it == "snap"));
         let open =
             |path: PathBuf| SnapshotFile::describe(&*self.disk, &path, self.owner).map(|it| (path, it));
-        files.into_iter().filter_map(open).collect()
+        self.snapshot_files(log).into_iter().filter_map(open).collect()
     }
 
     fn missing_file(&self, report: &Report) -> Option<String> {
@@ -235,7 +205,9 @@ impl Directory {
             });
         }
         let covered = snapshots.iter().map(|(_, it)| it.last.index).max().unwrap_or_default();
-        let are_all = self.is_sharded || (log != self.path && report.snapshots.is_empty());
+        let are_all = self.is_sharded
+            || (self.has_database && self.snapshot_files(&log).is_empty())
+            || (log != self.path && report.snapshots.is_empty());
         if !are_all || log != self.main_log() || content.purged.index <= covered {
             return None;
         }
@@ -250,7 +222,7 @@ impl Directory {
         Meta::read_from(&ReadOnlyDisk::new(&self.disk), &Layout::of(log).meta()).ok()?
     }
 
-    fn is_member(&self, log: &Path) -> bool {
+    pub(super) fn is_member(&self, log: &Path) -> bool {
         self.meta(log).is_some_and(|it| matches!(it.contents, Contents::Member(_)))
     }
 

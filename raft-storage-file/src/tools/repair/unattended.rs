@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
@@ -73,6 +74,7 @@ impl SelfRepair {
             path: folder.into(),
             owner: node,
             is_sharded: false,
+            has_database: false,
         })
     }
 
@@ -87,6 +89,12 @@ impl SelfRepair {
         SelfRepair(Directory { is_sharded: true, ..self.0 })
     }
 
+    /// Says that a log has its snapshots next to it. This method is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn with_database(self) -> SelfRepair {
+        SelfRepair(Directory { has_database: true, ..self.0 })
+    }
+
     /// Returns the description of the repair, if there was one, for `Admin::report_startup_repairs` of
     /// `raft-actor-admin`. Blocks while it reads and writes the files.
     ///
@@ -95,8 +103,8 @@ impl SelfRepair {
     ///
     /// # Errors
     ///
-    /// [`StorageError::Waiting`] if no leader has responded within a few seconds, or if the repair needs a
-    /// file that is missing or unreadable. No file has changed. Don't open the storage, and try again later.
+    /// [`StorageError::Waiting`] if no leader has responded within a few seconds, or if the repair needs
+    /// space, or a file that is missing or unreadable. Don't open the storage, and try again later.
     pub async fn run(&self, survey: &Survey) -> Result<Option<String>, StorageError> {
         match self.repair_with_leaders(survey).await {
             Err(error) if !matches!(error, StorageError::Waiting(_)) => {
@@ -136,7 +144,14 @@ impl SelfRepair {
                 return Err(waiting("two checks of the data directory had different results"));
             }
         }
-        self.carry_out(plan, survey.unix_time()).map(Some)
+        let problem = plan.problem.clone();
+        match self.carry_out(plan, survey.unix_time()) {
+            Err(error) if lacks_space(&error) => {
+                repair_limit::cancel(&*self.0.disk, &self.0.path);
+                Err(StorageError::Waiting(format!("{problem}, and the repair waits for free space: {error}")))
+            }
+            result => result.map(Some),
+        }
     }
 
     /// The settings may name no member that still exists.
@@ -154,8 +169,9 @@ impl SelfRepair {
         let Directory { disk, path, owner, .. } = &self.0;
         // An unused backup says nothing about the health of the disk.
         if !matches!(step, Step::DropBackup { .. }) {
-            repair_limit::record(&**disk, path, None, now)
-                .or_else(|error| refuse(format!("{problem}: {error}")))?;
+            repair_limit::record(&**disk, path, None, now).or_else(|error| {
+                if lacks_space(&error) { Err(error) } else { refuse(format!("{problem}: {error}")) }
+            })?;
         }
         let (has_loss, put_aside) = match step {
             Step::Repair { .. } => {
@@ -173,6 +189,11 @@ impl SelfRepair {
     fn give_up(&self, error: &StorageError) {
         tracing::error!(node = %self.0.owner.node_id, "self-repair: this node needs an operator: {error}");
     }
+}
+
+fn lacks_space(error: &StorageError) -> bool {
+    let kinds = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded];
+    matches!(error, StorageError::Io { source, .. } if kinds.contains(&source.kind()))
 }
 
 /// Empties and fences a compacted log, and then puts its snapshots aside. Returns the renamed files.

@@ -98,6 +98,10 @@ impl GroupStorage for MonitoredGroups {
         self.0.remove(group)
     }
 
+    fn protect_replicas(&self, unused: &[GroupId]) {
+        self.0.protect_replicas(unused);
+    }
+
     fn damage(&self, group: GroupId) -> Option<u64> {
         self.0.damage(group)
     }

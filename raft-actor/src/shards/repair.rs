@@ -1,0 +1,40 @@
+//! Repairs the files of a replica that has failed to start, once a current leader of its group has responded.
+
+use std::sync::Arc;
+
+use crate::{
+    error::StartError,
+    groups::Groups,
+    node::{ReplicaContents, StoredReplica, Survey},
+    runtime::on_worker,
+    storage::{GroupStorage, StorageError},
+    types::GroupId,
+};
+
+/// Returns the problem that it has repaired. `error` is that of the start.
+pub(super) async fn repair(
+    groups: &Groups,
+    storage: Arc<dyn GroupStorage>,
+    survey: Survey,
+    group: GroupId,
+    error: StartError,
+) -> Result<String, StartError> {
+    let (files, problem) = (storage.clone(), format!("a file of group {group} is damaged or missing"));
+    let damage = on_worker(groups.runtime(), "storage", move || files.damage(group)).await;
+    let incarnation = damage.flatten().ok_or_else(|| match error {
+        // A missing volume or a wrong permission can hit all nodes, and can end while they run.
+        StartError::Storage(error @ (StorageError::Refused(_) | StorageError::Io { .. })) => {
+            StorageError::Waiting(error.to_string()).into()
+        }
+        error => error,
+    })?;
+    let replica = StoredReplica { group, incarnation, contents: ReplicaContents::History };
+    survey.ask().await.of_own_cluster().confirm(&[replica], &problem)?;
+    let now = survey.unix_time();
+    if let Some(Err(error)) = on_worker(groups.runtime(), "storage", move || storage.repair(group, now)).await
+    {
+        return Err(StorageError::Waiting(format!("{problem}: {error}")).into());
+    }
+    tracing::warn!(%group, "self-repair: repaired the files, because {problem}");
+    Ok(problem)
+}
