@@ -351,8 +351,12 @@ impl From<&Settings> for Listen {
         }
         let mut members: BTreeMap<NodeId, String> = settings.addresses();
         let address: Option<String> = members.remove(&settings.node_id);
-        listen.join =
-            (!members.is_empty()).then_some(Join { address, members, is_witness: settings.witness });
+        listen.join = (!members.is_empty()).then_some(Join {
+            address,
+            members,
+            is_witness: settings.witness,
+            election_timeout_max: settings.raft.election_timeout_max,
+        });
         match &settings.peer_address {
             Some(address) => listen.with_peer_address(address),
             None => listen,

@@ -17,6 +17,8 @@ pub(super) struct Activity {
     watched_since: Option<Time>,
     /// The last response that has shown progress.
     progressed_at: Option<Time>,
+    /// The first response of an empty node with the peer's id, until the peer itself responds.
+    empty_since: Option<Time>,
     match_index: LogIndex,
     /// The most that the peer has stored of a snapshot. An attempt that fails and restarts is no progress.
     snapshot_bytes: u64,
@@ -36,8 +38,13 @@ impl Raft {
 
     fn activity_of(&self, peer: &Progress) -> Activity {
         let (before, match_index) = (peer.activity, peer.match_index());
-        let watched =
-            Activity { watched_since: before.watched_since.or(Some(self.now)), match_index, ..before };
+        let empty_since = peer.only_empty.map(|(first, _)| before.empty_since.unwrap_or(first));
+        let watched = Activity {
+            watched_since: before.watched_since.or(Some(self.now)),
+            match_index,
+            empty_since,
+            ..before
+        };
         let snapshot_bytes = peer.snapshot.as_ref().map_or(0, SnapshotTransfer::stored_bytes);
         let follows = match_index > before.match_index || match_index >= self.commit_index;
         if (follows && self.is_able(peer)) || snapshot_bytes > before.snapshot_bytes {
@@ -60,26 +67,35 @@ impl Raft {
     }
 
     /// Returns for how long a member has made no progress under this leader. An empty node with its id counts
-    /// as progress, because the member is about to be repaired.
+    /// as progress for as long as a repair needs to begin.
     pub(super) fn silence_of(&self, node: NodeId) -> Duration {
         let Some(peer) = self.leadership().and_then(|it| it.peers.get(&node)) else { return Duration::ZERO };
-        let Activity { progressed_at, watched_since, .. } = peer.activity;
-        let last = progressed_at.max(peer.only_empty.map(|(_, last)| last)).or(watched_since);
+        let Activity { progressed_at, watched_since, empty_since, .. } = peer.activity;
+        let grace = self.repair_wait().saturating_mul(2);
+        let empty_at =
+            peer.only_empty.map(|(first, last)| last.min(empty_since.unwrap_or(first).after(grace)));
+        let last = progressed_at.max(empty_at).or(watched_since);
         last.map_or(Duration::ZERO, |last| self.now.since(last))
+    }
+
+    /// Returns whether a member stores entries, even if it is behind or fenced.
+    pub(super) fn makes_progress(&self, node: NodeId) -> bool {
+        let Some(peer) = self.leadership().and_then(|it| it.peers.get(&node)) else {
+            return node == self.id && !self.is_log_full() && self.disk_stalled_for(self.now).is_none();
+        };
+        peer.activity.progressed_at.is_some_and(|at| self.now.since(at) < self.config.election_timeout_max)
+            && self.is_able(peer)
     }
 
     /// Returns whether a member keeps up with the log, and could vote in an election.
     pub(super) fn works(&self, node: NodeId) -> bool {
-        if node == self.id {
-            return !self.is_log_full() && self.disk_stalled_for(self.now).is_none();
-        }
-        let Some(peer) = self.leadership().and_then(|it| it.peers.get(&node)) else { return false };
+        let Some(peer) = self.leadership().and_then(|it| it.peers.get(&node)) else {
+            return self.makes_progress(node);
+        };
         // Under load, a distant peer always lacks some entries, so its retention never ends.
         let is_rebuilding = peer.snapshot.is_some()
             || (peer.retention.is_some_and(|it| it.lasts(self.now)) && !self.is_close(peer));
-        peer.activity.progressed_at.is_some_and(|at| self.now.since(at) < self.config.election_timeout_max)
-            && self.is_able(peer)
-            && !(is_rebuilding || peer.is_disconnected || peer.is_fenced)
+        self.makes_progress(node) && !(is_rebuilding || peer.is_disconnected || peer.is_fenced)
     }
 
     pub(super) fn is_close(&self, peer: &Progress) -> bool {

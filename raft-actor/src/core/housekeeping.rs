@@ -28,13 +28,13 @@ impl Raft {
         self.leadership().is_some() && self.has_stand_in() && self.best_successor().is_none()
     }
 
-    /// Returns the best peer that can take over at once, or checks the `wanted` one. Only a healthy cluster
-    /// has one: in any other, an election can fail, or make a repair begin again.
-    pub(crate) fn stand_in(&self, wanted: Option<NodeId>) -> Option<NodeId> {
+    /// Returns the best candidate that can take over at once. Only a healthy cluster has one: in any other,
+    /// an election can fail, or make a repair begin again.
+    pub(crate) fn stand_in(&self, is_candidate: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let peers = &self.leadership().filter(|_| self.is_cluster_healthy())?.peers;
         let members = self.membership();
         let able = peers.iter().filter(|(node, peer)| {
-            wanted.is_none_or(|wanted| wanted == **node)
+            is_candidate(**node)
                 && members.can_lead(**node)
                 && peer.has_responded_within(self.config.election_timeout_min, self.now)
                 && self.is_ready(peer)

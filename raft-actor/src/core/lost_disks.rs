@@ -140,7 +140,7 @@ impl Raft {
         }
     }
 
-    fn repair_wait(&self) -> Duration {
+    pub(super) fn repair_wait(&self) -> Duration {
         WAIT_MIN.max(self.config.election_timeout_max.saturating_mul(2))
     }
 

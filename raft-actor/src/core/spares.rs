@@ -36,6 +36,10 @@ impl Raft {
                 && !members.is_witness(*node)
                 && self.silence_of(*node) >= self.config.voter_timeout
         };
+        // Otherwise, the change would not commit, and the cluster could not recover without the spare.
+        if !members.has_quorum(|node| self.makes_progress(node)) {
+            return;
+        }
         if let Some(dead) = counted.iter().copied().find(is_dead) {
             let seconds = self.silence_of(dead).as_secs();
             let cause = if self.responds(dead) { "made no progress" } else { "been silent" };

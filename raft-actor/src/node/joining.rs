@@ -31,7 +31,7 @@ const NEW_WITNESS: &str = "the cluster has no witness with this id; use `raftctl
 pub enum Admission {
     Member,
     NotYet(String),
-    /// The node stops asking. Otherwise, one with a duplicate id would replace the member in its next outage.
+    /// The node soon stops asking. Otherwise, a duplicate would replace the member in its next outage.
     Never(String),
 }
 
@@ -57,10 +57,11 @@ pub async fn admit(member: &dyn AnyNode, from: NodeId, address: &str, is_witness
 /// adds the node. `ask_members` returns what [`admit`] has returned on each member in the node's settings.
 pub async fn ask_to_join<A: Future<Output = Vec<Admission>>, S: Future>(
     node: Arc<dyn AnyNode>,
+    election_timeout_max: Duration,
     ask_members: impl Fn() -> A,
     sleep: impl Fn(Duration) -> S,
 ) {
-    let (mut asks, mut logged) = (false, None);
+    let (mut asks, mut logged, mut refusals) = (false, None, 0);
     loop {
         let status = node.status().await;
         if node.has_stopped() || is_recorded(&status) {
@@ -68,7 +69,14 @@ pub async fn ask_to_join<A: Future<Output = Vec<Admission>>, S: Future>(
         }
         asks |= awaits_cluster(&status);
         if asks && status.leader.is_none() {
-            let admission = combine(ask_members().await);
+            let admission = match combine(ask_members().await) {
+                // For an election timeout, the leader takes a frozen member for one that responds.
+                Admission::Never(cause) if ASK_EVERY * refusals <= election_timeout_max.saturating_mul(2) => {
+                    refusals += 1;
+                    Admission::NotYet(cause)
+                }
+                admission => admission,
+            };
             if logged.as_ref() != Some(&admission) {
                 log(&status, &admission);
             }

@@ -109,3 +109,36 @@ fn a_voter_keeps_its_vote_during_a_turn_that_outlasts_the_timeout() {
         assert!(!votes(&test, spare).await);
     });
 }
+
+#[test]
+fn the_voters_stay_while_a_quorum_of_them_has_full_disks() {
+    simulate(1, async |simulator| {
+        let (mut test, spare) = with_spare(simulator, SECOND * 20).await;
+        let (first, second) = (test.follower(0), test.follower(1));
+        let disks = [move_to_disk(&mut test, first).await, move_to_disk(&mut test, second).await];
+        disks.iter().for_each(|(_, free)| *free.lock().unwrap() = 0);
+        test.cluster.node(test.first_leader).write(0).await.unwrap_err();
+        test.cluster.sleep(SECOND * 40).await;
+        assert!(!votes(&test, spare).await);
+    });
+}
+
+#[test]
+fn a_replica_that_has_restarted_since_the_last_comparison_is_no_stand_in() {
+    simulate(1, async |simulator| {
+        let mut test = Test::start(simulator, 3, |_| ()).await;
+        let leader = test.cluster.node(test.first_leader).clone();
+        let time = leader.status().await.last_log_time.after(SECOND);
+        for node in test.cluster.nodes().values() {
+            node.digest(time).await.unwrap();
+        }
+        for node in [test.follower(0), test.follower(1)] {
+            test.crash(node);
+            test.boot(node).await;
+            test.cluster.sleep(SECOND * 5).await;
+        }
+        let term = leader.status().await.term;
+        timeout(&*test.simulator, PAUSE * 2, leader.snapshot()).await.unwrap().unwrap();
+        assert_eq!(leader.status().await.term, term);
+    });
+}

@@ -156,3 +156,30 @@ fn a_replaced_machine_does_not_block_the_next_repair() {
         assert_member(&site, THIRD).await;
     });
 }
+
+#[test]
+fn an_empty_node_reaches_its_leader_although_its_settings_name_the_replaced_machine() {
+    plain_and_sharded(&ALL, async |site| {
+        replace(&site, true).await;
+        site.sleep(35_000).await;
+        site.move_leader_to(3).await;
+        site.network.heal();
+        site.unmount(&[2]);
+        site.start(&[2]).await;
+        site.sleep(35_000).await;
+        site.assert_serve(&[2]).await;
+    });
+}
+
+#[test]
+fn a_successor_heals_even_if_it_asks_just_before_the_member_fails() {
+    plain_and_sharded(&ALL, async |site| {
+        site.let_nodes_ask().await;
+        site.move_leader_to(1).await;
+        start_empty(&site, SECOND, true).await;
+        site.sleep(500).await;
+        site.stop(&[3]);
+        site.sleep(35_000).await;
+        assert_member(&site, SECOND).await;
+    });
+}

@@ -168,8 +168,15 @@ impl Machine {
             .attach(NodeId(self.number), if self.reports_disk { inbox } else { Arc::new(Unreported(inbox)) });
         if self.self_repair && self.asks_to_join {
             let (it, node) = (self.clone(), process.replicas()[&GroupId(0)].clone());
-            let task =
-                async move { ask_to_join(node, || it.ask_members(), |time| sleep(&it.tasks, time)).await };
+            let task = async move {
+                ask_to_join(
+                    node,
+                    Config::default().election_timeout_max,
+                    || it.ask_members(),
+                    |time| sleep(&it.tasks, time),
+                )
+                .await
+            };
             self.tasks.spawn("join", Affinity::Any, Box::pin(task));
         }
         self.listeners.lock().unwrap().insert(self.number, (self.address.clone(), process));

@@ -215,3 +215,21 @@ fn a_second_cluster_admits_nobody_and_so_still_yields() {
         assert!(site.refusal(1).await.contains("has formed a second cluster"));
     });
 }
+
+#[test]
+fn a_spare_replaces_an_empty_voter_that_keeps_crashing_before_its_repair() {
+    plain(&ALL, async |site| {
+        (1..=4).for_each(|id| site.machine(id).voter_timeout = Duration::from_secs(10));
+        site.want_voters(3).await;
+        site.move_leader_to(1).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        site.unmount(&[3]);
+        for _ in 0..4 {
+            site.start(&[3]).await;
+            site.sleep(2000).await;
+            site.stop(&[3]);
+            site.sleep(6000).await;
+        }
+        assert_eq!(site.voters().await, [1, 2, 4]);
+    });
+}

@@ -29,11 +29,12 @@ pub(crate) struct Join {
     pub(crate) address: Option<String>,
     pub(crate) members: BTreeMap<NodeId, String>,
     pub(crate) is_witness: bool,
+    pub(crate) election_timeout_max: Duration,
 }
 
 impl Join {
     pub(crate) async fn ask(self, endpoint: Endpoint, node: Arc<dyn AnyNode>) {
-        ask_to_join(node, || self.ask_members(&endpoint), sleep).await;
+        ask_to_join(node, self.election_timeout_max, || self.ask_members(&endpoint), sleep).await;
     }
 
     /// Asks all at once, so that a dead member causes no delay for the others.

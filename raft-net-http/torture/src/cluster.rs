@@ -10,7 +10,10 @@ use std::{
 };
 
 use raft_harness::{Processes, network::Network, small_disk::SmallDisk};
-use raft_service::{raft_actor::GroupId, raft_actor_client::{HealthReport, Operator}};
+use raft_service::{
+    raft_actor::GroupId,
+    raft_actor_client::{HealthReport, Operator},
+};
 
 use crate::{
     Result,

@@ -99,8 +99,9 @@ impl Torture {
             }
             let (fault, mut node) = (order[number % faults.len()], self.random.usize(1..=NODES));
             if self.random.bool() {
-                let leader = self
-                    .wait("availability: the status", |it| Ok(it.cluster.operator_of(node, 0).cluster()?.leader))?;
+                let leader = self.wait("availability: the status", |it| {
+                    Ok(it.cluster.operator_of(node, 0).cluster()?.leader)
+                })?;
                 node = leader.map_or(node, |leader| leader.0 as usize);
             }
             println!("{:>5} s: {fault:?}, node {node}", began.elapsed().as_secs());

@@ -175,7 +175,8 @@ impl Consensus {
         if self.raft.role() == Role::Leader {
             // No peer has taken over. A periodic digest can wait for the next interval, unless it must show
             // which replica differs, or that none does any more.
-            if replies.is_empty() && self.turns.verdict() != Verdict::Diverged {
+            if replies.is_empty() && !matches!(self.turns.verdict(), Verdict::Diverged | Verdict::Uncompared)
+            {
                 return;
             }
             self.turns.begin(&self.raft, &mut self.inputs).leads_round = true;

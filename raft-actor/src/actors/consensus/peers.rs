@@ -87,7 +87,7 @@ impl Peers {
     /// Opens, moves and closes connections, so that they match the peers of the core.
     pub(crate) fn follow_members(&mut self, raft: &Raft) {
         self.close_others(raft);
-        self.expected.lock().disks.retain(|node, _| raft.peers().contains_key(node));
+        self.expected.lock().disks.retain(|node, _| knows_disk(*node, raft));
         for (node, address) in self.addresses.follow_members(raft) {
             if let Some(peer) = self.connected.get(&node) {
                 peer.replicator.send(ToReplicator::ChangeAddress(address));
@@ -116,9 +116,10 @@ impl Peers {
 
     fn update_route(&mut self, node: NodeId, raft: &Raft) {
         self.addresses.update_expected(node, raft);
-        if raft.peers().contains_key(&node) {
-            self.expected.lock().disks.insert(node, self.addresses.expected(node));
-        }
+        match knows_disk(node, raft) {
+            true => self.expected.lock().disks.insert(node, self.addresses.expected(node)),
+            false => self.expected.lock().disks.remove(&node),
+        };
         self.update_replicator(node);
     }
 
@@ -256,6 +257,11 @@ impl Peers {
         self.expected.lock().nodes =
             (has_leader && !needs_strangers).then(|| raft.peers().keys().copied().collect());
     }
+}
+
+/// The log of an empty node names no peer, but its leader's messages name that disk.
+fn knows_disk(node: NodeId, raft: &Raft) -> bool {
+    raft.peers().contains_key(&node) || raft.leader() == Some(node)
 }
 
 impl Drop for Peers {

@@ -40,6 +40,8 @@ pub(super) enum Verdict {
     Healthy,
     Unhealthy,
     Diverged,
+    /// Every possible stand-in has restarted since the last comparison.
+    Uncompared,
 }
 
 /// Lasts while a transfer is due.
@@ -62,6 +64,12 @@ impl HealthCheck {
         }
     }
 
+    /// Returns whether only other replicas have digests. A restart must not hide that a state differs.
+    pub(super) fn is_uncompared(&self, node: NodeId, own: &[StateDigest]) -> bool {
+        let has_any = !own.is_empty() || self.digests.values().any(|it| !it.is_empty());
+        has_any && self.digests.get(&node).is_some_and(Vec::is_empty)
+    }
+
     /// Requests the missing digests, and updates the verdict.
     pub(super) fn update(
         &mut self,
@@ -81,8 +89,11 @@ impl HealthCheck {
         let digests = self.digests.iter().map(|(node, digests)| (*node, &digests[..]));
         let comparison = Comparison::of(&digests.chain([(raft.id(), own)]).collect());
         let (works, has_lasted) = (self.works.0, now.since(self.works.1) >= timeout);
+        let mut stand_ins = raft.responsive_replicas().filter(|node| raft.membership().can_lead(*node));
+        let is_uncompared = stand_ins.all(|node| self.is_uncompared(node, own));
         self.verdict = match works {
             _ if comparison.divergence.is_some() => Verdict::Diverged,
+            true if is_uncompared => Verdict::Uncompared,
             // An older release never responds.
             true if missing.is_empty() || has_lasted => Verdict::Healthy,
             // A reconnect is no reason to pause all writes.

@@ -168,7 +168,7 @@ impl Turns {
         }
         if raft.role() == Role::Leader {
             (self.last_response, self.is_granted) = (now, false);
-            let is_unhealthy = matches!(self.verdict(), Verdict::Unhealthy | Verdict::Diverged);
+            let is_unhealthy = !matches!(self.verdict(), Verdict::Pending | Verdict::Healthy);
             let stays = (self.signals.tasks.any() || is_unhealthy) && self.has_led_enough(raft, now);
             return self.is_free(raft, now) && (stays || !raft.has_stand_in());
         }
@@ -219,7 +219,11 @@ impl Turns {
         };
         let check = self.check.insert(check.unwrap_or_else(|| HealthCheck::new(now)));
         check.update(digests, raft, peers, self.timeout, now);
-        let to = raft.stand_in(wanted).filter(|_| check.verdict == Verdict::Healthy)?;
+        let to = match (wanted, check.verdict) {
+            (Some(wanted), Verdict::Healthy | Verdict::Uncompared) => raft.stand_in(|node| node == wanted)?,
+            (None, Verdict::Healthy) => raft.stand_in(|node| !check.is_uncompared(node, digests))?,
+            _ => return None,
+        };
         self.stand_in_term = raft.term().next().filter(|_| is_for_turn);
         self.no_transfer_before = now.after(RETRY_AFTER);
         Some(Input::PlannedTransfer { to })

@@ -23,6 +23,8 @@ const SETTLING_TIME: Duration = Duration::from_secs(3);
 impl Cluster<'_> {
     pub(super) async fn episode(&self, mut chance: Chance) {
         self.sleep(chance.millis(500, 3000)).await;
+        // The operator may have demoted the witness in an earlier episode.
+        let learners = self.view().await.0.values().flat_map(|it| it.membership.learners()).collect();
         self.phase.set(Phase::Faults);
         let drawn = self.recipe.among(FAULTS);
         let count = if drawn.is_empty() { 0 } else { 2 + chance.below(9) };
@@ -48,7 +50,7 @@ impl Cluster<'_> {
             let serves = async || self.serves(&self.servers(), true).await;
             self.expect(NO_HARM, "with the data of a quorum intact", serves).await;
             self.hit.borrow_mut().retain(|(_, fault)| *fault != Ingredient::FullDisks);
-            self.check_healing().await;
+            self.check_healing(&learners).await;
             self.check_intact_nodes().await;
             self.phase.set(Phase::Attended);
         };
@@ -119,7 +121,7 @@ impl Cluster<'_> {
     }
 
     /// Checks the promises of self-repair: nodes get their roles back, and a spare replaces one that can't.
-    async fn check_healing(&self) {
+    async fn check_healing(&self, learners_before: &BTreeSet<NodeId>) {
         use Ingredient::{DeadMachine, LostDisk, Operator, SmallDisk};
         let mut lost = self.hit_by(&[DeadMachine, SmallDisk, Operator]);
         if !self.config.self_repair {
@@ -135,9 +137,8 @@ impl Cluster<'_> {
         let lost = lost();
         self.expect_service("after the node has healed", |id| !lost.contains(&id)).await;
         // Neither a witness nor a learner with priority 0 is exchanged for a spare.
-        let view = self.view().await;
-        let votes = |id: &NodeId| view.leaders().values().all(|it| it.membership.is_voter(*id));
-        let is_special = |id: &NodeId| self.recipe.is_witness(*id) && (lost.contains(id) || !votes(id));
+        let is_special =
+            |id: &NodeId| self.recipe.is_witness(*id) && (lost.contains(id) || learners_before.contains(id));
         let is_replaceable = lost.len() <= 1 && !self.ids().keys().any(is_special);
         if self.has_spares(GroupId(0)) && is_replaceable && !self.recipe.has(Ingredient::PriorityZero) {
             self.expect(CONVERGES, "with a spare", async || self.has_voters().await).await;

@@ -196,8 +196,6 @@ impl Cluster<'_> {
         self.network.host(new_host, id);
         self.on_machine(free, |it| (it.host, it.is_superseded) = (Some(new_host), Arc::default()));
         self.empty_disk(id, free);
-        // The cluster refuses a successor for good while its predecessor seems to respond.
-        self.sleep(Duration::from_secs(2)).await;
         drop(new);
         if self.heals(id).await {
             self.network.thaw(host);
@@ -205,7 +203,7 @@ impl Cluster<'_> {
             self.monitor.note(TWINS);
             self.twin.replace(Some(twin));
             let _fault = self.journal.begin(Twin, &self.runtime, format!("the old node {id} continues"));
-            // Two empty processes would have an equal claim to the id.
+            // An empty process may take the id of a successor that is empty or silent.
             while self.phase.get() < Phase::Attended && (has_data || is_recorded().await) {
                 self.sleep(POLL_INTERVAL).await;
             }

@@ -110,7 +110,10 @@ impl Start {
         };
         let ask_members =
             || join_all(Vec::from_iter(self.recipe.initial_members().filter(|it| *it != id).map(ask)));
-        ask_to_join(server.main.clone(), ask_members, |time| sleep(&*server.machine, time)).await;
+        ask_to_join(server.main.clone(), self.engine.config.election_timeout_max, ask_members, |time| {
+            sleep(&*server.machine, time)
+        })
+        .await;
     }
 
     async fn ask(&self, id: NodeId, host: NodeId, member: NodeId) -> Option<Admission> {
