@@ -1,4 +1,4 @@
-//! Snapshots, backups and digests of a large state: replicas take turns, and the leader never pauses.
+//! Snapshots, backups and digests of a large state: in a healthy cluster, replicas take turns.
 
 mod unhealthy;
 
@@ -117,6 +117,12 @@ impl Test {
         test.cluster.node(test.first_leader).write(2000).await.unwrap();
         test.cluster.sleep(SECOND).await;
         test
+    }
+
+    async fn has_compared_leader(&self) -> bool {
+        let own = self.cluster.node(self.first_leader).status().await.digests;
+        let all = join_all(self.cluster.nodes().values().map(|node| node.status())).await;
+        all.iter().any(|it| it.id != self.first_leader && it.digests.iter().any(|it| own.contains(it)))
     }
 
     async fn boot(&mut self, id: NodeId) {
@@ -244,6 +250,7 @@ fn an_idle_cluster_compares_its_replicas_once() {
     simulate(1, async |simulator| {
         let test = Test::start(simulator, 3, |config| config.digest_interval = SECOND * 20).await;
         test.cluster.sleep(SECOND * 500).await;
+        assert!(test.has_compared_leader().await);
         assert_eq!((test.pauses().len(), test.transfers().await), (4, 2));
     });
 }
@@ -398,7 +405,7 @@ fn a_leader_task_is_interrupted_only_if_the_setting_allows_it() {
                 leading.write(0).await.unwrap();
             });
             test.cluster.sleep(SECOND * 80).await;
-            assert_ne!(leader.status().await.digests, []);
+            assert!(test.has_compared_leader().await);
             raft_actor::runtime::timeout(&*test.simulator, PAUSE * 2, leader.snapshot())
                 .await
                 .unwrap()

@@ -81,6 +81,18 @@ fn damage_log(cluster: &mut Cluster, node: usize, log: &str, write: fn(&Cluster)
     (file, bytes)
 }
 
+/// Restarts the node as a service manager would, if the others need long to elect a leader.
+fn start_until_repaired(cluster: &mut Cluster, node: usize) {
+    cluster.start(node);
+    wait_until(TIMEOUT, "the repair", || {
+        if let Some(status) = cluster.take_exit(node) {
+            assert_eq!(status.code(), Some(75));
+            cluster.start(node);
+        }
+        cluster.log(node).contains("self-repair: repaired the files")
+    });
+}
+
 /// Each node loses its disk, and then gets a damaged segment in the directory `log`.
 fn break_each_node(cluster: &mut Cluster, log: &str) {
     for node in cluster.nodes() {
@@ -90,8 +102,7 @@ fn break_each_node(cluster: &mut Cluster, log: &str) {
     }
     for node in cluster.nodes() {
         damage_log(cluster, node, log, |_| ());
-        cluster.start(node);
-        cluster.wait_for_log(node, "self-repair: repaired the files");
+        start_until_repaired(cluster, node);
         await_health(cluster);
         await_repair_event(cluster, node, (log == "wal").then_some(GroupId(1)));
     }
@@ -209,8 +220,7 @@ fn a_damaged_snapshot_heals_after_the_log_was_compacted() {
     let mut bytes = fs::read(&file).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(file, bytes).unwrap();
-    cluster.start(3);
-    cluster.wait_for_log(3, "self-repair: repaired the files");
+    start_until_repaired(&mut cluster, 3);
     await_health(&cluster);
     assert_eq!(cluster.get(3, "key").as_deref(), Some("value"));
 }
@@ -226,8 +236,7 @@ fn a_sharded_node_with_a_log_per_group_repairs_its_damage() {
     let mut bytes = fs::read(&file).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(file, bytes).unwrap();
-    cluster.start(3);
-    cluster.wait_for_log(3, "self-repair: repaired the files");
+    start_until_repaired(&mut cluster, 3);
     await_health(&cluster);
 }
 

@@ -39,15 +39,23 @@ pub struct Survey {
 /// A replica whose data a node wants to drop. This type is public only for `raft-storage-file`.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct StoredReplica {
     pub group: GroupId,
     pub incarnation: u64,
     pub contents: ReplicaContents,
 }
 
+impl StoredReplica {
+    pub fn new(group: GroupId, incarnation: u64, contents: ReplicaContents) -> StoredReplica {
+        StoredReplica { group, incarnation, contents }
+    }
+}
+
 /// This type is public only for `raft-storage-file`.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ReplicaContents {
     /// Entries from a leader.
     History,

@@ -111,7 +111,9 @@ async fn backups_to_an_unwritable_destination_move_no_leadership() {
     let client: Client<Counters> =
         connect(cluster.addresses(), ClientConfig::default().with_deadline(TIMEOUT)).await.unwrap();
     client.write(add("a", 1)).await.unwrap();
-    sleep(Duration::from_secs(5)).await;
+    let operator = Operator::new(cluster.addresses(), TIMEOUT);
+    let problems = || operator.cluster_health().into_iter().flat_map(|(_, health)| health.problems);
+    until(async || problems().any(|it| it.name == "backup_overdue")).await;
     for id in 1..=3 {
         assert_eq!(cluster.node(id).node().meters().await.unwrap().planned_transfers, 0);
     }

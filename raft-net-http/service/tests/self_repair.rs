@@ -48,6 +48,8 @@ async fn a_node_with_a_damaged_log_starts_and_gets_its_entries_back() {
     for _ in 0..20 {
         cluster.node(leader).write(add("a", 1)).await.unwrap();
     }
+    cluster.kill(leader);
+    cluster.leader().await;
     cluster.restart(leader);
     assert!(cluster.node(leader).settings().data.join(".self-repair").exists());
     assert_reports_the_repair(Operator::new([cluster.address(leader)], TIMEOUT));
@@ -66,6 +68,9 @@ async fn a_sharded_node_with_a_damaged_log_starts() {
     for _ in 0..20 {
         cluster.node(leader).write(add("a", 1)).await.unwrap();
     }
+    cluster.kill(leader);
+    cluster.leader_of(GroupId(0)).await;
+    cluster.leader_of(GroupId(1)).await;
     cluster.restart(leader);
     assert!(cluster.node(leader).settings().data.join(".self-repair").exists());
     assert_reports_the_repair(Operator::new([cluster.address(leader)], TIMEOUT).with_group(GroupId(1)));

@@ -37,10 +37,16 @@ pub enum Fault {
     Stop,
     /// SIGSTOP and SIGCONT
     Pause,
-    /// A node loses all its links, their outgoing direction, or one link. Needs root and `ip`
+    /// A node loses all its links. Needs root and `ip`
     Partition,
-    /// A node returns empty. Sometimes, all nodes are killed during its repair
+    /// A node receives, but can't send. Needs root and `ip`
+    OneWayPartition,
+    /// Two nodes lose their link. Needs root and `ip`
+    PartialPartition,
+    /// A node returns empty
     Wipe,
+    /// A node returns empty, and all nodes are killed during its repair
+    WipeAndKillAll,
     /// A bit flips in the log or a snapshot of a running node, which then restarts
     Damage,
     /// A file system is full for a while. Needs root
@@ -58,6 +64,10 @@ pub enum Fault {
 }
 
 impl Fault {
+    pub(crate) fn is_partition(self) -> bool {
+        [Fault::Partition, Fault::OneWayPartition, Fault::PartialPartition].contains(&self)
+    }
+
     /// The store needs an operator after a full or damaged disk.
     pub(crate) fn applies_to(self, form: Form) -> bool {
         form != Form::Stored || ![Fault::Damage, Fault::Fill, Fault::NoSpace].contains(&self)
@@ -85,11 +95,18 @@ impl Torture {
                 self.cluster.signal(node, "STOP");
                 self.endure_loss(node).map(|()| self.cluster.signal(node, "CONT"))
             }
-            Fault::Partition => self.partition(node),
+            Fault::Partition | Fault::OneWayPartition | Fault::PartialPartition => {
+                self.partition(fault, node)
+            }
             Fault::Wipe => self.wipe(node),
+            Fault::WipeAndKillAll => {
+                self.wipe(node)?;
+                self.pause(Duration::from_secs(7))?;
+                self.kill(1..=NODES)
+            }
             Fault::Damage => self.damage(node),
             Fault::Fill => self.fill(writer),
-            Fault::NoSpace => self.fail_all_writes(writer, nth),
+            Fault::NoSpace => self.fail_all_writes(writer, 10 + nth),
             Fault::FlushFails => self.fail_flush(writer, nth),
             Fault::KillAtWrite => self.end_at(writer, &format!("pwrite64:signal=KILL:when={nth}"), None),
             Fault::KillAtFlush => {
@@ -130,17 +147,18 @@ impl Torture {
         self.pause(VOTER_TIMEOUT * 3 / 2)
     }
 
-    /// Returns whether another node reports a problem. That of a voter must make the cluster unhealthy.
+    /// Returns whether another node names this one in a problem. A voter must also make the cluster unhealthy.
     fn is_reported(&self, node: usize) -> Result<bool> {
         let health = self.cluster.health(next(node))?;
         let voters = self.cluster.operator_of(next(node), 0).cluster()?.members.voters;
+        let id = NodeId(node as u64);
         let has_shards = self.cluster.form == Form::Sharded && node <= VOTERS;
-        let votes = has_shards || voters.contains(&NodeId(node as u64));
-        Ok(if votes { !health.is_healthy } else { !health.problems.is_empty() })
+        let votes = has_shards || voters.contains(&id);
+        Ok(health.problems.iter().any(|it| it.nodes.contains(&id)) && !(votes && health.is_healthy))
     }
 
-    fn partition(&mut self, node: usize) -> Result {
-        let (is_partial, is_one_way) = [(false, false), (false, true), (true, false)][self.random.usize(..3)];
+    fn partition(&mut self, fault: Fault, node: usize) -> Result {
+        let (is_partial, is_one_way) = (fault == Fault::PartialPartition, fault == Fault::OneWayPartition);
         let change_links = |torture: &Torture, change: fn(&Network, usize, usize)| {
             let network = torture.cluster.network.as_ref().expect("this fault has a network");
             for peer in (1..=NODES).filter(|it| if is_partial { *it == next(node) } else { *it != node }) {
@@ -163,12 +181,7 @@ impl Torture {
             let path = entry?.path();
             if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
         }
-        self.cluster.start(node)?;
-        if self.random.u8(..3) == 0 {
-            self.pause(Duration::from_secs(7))?;
-            self.kill(1..=NODES)?;
-        }
-        Ok(())
+        self.cluster.start(node)
     }
 
     fn damage(&mut self, node: usize) -> Result {

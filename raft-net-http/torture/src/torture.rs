@@ -13,7 +13,7 @@ use raft_harness::{network::Network, small_disk::SmallDisk};
 
 use crate::{
     Result,
-    app::Form,
+    app::{DATA_GROUPS, Form},
     cluster::{Cluster, NODES, VOTERS},
     faults::Fault,
     ledger::Counter,
@@ -58,7 +58,7 @@ pub fn run(program: &Path, plan: &Plan) -> Result {
     if faults.is_empty() {
         faults.extend(Fault::value_variants().iter().filter(|it| it.applies_to(plan.form)));
     }
-    let network = faults.contains(&Fault::Partition).then(|| Network::new(NODES)).transpose()?;
+    let network = faults.iter().any(|it| it.is_partition()).then(|| Network::new(NODES)).transpose()?;
     let host = network.as_ref().map_or("127.0.0.1".to_owned(), |it| it.host(0));
     let (mut cluster, load) = (Cluster::new(program, plan.form, network), Arc::<Load>::default());
     cluster.webhook = load.clone().serve_webhook(&host);
@@ -118,6 +118,7 @@ impl Torture {
         self.await_all("feed: the last events", |it| it.followed)?;
         self.await_all("outbox: the last events", |it| it.delivered.len() as u64)?;
         self.await_health(NODES)?;
+        self.compare_replicas()?;
         let total = |count: fn(&Counter) -> u64| self.load.ledger().counters.values().map(count).sum::<u64>();
         let logs = String::from_iter((1..=NODES).map(|node| self.cluster.processes.log(node)));
         println!(
@@ -129,6 +130,19 @@ impl Torture {
             logs.matches("repaired the files").count(),
             logs.matches("replaces node").count(),
         );
+        Ok(())
+    }
+
+    fn compare_replicas(&mut self) -> Result {
+        for group in 0..=if self.cluster.form == Form::Sharded { DATA_GROUPS } else { 0 } {
+            let divergence = self.wait("replicas: a comparison", |it| {
+                let compared = it.cluster.operator_of(1, group).compare()?;
+                compared.gaps().pop().map_or(Ok(compared.divergence(None)), |gap| Err(gap.into()))
+            })?;
+            if let Some(divergence) = divergence {
+                return Err(format!("replicas: in group {group}, {divergence}").into());
+            }
+        }
         Ok(())
     }
 

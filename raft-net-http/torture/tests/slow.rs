@@ -22,7 +22,7 @@ mod torture {
     #[test]
     #[ignore = "needs strace"]
     fn a_store_survives_crashes_and_a_lost_disk() {
-        check(Form::Stored, 3, &[Fault::KillAll, Fault::KillAtFlush, Fault::Wipe]);
+        check(Form::Stored, 3, &[Fault::KillAll, Fault::KillAtFlush, Fault::WipeAndKillAll]);
     }
 
     mod as_root {
@@ -32,6 +32,12 @@ mod torture {
         #[ignore = "needs root and iproute2, for a tmpfs and network namespaces"]
         fn moving_shards_survive_a_partition_and_full_and_lost_disks() {
             check(Form::Sharded, 5, &[Fault::Partition, Fault::Fill, Fault::Wipe]);
+        }
+
+        #[test]
+        #[ignore = "needs root and iproute2, to create network namespaces"]
+        fn a_plain_state_survives_asymmetric_partitions() {
+            check(Form::Plain, 4, &[Fault::OneWayPartition, Fault::PartialPartition]);
         }
     }
 }

@@ -306,6 +306,9 @@ fn a_copy_never_hides_damage_and_the_other_groups_continue() {
     let read = crate::support::block_on(node.log(1).read(LogIndex(1), LogIndex(3), u64::MAX));
     assert!(matches!(read, Err(StorageError::Corrupt { .. })), "{read:?}");
     node.push(2, 1, 10);
+    node.run(1, Step::Purge(node.models[&1].entries[1].id));
+    assert_eq!((scrub(&mut node, 1).damage, disk.bytes(&path)), (None, None));
+    assert_eq!(Node::open(&disk.crash(Unflushed::Dropped), 0..3).unwrap().models, node.models);
 }
 
 #[test]

@@ -115,7 +115,8 @@ async fn self_repair_creates_no_log_next_to_a_database_with_entries() {
 
 #[tokio::test]
 async fn self_repair_creates_no_database_in_a_mount_point_but_replaces_a_deleted_one() {
-    let (data, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    // The usual temporary directory can be a tmpfs without extended attributes.
+    let [data, volume] = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
     let raft = alone::<Shop>(data.path()).await.unwrap();
     raft.write(add("apple")).await.unwrap();
     raft.node().shutdown().await;

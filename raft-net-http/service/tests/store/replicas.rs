@@ -109,6 +109,8 @@ async fn self_repair_replaces_a_database_that_is_ahead_of_the_repaired_log() {
         client.write(add("apple")).await.unwrap();
         until(cluster.node(leader), move |tables| count(tables, "apple") == apples).await;
     }
+    cluster.kill(leader);
+    cluster.leader().await;
     cluster.restart(leader);
     assert!(cluster.node(leader).settings().data.join("store/state.redb.damaged-1").exists());
     until(cluster.node(leader), |tables| count(tables, "apple") == 20).await;
@@ -128,6 +130,12 @@ async fn self_repair_replaces_a_database_that_was_restored_while_the_cluster_was
     client.write(add("apple")).await.unwrap();
     let backup = cluster.node(1).node().backup(Consistency::Linearizable).await.unwrap();
     backup.write_to(cluster.node(1).settings().cluster_id, &mut fs::File::create(file).unwrap()).unwrap();
+    let is_recorded = async {
+        while cluster.node(1).node().membership().await.incarnation(NodeId(3)) == 0 {
+            tokio::time::sleep(TIMEOUT / 1000).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, is_recorded).await.unwrap();
     client.write(add("apple")).await.unwrap();
     let data = cluster.node(3).settings().data.clone();
     (1..=3).for_each(|id| cluster.kill(id));

@@ -230,10 +230,6 @@ impl Directory {
     pub(super) fn replica(&self, log: &Path, contents: ReplicaContents) -> Option<StoredReplica> {
         let meta = self.meta(log).filter(|it| it.contents != Contents::Records)?;
         let group = log.ancestors().take(2).find_map(|it| GroupLayout::parse(it.file_name()?.to_str()?));
-        Some(StoredReplica {
-            group: group.unwrap_or_default(),
-            incarnation: meta.short_incarnation(),
-            contents,
-        })
+        Some(StoredReplica::new(group.unwrap_or_default(), meta.short_incarnation(), contents))
     }
 }

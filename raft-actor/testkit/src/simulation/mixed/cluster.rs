@@ -56,7 +56,7 @@ pub(super) struct Cluster<'a> {
     pub(super) hit: RefCell<BTreeSet<(NodeId, Ingredient)>>,
     /// The nodes whose last start has failed.
     pub(super) start_errors: RefCell<BTreeMap<NodeId, String>>,
-    /// The nodes that have exited with damage. Even with self-repair, some damage needs an operator.
+    /// The nodes that have exited with damage. A database can need an operator even with self-repair.
     pub(super) unrepaired: RefCell<BTreeSet<NodeId>>,
     /// The process of a replaced machine, while it runs. Clients still reach it.
     pub(super) twin: RefCell<Option<Server>>,
@@ -151,7 +151,8 @@ impl<'a> Cluster<'a> {
     }
 
     async fn exited(&self, id: NodeId, index: usize, is_temporary: bool) {
-        if !is_temporary && self.hit_by(&[Ingredient::BitFlip]).contains(&id) {
+        let must_heal = self.config.self_repair && !self.recipe.has(Ingredient::Databases);
+        if !is_temporary && !must_heal && self.hit_by(&[Ingredient::BitFlip]).contains(&id) {
             self.unrepaired.borrow_mut().insert(id);
         }
         self.crash(index, 0);
