@@ -15,12 +15,12 @@ use super::{
 use crate::{error::io_error, identity::Meta, layout::Layout, removal::unless_missing};
 
 impl SharedStore {
-    /// Returns the incarnation of the newest replica of a group that has entries or a vote.
+    /// Returns the incarnation of the newest replica of a group that has entries, or else a vote.
     pub(super) fn newest_replica(&self, group: GroupId) -> Option<u64> {
         let replicas =
             self.index.replicas.iter().filter(|(key, it)| key.group == group && it.state.has_data());
         replicas
-            .max_by_key(|(_, it)| (it.state.hard_state.term, it.state.last))
+            .max_by_key(|(_, it)| (it.state.last.0 > 0, it.state.hard_state.term, it.state.last))
             .map(|(key, _)| key.incarnation)
     }
 

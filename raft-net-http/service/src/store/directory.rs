@@ -111,8 +111,10 @@ impl Directory {
     /// Keeps the node from creating a database in a mount point. It would look healthy, so a rolling restart
     /// would do the same to all nodes, and the volumes would then hide every current copy.
     fn check_volume(&self, settings: &Settings) -> Result<(), StorageError> {
-        let has_log = Layout::of(&settings.data.join("raft")).meta().exists();
-        let is_new = has_log && RealDisk.mark(&self.path) == Some(0);
+        // A copy of the data directory has no marks at all, and neither has that of an older release.
+        let log = Layout::of(&settings.data.join("raft"));
+        let has_marks = log.meta().exists() && RealDisk.mark(&log.log()) > Some(0);
+        let is_new = has_marks && RealDisk.mark(&self.path) == Some(0);
         let problem = match RealDisk.list(&self.path) {
             Ok(names) if is_new && names.iter().all(|it| is_foreign(it)) => "has no database".to_owned(),
             Err(error) if self.path.symlink_metadata().is_ok() => format!("is unreadable: {error}"),
@@ -258,13 +260,22 @@ fn mismatch(records: &Records, settings: &Settings) -> Option<NeedsLeader> {
     let problem = if !Layout::of(&settings.data.join("raft")).meta().exists() {
         "contains entries"
     // Only a snapshot has an id. The node completes an interrupted install when it starts.
-    } else if (position.id == 0 || is_backup) && is_ahead_of_log(&position, settings) {
+    } else if (position.id == 0 || is_backup || is_deleted(&position, settings))
+        && is_ahead_of_log(&position, settings)
+    {
         "contains entries that the repaired log has lost"
     } else {
         return None;
     };
     let contents = if is_backup { ReplicaContents::Backup } else { ReplicaContents::History };
     Some(NeedsLeader { problem: format!("the database {problem}"), contents })
+}
+
+/// Returns whether the node has completed the install of a snapshot, and has lost its file since.
+fn is_deleted(snapshot: &SnapshotMeta, settings: &Settings) -> bool {
+    let folder = settings.data.join("snapshots");
+    RealDisk.mark(&folder) >= Some(snapshot.last.index.0)
+        && RealDisk.list(&folder).is_ok_and(|names| !names.iter().any(|name| name.ends_with(".snap")))
 }
 
 /// Returns whether a repair has cut off entries that the database contains. The node can't start with both.

@@ -9,6 +9,7 @@ use raft_actor::{
     storage::{LogStorage, SnapshotStorage},
 };
 use raft_service::{Consistency, Service, Settings, cannot_start, store::View};
+use raft_storage_file::disk::{Disk, RealDisk};
 use raft_storage_file::{FileLog, FileSnapshots, Identity};
 
 use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, count, start};
@@ -133,8 +134,11 @@ async fn self_repair_creates_no_database_in_a_mount_point_but_replaces_a_deleted
     // This fails unless the mount point is still empty.
     fs::rename(&moved, &store).unwrap();
 
-    fs::remove_file(data.path().join(DATABASE)).unwrap();
-    start::<Shop>(self_repairing(data.path())).await.unwrap().node().shutdown().await;
+    for unmarked in [&[][..], &["store", "raft/log"]] {
+        unmarked.iter().for_each(|folder| RealDisk.set_mark(&data.path().join(folder), 0));
+        fs::remove_file(data.path().join(DATABASE)).unwrap();
+        start::<Shop>(self_repairing(data.path())).await.unwrap().node().shutdown().await;
+    }
 }
 
 /// A directory in the place of a file is unreadable even for root.
