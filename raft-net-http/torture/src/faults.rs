@@ -147,7 +147,7 @@ impl Torture {
         self.pause(VOTER_TIMEOUT * 3 / 2)
     }
 
-    /// Returns whether another node names this one in a problem. A voter must also make the cluster unhealthy.
+    /// Returns whether another node names this one in a problem. A voter must also fail the health check.
     fn is_reported(&self, node: usize) -> Result<bool> {
         let health = self.cluster.health(next(node))?;
         let voters = self.cluster.operator_of(next(node), 0).cluster()?.members.voters;
