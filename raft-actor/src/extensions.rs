@@ -15,6 +15,7 @@ use crate::stored::decode_exact;
 pub(crate) mod tag {
     pub(crate) const DIGESTS_REQUEST: u32 = 2;
     pub(crate) const DIGESTS_RESPONSE: u32 = 4;
+    pub(crate) const RELAYED_ADDRESS: u32 = 6;
 }
 
 /// A value that [`Extensions`] can hold.

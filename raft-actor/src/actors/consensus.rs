@@ -267,7 +267,7 @@ impl Consensus {
 
     fn follow_moves(&mut self, now: Time) {
         let Consensus { raft, peers, clients, inputs, .. } = self;
-        peers.probe_moved(now);
+        peers.probe_moved(raft, now);
         if let Some((change, reply)) = peers.agreed_move(raft, now) {
             inputs.extend(clients.change_membership(change, reply, raft, peers, now));
         }
@@ -335,7 +335,10 @@ impl Consensus {
                 }
             }
             Message::Housekeeping(message) => self.receive_housekeeping(from, message, now),
-            Message::Extension(extensions) => self.receive_digests(from, &extensions),
+            Message::Extension(extensions) => {
+                peers.receive_relayed_address(&extensions, raft, now);
+                self.receive_digests(from, &extensions);
+            }
             Message::AnnounceAddress(_) => {}
             Message::IdentityMismatch(reason) => peers.rejected_by(from, identity, reason, raft, inputs, now),
             Message::AppendEntries(append) => {

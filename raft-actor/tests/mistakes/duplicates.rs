@@ -183,3 +183,33 @@ fn a_successor_heals_even_if_it_asks_just_before_the_member_fails() {
         assert_member(&site, SECOND).await;
     });
 }
+
+#[test]
+fn two_successors_find_each_other_although_they_know_only_the_old_addresses() {
+    const OTHER: NodeId = NodeId(4);
+    for old_ones_continue in [false, true] {
+        plain_and_sharded(&[1, 2, 3, 4, 5], async |site| {
+            site.let_nodes_ask().await;
+            site.stop(&[3, 4]);
+            (site.machine(SECOND).id, site.machine(THIRD).id) = (ID, OTHER);
+            for (machine, members) in [(SECOND, [1, 2, SECOND, 4, 5]), (THIRD, [1, 2, 3, THIRD, 5])] {
+                site.reset(&[machine], &members, None);
+                site.machine(machine).join = true;
+            }
+            site.start(&[SECOND, THIRD]).await;
+            site.assert_serve(&[SECOND, THIRD]).await;
+            site.sleep(2000).await;
+            if old_ones_continue {
+                site.start(&[3, 4]).await;
+            }
+            site.sleep(40_000).await;
+            for group in site.groups() {
+                let members = site.members(1, group).await;
+                assert_eq!(members.address(ID), Some(&*site.address(SECOND)), "group {group}");
+                assert_eq!(members.address(OTHER), Some(&*site.address(THIRD)), "group {group}");
+            }
+            site.stop(&[1, 2]);
+            site.assert_serve(&[SECOND, THIRD, 5]).await;
+        });
+    }
+}

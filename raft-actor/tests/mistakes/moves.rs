@@ -28,6 +28,24 @@ fn the_log_follows_each_node_and_all_nodes_at_once() {
 }
 
 #[test]
+fn two_nodes_that_move_at_once_find_each_other() {
+    plain_and_sharded(&ALL, async |site| {
+        site.turn_self_repair_on().await;
+        for id in [2, 3] {
+            let mut machine = site.machine(id);
+            machine.address.push('x');
+            machine.members.insert(NodeId(id), format!("host{id}x"));
+        }
+        site.start(&[2, 3]).await;
+        site.sleep(30_000).await;
+        assert_logged(&site, 2, "host2x").await;
+        assert_logged(&site, 3, "host3x").await;
+        site.stop(&[1]);
+        site.assert_serve(&[2, 3]).await;
+    });
+}
+
+#[test]
 fn a_member_that_has_lost_its_disk_and_its_address_heals() {
     plain_and_sharded(&ALL, async |site| {
         site.turn_self_repair_on().await;

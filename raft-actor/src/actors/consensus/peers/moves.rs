@@ -4,16 +4,22 @@
 //! address. If that fails, it reports the move to the leader. The leader records the address once all other
 //! members have reported the same one, apart from silent learners. So the log keeps an address for as long as
 //! any member needs it, and never gets one that a member can't reach.
+//!
+//! Two members that move at once can't announce themselves to each other, so neither could report the other's
+//! move. A node therefore relays each such address to its other peers, until the log has it.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::Peers;
 use crate::{
     actors::messages::ToReplicator,
     core::Raft,
+    extensions::{Extensions, Tagged, tag},
     membership::{ChangeError, MembershipChange},
+    message::Message,
     types::{LogId, NodeId, Time},
 };
 
@@ -42,19 +48,56 @@ struct Move {
     probe_at: Option<Time>,
 }
 
+/// An address that a member has announced to the sender, and at which the sender reaches it.
+#[derive(Serialize, Deserialize)]
+struct RelayedAddress {
+    node: NodeId,
+    disk: u64,
+    address: String,
+}
+
+impl Tagged for RelayedAddress {
+    const TAG: u32 = tag::RELAYED_ADDRESS;
+}
+
 impl Peers {
-    /// Tests the logged addresses that are due.
-    pub(crate) fn probe_moved(&mut self, now: Time) {
+    /// Tests the logged addresses that are due, and relays the current ones.
+    pub(crate) fn probe_moved(&mut self, raft: &Raft, now: Time) {
         let mut before: BTreeMap<NodeId, Move> = std::mem::take(&mut self.moves.peers);
+        let mut relayed = Vec::new();
         for (node, logged, current) in self.addresses.moved() {
             let Some(peer) = self.connected.get(&node).filter(|peer| peer.is_reachable) else { continue };
             let same = before.remove(&node).filter(|it| (&it.logged, &it.current) == (logged, current));
+            let is_new = same.is_none();
             let mut probe_at: Option<Time> = same.map_or(Some(now.after(PROBE_EVERY)), |it| it.probe_at);
-            if probe_at.take_if(|due| *due <= now).is_some() {
+            let is_due = probe_at.take_if(|due| *due <= now).is_some();
+            if is_due {
                 peer.replicator.send(ToReplicator::Probe(logged.clone()));
+            }
+            if is_new || is_due {
+                relayed.push(RelayedAddress {
+                    node,
+                    disk: peer.expected.incarnation,
+                    address: current.clone(),
+                });
             }
             let (logged, current) = (logged.clone(), current.clone());
             self.moves.peers.insert(node, Move { logged, current, probe_at });
+        }
+        for address in relayed {
+            for peer in raft.peers().keys().filter(|peer| **peer != address.node) {
+                self.send(*peer, Message::Extension(Extensions::of(&address)));
+            }
+        }
+    }
+
+    /// A relayed address counts like an announced one, so the connection still has to reach the right disk.
+    pub(crate) fn receive_relayed_address(&mut self, extensions: &Extensions, raft: &Raft, now: Time) {
+        if let Some(RelayedAddress { node, disk, address }) = extensions.get()
+            && let Some(peer) = self.connected.get(&node)
+        {
+            self.addresses.announced((node, disk), &address, peer.is_reachable, now);
+            self.update_route(node, raft);
         }
     }
 
