@@ -13,7 +13,7 @@ use std::{
 
 use raft_actor::{
     Encoding, StateMachineError, entry::SnapshotMeta, node::ReplicaContents, state_machine::Records,
-    storage::StorageError,
+    storage::StorageError, types::HardState,
 };
 use raft_net_http::Settings;
 use raft_storage_file::{
@@ -257,12 +257,14 @@ fn mismatch(records: &Records, settings: &Settings) -> Option<NeedsLeader> {
     let position = records.get(&b"position"[..]).filter(|_| settings.raft.self_repair)?;
     let position: SnapshotMeta = Encoding::Postcard.decode(position).ok()?;
     let is_backup = position.is_backup_before_skip();
+    // Only a snapshot has an id. The node completes an interrupted install when it starts.
+    let is_installed = position.id != 0 && !is_backup;
+    let shorter_log = || log_before(&position, settings);
     let problem = if !Layout::of(&settings.data.join("raft")).meta().exists() {
         "contains entries"
-    // Only a snapshot has an id. The node completes an interrupted install when it starts.
-    } else if (position.id == 0 || is_backup || is_deleted(&position, settings))
-        && is_ahead_of_log(&position, settings)
-    {
+    } else if is_installed && is_deleted(&position, settings) && shorter_log().is_some() {
+        "comes from a snapshot that is missing"
+    } else if !is_installed && shorter_log().is_some_and(|it| it.fence.is_some()) {
         "contains entries that the repaired log has lost"
     } else {
         return None;
@@ -271,20 +273,19 @@ fn mismatch(records: &Records, settings: &Settings) -> Option<NeedsLeader> {
     Some(NeedsLeader { problem: format!("the database {problem}"), contents })
 }
 
-/// Returns whether the node has completed the install of a snapshot, and has lost its file since.
+/// Returns whether the node has stored a snapshot, and has lost its file since.
 fn is_deleted(snapshot: &SnapshotMeta, settings: &Settings) -> bool {
     let folder = settings.data.join("snapshots");
     RealDisk.mark(&folder) >= Some(snapshot.last.index.0)
         && RealDisk.list(&folder).is_ok_and(|names| !names.iter().any(|name| name.ends_with(".snap")))
 }
 
-/// Returns whether a repair has cut off entries that the database contains. The node can't start with both.
-fn is_ahead_of_log(position: &SnapshotMeta, settings: &Settings) -> bool {
+/// Returns the hard state of the log if it ends before the database. The node can't start with both.
+fn log_before(position: &SnapshotMeta, settings: &Settings) -> Option<HardState> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    inspect(&disk, &settings.data.join("raft")).is_ok_and(|report| {
-        let mut logs = report.logs.iter().filter_map(|log| log.content);
-        logs.any(|log| log.hard_state.fence.is_some() && log.last.index < position.last.index)
-    })
+    let report = inspect(&disk, &settings.data.join("raft")).ok()?;
+    let mut logs = report.logs.iter().filter_map(|log| log.content);
+    logs.find(|log| log.last.index < position.last.index).map(|log| log.hard_state)
 }
 
 fn remove(file: &Path) -> io::Result<()> {

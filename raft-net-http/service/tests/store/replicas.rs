@@ -1,6 +1,6 @@
 //! Stores in a cluster of three.
 
-use std::fs;
+use std::{fs, process};
 
 use raft_service::{
     ClientConfig, ClusterTime,
@@ -99,6 +99,66 @@ async fn a_new_node_and_one_with_a_damaged_database_install_a_snapshot() {
         assert_eq!(digest(cluster.node(id), 2).await, after);
     }
     new.node().shutdown().await;
+}
+
+#[tokio::test]
+async fn self_repair_replaces_a_database_whose_installed_snapshot_is_deleted() {
+    delete_installed_snapshot(false).await;
+    delete_installed_snapshot(true).await;
+}
+
+/// With `has_old_log`, the node has crashed before the snapshot has replaced its log.
+async fn delete_installed_snapshot(has_old_log: bool) {
+    let mut cluster = Cluster::start(async |mut settings| {
+        settings.raft.self_repair = true;
+        serve(settings).await
+    });
+    let (client, follower) = (client(&cluster).await, cluster.leader().await % 3 + 1);
+    client.write(add("apple")).await.unwrap();
+    let is_recorded = async {
+        while cluster.node(follower).node().membership().await.incarnation(NodeId(follower)) == 0 {
+            tokio::time::sleep(TIMEOUT / 1000).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, is_recorded).await.unwrap();
+    let (data, old) = (cluster.node(follower).settings().data.clone(), tempfile::tempdir().unwrap());
+    cluster.kill(follower);
+    assert!(
+        process::Command::new("cp")
+            .arg("-R")
+            .arg(data.join("raft"))
+            .arg(old.path())
+            .status()
+            .unwrap()
+            .success()
+    );
+    client.write(add("apple")).await.unwrap();
+    for id in (1..=3).filter(|id| *id != follower) {
+        compact(cluster.node(id)).await;
+    }
+    cluster.restart(follower);
+    until(cluster.node(follower), |tables| count(tables, "apple") == 2).await;
+    let is_compacted = async {
+        while cluster.node(follower).node().status().await.first_index.0 <= 1 {
+            tokio::time::sleep(TIMEOUT / 1000).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, is_compacted).await.unwrap();
+
+    let data = cluster.node(follower).settings().data.clone();
+    cluster.kill(follower);
+    if has_old_log {
+        fs::remove_dir_all(data.join("raft"))
+            .and_then(|()| fs::rename(old.path().join("raft"), data.join("raft")))
+            .unwrap();
+    }
+    let files = fs::read_dir(data.join("snapshots")).unwrap().map(|it| it.unwrap().path());
+    let snapshots = Vec::from_iter(files.filter(|it| it.extension().is_some_and(|it| it == "snap")));
+    assert_eq!(snapshots.len(), 1);
+    fs::remove_file(&snapshots[0]).unwrap();
+    cluster.restart(follower);
+    assert!(cluster.node(follower).settings().data.join("store/state.redb.damaged-1").exists());
+    until(cluster.node(follower), |tables| count(tables, "apple") == 2).await;
 }
 
 #[tokio::test]
