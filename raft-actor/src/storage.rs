@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
-    types::{GroupId, LogId, LogIndex},
+    types::{GroupId, LogId, LogIndex, NodeId},
 };
 
 /// Stores the log, the term and the vote.
@@ -228,9 +228,9 @@ pub trait GroupStorage: Send + Sync + 'static {
         let _ = unused;
     }
 
-    /// If a group that has failed to start has damage that `repair` removes, returns the
-    /// [incarnation](LogState::incarnation) of its log. Changes nothing. Default: `None`, so the node stops.
-    fn damage(&self, group: GroupId) -> Option<u64> {
+    /// If a group that has failed to start has damage that `repair` removes, returns what the node needs to
+    /// find a leader. Changes nothing. Default: `None`, so the node stops.
+    fn damage(&self, group: GroupId) -> Option<GroupDamage> {
         let _ = group;
         None
     }
@@ -242,6 +242,17 @@ pub trait GroupStorage: Send + Sync + 'static {
         let _ = unix_time;
         Err(StorageError::Refused(format!("the storage can't repair group {group}; replace the node")))
     }
+}
+
+/// What the files of a node still say about its cluster, although a group is damaged.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct GroupDamage {
+    /// The [incarnations](LogState::incarnation) of the logs of all groups. Only a leader of the node's own
+    /// cluster has recorded one of them.
+    pub incarnations: Vec<(GroupId, u64)>,
+    /// The members to ask, in addition to those in the settings.
+    pub addresses: Vec<(NodeId, String)>,
 }
 
 /// The storages of one node in one group.

@@ -188,15 +188,9 @@ pub(crate) struct Responses {
     errors: BTreeMap<NodeId, String>,
     /// Whether a peer follows a leader whose cluster lacks this node.
     pub(super) is_stranger: bool,
-    is_own_cluster: bool,
 }
 
 impl Responses {
-    /// Accepts a leader that has removed a replica, and so has no record of its disk.
-    pub(crate) fn of_own_cluster(self) -> Responses {
-        Responses { is_own_cluster: true, ..self }
-    }
-
     pub(super) fn statuses(&self, group: GroupId) -> impl Iterator<Item = &Status> {
         self.nodes.iter().filter_map(move |(node, it)| it.groups.get(&group).filter(|it| it.id == *node))
     }
@@ -244,9 +238,32 @@ impl Responses {
     }
 
     /// Fails with [`StorageError::Waiting`] unless the cluster can do without each of the replicas.
-    pub(crate) fn confirm(&self, replicas: &[StoredReplica], problem: &str) -> Result<(), StorageError> {
-        // A group has no record of a replica that is new or removed, so another group identifies the cluster.
-        let is_own_cluster = self.is_own_cluster || replicas.iter().any(|it| self.knows_disk(it));
+    fn confirm(&self, replicas: &[StoredReplica], problem: &str) -> Result<(), StorageError> {
+        self.confirm_in(replicas.iter().any(|it| self.knows_disk(it)), replicas, problem)
+    }
+
+    /// Does the same for one group of a sharded node, whose files have the logs with these `incarnations`.
+    pub(crate) fn confirm_group(
+        &self,
+        group: GroupId,
+        incarnations: &[(GroupId, u64)],
+        problem: &str,
+    ) -> Result<(), StorageError> {
+        let replica = |(group, incarnation)| StoredReplica::new(group, incarnation, ReplicaContents::History);
+        let known =
+            Vec::from_iter(incarnations.iter().copied().map(replica).filter(|it| self.knows_disk(it)));
+        let damaged = known.iter().copied().find(|it| it.group == group).unwrap_or(replica((group, 0)));
+        // A data group starts only after the leader of group 0 has accepted this node.
+        self.confirm_in(group != GroupId(0) || !known.is_empty(), &[damaged], problem)
+    }
+
+    /// A group has no record of a replica that is new or removed, so another group identifies the cluster.
+    fn confirm_in(
+        &self,
+        is_own_cluster: bool,
+        replicas: &[StoredReplica],
+        problem: &str,
+    ) -> Result<(), StorageError> {
         for StoredReplica { group, contents, .. } in replicas.iter().filter(|it| !self.knows_disk(it)) {
             let is_unneeded = |leader: &Status| match contents {
                 ReplicaContents::History => is_own_cluster && !leader.membership.is_voter(self.node),

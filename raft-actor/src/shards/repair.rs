@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     error::StartError,
     groups::Groups,
-    node::{ReplicaContents, StoredReplica, Survey},
+    node::Survey,
     runtime::on_worker,
     storage::{GroupStorage, StorageError},
     types::GroupId,
@@ -21,15 +21,15 @@ pub(super) async fn repair(
 ) -> Result<String, StartError> {
     let (files, problem) = (storage.clone(), format!("a file of group {group} is damaged or missing"));
     let damage = on_worker(groups.runtime(), "storage", move || files.damage(group)).await;
-    let incarnation = damage.flatten().ok_or_else(|| match error {
+    let damage = damage.flatten().ok_or_else(|| match error {
         // A missing volume or a wrong permission can hit all nodes, and can end while they run.
         StartError::Storage(error @ (StorageError::Refused(_) | StorageError::Io { .. })) => {
             StorageError::Waiting(error.to_string()).into()
         }
         error => error,
     })?;
-    let replica = StoredReplica { group, incarnation, contents: ReplicaContents::History };
-    survey.ask().await.of_own_cluster().confirm(&[replica], &problem)?;
+    let survey = survey.with_members(damage.addresses);
+    survey.ask().await.confirm_group(group, &damage.incarnations, &problem)?;
     let now = survey.unix_time();
     if let Some(Err(error)) = on_worker(groups.runtime(), "storage", move || storage.repair(group, now)).await
     {

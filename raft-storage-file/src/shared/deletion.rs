@@ -15,13 +15,9 @@ use super::{
 use crate::{error::io_error, identity::Meta, layout::Layout, removal::unless_missing};
 
 impl SharedStore {
-    /// Returns the incarnation of the newest replica of a group that has entries, or else a vote.
-    pub(super) fn newest_replica(&self, group: GroupId) -> Option<u64> {
-        let replicas =
-            self.index.replicas.iter().filter(|(key, it)| key.group == group && it.state.has_data());
-        replicas
-            .max_by_key(|(_, it)| (it.state.last.0 > 0, it.state.hard_state.term, it.state.last))
-            .map(|(key, _)| key.incarnation)
+    /// Returns whether a replica of a group has entries or a vote.
+    pub(super) fn has_data(&self, group: GroupId) -> bool {
+        self.index.replicas.iter().any(|(key, it)| key.group == group && it.state.has_data())
     }
 
     /// Returns whether a replica is certainly gone: its directory is, or has another META. An empty directory

@@ -2,7 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_actor::{storage::StorageError, types::LogIndex};
+use raft_actor::{
+    membership::Membership,
+    storage::{GroupDamage, StorageError},
+    types::{GroupId, LogIndex},
+};
 
 use super::{
     member::Member,
@@ -45,6 +49,25 @@ impl LostSnapshot {
 }
 
 impl SharedStore {
+    pub(super) fn describe_damage(&self, group: GroupId) -> GroupDamage {
+        let mut damage = GroupDamage::default();
+        for (key, replica) in &self.index.replicas {
+            damage.incarnations.push((key.group, key.incarnation));
+            // A data group gets the addresses from group 0, which is running.
+            if group == GroupId(0) {
+                let logged = replica.memberships.values().map(|(_, members)| members.clone());
+                let memberships = logged.chain(self.members_in_snapshots(key.group));
+                damage.addresses.extend(memberships.flat_map(|it| it.addresses()));
+            }
+        }
+        damage
+    }
+
+    fn members_in_snapshots(&self, group: GroupId) -> impl Iterator<Item = Membership> {
+        let files = snapshots_in(self.disk(), &self.layout.snapshots(group)).unwrap_or_default().into_iter();
+        files.filter_map(|file| Some(*SnapshotFile::open(self.disk(), &file, None).ok()?.snapshot.membership))
+    }
+
     /// Empties the log of a stopped group, and fences it.
     pub(crate) fn empty_group(&mut self, member: &Member) -> Result<(), StorageError> {
         let group = member.key.group;

@@ -13,7 +13,7 @@ use std::{
 use raft_actor::{
     entry::LogState,
     runtime::SharedRuntime,
-    storage::{GroupStorage, LogStorage, StorageError, Storages},
+    storage::{GroupDamage, GroupStorage, LogStorage, StorageError, Storages},
     types::GroupId,
 };
 
@@ -162,7 +162,7 @@ impl SharedGroupStorage {
         }
         // Without this handle, the log would close between the next two steps.
         let _log = self.shared_log()?;
-        if self.orphan(group)?.is_some() {
+        if self.is_orphan(group)? {
             let problem =
                 format!("the shared log has data of group {group}, but {} has no META", folder.display());
             return Err(StorageError::Waiting(problem));
@@ -170,17 +170,17 @@ impl SharedGroupStorage {
         Ok(Box::new(self.open_member(group)?))
     }
 
-    /// Returns the incarnation of a protected replica that has records, but no META.
-    fn orphan(&self, group: GroupId) -> Result<Option<u64>, StorageError> {
+    /// Returns whether a protected replica has records, but no META.
+    fn is_orphan(&self, group: GroupId) -> Result<bool, StorageError> {
         let has_meta =
             |log: PathBuf| Meta::read_from(&*self.disk(), &Layout::of(&log).meta()).map(|it| it.is_some());
         if !self.protected.contains(group)
             || has_meta(self.layout.log(group))?
             || !has_meta(self.layout.shared())?
         {
-            return Ok(None);
+            return Ok(false);
         }
-        self.shared_log()?.0.link().with(move |shared| Ok(shared.newest_replica(group)))
+        self.shared_log()?.0.link().with(move |shared| Ok(shared.has_data(group)))
     }
 
     /// Returns an error if a META belongs to another node or group.
@@ -195,7 +195,7 @@ impl SharedGroupStorage {
     /// replica would let the old one go.
     fn check_mounted(&self, log: &SharedLog, group: GroupId) -> Result<(), StorageError> {
         let (disk, folder): (Arc<dyn Disk>, PathBuf) = (self.disk(), self.layout.group(group));
-        let has_data = move |shared: &mut SharedStore| Ok(shared.newest_replica(group).is_some());
+        let has_data = move |shared: &mut SharedStore| Ok(shared.has_data(group));
         if disk.list(&self.layout.log(group)).is_ok() || !log.link().with(has_data)? {
             return Ok(());
         }
@@ -329,12 +329,15 @@ impl GroupStorage for SharedGroupStorage {
         self.protected.set_all_but(unused);
     }
 
-    fn damage(&self, group: GroupId) -> Option<u64> {
-        self.orphan(group).ok()?.or_else(|| Some(self.lost_snapshot(group).ok()??.member.key.incarnation))
+    fn damage(&self, group: GroupId) -> Option<GroupDamage> {
+        if !self.is_orphan(group).ok()? {
+            self.lost_snapshot(group).ok()??;
+        }
+        self.shared_log().ok()?.0.link().with(move |shared| Ok(shared.describe_damage(group))).ok()
     }
 
     fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
-        if self.orphan(group)?.is_some() {
+        if self.is_orphan(group)? {
             // The new replica heals like a lost disk.
             return self.open_member(group).map(drop);
         }

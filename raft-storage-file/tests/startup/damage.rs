@@ -30,6 +30,10 @@ impl Cluster {
         self.files(id, group, "snapshots").iter().for_each(|file| self.disks[&id].remove(file).unwrap());
     }
 
+    fn delete_group(&self, id: u64, group: u32) {
+        self.files(id, group, "").iter().for_each(|file| self.disks[&id].remove(file).unwrap());
+    }
+
     fn damage_snapshot(&self, id: u64, group: u32) {
         self.files(id, group, "snapshots").iter().for_each(|file| self.disks[&id].flip_bit(file, 30, 0));
     }
@@ -102,6 +106,54 @@ fn the_leader_of_a_second_cluster_is_no_evidence() {
         cluster.wipe(&[1, 2]);
         cluster.start(&[1, 2]).await;
         cluster.assert_waits(3, "has not recorded this disk").await;
+    });
+}
+
+#[test]
+fn a_node_without_group_0_asks_the_members_in_the_files_of_its_other_groups() {
+    for is_compacted in [false, true] {
+        simulate(true, async |cluster| {
+            if is_compacted {
+                cluster.compact().await;
+            }
+            cluster.stop(&[3]);
+            cluster.delete_group(3, 0);
+            (cluster.members, cluster.join) = (vec![3], true);
+            cluster.start(&[3]).await;
+            cluster.assert_heals().await;
+        });
+    }
+}
+
+#[test]
+fn the_leader_of_a_second_cluster_cannot_replace_group_0() {
+    simulate(true, async |cluster| {
+        cluster.stop(&[3]);
+        cluster.delete_group(3, 0);
+        cluster.wipe(&[1, 2]);
+        cluster.members = vec![1, 2];
+        cluster.start(&[1, 2]).await;
+        cluster.sleep(5).await;
+        let error = cluster.try_start(3).await.unwrap_err().to_string();
+        assert!(error.contains("has not recorded this disk"), "{error}");
+        assert!(!cluster.disks[&3].paths().iter().any(|path| path.starts_with("/node/group0")));
+    });
+}
+
+#[test]
+fn a_group_heals_if_it_is_deleted_again_before_its_repair() {
+    simulate(true, async |cluster| {
+        cluster.stop(&[3]);
+        cluster.delete_group(3, 1);
+        // The new replica gets a later term than the one that the leader knows.
+        cluster.start(&[1, 2]).await;
+        cluster.sleep(5).await;
+        cluster.start(&[3]).await;
+        cluster.sleep(3).await;
+        cluster.stop(&[3]);
+        cluster.delete_group(3, 1);
+        cluster.start(&[3]).await;
+        cluster.assert_heals().await;
     });
 }
 

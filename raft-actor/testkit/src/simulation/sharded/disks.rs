@@ -13,7 +13,7 @@ use crate::simulation::{
 use raft_actor::{
     GroupId, NodeId,
     runtime::SharedRuntime,
-    storage::{GroupStorage, StorageError, Storages},
+    storage::{GroupDamage, GroupStorage, StorageError, Storages},
 };
 
 #[derive(Clone)]
@@ -102,7 +102,7 @@ impl GroupStorage for MonitoredGroups {
         self.0.protect_replicas(unused);
     }
 
-    fn damage(&self, group: GroupId) -> Option<u64> {
+    fn damage(&self, group: GroupId) -> Option<GroupDamage> {
         self.0.damage(group)
     }
 
