@@ -38,7 +38,8 @@ fn sources(directory: &Path, texts: &mut String) {
 /// Returns the source of all tests in the workspace.
 fn tests() -> String {
     let mut texts = String::new();
-    for package in ["raft-actor", "raft-storage-file", "raft-net-http", "example-app"] {
+    let nested = ["raft-net-http/service", "raft-net-http/torture"];
+    for package in ["raft-actor", "raft-storage-file", "raft-net-http", "example-app"].iter().chain(&nested) {
         for directory in ["src", "tests"] {
             sources(&root().join(package).join(directory), &mut texts);
         }

@@ -18,6 +18,8 @@ pub struct Mutant {
     pub bug: String,
     /// The command that must fail if the sources have this bug.
     pub caught_by: String,
+    /// A text that the output of the failed command must contain. It can be empty.
+    pub fails_with: String,
     hunks: Vec<Hunk>,
 }
 
@@ -58,6 +60,7 @@ impl Mutant {
             value.map(str::to_owned).ok_or_else(|| format!("{name}: there is no line `{key}...`"))
         };
         let (bug, caught_by) = (header("Bug: ")?, header("Caught by: ")?);
+        let fails_with = header("Fails with: ").unwrap_or_default();
         let mut file = "";
         let mut hunks: Vec<Hunk> = Vec::new();
         for line in text.lines().skip_while(|line| !line.starts_with("--- a/")) {
@@ -82,7 +85,7 @@ impl Mutant {
         if hunks.is_empty() {
             return Err(format!("{name}: the patch changes nothing"));
         }
-        Ok(Mutant { name: name.to_owned(), bug, caught_by, hunks })
+        Ok(Mutant { name: name.to_owned(), bug, caught_by, fails_with, hunks })
     }
 
     /// Returns the paths of the files that the patch changes, relative to the root of the repository.

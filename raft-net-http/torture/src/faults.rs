@@ -27,6 +27,8 @@ use crate::{
 
 const NO_SPACE: &str = "No space left";
 
+const FLIPS_MAX: u32 = 10;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Fault {
     /// SIGKILL
@@ -184,7 +186,20 @@ impl Torture {
         self.cluster.start(node)
     }
 
+    /// A bit can be in data that the node no longer needs, so this repeats until the node has noticed one.
     fn damage(&mut self, node: usize) -> Result {
+        let logged = self.cluster.processes.log(node).len();
+        for _ in 0..FLIPS_MAX {
+            self.flip_bit(node)?;
+            self.await_health(NODES)?;
+            if ["damaged", "is corrupt"].iter().any(|words| self.check_logged(node, logged, words).is_ok()) {
+                return Ok(());
+            }
+        }
+        Err(format!("health: node {node} has noticed none of {FLIPS_MAX} flipped bits").into())
+    }
+
+    fn flip_bit(&mut self, node: usize) -> Result {
         let data = self.cluster.processes.data(node);
         // A node repairs itself only once a day.
         if data.join(".self-repair").exists() {

@@ -196,7 +196,7 @@ impl Torture {
     }
 
     /// Waits until the first `nodes` call the cluster healthy, and serve every key.
-    fn await_health(&mut self, nodes: usize) -> Result {
+    pub(crate) fn await_health(&mut self, nodes: usize) -> Result {
         self.wait("health: the recovery", |it| {
             (1..=nodes).try_for_each(|node| match it.cluster.health(node)? {
                 health if health.is_healthy && health.failures_tolerated >= Some(1) => Ok(()),

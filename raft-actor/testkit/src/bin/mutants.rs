@@ -87,19 +87,22 @@ fn test(sources: &Sources, mutants: &[Mutant]) -> Result<bool, Box<dyn Error>> {
     }
     let mut caught = 0;
     for mutant in mutants {
-        let Mutant { name, caught_by, .. } = mutant;
+        let Mutant { name, caught_by, fails_with, .. } = mutant;
         let changed = mutant.apply(|file| sources.read(file))?;
         let read = |file: &String| sources.read(file).map(|text| (file.clone(), text));
         let original: BTreeMap<String, String> = changed.keys().map(read).collect::<io::Result<_>>()?;
         sources.write(&changed)?;
         let build = sources.run(&format!("{caught_by} --no-run"))?;
-        if !build.status.success() {
-            println!("{name}: DOES NOT COMPILE\n{}", text_of(&build));
-        } else if sources.run(caught_by)?.status.success() {
-            println!("{name}: NOT CAUGHT by `{caught_by}`");
-        } else {
-            println!("{name}: caught");
-            caught += 1;
+        match build.status.success().then(|| sources.run(caught_by)).transpose()? {
+            None => println!("{name}: DOES NOT COMPILE\n{}", text_of(&build)),
+            Some(run) if run.status.success() => println!("{name}: NOT CAUGHT by `{caught_by}`"),
+            Some(run) if !text_of(&run).contains(fails_with) => {
+                println!("{name}: DOES NOT FAIL WITH {fails_with:?}\n{}", text_of(&run));
+            }
+            Some(_) => {
+                println!("{name}: caught");
+                caught += 1;
+            }
         }
         sources.write(&original)?;
     }
