@@ -263,11 +263,14 @@ fn every_name_on_the_architecture_page_and_in_the_glossary_exists_in_the_source(
         .filter(|source| source.path.contains("/src/"))
         .flat_map(|source| source.text.split(|c: char| c != '_' && !c.is_alphanumeric()))
         .collect();
+    // The storage tool is the only program that is not named after its package.
+    let packages = ["Cargo.lock", "raft-storage-file/Cargo.toml"].map(|path| pages::read(path).text);
     let mut problems = Vec::new();
     for page in ["ARCHITECTURE.md", "docs/src/reference/glossary.md"].map(pages::read) {
         for name in names_of(&page.text) {
             let file = name.text.contains('/') || [".rs", ".md"].iter().any(|end| name.text.ends_with(end));
-            let package = pages::root().join(&name.text).join("Cargo.toml").exists();
+            let package = pages::root().join(&name.text).join("Cargo.toml").exists()
+                || packages.iter().any(|it| it.contains(&format!("name = \"{}\"", name.text)));
             let exists = match (file, package) {
                 (true, _) => SOURCES.iter().any(|base| pages::root().join(base).join(&name.text).exists()),
                 (false, true) => true,
