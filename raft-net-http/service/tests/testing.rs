@@ -67,7 +67,8 @@ async fn all_nodes_keep_their_data_and_their_routes_across_a_kill() {
 #[tokio::test]
 async fn a_killed_leader_does_not_transfer_leadership() {
     let mut cluster = Cluster::start(async |mut settings| {
-        // Only `start_election` and a transfer cause an election.
+        // Only `start_election` and a transfer cause an election. With leases, the leader's exit does not.
+        settings.raft.lease_reads = true;
         settings.raft.election_timeout_min = support::TIMEOUT * 10;
         settings.raft.election_timeout_max = support::TIMEOUT * 20;
         settings.raft.request_timeout = support::TIMEOUT * 20;
