@@ -26,11 +26,6 @@ fn automation_does_no_harm_where_features_and_faults_meet() {
 }
 
 #[test]
-fn two_old_machines_with_the_id_of_the_leader_do_not_cut_a_follower_off() {
-    assert!(run(1071).0.coverage.count("replaced machines that continued") >= 2);
-}
-
-#[test]
 fn a_mixed_run_depends_only_on_its_seed() {
     assert_eq!(run(1), run(1));
 }

@@ -213,3 +213,21 @@ fn two_successors_find_each_other_although_they_know_only_the_old_addresses() {
         });
     }
 }
+
+/// The settings of the follower name the first old machine, and its log names the second one.
+#[test]
+fn two_old_machines_with_the_id_of_the_leader_do_not_cut_a_follower_off() {
+    plain_and_sharded(&ALL, async |site| {
+        replace(&site, true).await;
+        site.sleep(35_000).await;
+        site.stop(&[3, SECOND]);
+        start_empty(&site, THIRD, true).await;
+        site.assert_serve(&[THIRD]).await;
+        site.await_health().await;
+        site.move_leader_to(3).await;
+        assert_eq!(site.members(1, GroupId(0)).await.address(ID), Some(&*site.address(SECOND)));
+        site.network.heal();
+        site.start(&[3, SECOND, 1]).await;
+        site.assert_serve(&[1]).await;
+    });
+}
