@@ -74,7 +74,9 @@ impl Peers {
             if is_due {
                 peer.replicator.send(ToReplicator::Probe(logged.clone()));
             }
-            if is_new || is_due {
+            // The receiver takes this as a sign of life. The other groups share the main group's connection.
+            let is_member = self.addresses.reached(node).is_none_or(|disk| !peer.expected.is_other(disk));
+            if (is_new || is_due) && is_member && raft.is_main_group() {
                 relayed.push(RelayedAddress {
                     node,
                     disk: peer.expected.incarnation,
