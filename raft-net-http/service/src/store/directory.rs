@@ -111,10 +111,8 @@ impl Directory {
     /// Keeps the node from creating a database in a mount point. It would look healthy, so a rolling restart
     /// would do the same to all nodes, and the volumes would then hide every current copy.
     fn check_volume(&self, settings: &Settings) -> Result<(), StorageError> {
-        // A copy of the data directory has no marks at all, and neither has that of an older release.
-        let log = Layout::of(&settings.data.join("raft"));
-        let has_marks = log.meta().exists() && RealDisk.mark(&log.log()) > Some(0);
-        let is_new = has_marks && RealDisk.mark(&self.path) == Some(0);
+        let has_log = Layout::of(&settings.data.join("raft")).meta().exists();
+        let is_new = has_log && RealDisk.mark(&self.path) == Some(0);
         let problem = match RealDisk.list(&self.path) {
             Ok(names) if is_new && names.iter().all(|it| is_foreign(it)) => "has no database".to_owned(),
             Err(error) if self.path.symlink_metadata().is_ok() => format!("is unreadable: {error}"),
@@ -276,8 +274,9 @@ fn mismatch(records: &Records, settings: &Settings) -> Option<NeedsLeader> {
 /// Returns whether the node has stored a snapshot, and has lost its file since.
 fn is_deleted(snapshot: &SnapshotMeta, settings: &Settings) -> bool {
     let folder = settings.data.join("snapshots");
-    RealDisk.mark(&folder) >= Some(snapshot.last.index.0)
-        && RealDisk.list(&folder).is_ok_and(|names| !names.iter().any(|name| name.ends_with(".snap")))
+    let is_complete = |name: &String| name.ends_with(".snap") || name.starts_with("received-");
+    RealDisk.mark(&folder).is_none_or(|mark| mark >= snapshot.last.index.0)
+        && RealDisk.list(&folder).is_ok_and(|names| !names.iter().any(is_complete))
 }
 
 /// Returns the hard state of the log if it ends before the database. The node can't start with both.

@@ -131,14 +131,14 @@ async fn self_repair_creates_no_database_in_a_mount_point_but_replaces_a_deleted
     assert_waits().await;
     fs::remove_file(&store).and_then(|()| fs::create_dir(&store)).unwrap();
     assert_waits().await;
+    // A copy of the data directory has no marks at all, and neither has that of an older release.
+    RealDisk.set_mark(&data.path().join("raft/log"), 0);
+    assert_waits().await;
     // This fails unless the mount point is still empty.
     fs::rename(&moved, &store).unwrap();
 
-    for unmarked in [&[][..], &["store", "raft/log"]] {
-        unmarked.iter().for_each(|folder| RealDisk.set_mark(&data.path().join(folder), 0));
-        fs::remove_file(data.path().join(DATABASE)).unwrap();
-        start::<Shop>(self_repairing(data.path())).await.unwrap().node().shutdown().await;
-    }
+    fs::remove_file(data.path().join(DATABASE)).unwrap();
+    start::<Shop>(self_repairing(data.path())).await.unwrap().node().shutdown().await;
 }
 
 /// A directory in the place of a file is unreadable even for root.
