@@ -15,6 +15,7 @@ use std::{
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
+pub(crate) use self::survey::Responses;
 pub use self::survey::{ReplicaContents, StoredReplica, Survey};
 pub(crate) use crate::{
     actors::messages::{Impairment, ImpairmentWatch, downcast},

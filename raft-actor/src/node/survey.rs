@@ -135,7 +135,7 @@ impl Survey {
     }
 
     /// Asks until the responses are sufficient, or a start has waited long enough. Returns the last ones.
-    pub(super) async fn ask_until(&self, is_sufficient: impl Fn(&Responses) -> bool) -> Responses {
+    pub(crate) async fn ask_until(&self, is_sufficient: impl Fn(&Responses) -> bool) -> Responses {
         let deadline = self.runtime.now().after(self.wait);
         loop {
             let responses = self.ask().await;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use super::MAP_GROUP;
 use crate::{
     error::StartError,
     groups::Groups,
-    node::Survey,
+    node::{Responses, Survey},
     runtime::on_worker,
     storage::{GroupStorage, StorageError},
     types::GroupId,
@@ -29,7 +30,10 @@ pub(super) async fn repair(
         error => error,
     })?;
     let survey = survey.with_members(damage.addresses);
-    survey.ask().await.confirm_group(group, &damage.incarnations, &problem)?;
+    // A data group tries again soon, and must not delay the start of the others.
+    let is_done =
+        |it: &Responses| group != MAP_GROUP || it.confirm_group(group, &damage.incarnations, "").is_ok();
+    survey.ask_until(is_done).await.confirm_group(group, &damage.incarnations, &problem)?;
     let now = survey.unix_time();
     if let Some(Err(error)) = on_worker(groups.runtime(), "storage", move || storage.repair(group, now)).await
     {

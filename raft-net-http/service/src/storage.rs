@@ -7,10 +7,10 @@ use std::{
 };
 
 use raft_actor::{
-    StateMachineError, TokioRuntime,
+    GroupId, StateMachineError, TokioRuntime,
     node::{ReplicaContents, Survey},
     runtime::BoxFuture,
-    storage::StorageError,
+    storage::{GroupStorage, StorageError},
 };
 use raft_net_http::{Settings, settings::SettingsError};
 use raft_storage_file::{
@@ -34,8 +34,9 @@ pub(crate) fn check_log(settings: &Settings) -> Result<(), Box<dyn Error>> {
 /// Does the same as [`check`] for a sharded node. Without `uses_files`, it leaves out [`group_storage`].
 pub(crate) fn check_sharded(settings: &Settings, uses_files: bool) -> Result<(), SettingsError> {
     let is_new: bool = FileLog::is_new(settings.data.join(MAP_LOG));
-    let data: Result<(), Box<dyn Error>> =
-        if uses_files { group_storage(settings).map(drop) } else { Ok(()) };
+    // Only an open log knows its groups, and this check changes nothing.
+    let may_have_records = || settings.data.join("wal").exists();
+    let data = if uses_files { check_map(settings, may_have_records) } else { Ok(()) };
     all_problems(settings.check_sharded(is_new), data)
 }
 
@@ -140,9 +141,19 @@ fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
     Ok(directory)
 }
 
-/// Returns the storage of a sharded node, and changes nothing. Like [`log_directory`], it refuses to create a
-/// shard map next to another log.
+/// Returns the storage of a sharded node.
 pub(crate) fn group_storage(settings: &Settings) -> Result<SharedGroupStorage, Box<dyn Error>> {
+    let storage = SharedGroupStorage::new(&settings.data, identity(settings));
+    check_map(settings, || {
+        storage.protect_replicas(&[]);
+        storage.damage(GroupId(0)).is_some()
+    })?;
+    Ok(storage)
+}
+
+/// Like [`log_directory`], refuses to create a shard map next to another log. If the shared log `has_records`
+/// of an earlier map, `self_repair` asks a leader first.
+fn check_map(settings: &Settings, has_records: impl Fn() -> bool) -> Result<(), Box<dyn Error>> {
     let directory: PathBuf = settings.data.join(MAP_LOG);
     identity(settings).check_folder(&directory)?;
     let is_of_group = |log: &Path| {
@@ -150,8 +161,10 @@ pub(crate) fn group_storage(settings: &Settings) -> Result<SharedGroupStorage, B
         name.is_some_and(|name| name.starts_with("group") && name.ends_with("/raft"))
     };
     // A node that has lost only its copy of the map gets a new one from the cluster.
-    match logs_next_to(&directory, settings).iter().find(|log| !(settings.join && is_of_group(log))) {
-        None => Ok(SharedGroupStorage::new(&settings.data, identity(settings))),
+    let logs = logs_next_to(&directory, settings);
+    let joins = settings.join || (settings.raft.self_repair && !logs.is_empty() && has_records());
+    match logs.iter().find(|log| !(joins && is_of_group(log))) {
+        None => Ok(()),
         Some(other) => Err(format!(
             "{} contains a log, but {} has no shard map; if this sharded node has lost that directory, set \
              `join` and replace the node, and otherwise use an empty data directory",

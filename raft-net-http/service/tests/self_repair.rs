@@ -4,10 +4,17 @@ use std::{fs, os::unix::fs::symlink, thread, time::Duration};
 
 use raft_actor_client::Operator;
 use raft_harness::wait_for;
-use raft_service::{Service, Settings, ShardedService, raft_actor::GroupId, testing::Cluster};
+use raft_service::{
+    Service, Settings, ShardedService,
+    raft_actor::{GroupId, NodeId},
+    testing::Cluster,
+};
 use raft_storage_file::{FileSnapshots, Identity, repair::self_repair};
 
-use crate::support::{Counters, add, patient, settings};
+use crate::{
+    sharded::until,
+    support::{Counters, add, patient, settings},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -210,4 +217,28 @@ async fn a_node_waits_for_snapshots_whose_directory_is_missing_or_unreadable() {
     let raft = start().await.unwrap();
     assert_eq!(raft.read(|it| it.0["a"]).await.unwrap(), 2);
     raft.node().shutdown().await;
+}
+
+#[tokio::test]
+async fn a_sharded_node_without_join_heals_a_deleted_group_0() {
+    let mut cluster = Cluster::start(async |mut settings| {
+        settings.raft.self_repair = true;
+        let builder = ShardedService::<Counters>::builder().initial_groups(1).shards(1);
+        let raft = builder.settings(patient(settings)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| {}));
+        Ok(raft)
+    });
+    until(async || {
+        let Some(map) = cluster.node(1).groups().nodes().remove(&GroupId(0)) else { return false };
+        let status = map.status().await;
+        status.membership.incarnation(NodeId(3)) != 0 && status.membership_log_id.index <= status.commit_index
+    })
+    .await;
+    assert_eq!(cluster.node(3).write(add("a", 1)).await.unwrap(), 1);
+    let data = cluster.node(3).settings().data.clone();
+    cluster.kill(3);
+    fs::remove_dir_all(data.join("group0")).unwrap();
+    cluster.leader_of(GroupId(0)).await;
+    cluster.restart(3);
+    until(async || cluster.node(3).map().await.is_ok()).await;
 }

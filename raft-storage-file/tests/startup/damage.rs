@@ -118,7 +118,7 @@ fn a_node_without_group_0_asks_the_members_in_the_files_of_its_other_groups() {
             }
             cluster.stop(&[3]);
             cluster.delete_group(3, 0);
-            (cluster.members, cluster.join) = (vec![3], true);
+            cluster.members = vec![3];
             cluster.start(&[3]).await;
             cluster.assert_heals().await;
         });
