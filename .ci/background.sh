@@ -1,7 +1,6 @@
 # Jobs that compile while tests wait.
 
 declare -A background_jobs=()
-only_compile=false
 
 # in_background NAME COMMAND...: starts a job with the lowest priority. Its output is in `$scratch/NAME.log`.
 in_background() {
@@ -31,14 +30,5 @@ stop_background_jobs() {
     for job in "${background_jobs[@]}"; do
         # The job may have ended already.
         { kill -- "-$job" && wait "$job"; } 2>/dev/null || true
-    done
-}
-
-# compile_ahead STEPS...: runs the steps without their tests, which would starve at the lowest priority. When a
-# step runs again, cargo has nothing left to compile.
-compile_ahead() {
-    local step only_compile=true
-    for step in "$@"; do
-        "step_$step"
     done
 }

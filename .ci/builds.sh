@@ -30,6 +30,11 @@ step_lints() {
     cargo clippy --workspace --all-features --locked --test '*' -- -D warnings
 }
 
+# Clippy finds neither errors in the instances of generic code, nor those of the linker.
+step_examples() {
+    cargo build --quiet --workspace --locked --examples
+}
+
 step_features() {
     cargo clippy --locked --package raft-actor --no-default-features -- -D warnings
     cargo clippy --locked --package raft-actor --no-default-features --features tokio -- -D warnings
@@ -45,8 +50,6 @@ step_workspaces() {
         CUSTOM_LIBFUZZER_PATH=none/none.a \
             cargo clippy --quiet --workspace --all-targets --manifest-path "$manifest" -- -D warnings
         [ -n "$(files_with_tests "${manifest%Cargo.toml}*.rs")" ] || continue
-        cargo test --quiet --manifest-path "$manifest" --no-run
-        $only_compile && continue
         need_program ip iproute2
         cargo_test --quiet --manifest-path "$manifest" -- --include-ignored
     done

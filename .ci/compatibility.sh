@@ -60,7 +60,6 @@ build_release() {
 
 # need_releases VERSIONS...
 need_releases() {
-    wait_for_tools
     mkdir -p "$released"
     local version
     for version in "$@"; do
@@ -119,11 +118,11 @@ compare_apis() {
     done
 }
 
-# upgrade_tests FILTERS...
-upgrade_tests() {
+# with_releases COMMAND...: tells the upgrade tests where the programs are.
+with_releases() {
     # The name of the link selects one of the book's programs. cargo builds them for the slow tests of `docs`.
     ln -sf "$(realpath -m "$CARGO_TARGET_DIR/debug/programs")" "$scratch/counter"
-    RELEASES=$released COUNTER=$scratch/counter long_tests -- --include-ignored "$@"
+    RELEASES=$released COUNTER=$scratch/counter "$@"
 }
 
 step_semver() {
@@ -133,12 +132,8 @@ step_semver() {
     compare_apis "$baseline"
 }
 
-step_upgrades() {
-    need_releases "$baseline"
-    upgrade_tests "$upgrade_filter" --skip "$older_upgrade_filter"
-}
-
 step_older_releases() {
     compare_apis "${older_releases[@]}"
-    upgrade_tests "$older_upgrade_filter"
+    need_program ip iproute2
+    with_releases in_pool "$older_upgrades"
 }

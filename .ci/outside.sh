@@ -57,10 +57,13 @@ step_packages() {
     # One at a time, or the features that one library enables could hide that another one lacks them.
     for library in "${libraries[@]}"; do
         echo "    $library"
-        # The README's program depends only on raft-service, so the step `outside` builds that one.
+        # The README's program depends only on raft-service, and is built below.
         [ "$library" = raft-service ] ||
             cargo check --quiet --manifest-path "$outside/from-packages/Cargo.toml" --package "$library"
     done
+    cargo build --quiet --manifest-path "$outside/from-packages/Cargo.toml"
+    need_program ip iproute2
+    README_PROGRAM=$CARGO_TARGET_DIR/debug/readme-counter in_pool 'test(the_program_of_the_readme)'
 }
 
 # The tests of the workspace always have the feature `s3`, so only this program shows a build without it.
@@ -71,16 +74,8 @@ refuses_a_bucket() {
         fail "a build without the feature s3 must name it: $output"
 }
 
-step_outside() {
-    echo "    from a git URL"
+step_from_git() {
     cached "$scratch/repository" create_repository
     cargo build --quiet --manifest-path "$outside/from-git/Cargo.toml"
-
-    echo "    from the output of cargo package"
-    cached "$scratch/packages" create_packages
-    cargo build --quiet --manifest-path "$outside/from-packages/Cargo.toml"
-    $only_compile && return
     refuses_a_bucket "$CARGO_TARGET_DIR/debug/readme-counter"
-    need_program ip iproute2
-    README_PROGRAM=$CARGO_TARGET_DIR/debug/readme-counter long_tests --quiet the_program_of_the_readme
 }

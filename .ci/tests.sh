@@ -1,12 +1,8 @@
-# The steps that run tests. Together, they run all tests of the default targets and of the targets `slow`.
+# The steps that run tests. Together, `tests` and `slow_tests` run all but the upgrades from older releases.
 
-# The step `long_tests` skips exactly the slow tests that `root_tests`, `upgrades` and `release` select.
-root_filter=::as_root::
-upgrade_filter=long::upgrade::
-older_upgrade_filter=long::upgrade::older_releases::
-
-# For tests that mostly wait.
-many_threads=--test-threads=$((3 * $(nproc)))
+# What the README's command omits.
+slow_targets=(--test slow --test docs --bin template)
+older_upgrades='test(long::upgrade::older_releases::)'
 
 # Like `cargo test`, but fails if the arguments select no test.
 cargo_test() {
@@ -14,9 +10,14 @@ cargo_test() {
     grep -q 'ok.*\. [1-9][0-9]* passed' "$scratch/tests.log" || fail "no test has run: cargo test $*"
 }
 
-# With `--package`, the dependencies would get other features, and cargo would build them again.
-long_tests() {
-    cargo_test --workspace --locked --test slow "$@"
+# in_pool FILTERSET: runs tests of all slow targets in one pool, and prints the time of each. They mostly wait,
+# so the pool has more threads than cores. It fails if the filter selects no test.
+in_pool() {
+    need_nextest
+    # With `--package`, the dependencies would get other features, and cargo would build them again.
+    GIT_DIR=$scratch/none cargo nextest run --workspace --locked "${slow_targets[@]}" \
+        --config-file .ci/nextest.toml --config "target.'cfg(unix)'.runner = '$PWD/.ci/sudo-if-needed'" \
+        --run-ignored all --test-threads $((3 * $(nproc))) --filterset "$1" 2>&1 | tee "$scratch/pool.log"
 }
 
 # files_with_tests PATHSPECS...
@@ -38,7 +39,8 @@ step_tests() {
         fail "README.md has another test command than the other steps in .ci/tests.sh assume: $command"
     echo "    $command"
     # Hide the repository, because the command must also pass in an unpacked archive.
-    GIT_DIR=$scratch/none $command
+    GIT_DIR=$scratch/none $command | tee "$scratch/tests.log"
+    ! grep ' \.\.\. ignored' "$scratch/tests.log" || fail "no step runs these tests; move them to a target slow"
 }
 
 step_targets() {
@@ -48,30 +50,14 @@ step_targets() {
         fail "--workspace adds features to these crates, so cargo builds them twice; enable those features" \
             "in a default member, too"
 
-    local targets elsewhere=("${separate_workspaces[@]/%\/Cargo.toml}")
-    for targets in --tests --test=slow; do
-        cargo test --workspace --locked --no-run --message-format json-render-diagnostics "$targets"
-    done >"$scratch/artifacts"
+    local elsewhere=("${separate_workspaces[@]/%\/Cargo.toml}")
+    local build=(cargo test --locked --no-run --message-format json-render-diagnostics)
+    { "${build[@]}" --tests && "${build[@]}" --workspace "${slow_targets[@]}"; } >"$scratch/artifacts"
     files_with_tests '*.rs' "${elsewhere[@]/#/:!}" | python3 .ci/untested_files.py "$scratch/artifacts"
-    # Clippy finds neither errors in the instances of generic code, nor those of the linker.
-    cargo build --quiet --workspace --locked --examples
 }
 
 step_doctests() {
     cargo_test --workspace --locked --doc
-}
-
-# Runs the tests of the packages that are not default members.
-step_other_tests() {
-    local tested runner="target.'cfg(unix)'.runner = ['$PWD/.ci/unless-tested']"
-    tested=$(cargo tree --locked --edges normal --depth 0 | cut -d' ' -f1 | xargs)
-    TESTED_PACKAGES=$tested GIT_DIR=$scratch/none \
-        cargo_test --workspace --locked --tests --config "$runner" -- "$many_threads"
-}
-
-step_ignored_tests() {
-    need_program chromedriver chromium chromium-driver
-    cargo_test --workspace --locked --tests -- --ignored
 }
 
 step_alerts() {
@@ -79,28 +65,20 @@ step_alerts() {
     promtool test rules docs/tests/alerts.yml
 }
 
-step_long_tests() {
+step_slow_tests() {
     need_program ip iproute2
     need_program strace strace
     need_program haproxy haproxy
+    need_program chromedriver chromium chromium-driver
     need_etcd_clients
     need_rclone
-    GIT_DIR=$scratch/none \
-        long_tests -- --include-ignored --skip "$root_filter" --skip "$upgrade_filter" "$many_threads"
-}
-
-step_root_tests() {
-    need_program ip iproute2
-    local runner=env
-    [ "$EUID" -eq 0 ] || runner=sudo
-    long_tests --config "target.'cfg(unix)'.runner = '$runner'" -- --include-ignored "$root_filter"
+    need_releases "$baseline"
+    with_releases in_pool "not $older_upgrades"
 }
 
 step_counts() {
     local manifest=example-app/benches/counts/Cargo.toml
     lock_as_the_workspace "$manifest"
-    cargo build --release --quiet --manifest-path "$manifest"
-    $only_compile && return
     need_program valgrind valgrind
     cargo run --release --quiet --manifest-path "$manifest"
 }
@@ -124,3 +102,31 @@ step_torture() {
         $runner "$CARGO_TARGET_DIR/debug/torture" "${run%:*}" --seed "${run#*:}" --seconds 600
     done
 }
+
+step_fuzzers() {
+    need_crate cargo-fuzz 0.13.2
+    need_program c++ g++
+    lock_as_the_workspace raft-actor/fuzz/Cargo.toml
+    local corpus name
+    for corpus in */fuzz/corpus/*; do
+        name=${corpus##*/}
+        echo "    $name"
+        # The fuzzer adds its inputs to the first directory.
+        mkdir -p "$scratch/corpus/$name"
+        cargo fuzz run --sanitizer none --fuzz-dir "${corpus%/corpus/*}" "$name" "$scratch/corpus/$name" \
+            "$corpus" -- -max_total_time=120 -malloc_limit_mb=256 -max_len=4096 -verbosity=0
+    done
+}
+
+# test_mutants PART: tests every fourth mutant.
+test_mutants() {
+    need_program ip iproute2
+    local names
+    names=$(basename -s .patch raft-actor/testkit/mutants/*.patch | sed -n "$1~4p")
+    CARGO_INCREMENTAL=1 cargo run --quiet --locked -p raft-actor-testkit --bin mutants -- $names
+}
+
+step_mutants_1() { test_mutants 1; }
+step_mutants_2() { test_mutants 2; }
+step_mutants_3() { test_mutants 3; }
+step_mutants_4() { test_mutants 4; }

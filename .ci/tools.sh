@@ -23,7 +23,6 @@ cargo_once() {
 
 # need_crate NAME VERSION OPTIONS...: puts the program of a crate on the path.
 need_crate() {
-    wait_for_tools
     local root=$cache/$1-$2
     PATH=$root/bin:$PATH
     cached "$root" cargo_once install --quiet --debug --locked --root "$root" "$1" --version "=$2" "${@:3}"
@@ -60,23 +59,22 @@ install_etcd_clients() {
     "$PYTHON" -m pip install --quiet --disable-pip-version-check "${python_packages[@]}"
 }
 
-# Sets `RCLONE` to a program that has `serve s3`. That of Debian 12 is too old.
-need_rclone() {
-    local version=1.73.3
-    local root=$cache/rclone-$version
-    export RCLONE=$root/conda/bin/rclone
+# need_conda_package NAME VERSION: puts the programs of a package from conda-forge on the path.
+need_conda_package() {
+    local root=$cache/$1-$2
+    PATH=$root/conda/bin:$PATH
     [ -e "$root/complete" ] || command -v micromamba >/dev/null || fail "micromamba is missing; install it"
     cached "$root" micromamba create --quiet --yes --prefix "$root/conda" \
-        --override-channels --channel conda-forge "rclone=$version"
+        --override-channels --channel conda-forge "$1=$2"
 }
 
-compile_tools() {
-    need_releases "$baseline"
-    need_semver_checks
-    need_mdbook
-    rm -rf "$scratch/target"
+# Sets `RCLONE` to a program that has `serve s3`. That of Debian 12 is too old.
+need_rclone() {
+    need_conda_package rclone 1.73.3
+    RCLONE=$(command -v rclone)
+    export RCLONE
 }
 
-wait_for_tools() {
-    wait_for tools || fail "cannot build the tools: $(<"$scratch/tools.log")"
+need_nextest() {
+    need_conda_package cargo-nextest 0.9.132
 }

@@ -16,7 +16,7 @@ fn read(path: &str) -> String {
     text.unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// `.ci/run outside` sets `README_PROGRAM` to a build from outside the workspace.
+/// `.ci/run packages` sets `README_PROGRAM` to a build from outside the workspace.
 #[test]
 fn the_program_of_the_readme_has_30_lines_with_snapshots_and_the_dashboard() {
     assert!(read("docs/examples/counter.rs").lines().count() <= 30);

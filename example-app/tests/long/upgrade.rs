@@ -1,4 +1,4 @@
-//! Rolling upgrades under load. `.ci/run upgrades` builds the baseline release, and sets `RELEASES` to a
+//! Rolling upgrades under load. `.ci/run slow_tests` builds the baseline release, and sets `RELEASES` to a
 //! directory with its programs. `COUNTER` is the README's `Service`, built from this source.
 
 mod older_releases;
@@ -430,31 +430,31 @@ fn upgrade_the_service(old: Release) {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
 fn a_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     upgrade_the_store(BASELINE);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
 fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     upgrade_the_shards(&mut Upgrade::start(BASELINE, Application::ShardedStore), Upgrade::run);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
 fn a_rolling_upgrade_of_a_service_loses_no_write_and_applies_none_twice() {
     upgrade_the_service(BASELINE);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
 fn lost_disks_heal_during_a_rolling_upgrade() {
     upgrade_the_store_with(BASELINE, Upgrade::run_with_lost_disks);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run upgrades`"]
+#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
 fn lost_disks_heal_during_a_sharded_rolling_upgrade() {
     upgrade_the_shards(
         &mut Upgrade::start(BASELINE, Application::ShardedStore),

@@ -1,4 +1,4 @@
-//! Upgrades from the releases before the baseline. Only `.ci/run release` builds those.
+//! Upgrades from the releases before the baseline. Only `.ci/run older_releases` builds those.
 
 use std::{fs, sync::Arc};
 
@@ -33,19 +33,19 @@ impl Upgrade {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     upgrade_the_store(V0_1_1);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_rolling_upgrade_from_0_1_2_loses_no_write_and_applies_none_twice() {
     upgrade_the_store(V0_1_2);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_lost_disk_heals_during_a_rolling_upgrade_from_0_1_2() {
     upgrade_the_store_with(V0_1_2, |upgrade| {
         upgrade.heal_a_lost_disk();
@@ -67,13 +67,13 @@ fn a_lost_disk_heals_during_a_rolling_upgrade_from_0_1_2() {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     upgrade_the_shards(&mut Upgrade::start(V0_1_1, Application::ShardedStore), Upgrade::run);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_rolling_upgrade_from_0_1_2_with_the_shared_log_loses_no_write_and_applies_none_twice() {
     let mut upgrade = Upgrade::start(V0_1_2, Application::ShardedStore);
     let formats = |cluster: &Cluster| {
@@ -85,7 +85,7 @@ fn a_rolling_upgrade_from_0_1_2_with_the_shared_log_loses_no_write_and_applies_n
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_lost_disk_heals_during_a_sharded_rolling_upgrade_from_0_1_2() {
     upgrade_the_shards(&mut Upgrade::start(V0_1_2, Application::ShardedStore), |upgrade| {
         upgrade.heal_a_lost_disk();
@@ -96,13 +96,13 @@ fn a_lost_disk_heals_during_a_sharded_rolling_upgrade_from_0_1_2() {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_rolling_upgrade_of_a_service_from_0_1_2_loses_no_write_and_applies_none_twice() {
     upgrade_the_service(V0_1_2);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_large_state_has_snapshots_and_comparisons_beside_0_1_2() {
     let mut upgrade = Upgrade::start(V0_1_2, Application::Counter);
     upgrade.post(1, "/raft/v1/write", &[], &json!(1_000_000));
@@ -132,7 +132,7 @@ fn take_turns_on(upgrade: &mut Upgrade, new: usize) {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn the_last_release_opens_a_shared_log_only_after_it_was_converted_back() {
     let mut upgrade = Upgrade::start(V0_1_1, Application::ShardedStore);
     let convert = |cluster: &Cluster, node, direction| {
@@ -167,7 +167,7 @@ fn the_last_release_opens_a_shared_log_only_after_it_was_converted_back() {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn an_upgrade_or_a_downgrade_stops_at_a_missing_volume() {
     let (old, new) = (V0_1_1.program(), Release::New.program());
     for groups in [None, Some(2)] {
@@ -177,7 +177,7 @@ fn an_upgrade_or_a_downgrade_stops_at_a_missing_volume() {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_promotion_works_with_either_release_as_the_leader() {
     let mut cluster = Cluster::growing(V0_1_1.program(), 1, 3);
     let add = |cluster: &Cluster, node: usize| {
@@ -209,7 +209,7 @@ fn a_promotion_works_with_either_release_as_the_leader() {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_restored_cluster_starts_with_the_other_release() {
     for (restores, continues) in [(V0_1_1, Release::New), (Release::New, V0_1_1)] {
         let mut cluster = Cluster::started(restores.program(), 1);
@@ -228,7 +228,7 @@ fn a_restored_cluster_starts_with_the_other_release() {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run release`"]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
 fn a_downgrade_does_not_bring_back_a_retired_node() {
     let mut cluster = crate::second_cluster::with_retired_node();
     cluster.signal(1, "TERM");
