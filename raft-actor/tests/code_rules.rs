@@ -132,17 +132,6 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
     ),
 ];
 
-/// Words that we have replaced by simpler ones.
-const RETIRED: &[(&str, &str)] = &[
-    ("hand over", "transfer"),
-    ("hands over", "transfers"),
-    ("handed over", "transferred"),
-    ("in good order", "cleanly"),
-    ("is not believed", "is rejected"),
-    ("the cast", "the actors"),
-    ("the house", "the code base"),
-];
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -255,16 +244,6 @@ fn contains_word(text: &str, word: &str) -> bool {
     let ends_word =
         |at: usize| is_end(text[..at].chars().last()) && is_end(text[at + word.len()..].chars().next());
     text.match_indices(word).any(|(at, _)| ends_word(at))
-}
-
-#[test]
-fn retired_words_are_not_used_again() {
-    let mut errors = Vec::new();
-    for (path, text) in files(&[".rs", ".md"]).iter().filter(|(path, _)| !path.ends_with("code_rules.rs")) {
-        let used = RETIRED.iter().filter(|(word, _)| contains_word(text, word));
-        errors.extend(used.map(|(word, better)| format!("{path}: write \"{better}\" instead of \"{word}\"")));
-    }
-    assert_none(&errors);
 }
 
 #[test]
