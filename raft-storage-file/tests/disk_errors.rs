@@ -6,7 +6,6 @@ use raft_actor::{
     error::StartError,
     node::Node,
     runtime::SharedRuntime,
-    state_machine::{Position, StateMachine},
     storage::{LogStorage, StorageError},
     types::{LogId, LogIndex, NodeId, Term},
 };
@@ -17,9 +16,12 @@ use raft_storage_file::{
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 
-use crate::support::{
-    BLOCK, FOLDER, IDENTITY, Model, Step, append, block_on, command, open, options, run, segments,
-    some_below, vote, workload,
+use crate::{
+    nodes::Sum,
+    support::{
+        BLOCK, FOLDER, IDENTITY, Model, Step, append, block_on, command, open, options, run, segments,
+        some_below, vote, workload,
+    },
 };
 
 /// Creates a log with one entry, which takes two blocks.
@@ -237,15 +239,6 @@ fn a_read_of_an_unreadable_sector_names_the_lost_entries() {
     assert!(error.contains("at offset 4096") && error.contains("entries 1 to 1"), "{error}");
 }
 
-struct Nothing;
-
-impl StateMachine for Nothing {
-    type Command = ();
-    type Output = ();
-
-    fn apply(&mut self, _id: Position, _command: ()) {}
-}
-
 #[test]
 fn a_node_with_a_damaged_log_does_not_start() {
     let (disk, log) = log_with_one_entry();
@@ -262,7 +255,7 @@ fn a_node_with_a_damaged_log_does_not_start() {
         let log =
             FileLog::open_simulated(runtime.clone(), Arc::new(disk), FOLDER, IDENTITY, options()).unwrap();
         let members = [1, 2, 3].map(|id| (NodeId(id), Network::address(NodeId(id))));
-        let builder = Node::builder(NodeId(3), Nothing).members(members).storage(log);
+        let builder = Node::builder(NodeId(3), Sum::<true>(0)).members(members).storage(log);
         let started =
             simulator.run_until(builder.transport(network.transport(NodeId(3))).runtime(runtime).start());
         simulator.run_for(Duration::from_secs(10));

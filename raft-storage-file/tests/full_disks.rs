@@ -20,13 +20,12 @@ use raft_actor_testkit::{
     seeds,
     simulation::{Chance, Operation, Workload, coverage},
 };
-use raft_storage_file::{
-    FileLog, FileSnapshots, Identity, Options,
-    simulated_disk::{SimulatedDisk, Unflushed},
-    simulation::SimulatedStorage,
-};
+use raft_storage_file::{simulated_disk::Unflushed, simulation::SimulatedStorage};
 
-use crate::{nodes::simulate, support::used_bytes};
+use crate::{
+    nodes::{Machines, simulate},
+    support::used_bytes,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SEGMENT_BYTES: u64 = 512 << 10;
@@ -60,28 +59,16 @@ fn put(key: u32, bytes: usize) -> (u32, Bytes) {
 }
 
 struct Cluster {
-    runtime: SharedRuntime,
-    network: Network,
-    config: Config,
-    disks: Vec<SimulatedDisk>,
+    machines: Machines,
     backup: Option<PathBuf>,
-    segment_bytes: u64,
     nodes: Vec<Node<Values>>,
 }
 
 impl Cluster {
     fn new(runtime: &SharedRuntime, count: usize, config: Config) -> Cluster {
-        let (network, disks) = (Network::new(runtime.clone(), 1), (0..count).map(|_| SimulatedDisk::new()));
-        let (runtime, disks) = (runtime.clone(), disks.collect());
-        Cluster {
-            runtime,
-            network,
-            config,
-            disks,
-            backup: None,
-            segment_bytes: SEGMENT_BYTES,
-            nodes: Vec::new(),
-        }
+        let mut machines = Machines::new(runtime.clone(), count, config);
+        machines.segment_bytes = SEGMENT_BYTES;
+        Cluster { machines, backup: None, nodes: Vec::new() }
     }
 
     async fn start(runtime: &SharedRuntime, count: usize, config: Config) -> Cluster {
@@ -95,39 +82,27 @@ impl Cluster {
     }
 
     async fn start_node(&self, node: usize) -> Node<Values> {
-        let (id, disk) = (NodeId(node as u64 + 1), Arc::new(self.disks[node].clone()));
-        let identity = Identity { cluster_id: ClusterId(1), node_id: id };
-        let options = Options::default().with_segment_bytes(self.segment_bytes);
-        let log = FileLog::open_simulated(self.runtime.clone(), disk.clone(), "/raft", identity, options);
-        let builder = Node::builder(id, Values::default())
-            .members((1..=self.disks.len() as u64).map(|id| (NodeId(id), Network::address(NodeId(id)))))
-            .storage(log.unwrap())
-            .snapshots(FileSnapshots::open_simulated(disk, "/snapshots", identity).unwrap())
-            .transport(self.network.transport(id))
-            .runtime(self.runtime.clone())
-            .config(self.config.clone());
-        let node =
-            self.backup.iter().fold(builder, |builder, file| builder.restore(file)).start().await.unwrap();
-        self.network.attach(id, node.inbox());
-        node
+        let id = node as u64 + 1;
+        let builder = Node::builder(NodeId(id), Values::default());
+        self.machines.start_builder(id, builder, self.backup.as_deref()).await.unwrap()
     }
 
     async fn restart(&mut self, node: usize) {
         self.nodes[node].shutdown().await;
-        self.disks[node] = self.disks[node].crash(Unflushed::Dropped);
+        self.machines.disks[node] = self.machines.disks[node].crash(Unflushed::Dropped);
         self.nodes[node] = self.start_node(node).await;
     }
 
     async fn wait(&self, seconds: u32) {
-        sleep(&self.runtime, SECOND * seconds).await;
+        sleep(&self.machines.runtime, SECOND * seconds).await;
     }
 
     fn leave_free(&self, node: usize, bytes: u64) {
-        self.disks[node].set_bytes_max(Some(used_bytes(&self.disks[node]) + bytes));
+        self.machines.disks[node].set_bytes_max(Some(used_bytes(&self.machines.disks[node]) + bytes));
     }
 
     fn leave_free_everywhere(&self, bytes: u64) {
-        (0..self.disks.len()).for_each(|node| self.leave_free(node, bytes));
+        (0..self.machines.disks.len()).for_each(|node| self.leave_free(node, bytes));
     }
 
     async fn leader(&self) -> usize {
@@ -238,7 +213,7 @@ fn a_node_records_its_last_applied_entry_on_a_disk_that_was_full_before_its_firs
         for node in &cluster.nodes {
             node.shutdown().await;
         }
-        cluster.disks[0] = cluster.disks[0].crash(Unflushed::Kept);
+        cluster.machines.disks[0] = cluster.machines.disks[0].crash(Unflushed::Kept);
         let node = cluster.start_node(0).await;
         assert_eq!(node.read_with(Consistency::Local, |values| values.0.len()).await, Ok(1));
     });
@@ -276,7 +251,7 @@ fn a_leader_with_a_full_disk_hands_over_and_catches_up_later() {
         assert!(error.to_string().contains("is full"), "{error}");
         let error = cluster.nodes[full].backup(Consistency::Linearizable).await.err().unwrap();
         assert!(error.to_string().contains("is full"), "{error}");
-        cluster.disks[full].set_bytes_max(None);
+        cluster.machines.disks[full].set_bytes_max(None);
         cluster.wait(3).await;
         cluster.assert_all_have(&keys).await;
     });
@@ -296,7 +271,7 @@ fn a_node_that_holds_entries_outlasts_several_terms() {
             cluster.wait(1).await;
         }
         assert_eq!(cluster.alarms().await, ["disk_full"]);
-        cluster.disks[full].set_bytes_max(None);
+        cluster.machines.disks[full].set_bytes_max(None);
         cluster.wait(3).await;
         cluster.assert_all_have(&[1]).await;
     });
@@ -362,9 +337,9 @@ fn a_follower_without_space_for_the_snapshot_of_the_leader_waits_for_space() {
         cluster.restart(2).await;
         // The attempts take long enough for the node to see its free space shrink and return.
         cluster.wait(100).await;
-        let calls = cluster.disks[2].calls();
+        let calls = cluster.machines.disks[2].calls();
         cluster.wait(40).await;
-        assert_eq!(cluster.disks[2].calls(), calls, "the backoff has reached 80 seconds");
+        assert_eq!(cluster.machines.disks[2].calls(), calls, "the backoff has reached 80 seconds");
         let error = cluster.nodes[2].status().await.replication_error.unwrap();
         assert!(error.contains("no space for the leader's snapshot"), "{error}");
         cluster.leave_free(2, 10 << 20);
@@ -386,7 +361,7 @@ fn a_restored_cluster_waits_for_the_space_of_its_first_snapshot() {
         let mut cluster = Cluster::new(&runtime, 3, Config::default());
         cluster.backup = Some(file.path().to_owned());
         for node in 0..3 {
-            cluster.disks[node].set_bytes_max(Some(3_800_000));
+            cluster.machines.disks[node].set_bytes_max(Some(3_800_000));
             cluster.nodes.push(cluster.start_node(node).await);
         }
         cluster.wait(100).await;
@@ -424,8 +399,8 @@ fn a_small_state_lives_on_a_disk_that_is_far_smaller_than_the_limits_of_the_log(
 fn a_state_of_a_quarter_of_the_disk_never_blocks_writes() {
     simulate(|runtime| async move {
         let mut cluster = Cluster::new(&runtime, 1, Config::default());
-        cluster.segment_bytes = 64 << 20;
-        cluster.disks[0].set_bytes_max(Some(32 << 20));
+        cluster.machines.segment_bytes = 64 << 20;
+        cluster.machines.disks[0].set_bytes_max(Some(32 << 20));
         cluster.nodes.push(cluster.start_node(0).await);
         for number in 0..160 {
             cluster.nodes[0].write(put(number % 22, 400_000)).await.unwrap();

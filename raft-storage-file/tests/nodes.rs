@@ -1,23 +1,25 @@
 //! Complete nodes that store their data in files: how they handle damaged snapshots, and commands that the
 //! running version cannot apply.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_actor::{
     config::Config,
     entry::SnapshotView,
     error::StartError,
-    node::Node,
+    node::{Node, NodeBuilder},
     runtime::{SharedRuntime, sleep},
-    state_machine::{Position, StateMachine, StateMachineError},
+    state_machine::{BatchStateMachine, Position, StateMachine, StateMachineError},
     types::{ClusterId, LogIndex, NodeId},
 };
-use raft_actor_testkit::{network::Network, simulator::SimRuntime};
+use raft_actor_testkit::{database::MemoryDatabase, network::Network, simulator::SimRuntime};
 use raft_storage_file::{
     FileLog, FileSnapshots, Identity, Options, disk::Disk, repair::skip_command,
     simulated_disk::SimulatedDisk,
 };
+
+pub(crate) const CLUSTER: ClusterId = ClusterId(1);
 
 /// A state machine that adds numbers. If `IS_NEW` is false, it cannot decode the command `NEW_COMMAND`.
 pub(crate) struct Sum<const IS_NEW: bool>(pub(crate) u64);
@@ -55,25 +57,42 @@ impl<const IS_NEW: bool> StateMachine for Sum<IS_NEW> {
 
 /// Machines with one disk each, and the network between them.
 pub(crate) struct Machines {
-    runtime: SharedRuntime,
-    network: Network,
-    config: Config,
+    pub(crate) runtime: SharedRuntime,
+    pub(crate) network: Network,
+    pub(crate) config: Config,
+    pub(crate) segment_bytes: u64,
     pub(crate) disks: Vec<SimulatedDisk>,
+    /// The database of each machine, for state machines that store their states there.
+    pub(crate) databases: Vec<Option<MemoryDatabase>>,
 }
 
 impl Machines {
     pub(crate) fn new(runtime: SharedRuntime, count: usize, config: Config) -> Machines {
         let network = Network::new(runtime.clone(), 1);
-        Machines { runtime, network, config, disks: (0..count).map(|_| SimulatedDisk::new()).collect() }
+        let disks = (0..count).map(|_| SimulatedDisk::new()).collect();
+        Machines { runtime, network, config, segment_bytes: 32 << 10, disks, databases: vec![None; count] }
     }
 
     pub(crate) async fn start<const IS_NEW: bool>(&self, id: u64) -> Result<Node<Sum<IS_NEW>>, StartError> {
+        self.start_builder(id, Node::builder(NodeId(id), Sum::<IS_NEW>(0)), None).await
+    }
+
+    pub(crate) async fn start_builder<S: BatchStateMachine>(
+        &self,
+        id: u64,
+        builder: NodeBuilder<S>,
+        backup: Option<&Path>,
+    ) -> Result<Node<S>, StartError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disks[id as usize - 1].clone());
-        let identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(id) };
-        let options = Options::default().with_segment_bytes(32 << 10);
+        let identity = Identity { cluster_id: CLUSTER, node_id: NodeId(id) };
+        let options = Options::default().with_segment_bytes(self.segment_bytes);
         let log =
             FileLog::open_simulated(self.runtime.clone(), disk.clone(), "/node/raft", identity, options)?;
-        let node = Node::builder(NodeId(id), Sum::<IS_NEW>(0))
+        let builder = match backup {
+            Some(file) => builder.restore(file),
+            None => builder,
+        };
+        let node = builder
             .members((1..=self.disks.len() as u64).map(|id| (NodeId(id), format!("node {id}"))))
             .storage(log)
             .snapshots(FileSnapshots::open_simulated(disk, "/node/snapshots", identity)?)

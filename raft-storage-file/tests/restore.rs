@@ -4,31 +4,22 @@ use std::{
     fs::File,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use raft_actor::{
     config::Config,
     entry::SnapshotView,
     error::{SnapshotError, StartError},
-    node::{Consistency, Node, NodeBuilder},
+    node::{Consistency, Node},
     runtime::{SharedRuntime, sleep, timeout},
-    state_machine::{BatchStateMachine, Position, StateMachine, StateMachineError},
-    types::{ClusterId, NodeId},
+    state_machine::{Position, StateMachine, StateMachineError},
+    types::NodeId,
 };
-use raft_actor_testkit::{
-    database::{DurableMachine, MemoryDatabase},
-    network::Network,
-    simulator::SimRuntime,
-};
-use raft_storage_file::{
-    FileLog, FileSnapshots, Identity, Options,
-    disk::Disk,
-    simulated_disk::{SimulatedDisk, Unflushed},
-};
+use raft_actor_testkit::database::{DurableMachine, MemoryDatabase};
+use raft_storage_file::simulated_disk::{SimulatedDisk, Unflushed};
 use tempfile::TempDir;
 
-const CLUSTER: ClusterId = ClusterId(1);
+use crate::nodes::{CLUSTER, Machines, simulate};
 
 /// Adds up its commands. The state is larger than a chunk, so that a snapshot takes several writes.
 #[derive(Default)]
@@ -61,72 +52,27 @@ impl StateMachine for Sum {
 
 type Machine = DurableMachine<Sum>;
 
-/// The machines of a cluster.
-struct Machines {
-    runtime: SharedRuntime,
-    network: Network,
-    disks: Vec<SimulatedDisk>,
-    /// If these are set, the state machines store their states there.
-    databases: Vec<Option<MemoryDatabase>>,
-}
-
 impl Machines {
-    fn new(runtime: &SharedRuntime, count: usize, has_databases: bool) -> Machines {
-        Machines {
-            runtime: runtime.clone(),
-            network: Network::new(runtime.clone(), 1),
-            disks: (0..count).map(|_| SimulatedDisk::new()).collect(),
-            databases: (0..count).map(|_| has_databases.then(MemoryDatabase::new)).collect(),
-        }
+    fn for_restore(runtime: &SharedRuntime, count: usize, has_databases: bool) -> Machines {
+        let databases = (0..count).map(|_| has_databases.then(MemoryDatabase::new)).collect();
+        Machines { databases, ..Machines::new(runtime.clone(), count, Config::default()) }
     }
 
-    async fn start(&self, id: u64, backup: Option<&Path>) -> Result<Node<Machine>, StartError> {
+    async fn start_from(&self, id: u64, backup: Option<&Path>) -> Result<Node<Machine>, StartError> {
         let database = self.databases[id as usize - 1].clone();
         let builder = Node::builder(NodeId(id), DurableMachine::new(Sum::default(), database));
         self.start_builder(id, builder, backup).await
-    }
-
-    async fn start_builder<S: BatchStateMachine>(
-        &self,
-        id: u64,
-        builder: NodeBuilder<S>,
-        backup: Option<&Path>,
-    ) -> Result<Node<S>, StartError> {
-        let disk: Arc<dyn Disk> = Arc::new(self.disks[id as usize - 1].clone());
-        let identity = Identity { cluster_id: CLUSTER, node_id: NodeId(id) };
-        let options = Options::default().with_segment_bytes(32 << 10);
-        let log =
-            FileLog::open_simulated(self.runtime.clone(), disk.clone(), "/node/raft", identity, options)?;
-        let builder = match backup {
-            Some(file) => builder.restore(file),
-            None => builder,
-        };
-        let node = builder
-            .members((1..=self.disks.len() as u64).map(|id| (NodeId(id), format!("node {id}"))))
-            .storage(log)
-            .snapshots(FileSnapshots::open_simulated(disk, "/node/snapshots", identity)?)
-            .transport(self.network.transport(NodeId(id)))
-            .runtime(self.runtime.clone())
-            .config(Config::default())
-            .start()
-            .await?;
-        self.network.attach(NodeId(id), node.inbox());
-        Ok(node)
     }
 
     /// Starts all nodes.
     async fn start_all(&self, backup: Option<&Path>) -> Vec<Node<Machine>> {
         let mut nodes = Vec::new();
         for id in 1..=self.disks.len() as u64 {
-            nodes.push(self.start(id, backup).await.unwrap_or_else(|error| panic!("node {id}: {error}")));
+            nodes
+                .push(self.start_from(id, backup).await.unwrap_or_else(|error| panic!("node {id}: {error}")));
         }
         nodes
     }
-}
-
-fn simulate<F: Future<Output = ()>>(test: impl FnOnce(SharedRuntime) -> F) {
-    let simulator = SimRuntime::new(11);
-    simulator.run_until(test(Arc::new(simulator.node("machine"))));
 }
 
 async fn write_to_file(node: &Node<Machine>, folder: &TempDir, name: &str) -> PathBuf {
@@ -138,7 +84,7 @@ async fn write_to_file(node: &Node<Machine>, folder: &TempDir, name: &str) -> Pa
 
 /// Returns a backup of a cluster with the sum `sum`.
 async fn backup_of(runtime: &SharedRuntime, folder: &TempDir, sum: u64) -> PathBuf {
-    let nodes = Machines::new(runtime, 1, false).start_all(None).await;
+    let nodes = Machines::for_restore(runtime, 1, false).start_all(None).await;
     assert_eq!(nodes[0].write(sum).await, Ok(sum));
     let file = write_to_file(&nodes[0], folder, &format!("{sum}.backup")).await;
     nodes[0].shutdown().await;
@@ -154,14 +100,14 @@ fn a_new_cluster_continues_with_the_data_of_a_backup() {
     for has_databases in [false, true] {
         simulate(|runtime| async move {
             let folder = tempfile::tempdir().unwrap();
-            let old = Machines::new(&runtime, 3, has_databases);
+            let old = Machines::for_restore(&runtime, 3, has_databases);
             let nodes = old.start_all(None).await;
             assert_eq!(nodes[0].write(40).await, Ok(40));
             // Every node can write a backup, and it contains all earlier writes.
             let file = write_to_file(&nodes[1], &folder, "backup").await;
             assert_eq!(nodes[0].write(100).await, Ok(140));
 
-            let new = Machines::new(&runtime, 3, has_databases);
+            let new = Machines::for_restore(&runtime, 3, has_databases);
             let restored = new.start_all(Some(&file)).await;
             assert_eq!(sum_of(&restored[2]).await, 40);
             let (id, sum) = restored[0].write_with_id(2).await.expect("the cluster has a leader");
@@ -177,12 +123,12 @@ fn a_new_cluster_continues_with_the_data_of_a_backup() {
             // A later backup can have the same name.
             write_to_file(&again[1], &folder, "backup").await;
             again[0].shutdown().await;
-            let restarted = new.start(1, Some(&file)).await.expect("the node has data of its own");
+            let restarted = new.start_from(1, Some(&file)).await.expect("the node has data of its own");
             assert_eq!(sum_of(&restarted).await, 43);
             restarted.shutdown().await;
             std::fs::remove_file(&file).unwrap();
             again[0].shutdown().await;
-            let node = new.start(1, Some(&file)).await.expect("the node has data of its own");
+            let node = new.start_from(1, Some(&file)).await.expect("the node has data of its own");
             assert_eq!(sum_of(&node).await, 43);
 
             // A node of the old cluster can't take part, although it has the same id and the same address.
@@ -190,7 +136,7 @@ fn a_new_cluster_continues_with_the_data_of_a_backup() {
             nodes[2].shutdown().await;
             new.network.attach(NodeId(3), nodes[1].inbox());
             let stranger = Machines { disks: old.disks.clone(), databases: old.databases.clone(), ..new };
-            let stranger = stranger.start(3, None).await.unwrap();
+            let stranger = stranger.start_from(3, None).await.unwrap();
             assert!(
                 timeout(&*runtime, std::time::Duration::from_secs(60), stranger.read(|_| ()))
                     .await
@@ -208,16 +154,16 @@ fn a_power_cut_during_a_restore_is_harmless() {
         simulate(|runtime| async move {
             let folder = tempfile::tempdir().unwrap();
             let file = backup_of(&runtime, &folder, 42).await;
-            let whole = Machines::new(&runtime, 1, has_database);
+            let whole = Machines::for_restore(&runtime, 1, has_database);
             whole.start_all(Some(&file)).await[0].shutdown().await;
             let calls = whole.disks[0].calls().total();
             let (mut refused, mut completed) = (0, 0);
             for stop in 0..=calls {
                 for unflushed in [Unflushed::Kept, Unflushed::Dropped, Unflushed::Torn(stop)] {
                     let what = format!("power cut after call {stop} of {calls}, {unflushed:?}");
-                    let mut machines = Machines::new(&runtime, 1, has_database);
+                    let mut machines = Machines::for_restore(&runtime, 1, has_database);
                     machines.disks[0].fail_after(stop, ErrorKind::Other);
-                    if let Ok(node) = machines.start(1, Some(&file)).await {
+                    if let Ok(node) = machines.start_from(1, Some(&file)).await {
                         node.shutdown().await;
                     }
                     machines.disks[0] = machines.disks[0].crash(unflushed);
@@ -232,9 +178,9 @@ fn a_power_cut_during_a_restore_is_harmless() {
                             .iter()
                             .map(|it| it.as_ref().map(MemoryDatabase::copy))
                             .collect(),
-                        ..Machines::new(&runtime, 1, has_database)
+                        ..Machines::for_restore(&runtime, 1, has_database)
                     };
-                    match copy.start(1, None).await {
+                    match copy.start_from(1, None).await {
                         Ok(node) => {
                             let sum = sum_of(&node).await;
                             assert!([0, 42].contains(&sum), "{what}: {sum}");
@@ -246,7 +192,7 @@ fn a_power_cut_during_a_restore_is_harmless() {
                             refused += 1;
                         }
                     }
-                    let node = machines.start(1, Some(&file)).await;
+                    let node = machines.start_from(1, Some(&file)).await;
                     let node = node.unwrap_or_else(|error| panic!("{what}: {error}"));
                     assert_eq!(node.write(1).await, Ok(43), "{what}");
                     node.shutdown().await;
@@ -267,25 +213,27 @@ fn a_backup_never_replaces_data() {
             started => panic!("{started:?}"),
         };
         for has_database in [false, true] {
-            let machines = Machines::new(&runtime, 1, has_database);
-            let node = machines.start(1, None).await.unwrap();
+            let machines = Machines::for_restore(&runtime, 1, has_database);
+            let node = machines.start_from(1, None).await.unwrap();
             assert_eq!(node.write(1).await, Ok(1));
             node.shutdown().await;
-            let reason = refusal(machines.start(1, Some(&file)).await);
+            let reason = refusal(machines.start_from(1, Some(&file)).await);
             assert!(reason.starts_with("this node already has other data"), "{reason}");
-            let node = machines.start(1, None).await.unwrap();
+            let node = machines.start_from(1, None).await.unwrap();
             assert_eq!(sum_of(&node).await, 1);
             node.shutdown().await;
             // A database without a log is data, too.
             let machines = Machines { disks: vec![SimulatedDisk::new()], ..machines };
             if has_database {
-                assert!(refusal(machines.start(1, Some(&file)).await).contains("already has other data"));
+                assert!(
+                    refusal(machines.start_from(1, Some(&file)).await).contains("already has other data")
+                );
             }
         }
-        let machines = Machines::new(&runtime, 1, false);
-        machines.start(1, Some(&file)).await.unwrap().shutdown().await;
-        assert!(refusal(machines.start(1, Some(&other)).await).contains("already has other data"));
-        assert_eq!(sum_of(&machines.start(1, Some(&file)).await.unwrap()).await, 42);
+        let machines = Machines::for_restore(&runtime, 1, false);
+        machines.start_from(1, Some(&file)).await.unwrap().shutdown().await;
+        assert!(refusal(machines.start_from(1, Some(&other)).await).contains("already has other data"));
+        assert_eq!(sum_of(&machines.start_from(1, Some(&file)).await.unwrap()).await, 42);
     });
 }
 
@@ -294,10 +242,10 @@ fn nodes_with_different_backups_form_no_cluster() {
     simulate(|runtime| async move {
         let folder = tempfile::tempdir().unwrap();
         let (file, other) = (backup_of(&runtime, &folder, 42).await, backup_of(&runtime, &folder, 7).await);
-        let machines = Machines::new(&runtime, 3, false);
-        let different = machines.start(1, Some(&other)).await.unwrap();
-        let empty = machines.start(2, None).await.unwrap();
-        let right = machines.start(3, Some(&file)).await.unwrap();
+        let machines = Machines::for_restore(&runtime, 3, false);
+        let different = machines.start_from(1, Some(&other)).await.unwrap();
+        let empty = machines.start_from(2, None).await.unwrap();
+        let right = machines.start_from(3, Some(&file)).await.unwrap();
         sleep(&*runtime, std::time::Duration::from_secs(60)).await;
         for node in [&different, &empty, &right] {
             let status = node.status().await;
@@ -313,10 +261,10 @@ fn a_damaged_backup_is_rejected_before_anything_is_stored() {
         let file = backup_of(&runtime, &folder, 42).await;
         let bytes = std::fs::read(&file).unwrap();
         let damaged = folder.path().join("damaged");
-        let machines = Machines::new(&runtime, 1, false);
+        let machines = Machines::for_restore(&runtime, 1, false);
         let refuse = async |bytes: &[u8], expected: &str| {
             std::fs::write(&damaged, bytes).unwrap();
-            match machines.start(1, Some(&damaged)).await {
+            match machines.start_from(1, Some(&damaged)).await {
                 Err(StartError::Backup { reason, .. }) => assert!(reason.contains(expected), "{reason}"),
                 started => panic!("{started:?}"),
             }
@@ -335,7 +283,7 @@ fn a_damaged_backup_is_rejected_before_anything_is_stored() {
         refuse(&bytes[..bytes.len() - 32], "the end of the file is missing").await;
         refuse(&[&bytes[..], &[0]].concat(), "continues after its end").await;
         // The node is still empty, so the right backup can be used.
-        assert_eq!(sum_of(&machines.start(1, Some(&file)).await.unwrap()).await, 42);
+        assert_eq!(sum_of(&machines.start_from(1, Some(&file)).await.unwrap()).await, 42);
     });
 }
 
@@ -344,7 +292,7 @@ fn a_witness_can_be_a_member_of_the_new_cluster() {
     simulate(|runtime| async move {
         let folder = tempfile::tempdir().unwrap();
         let file = backup_of(&runtime, &folder, 42).await;
-        let machines = Machines::new(&runtime, 2, false);
+        let machines = Machines::for_restore(&runtime, 2, false);
         let full = Node::builder(NodeId(1), DurableMachine::new(Sum::default(), None));
         let full = machines.start_builder(1, full.witnesses([NodeId(2)]), Some(&file)).await.unwrap();
         let witness = Node::witness(NodeId(2)).witnesses([NodeId(2)]);
