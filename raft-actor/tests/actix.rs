@@ -9,32 +9,18 @@ use raft_actor::{
     membership::{ChangeError, MembershipChange, MembershipError},
     node::Node,
     runtime::{SharedRuntime, actix::ActixRuntime},
-    state_machine::{Position, StateMachine},
     types::{NodeId, Role},
 };
 use raft_actor_testkit::{MemoryLog, Network};
 
-#[derive(Default)]
-struct Counter {
-    value: u64,
-}
+use crate::support::Sum;
 
-impl StateMachine for Counter {
-    type Command = u64;
-    type Output = u64;
-
-    fn apply(&mut self, _: Position, add: u64) -> u64 {
-        self.value += add;
-        self.value
-    }
-}
-
-async fn three_nodes(runtime: SharedRuntime) -> Vec<Node<Counter>> {
+async fn three_nodes(runtime: SharedRuntime) -> Vec<Node<Sum>> {
     let network = Network::new(runtime.clone(), 1);
     let members = [1, 2, 3].map(|number| (NodeId(number), Network::address(NodeId(number))));
     let mut nodes = Vec::new();
     for (id, _) in &members {
-        let node = Node::builder(*id, Counter::default())
+        let node = Node::builder(*id, Sum::default())
             .members(members.clone())
             .storage(MemoryLog::new())
             .transport(network.transport(*id))
@@ -62,10 +48,10 @@ async fn a_node_is_an_actor() {
         })
         .collect();
     for (count, actor) in (1..).zip(&actors) {
-        let outcome = actor.send(Write::<Counter>(1)).await.expect("the actor runs");
+        let outcome = actor.send(Write::<Sum>(1)).await.expect("the actor runs");
         assert_eq!(outcome.map(|(_, value)| value), Ok(count), "every node accepts writes");
     }
-    let read = Read::new(|counter: &Counter| counter.value);
+    let read = Read::new(|sum: &Sum| sum.0);
     assert_eq!(actors[1].send(read).await.expect("the actor runs"), Ok(3));
 
     let mut leaders = Vec::new();
@@ -83,7 +69,7 @@ async fn a_node_is_an_actor() {
     );
 
     leader.send(Shutdown).await.expect("the actor runs");
-    let error = leader.send(Write::<Counter>(1)).await.expect("the actor still runs");
+    let error = leader.send(Write::<Sum>(1)).await.expect("the actor still runs");
     assert_eq!(error, Err(WriteError::Stopped));
     for node in nodes {
         node.shutdown().await;
@@ -95,8 +81,8 @@ async fn a_write_without_a_waiting_caller_is_applied() {
     let runtime: SharedRuntime = Arc::new(ActixRuntime::new(1).expect("the runtime starts"));
     let nodes = three_nodes(runtime).await;
     let actor = RaftNode::new(nodes[0].clone()).start();
-    actor.do_send(Write::<Counter>(20));
-    let outcome = actor.send(Write::<Counter>(22)).await.expect("the actor runs");
+    actor.do_send(Write::<Sum>(20));
+    let outcome = actor.send(Write::<Sum>(22)).await.expect("the actor runs");
     assert_eq!(outcome.map(|(_, value)| value), Ok(42));
     for node in nodes {
         node.shutdown().await;
@@ -117,7 +103,7 @@ async fn an_actor_changes_members_and_returns_errors() {
         actor.send(ChangeMembership(change)).await.expect("the actor runs").expect("the change succeeds");
     let status = actor.send(GetStatus).await.expect("the actor runs");
     assert!(status.last_log_id.index >= change_id.index);
-    let written = actor.send(Write::<Counter>(1)).await.expect("the actor runs");
+    let written = actor.send(Write::<Sum>(1)).await.expect("the actor runs");
     assert!(written.expect("the write succeeds").0.index > change_id.index);
     let learners = actor.send(GetStatus).await.expect("the actor runs").membership.learners().clone();
     assert_eq!(learners, [NodeId(4)].into());

@@ -1,152 +1,27 @@
 //! Tests one node whose peers answer late, repeatedly or never, and whose connections hang. The test
 //! simulates the peers.
 
-use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use raft_actor::{
     config::Config,
     entry::{Entry, LogWrite, Payload},
-    error::{ReadError, WriteError},
-    message::{AppendEntries, Envelope, ForwardWrites, ForwardWritesReply, Message, ReadId, ReadIndexReply},
+    error::WriteError,
+    message::{AppendEntries, Envelope, ForwardWrites, ForwardWritesReply, Message, ReadIndexReply},
     node::{Node, ShutdownOutcome},
-    runtime::{SharedRuntime, sleep, timeout},
-    state_machine::{Batch, BatchStateMachine, StateMachineError},
-    storage::{LogStorage, StorageError},
-    transport::{Inbox, PeerLink, Transport, TransportError},
-    types::{GroupId, HardState, LogId, LogIndex, NodeId, SenderIdentity, Term},
+    runtime::{SharedRuntime, timeout},
+    storage::LogStorage,
+    transport::{PeerLink, Transport, TransportError},
+    types::{HardState, LogId, LogIndex, NodeId, Term},
 };
-use raft_actor_testkit::{Cluster, MemoryLog, Network, SimRuntime};
+use raft_actor_testkit::SimRuntime;
 
-use crate::support::{HookedLog, simulate, simulate_on_one_machine};
-
-/// Adds up its commands. The command 0 causes a panic.
-#[derive(Default)]
-struct Sum {
-    total: u64,
-}
-
-impl BatchStateMachine for Sum {
-    type Command = u64;
-    type Output = u64;
-
-    fn apply_batch(&mut self, batch: &mut Batch<'_, Sum>) -> Result<(), StateMachineError> {
-        while let Some((_, value)) = batch.next()? {
-            assert_ne!(value, 0, "the command is 0");
-            self.total += value;
-            batch.reply(self.total);
-        }
-        Ok(())
-    }
-}
-
-/// Never returns if `is_stalled` is true.
-async fn stall_if(is_stalled: Arc<AtomicBool>) -> Result<(), StorageError> {
-    if is_stalled.load(Ordering::Relaxed) {
-        std::future::pending::<()>().await;
-    }
-    Ok(())
-}
-
-/// Stores the messages that the node sends to node 2.
-#[derive(Clone, Default)]
-struct Received(Arc<Mutex<Vec<Message>>>);
-
-impl Inbox for Received {
-    fn deliver(&self, batch: Vec<Envelope>) {
-        let messages = batch.into_iter().map(|envelope| envelope.message);
-        self.0.lock().expect("no thread panics while it holds the lock").extend(messages);
-    }
-}
-
-impl Received {
-    fn pick<T>(&self, pick: impl Fn(&Message) -> Option<T>) -> Vec<T> {
-        self.0.lock().expect("no thread panics while it holds the lock").iter().filter_map(pick).collect()
-    }
-
-    fn read_ids(&self) -> Vec<ReadId> {
-        self.pick(|message| match message {
-            Message::ReadIndex(request) => Some(request.id),
-            _ => None,
-        })
-    }
-
-    fn forwarded(&self) -> Vec<ForwardWrites> {
-        self.pick(|message| match message {
-            Message::ForwardWrites(forward) => Some(forward.clone()),
-            _ => None,
-        })
-    }
-}
-
-/// Node 1 of three. The test simulates node 2, the leader.
-struct TestNode {
-    runtime: SharedRuntime,
-    network: Network,
-    log: MemoryLog,
-    is_disk_stalled: Arc<AtomicBool>,
-    received: Received,
-}
-
-impl TestNode {
-    fn new(runtime: SharedRuntime) -> TestNode {
-        let network = Network::new(runtime.clone(), 1);
-        let (log, is_disk_stalled, received) = Default::default();
-        let test = TestNode { network, log, is_disk_stalled, received, runtime };
-        test.network.attach(NodeId(2), Arc::new(test.received.clone()));
-        test
-    }
-
-    async fn start(&self) -> Node<Sum> {
-        self.start_with_transport(self.network.transport(NodeId(1))).await
-    }
-
-    async fn start_with_transport(&self, transport: impl Transport) -> Node<Sum> {
-        Node::builder(NodeId(1), Sum::default())
-            .members([1, 2, 3].map(|number| (NodeId(number), Network::address(NodeId(number)))))
-            .storage(self.disk())
-            .transport(transport)
-            .runtime(self.runtime.clone())
-            .start()
-            .await
-            .expect("the node starts")
-    }
-
-    async fn start_alone(&self) -> Node<Sum> {
-        Node::builder(NodeId(1), Sum::default())
-            .members([(NodeId(1), Network::address(NodeId(1)))])
-            .storage(self.disk())
-            .transport(self.network.transport(NodeId(1)))
-            .runtime(self.runtime.clone())
-            .start()
-            .await
-            .expect("the node starts")
-    }
-
-    fn disk(&self) -> impl LogStorage + use<> {
-        let is_stalled = self.is_disk_stalled.clone();
-        HookedLog { log: self.log.clone(), before_write: move || stall_if(is_stalled.clone()) }
-    }
-
-    async fn wait(&self, milliseconds: u64) {
-        sleep(&self.runtime, Duration::from_millis(milliseconds)).await;
-    }
-}
+use crate::support::{Sum, TestNode, deliver, simulate, simulate_on_one_machine, three_nodes};
 
 fn send(node: &Node<Sum>, message: Message) {
-    send_from(NodeId(2), node, message);
-}
-
-fn send_from(from: NodeId, node: &Node<Sum>, message: Message) {
-    let (group, to, identity) = (GroupId(0), node.id(), SenderIdentity::default());
-    node.inbox().deliver(vec![Envelope { group, from, to, identity, message }]);
+    deliver(node, NodeId(2), message);
 }
 
 /// Sends a message from node 2 as the leader of term 5, with these entries and this commit index.
@@ -165,8 +40,9 @@ fn append(term: Term, entries: Vec<Entry>, commit: u64) -> AppendEntries {
     }
 }
 
-fn entry(term: u64, index: u64, value: u8) -> Entry {
-    Entry::new(LogId::new(Term(term), LogIndex(index)), Payload::Command(vec![value].into()))
+fn entry(term: u64, index: u64, value: u64) -> Entry {
+    let command = postcard::to_allocvec(&value).expect("the number can be encoded");
+    Entry::new(LogId::new(Term(term), LogIndex(index)), Payload::Command(command.into()))
 }
 
 #[test]
@@ -175,11 +51,11 @@ fn a_reply_to_a_read_from_before_a_restart_is_ignored() {
         let test = TestNode::new(runtime);
         let mut requests = Vec::new();
         for run in 0..2 {
-            let node = test.start().await;
+            let node = test.start(3).await;
             lead(&node, vec![], 1);
             test.wait(20).await;
             {
-                let read = node.read(|sum| sum.total);
+                let read = node.read(|sum| sum.0);
                 let late = async {
                     test.wait(20).await;
                     if let Some(id) = requests.first() {
@@ -207,7 +83,7 @@ fn a_reply_to_a_read_from_before_a_restart_is_ignored() {
 fn a_forwarded_write_fails_as_unknown_when_another_node_becomes_leader() {
     simulate_on_one_machine(5, async |runtime| {
         let test = TestNode::new(runtime);
-        let node = test.start().await;
+        let node = test.start(3).await;
         lead(&node, vec![], 1);
         test.wait(50).await;
         let write = timeout(&test.runtime, Duration::from_secs(1), node.write(7));
@@ -218,7 +94,7 @@ fn a_forwarded_write_fails_as_unknown_when_another_node_becomes_leader() {
                 1,
                 "the write was forwarded to node 2, which never answers"
             );
-            send_from(NodeId(3), &node, Message::AppendEntries(append(Term(6), vec![], 1)));
+            deliver(&node, NodeId(3), Message::AppendEntries(append(Term(6), vec![], 1)));
         };
         let (outcome, ()) = futures_util::future::join(write, others).await;
         assert_eq!(outcome, Some(Err(WriteError::Unknown)), "the write fails before its timeout");
@@ -226,15 +102,10 @@ fn a_forwarded_write_fails_as_unknown_when_another_node_becomes_leader() {
     });
 }
 
-async fn three(runtime: &SharedRuntime) -> Cluster<Sum> {
-    let cluster = Cluster::start(runtime.clone(), 3, Config::default(), Sum::default).await;
-    cluster.expect("three nodes start")
-}
-
 #[test]
 fn forwarded_writes_are_applied_once_although_they_are_delivered_repeatedly() {
     simulate_on_one_machine(5, async |runtime| {
-        let cluster = three(&runtime).await;
+        let cluster = three_nodes::<Sum>(&runtime).await;
         let leader = cluster.leader().await;
         let from = NodeId(leader.0 % 3 + 1);
         let node = cluster.node(leader);
@@ -243,10 +114,10 @@ fn forwarded_writes_are_applied_once_although_they_are_delivered_repeatedly() {
         for (run, value) in [(7, 1), (9, 10), (7, 1), (9, 10), (7, 1)] {
             let commands = vec![Bytes::from(vec![value])];
             let message = Message::ForwardWrites(ForwardWrites { id: run << 32, commands });
-            send_from(from, node, message);
+            deliver(node, from, message);
             cluster.sleep(Duration::from_millis(50)).await;
         }
-        assert_eq!(node.read(|sum| sum.total).await, Ok(11));
+        assert_eq!(node.read(|sum| sum.0).await, Ok(11));
         cluster.shutdown().await;
     });
 }
@@ -258,7 +129,7 @@ fn no_write_on_another_node_fails_when_the_leader_shuts_down() {
         let batch_time = Duration::from_millis(40);
         machine.set_work_time(batch_time..=batch_time);
         let runtime: SharedRuntime = Arc::new(machine);
-        let cluster = three(&runtime).await;
+        let cluster = three_nodes::<Sum>(&runtime).await;
         let leader = cluster.leader().await;
         let other = cluster.node(NodeId(leader.0 % 3 + 1));
         let writes = async {
@@ -283,9 +154,9 @@ fn no_write_on_another_node_fails_when_the_leader_shuts_down() {
 fn a_write_on_a_stalled_disk_fails_as_unknown() {
     simulate_on_one_machine(5, async |runtime| {
         let test = TestNode::new(runtime);
-        let node = test.start_alone().await;
+        let node = test.start(1).await;
         assert_eq!(node.write(1).await, Ok(1));
-        test.is_disk_stalled.store(true, Ordering::Relaxed);
+        test.log_gate.shut(true);
         let patience = Config::default().request_timeout * 2;
         let outcome = timeout(&test.runtime, patience, node.write(2)).await;
         assert_eq!(outcome, Some(Err(WriteError::Unknown)));
@@ -296,40 +167,34 @@ fn a_write_on_a_stalled_disk_fails_as_unknown() {
 fn a_failed_node_reports_its_status_although_its_disk_is_stalled() {
     simulate_on_one_machine(5, async |runtime| {
         let test = TestNode::new(runtime);
-        let node = test.start().await;
-        lead(&node, vec![entry(5, 2, 0)], 1);
+        let node = test.start(3).await;
+        lead(&node, vec![entry(5, 2, Sum::PANIC)], 1);
         test.wait(20).await;
-        test.is_disk_stalled.store(true, Ordering::Relaxed);
+        test.log_gate.shut(true);
         // The state machine panics on the second entry, and the write of the third entry hangs.
-        lead(&node, vec![entry(5, 2, 0), entry(5, 3, 1)], 2);
+        lead(&node, vec![entry(5, 2, Sum::PANIC), entry(5, 3, 1)], 2);
         test.wait(100).await;
         let status = timeout(&test.runtime, Duration::from_secs(1), node.status()).await;
         let failure = status.expect("the node answers").failure.expect("the node has failed");
-        assert!(failure.contains("the command is 0"), "{failure}");
+        assert!(failure.contains("has a bug"), "{failure}");
     });
 }
 
 #[test]
 fn a_panic_in_a_read_does_not_stop_the_node() {
     simulate_on_one_machine(5, async |runtime| {
-        let test = TestNode::new(runtime.clone());
-        let node = test.start_alone().await;
+        let test = TestNode::new(runtime);
+        let node = test.start(1).await;
         assert_eq!(node.write(1).await, Ok(1));
         let reader = node.clone();
-        let outcome = Arc::new(Mutex::new(None));
-        let result = outcome.clone();
-        let task = async move {
-            let answer: Result<u64, ReadError> = reader.read(|_| panic!("this read panics")).await;
-            *result.lock().expect("no thread panics while it holds the lock") = Some(answer);
-        };
-        runtime.spawn("reader", raft_actor::runtime::Affinity::Any, Box::pin(task));
+        let outcome = test.begin(async move { reader.read(|_| -> u64 { panic!("this read panics") }).await });
         test.wait(100).await;
         assert_eq!(
             *outcome.lock().expect("no thread panics while it holds the lock"),
             None,
             "the read gets no answer"
         );
-        assert_eq!(node.read(|sum| sum.total).await, Ok(1), "the node still answers reads");
+        assert_eq!(node.read(|sum| sum.0).await, Ok(1), "the node still answers reads");
         node.shutdown().await;
     });
 }
@@ -340,7 +205,7 @@ fn no_actor_is_left_after_a_node_has_failed() {
     let runtime: SharedRuntime = Arc::new(simulator.node("machine"));
     simulator.run_until(async {
         let test = TestNode::new(runtime.clone());
-        let node = test.start().await;
+        let node = test.start(3).await;
         lead(&node, vec![entry(5, 2, 1)], 2);
         test.wait(20).await;
         lead(&node, vec![entry(4, 2, 1)], 2);
@@ -356,10 +221,10 @@ fn no_actor_is_left_after_a_node_has_failed() {
 fn reads_that_wait_for_a_leader_are_sent_in_batches() {
     simulate_on_one_machine(5, async |runtime| {
         let test = TestNode::new(runtime);
-        let node = test.start().await;
+        let node = test.start(3).await;
         let reads = (0..200_u64).map(async |number| {
             test.wait(number).await;
-            node.read(|sum| sum.total).await
+            node.read(|sum| sum.0).await
         });
         let leader = async {
             test.wait(250).await;
@@ -387,13 +252,7 @@ fn a_log_with_entries_of_a_later_term_than_its_vote_is_rejected() {
         let hard_state = Some(HardState { term: Term(3), voted_for: Some(NodeId(2)), fence: None });
         let write = LogWrite { sequence: 1, hard_state, truncate_from: None, entries };
         log.write(&[write]).await.expect("the write succeeds");
-        let start = Node::builder(NodeId(1), Sum::default())
-            .members([(NodeId(1), Network::address(NodeId(1)))])
-            .storage(log)
-            .transport(test.network.transport(NodeId(1)))
-            .runtime(test.runtime.clone())
-            .start();
-        let error = start.await.expect_err("the node can't start").to_string();
+        let error = test.builder(1).start().await.expect_err("the node can't start").to_string();
         assert!(error.contains("1@5") && error.contains("term 3"), "{error}");
     });
 }
@@ -420,7 +279,7 @@ fn a_write_waits_until_the_leader_can_be_reached() {
     simulate_on_one_machine(5, async |runtime| {
         let test = TestNode::new(runtime);
         test.network.detach(NodeId(2));
-        let node = test.start().await;
+        let node = test.start(3).await;
         let write = node.write(7);
         let others = async {
             test.wait(20).await;
@@ -449,7 +308,7 @@ fn a_write_waits_until_the_leader_can_be_reached() {
 fn a_write_is_not_forwarded_again_after_its_connection_broke() {
     simulate_on_one_machine(5, async |runtime| {
         let test = TestNode::new(runtime);
-        let node = test.start().await;
+        let node = test.start(3).await;
         lead(&node, vec![], 1);
         test.wait(50).await;
         // Each link breaks when it sends its first batch, but about half of these batches arrive anyway.
@@ -486,7 +345,7 @@ fn a_write_is_not_forwarded_again_after_its_connection_broke() {
 fn a_node_reconnects_to_a_peer_that_was_frozen() {
     simulate_on_one_machine(5, async |runtime| {
         let test = TestNode::new(runtime);
-        let node = test.start().await;
+        let node = test.start(3).await;
         let answers = || test.received.pick(|message| message.term().filter(|term| *term == Term(5))).len();
         lead(&node, vec![], 1);
         test.wait(50).await;
@@ -511,7 +370,7 @@ fn a_node_reconnects_to_a_peer_that_was_frozen() {
 fn a_connection_that_hangs_holds_few_writes_and_does_not_delay_the_shutdown() {
     simulate_on_one_machine(5, async |runtime| {
         let test = TestNode::new(runtime);
-        let node = test.start_with_transport(HangingTransport).await;
+        let node = test.builder(3).transport(HangingTransport).start().await.expect("the node starts");
         lead(&node, vec![], 1);
         test.wait(20).await;
         let heartbeats = async {

@@ -11,21 +11,21 @@ use std::{
 };
 
 use raft_actor::{
-    BatchStateMachine, ClusterId, Config, Consistency, Encoding, LogIndex, Node, NodeId, Position,
-    SerdeMachine, Sessions, SnapshotView, StateMachine, StateMachineError,
+    BatchStateMachine, ClusterId, Config, Consistency, Encoding, LogIndex, NodeId, Position, SerdeMachine,
+    Sessions, SnapshotView, StateMachine, StateMachineError,
     error::SnapshotError,
     runtime::{SharedRuntime, sleep},
     sessions::SessionCommand,
     status::Health,
 };
 use raft_actor_testkit::{
-    Cluster, MemoryLog, Network,
+    Cluster,
     database::{DurableMachine, MemoryDatabase},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::support::simulate_on_one_machine;
+use crate::support::{frequent_compaction, simulate_on_one_machine, single_node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
@@ -97,12 +97,6 @@ const MISTAKES: [(Command, &str); 5] = [
     (Command::PanicInRestore, "cannot read the snapshot back: panicked: in restore"),
 ];
 
-fn config() -> Config {
-    let mut config = Config::default();
-    (config.snapshot_entries, config.trailing_entries) = (20, 0);
-    config
-}
-
 async fn health<S: BatchStateMachine>(cluster: &Cluster<S>) -> Health {
     cluster.sleep(Duration::from_secs(1)).await;
     let mut evidence = BTreeMap::new();
@@ -125,7 +119,8 @@ fn a_failed_snapshot_keeps_the_log_and_is_reported_until_a_retry_succeeds() {
     for (mistake, reason) in MISTAKES {
         simulate_on_one_machine(1, async |runtime| {
             let machine = || Sessions::new(Flags::default());
-            let mut cluster = Cluster::start(runtime.clone(), 3, config(), machine).await.unwrap();
+            let mut cluster =
+                Cluster::start(runtime.clone(), 3, frequent_compaction(), machine).await.unwrap();
             let leader = cluster.leader().await;
             for command in [mistake].into_iter().chain([Command::Count; 50]) {
                 cluster.node(leader).write(SessionCommand::WithoutSession(command)).await.unwrap();
@@ -158,7 +153,7 @@ fn a_failed_snapshot_keeps_the_log_and_is_reported_until_a_retry_succeeds() {
 #[test]
 fn a_failed_snapshot_is_retried_with_backoff() {
     simulate_on_one_machine(1, async |runtime| {
-        let cluster = Cluster::start(runtime, 1, config(), Flags::default).await.unwrap();
+        let cluster = Cluster::start(runtime, 1, frequent_compaction(), Flags::default).await.unwrap();
         let node = cluster.node(cluster.leader().await);
         node.write(Command::TupleKey).await.unwrap();
         for _ in 0..1000 {
@@ -196,7 +191,7 @@ fn a_backup_fails_with_the_cause_and_tells_it_from_an_error_of_the_writer() {
 fn a_leader_with_a_database_survives_a_failed_snapshot_for_a_peer() {
     simulate_on_one_machine(1, async |runtime| {
         let machine = || DurableMachine::new(Flags::default(), Some(MemoryDatabase::new()));
-        let mut cluster = Cluster::start(runtime.clone(), 1, config(), machine).await.unwrap();
+        let mut cluster = Cluster::start(runtime.clone(), 1, frequent_compaction(), machine).await.unwrap();
         let leader = cluster.node(cluster.leader().await).clone();
         let write = async |first| {
             for command in [first].into_iter().chain([Command::Count; 30]) {
@@ -295,7 +290,8 @@ impl StateMachine for CheckedWithoutRestore {
 #[test]
 fn the_read_back_finds_a_missing_restore() {
     simulate_on_one_machine(1, async |runtime| {
-        let cluster = Cluster::start(runtime, 1, config(), || CheckedWithoutRestore).await.unwrap();
+        let cluster =
+            Cluster::start(runtime, 1, frequent_compaction(), || CheckedWithoutRestore).await.unwrap();
         let node = cluster.node(cluster.leader().await);
         node.write(()).await.unwrap();
         let error = node.snapshot().await.unwrap_err().to_string();
@@ -308,7 +304,8 @@ fn a_snapshot_without_restore_never_replaces_the_log() {
     fn check<S: StateMachine<Command = ()>>(machine: fn() -> S) {
         simulate_on_one_machine(1, async |runtime| {
             let machine = move || Sessions::new(machine());
-            let mut cluster = Cluster::start(runtime.clone(), 1, config(), machine).await.unwrap();
+            let mut cluster =
+                Cluster::start(runtime.clone(), 1, frequent_compaction(), machine).await.unwrap();
             let node = cluster.node(cluster.leader().await);
             for _ in 0..30 {
                 node.write(SessionCommand::WithoutSession(())).await.unwrap();
@@ -328,7 +325,7 @@ fn the_test_of_restore_keeps_the_initial_state() {
     fn check<const RESTORE: u8>() {
         simulate_on_one_machine(1, async |runtime| {
             let machine = || Bank::<RESTORE> { balance: 100, limit: 7 };
-            let cluster = Cluster::start(runtime, 1, config(), machine).await.unwrap();
+            let cluster = Cluster::start(runtime, 1, frequent_compaction(), machine).await.unwrap();
             let node = cluster.node(cluster.leader().await);
             assert_eq!(node.write(()).await, Ok((100, 7)));
             node.snapshot().await.unwrap();
@@ -351,7 +348,7 @@ impl StateMachine for WithoutSnapshots {
 #[test]
 fn a_log_that_grows_without_snapshots_is_reported() {
     simulate_on_one_machine(1, async |runtime| {
-        let cluster = Cluster::start(runtime, 3, config(), || WithoutSnapshots).await.unwrap();
+        let cluster = Cluster::start(runtime, 3, frequent_compaction(), || WithoutSnapshots).await.unwrap();
         let node = cluster.node(cluster.leader().await);
         assert_eq!(node.snapshot().await, Err(SnapshotError::Unsupported));
         assert!(health(&cluster).await.is_healthy(), "a short log is no problem");
@@ -368,10 +365,8 @@ fn a_log_that_grows_without_snapshots_is_reported() {
 #[test]
 fn a_node_without_snapshot_storage_reports_its_growing_log() {
     simulate_on_one_machine(1, async |runtime| {
-        let builder = Node::builder(NodeId(1), Flags::default()).members([(NodeId(1), "alone")]);
-        let builder = builder.storage(MemoryLog::new()).config(config()).runtime(runtime.clone());
-        let node =
-            builder.transport(Network::new(runtime.clone(), 1).transport(NodeId(1))).start().await.unwrap();
+        let builder = single_node(&runtime, Flags::default()).config(frequent_compaction());
+        let node = builder.start().await.unwrap();
         for is_long in [false, true] {
             for _ in 0..12 {
                 node.write(Command::Count).await.unwrap();

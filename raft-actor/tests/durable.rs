@@ -12,7 +12,6 @@ use std::{
 
 use async_trait::async_trait;
 use raft_actor::{
-    config::Config,
     entry::SnapshotMeta,
     error::{ReadError, StartError},
     membership::{ChangeError, MembershipChange},
@@ -23,20 +22,14 @@ use raft_actor::{
     storage::StorageError,
     types::{LogIndex, NodeId},
 };
-use raft_actor_testkit::{
-    DurableMachine, MemoryDatabase, MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime,
+use raft_actor_testkit::{DurableMachine, MemoryDatabase, MemoryLog, MemorySnapshots};
+
+use crate::support::{
+    HookedSnapshots, MixedCluster, SnapshotHooks, Sum, frequent_compaction, simulate,
+    simulate_on_one_machine, single_node,
 };
 
-use crate::support::{HookedSnapshots, SnapshotHooks, Sum, simulate, simulate_on_one_machine};
-
 type DurableSum = Sessions<DurableMachine<Sum>>;
-
-/// Purges the log after every 20 entries.
-fn config() -> Config {
-    let mut config = Config::default();
-    (config.snapshot_entries, config.trailing_entries) = (20, 0);
-    config
-}
 
 /// Everything that a node stores.
 #[derive(Default)]
@@ -61,13 +54,10 @@ impl Disk {
         machine: S,
         runtime: &SharedRuntime,
     ) -> Result<Node<S>, StartError> {
-        Node::builder(NodeId(1), machine)
-            .members([(NodeId(1), "alone")])
+        single_node(runtime, machine)
             .storage(self.log.clone())
             .snapshots(self.snapshots.clone())
-            .transport(Network::new(runtime.clone(), 1).transport(NodeId(1)))
-            .runtime(runtime.clone())
-            .config(config())
+            .config(frequent_compaction())
             .start()
             .await
     }
@@ -228,41 +218,24 @@ impl SnapshotHooks for FaultySnapshots {
     }
 }
 
-/// Starts one of three nodes on a machine of its own.
-async fn start_member(
-    id: NodeId,
-    disk: &Disk,
-    stalls: bool,
-    simulator: &SimRuntime,
-    network: &Network,
-) -> (Node<DurableSum>, SimNode) {
-    let sim_node = simulator.node(&format!("machine {id}"));
+/// Starts one of three nodes.
+async fn start_member(cluster: &MixedCluster, node: u64, disk: &Disk, stalls: bool) -> Node<DurableSum> {
     let machine = DurableMachine::new(Sum::default(), Some(disk.database.clone()));
     let faults = FaultySnapshots { is_full: disk.is_full.clone(), refused: disk.refused.clone(), stalls };
-    let node = Node::builder(id, Sessions::new(machine))
-        .members([1, 2, 3].map(|id| (NodeId(id), Network::address(NodeId(id)))))
+    let builder = cluster
+        .builder(node, Sessions::new(machine))
         .storage(disk.log.clone())
-        .snapshots(HookedSnapshots(disk.snapshots.clone(), faults))
-        .transport(network.transport(id))
-        .runtime(sim_node.clone())
-        .config(config())
-        .start()
-        .await
-        .expect("the node starts");
-    network.attach(id, node.inbox());
-    (node, sim_node)
+        .snapshots(HookedSnapshots(disk.snapshots.clone(), faults));
+    cluster.try_start(builder).await.expect("the node starts")
 }
 
 /// A snapshot with the state is as large as the database, so the disk may have no room for it.
 #[test]
 fn a_leader_takes_a_full_snapshot_only_for_a_running_node_and_survives_a_full_disk() {
     simulate(1, async |simulator| {
-        let runtime: SharedRuntime = Arc::new(simulator.node("network"));
-        let network = Network::new(runtime.clone(), 1);
+        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
         let disks = [Disk::default(), Disk::default(), Disk::default()];
-        let start = async |id: u64| {
-            start_member(NodeId(id), &disks[id as usize - 1], false, &simulator, &network).await.0
-        };
+        let start = async |id: u64| start_member(&cluster, id, &disks[id as usize - 1], false).await;
         let (first, _second) = (start(1).await, start(2).await);
         let add = async |count: u64| {
             for _ in 0..count {
@@ -272,19 +245,19 @@ fn a_leader_takes_a_full_snapshot_only_for_a_running_node_and_survives_a_full_di
         let refused = || disks.iter().map(|disk| disk.refused.load(Ordering::Relaxed)).sum::<u64>();
         disks.iter().for_each(|disk| disk.is_full.store(true, Ordering::Relaxed));
         add(100).await;
-        sleep(&*runtime, Duration::from_secs(10)).await;
+        cluster.sleep(10).await;
         assert!(disks[0].log.state().purged().index > LogIndex(20), "node 3 needs a snapshot");
         assert_eq!(refused(), 0, "node 3 does not run, so the leader takes no snapshot for it");
 
         let third = start(3).await;
-        sleep(&*runtime, Duration::from_secs(60)).await;
+        cluster.sleep(60).await;
         assert_eq!(refused(), 1, "the leader pauses after a failure");
         let purged = disks[0].log.state().purged();
         add(100).await;
         assert!(disks[0].log.state().purged() > purged, "the leader still purges its log");
 
         disks.iter().for_each(|disk| disk.is_full.store(false, Ordering::Relaxed));
-        sleep(&*runtime, Duration::from_secs(300)).await;
+        cluster.sleep(300).await;
         assert_eq!(sum_of(&third).await, 200);
     });
 }
@@ -292,51 +265,39 @@ fn a_leader_takes_a_full_snapshot_only_for_a_running_node_and_survives_a_full_di
 #[test]
 fn a_survivor_with_a_database_becomes_a_new_cluster() {
     simulate(1, async |simulator| {
-        let runtime: SharedRuntime = Arc::new(simulator.node("network"));
-        let network = Network::new(runtime.clone(), 1);
+        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
         let disks = [Disk::default(), Disk::default(), Disk::default()];
-        let start = async |id: u64| {
-            start_member(NodeId(id), &disks[id as usize - 1], false, &simulator, &network).await
-        };
+        let start = async |id: u64| start_member(&cluster, id, &disks[id as usize - 1], false).await;
         let nodes = [start(1).await, start(2).await, start(3).await];
         for _ in 0..100 {
-            nodes[0].0.write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
+            nodes[0].write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
         }
-        sleep(&*runtime, Duration::from_secs(1)).await;
-        for (id, (_, machine)) in (1..).zip(&nodes) {
-            machine.crash();
-            network.detach(NodeId(id));
-        }
+        cluster.sleep(1).await;
+        (1..=3).for_each(|node| cluster.crash(node));
         let survivor = &disks[0];
         let mut log = survivor.log.clone();
         let recovery = ClusterRecovery::inspect(&mut log, Some(&survivor.snapshots)).await;
         let recovery = recovery.expect("the snapshot needs no state");
         recovery.force_new_cluster(NodeId(1)).await.expect("node 1 is a member");
-        let (first, _) = start(1).await;
+        let first = start(1).await;
         assert_eq!(first.write(SessionCommand::WithoutSession(1)).await, Ok(SessionOutput::Output(101)));
     });
 }
 
 /// Crashes node 3 after it has replaced its state with the leader's snapshot, but before it has replaced its
 /// log. Returns node 1.
-async fn crash_during_install(
-    disks: &[Disk; 3],
-    simulator: &SimRuntime,
-    network: &Network,
-    runtime: &SharedRuntime,
-) -> Node<DurableSum> {
-    let (first, _) = start_member(NodeId(1), &disks[0], false, simulator, network).await;
-    start_member(NodeId(2), &disks[1], false, simulator, network).await;
+async fn crash_during_install(disks: &[Disk; 3], cluster: &MixedCluster) -> Node<DurableSum> {
+    let first = start_member(cluster, 1, &disks[0], false).await;
+    start_member(cluster, 2, &disks[1], false).await;
     for _ in 0..100 {
         first.write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
     }
-    let (_, machine) = start_member(NodeId(3), &disks[2], true, simulator, network).await;
+    start_member(cluster, 3, &disks[2], true).await;
     while !disks[2].snapshots.is_one_set_aside() {
-        sleep(&**runtime, Duration::from_millis(10)).await;
+        sleep(&*cluster.runtime, Duration::from_millis(10)).await;
     }
-    sleep(&**runtime, Duration::from_secs(1)).await;
-    machine.crash();
-    network.detach(NodeId(3));
+    cluster.sleep(1).await;
+    cluster.crash(3);
     disks[2].database.cut_power();
     assert_eq!(disks[2].log.state().purged().index, LogIndex(0), "the log was not replaced yet");
     first
@@ -345,11 +306,10 @@ async fn crash_during_install(
 #[test]
 fn a_node_continues_after_a_crash_while_it_installs_a_snapshot() {
     simulate(1, async |simulator| {
-        let runtime: SharedRuntime = Arc::new(simulator.node("network"));
-        let network = Network::new(runtime.clone(), 1);
+        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
         let disks = [Disk::default(), Disk::default(), Disk::default()];
-        let first = crash_during_install(&disks, &simulator, &network, &runtime).await;
-        let (third, _) = start_member(NodeId(3), &disks[2], false, &simulator, &network).await;
+        let first = crash_during_install(&disks, &cluster).await;
+        let third = start_member(&cluster, 3, &disks[2], false).await;
         assert!(disks[2].log.state().purged().index > LogIndex(0), "the log was replaced");
         assert_eq!(sum_of(&third).await, 100);
         first.write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
@@ -360,15 +320,14 @@ fn a_node_continues_after_a_crash_while_it_installs_a_snapshot() {
 #[test]
 fn a_node_keeps_its_log_if_another_node_received_the_snapshot_in_its_database() {
     simulate(1, async |simulator| {
-        let runtime: SharedRuntime = Arc::new(simulator.node("network"));
-        let network = Network::new(runtime.clone(), 1);
+        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
         let disks = [Disk::default(), Disk::default(), Disk::default()];
-        crash_during_install(&disks, &simulator, &network, &runtime).await;
+        crash_during_install(&disks, &cluster).await;
         let own = Disk::default();
-        own.add(5, &runtime).await;
+        own.add(5, &cluster.runtime).await;
         let last = own.log.state().last();
         let mixed = Disk { database: disks[2].database.copy(), ..own };
-        let error = mixed.error(&runtime).await;
+        let error = mixed.error(&cluster.runtime).await;
         assert!(error.contains("which this node has not received"), "{error}");
         assert_eq!(mixed.log.state().last(), last, "the log is unchanged");
     });
@@ -377,27 +336,24 @@ fn a_node_keeps_its_log_if_another_node_received_the_snapshot_in_its_database() 
 #[test]
 fn a_node_that_has_lost_its_database_gets_a_snapshot_and_takes_part_in_the_meantime() {
     simulate(1, async |simulator| {
-        let runtime: SharedRuntime = Arc::new(simulator.node("network"));
-        let network = Network::new(runtime.clone(), 1);
+        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
         let mut disks = [Disk::default(), Disk::default(), Disk::default()];
-        let (first, _) = start_member(NodeId(1), &disks[0], false, &simulator, &network).await;
-        let (_, second) = start_member(NodeId(2), &disks[1], false, &simulator, &network).await;
-        let (third, _) = start_member(NodeId(3), &disks[2], false, &simulator, &network).await;
+        let first = start_member(&cluster, 1, &disks[0], false).await;
+        start_member(&cluster, 2, &disks[1], false).await;
+        let third = start_member(&cluster, 3, &disks[2], false).await;
         for _ in 0..100 {
             first.write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
         }
-        sleep(&*runtime, Duration::from_secs(1)).await;
-        network.detach(NodeId(3));
-        third.shutdown().await;
+        cluster.sleep(1).await;
+        cluster.stop(third).await;
         assert!(disks[2].log.state().purged().index > LogIndex(20), "the log alone can't restore the state");
         disks[2].database = MemoryDatabase::new();
 
         // No member can send a snapshot yet, and each write needs the log of node 3.
         disks[0].is_full.store(true, Ordering::Relaxed);
-        let (third, _) = start_member(NodeId(3), &disks[2], false, &simulator, &network).await;
-        sleep(&*runtime, Duration::from_secs(1)).await;
-        second.crash();
-        network.detach(NodeId(2));
+        let third = start_member(&cluster, 3, &disks[2], false).await;
+        cluster.sleep(1).await;
+        cluster.crash(2);
         for _ in 0..100 {
             first.write(SessionCommand::WithoutSession(1)).await.expect("node 3 stores entries");
         }
@@ -410,7 +366,7 @@ fn a_node_that_has_lost_its_database_gets_a_snapshot_and_takes_part_in_the_meant
         assert_eq!(removed, Err(ChangeError::NoState), "only node 3 would remain");
 
         disks[0].is_full.store(false, Ordering::Relaxed);
-        sleep(&*runtime, Duration::from_secs(600)).await;
+        cluster.sleep(600).await;
         assert_eq!(sum_of(&third).await, 200);
         assert_eq!(third.status().await.replication_error, None);
     });
@@ -419,57 +375,27 @@ fn a_node_that_has_lost_its_database_gets_a_snapshot_and_takes_part_in_the_meant
 #[test]
 fn a_node_without_its_state_and_a_witness_wait_for_the_member_that_has_it() {
     simulate(1, async |simulator| {
-        let runtime: SharedRuntime = Arc::new(simulator.node("network"));
-        let network = Network::new(runtime.clone(), 1);
-        let mut disks = [Disk::default(), Disk::default(), Disk::default()];
-        let address = |id| (NodeId(id), Network::address(NodeId(id)));
-        let members = [1, 2, 3].map(address);
-        let start = async |id: u64, disk: &Disk| {
-            let machine = DurableMachine::new(Sum::default(), Some(disk.database.clone()));
-            let sim_node = simulator.node(&format!("machine {id}"));
-            let node = Node::builder(NodeId(id), Sessions::new(machine))
-                .members(members.clone())
-                .witnesses([NodeId(3)])
-                .storage(disk.log.clone())
-                .snapshots(disk.snapshots.clone())
-                .transport(network.transport(NodeId(id)))
-                .runtime(sim_node.clone())
-                .config(config())
-                .start()
-                .await
-                .expect("the node starts");
-            network.attach(NodeId(id), node.inbox());
-            (node, sim_node)
-        };
-        let witness = Node::witness(NodeId(3))
-            .members(members.clone())
-            .witnesses([NodeId(3)])
-            .storage(disks[2].log.clone())
-            .snapshots(disks[2].snapshots.clone())
-            .transport(network.transport(NodeId(3)))
-            .runtime(simulator.node("witness"))
-            .config(config())
-            .start()
-            .await
-            .expect("the witness starts");
-        network.attach(NodeId(3), witness.inbox());
-        let ((first, machine), (second, other)) = (start(1, &disks[0]).await, start(2, &disks[1]).await);
+        let mut cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
+        let mut disks = [Disk::default(), Disk::default()];
+        cluster.witnesses = vec![NodeId(3)];
+        let _witness = cluster.try_start(cluster.witness(3)).await.expect("the witness starts");
+        let start = async |node, disk: &Disk| start_member(&cluster, node, disk, false).await;
+        let (first, _second) = (start(1, &disks[0]).await, start(2, &disks[1]).await);
         for _ in 0..100 {
             first.write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
         }
-        sleep(&*runtime, Duration::from_secs(1)).await;
+        cluster.sleep(1).await;
 
         // Only node 2 still has the state, and it is down.
-        [machine, other].iter().for_each(SimNode::crash);
-        [first, second].iter().for_each(|node| network.detach(node.id()));
+        (1..=2).for_each(|node| cluster.crash(node));
         disks[0].database = MemoryDatabase::new();
-        let (first, _) = start(1, &disks[0]).await;
-        sleep(&*runtime, Duration::from_secs(20)).await;
+        let first = start(1, &disks[0]).await;
+        cluster.sleep(20).await;
         let written = first.write(SessionCommand::WithoutSession(1)).await;
         assert!(written.is_err(), "no member can apply the write: {written:?}");
 
-        let (second, _) = start(2, &disks[1]).await;
-        sleep(&*runtime, Duration::from_secs(5)).await;
+        let second = start(2, &disks[1]).await;
+        cluster.sleep(5).await;
         let sum = sum_of(&second).await;
         assert!((100..=101).contains(&sum), "{sum}");
         assert_eq!(sum_of(&first).await, sum);

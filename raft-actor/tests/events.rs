@@ -1,7 +1,6 @@
 //! Tests the event stream of nodes. It must report everything that happens, in order.
 
 use std::{
-    io,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -9,50 +8,19 @@ use std::{
 use raft_actor::{
     config::Config,
     core::Raft,
-    entry::{LogWrite, SnapshotView},
+    entry::LogWrite,
     events::{Event, EventKind, Events},
     membership::MembershipChange,
     node::Node,
     observer::{Observer, Step},
-    runtime::{SharedRuntime, timeout},
-    state_machine::{Position, StateMachine, StateMachineError},
+    runtime::timeout,
     status::Status,
     storage::LogStorage,
     types::{HardState, LogId, LogIndex, NodeId, Role, Term, Time},
 };
-use raft_actor_testkit::{Cluster, MemoryLog, Network, SimRuntime, seeds};
+use raft_actor_testkit::{Network, SimRuntime, seeds};
 
-use crate::support::{Machines, simulate};
-
-/// A command with this value makes the state machine panic.
-const TOO_LARGE: u64 = 1 << 40;
-
-/// Adds up its commands, and supports snapshots.
-#[derive(Default)]
-struct Sum(u64);
-
-impl StateMachine for Sum {
-    type Command = u64;
-    type Output = u64;
-
-    fn apply(&mut self, _: Position, value: u64) -> u64 {
-        assert!(value < TOO_LARGE, "the value is too large");
-        self.0 += value;
-        self.0
-    }
-
-    fn snapshot(&self) -> Option<SnapshotView> {
-        let sum = self.0;
-        Some(Box::new(move |writer| writer.write_all(&sum.to_le_bytes())))
-    }
-
-    fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        let mut bytes = [0; 8];
-        reader.read_exact(&mut bytes)?;
-        self.0 = u64::from_le_bytes(bytes);
-        Ok(())
-    }
-}
+use crate::support::{MixedCluster, Sum, TestCluster, simulate, simulate_on_one_machine, single_node};
 
 /// Records the state of the core after each step, without repetitions. The tests compare the events with
 /// it.
@@ -205,93 +173,69 @@ fn assert_contains<T: PartialEq + std::fmt::Debug>(some: &[T], all: &[T]) {
     }
 }
 
-struct TestCluster {
-    machines: Machines,
-    cluster: Cluster<Sum>,
-    records: Arc<Mutex<Vec<(NodeId, Record)>>>,
-}
+/// The records of the three initial members, and of node 4.
+#[derive(Clone, Default)]
+struct Records([Record; 4]);
 
-impl TestCluster {
-    async fn new(simulator: &Arc<SimRuntime>, config: Config) -> TestCluster {
-        let network: SharedRuntime = Arc::new(simulator.node("network"));
-        let mut cluster = Cluster::new(network, 3, config, Sum::default);
-        let records: Arc<Mutex<Vec<(NodeId, Record)>>> = Arc::default();
-        let kept = records.clone();
-        cluster.observe(move |node| {
-            let record = Record::default();
-            kept.lock().expect("no thread panics while it holds the lock").push((node, record.clone()));
-            Arc::new(record)
-        });
-        let mut test = TestCluster { machines: Machines::new(simulator), cluster, records };
-        for node in 1..=3 {
-            test.start(NodeId(node)).await;
-        }
-        test
-    }
-
-    /// Starts a node on a new machine. A new record begins with the node's first step.
-    async fn start(&mut self, id: NodeId) {
-        let machine = self.machines.boot(id);
-        self.cluster.start_node(id, machine).await.expect("the node starts");
-    }
-
-    /// Returns the record of the node's current run.
-    fn record(&self, id: NodeId) -> Record {
-        let records = self.records.lock().expect("no thread panics while it holds the lock");
-        records.iter().rev().find(|(node, _)| *node == id).expect("the node runs").1.clone()
-    }
-
-    fn node(&self, id: NodeId) -> &Node<Sum> {
-        self.cluster.node(id)
-    }
-
-    /// Isolates a node from the first three nodes.
-    fn isolate(&self, id: NodeId) {
-        for other in (1..=3).map(NodeId).filter(|other| *other != id) {
-            self.cluster.network().partition(id, other);
-        }
+impl Records {
+    fn of(&self, id: NodeId) -> &Record {
+        &self.0[id.0 as usize - 1]
     }
 
     /// Returns a reader for a node's events, and clears the node's record, so that both begin now.
-    fn reader(&self, id: NodeId) -> Reader {
-        *self.record(id).0.lock().expect("no thread panics while it holds the lock") = States::default();
-        Reader::of(self.node(id))
+    fn reader(&self, node: &Node<Sum>) -> Reader {
+        *self.of(node.id()).0.lock().expect("no thread panics while it holds the lock") = States::default();
+        Reader::of(node)
     }
 
-    fn readers(&self) -> Vec<Reader> {
-        self.cluster.nodes().keys().map(|id| self.reader(*id)).collect()
+    fn readers(&self, test: &TestCluster) -> Vec<Reader> {
+        test.cluster.nodes().values().map(|node| self.reader(node)).collect()
     }
 
-    async fn assert_all_match(&self, readers: &mut [Reader]) {
+    async fn assert_all_match(&self, test: &TestCluster, readers: &mut [Reader]) {
         // A node may report a commit late, but not later than this.
-        self.cluster.sleep(Duration::from_millis(500)).await;
+        test.cluster.sleep(Duration::from_millis(500)).await;
         for (id, reader) in (1..).map(NodeId).zip(readers) {
-            reader.assert_matches(self.node(id), &self.record(id)).await;
+            reader.assert_matches(test.cluster.node(id), self.of(id)).await;
         }
     }
+}
+
+/// Starts three nodes with records. Returns before their first election.
+async fn recorded(simulator: &Arc<SimRuntime>, config: Config) -> (TestCluster, Records) {
+    let (mut test, records) = (TestCluster::with(simulator, config, Sum::default), Records::default());
+    let observers = records.clone();
+    test.cluster.observe(move |id| Arc::new(observers.of(id).clone()));
+    for node in 1..=3 {
+        test.start(node).await;
+    }
+    (test, records)
 }
 
 #[test]
 fn events_report_every_change_during_elections_and_transfers() {
     for seed in 0..seeds(2) {
         simulate(seed, async |simulator| {
-            let test = TestCluster::new(&simulator, Config::default()).await;
-            let mut readers = test.readers();
+            let (test, records) = recorded(&simulator, Config::default()).await;
+            let mut readers = records.readers(&test);
             for round in 0..6 {
                 let leader = test.cluster.leader().await;
                 let other = NodeId(leader.0 % 3 + 1);
-                test.node(other).write(1).await.expect("the write succeeds");
+                test.node(other.0).write(1).await.expect("the write succeeds");
                 if round % 2 == 0 {
-                    test.node(leader).transfer_leadership(Some(other)).await.expect("the transfer succeeds");
+                    test.node(leader.0)
+                        .transfer_leadership(Some(other))
+                        .await
+                        .expect("the transfer succeeds");
                 } else {
-                    test.isolate(leader);
+                    test.isolate(leader.0);
                     test.cluster.sleep(Duration::from_secs(2)).await;
                     test.cluster.network().heal();
                     // Wait until the other nodes receive its messages again.
                     test.cluster.sleep(Duration::from_secs(1)).await;
                 }
                 test.cluster.leader().await;
-                test.assert_all_match(&mut readers).await;
+                records.assert_all_match(&test, &mut readers).await;
             }
             let count = |is_wanted: fn(&EventKind) -> bool| -> usize {
                 readers.iter().map(|reader| reader.count(is_wanted)).sum()
@@ -316,15 +260,15 @@ fn events_report_every_change_during_elections_and_transfers() {
 #[test]
 fn events_report_membership_changes() {
     simulate(3, async |simulator| {
-        let mut test = TestCluster::new(&simulator, Config::default()).await;
+        let (mut test, records) = recorded(&simulator, Config::default()).await;
         test.cluster.leader().await;
-        let mut readers = test.readers();
-        test.start(NodeId(4)).await;
-        readers.push(test.reader(NodeId(4)));
-        test.node(NodeId(1)).add_voter(NodeId(4), Network::address(NodeId(4))).await.expect("the node joins");
+        let mut readers = records.readers(&test);
+        test.start(4).await;
+        readers.push(records.reader(test.node(4)));
+        test.node(1).add_voter(NodeId(4), Network::address(NodeId(4))).await.expect("the node joins");
         let change = MembershipChange::new().demote(NodeId(1)).remove(NodeId(4));
-        test.node(NodeId(2)).change_membership(change).await.expect("the change succeeds");
-        test.assert_all_match(&mut readers).await;
+        test.node(2).change_membership(change).await.expect("the change succeeds");
+        records.assert_all_match(&test, &mut readers).await;
         let leader = test.cluster.leader().await;
         let joint =
             |change: &EventKind| matches!(change, EventKind::MembershipChanged { is_joint: true, .. });
@@ -339,24 +283,24 @@ fn events_report_membership_changes() {
 #[test]
 fn events_report_truncated_entries_and_memberships() {
     simulate(5, async |simulator| {
-        let test = TestCluster::new(&simulator, Config::default()).await;
+        let (test, records) = recorded(&simulator, Config::default()).await;
         let old = test.cluster.leader().await;
-        test.node(old).write(1).await.expect("the write succeeds");
-        let mut readers = test.readers();
-        test.isolate(old);
-        let last = test.node(old).status().await.last_log_id.index;
-        let node = test.node(old).clone();
+        test.node(old.0).write(1).await.expect("the write succeeds");
+        let mut readers = records.readers(&test);
+        test.isolate(old.0);
+        let last = test.node(old.0).status().await.last_log_id.index;
+        let node = test.node(old.0).clone();
         let writes: Vec<_> = (0..3).map(|_| node.write(7)).collect();
-        let learner = test.node(old).add_learner(NodeId(9), Network::address(NodeId(9)));
+        let learner = test.node(old.0).add_learner(NodeId(9), Network::address(NodeId(9)));
         let both = futures_util::future::join(futures_util::future::join_all(writes), learner);
         // No other node receives these entries. The callers give up before the new leader removes the
         // entries.
         let _ = timeout(&*simulator, Duration::from_secs(1), both).await;
-        let before = test.node(old).status().await;
+        let before = test.node(old.0).status().await;
         assert!(before.last_log_id.index > last && before.membership.contains(NodeId(9)));
         test.cluster.network().heal();
         test.cluster.leader().await;
-        test.assert_all_match(&mut readers).await;
+        records.assert_all_match(&test, &mut readers).await;
         let reader = &readers[old.0 as usize - 1];
         let truncated: Vec<_> =
             reader.changes().filter(|it| matches!(it, EventKind::Truncated { .. })).collect();
@@ -381,17 +325,17 @@ fn events_report_snapshots_on_sender_and_receiver() {
     let mut config = Config::default();
     (config.snapshot_entries, config.trailing_entries, config.snapshot_chunk_bytes) = (20, 5, 3);
     simulate(8, async |simulator| {
-        let test = TestCluster::new(&simulator, config).await;
+        let (test, records) = recorded(&simulator, config).await;
         let leader = test.cluster.leader().await;
         let away = NodeId(leader.0 % 3 + 1);
-        let mut readers = test.readers();
-        test.isolate(away);
+        let mut readers = records.readers(&test);
+        test.isolate(away.0);
         for value in 0..60 {
-            test.node(leader).write(value).await.expect("the write succeeds");
+            test.node(leader.0).write(value).await.expect("the write succeeds");
         }
         test.cluster.network().heal();
         test.cluster.sleep(Duration::from_secs(2)).await;
-        test.assert_all_match(&mut readers).await;
+        records.assert_all_match(&test, &mut readers).await;
         let [sender, receiver] = [leader, away].map(|id| &readers[id.0 as usize - 1]);
         let name = |change: &EventKind| match change {
             EventKind::SnapshotTaken { .. } => Some("taken"),
@@ -415,12 +359,12 @@ fn events_report_snapshots_on_sender_and_receiver() {
 #[test]
 fn commits_are_reported_at_most_ten_times_per_second_and_the_last_one_always() {
     simulate(2, async |simulator| {
-        let test = TestCluster::new(&simulator, Config::default()).await;
-        let leader = test.cluster.leader().await;
-        let mut reader = Reader::of(test.node(leader));
-        let began = test.node(leader).status().await.commit_index;
+        let mut test = TestCluster::new(&simulator);
+        let leader = test.start_all().await;
+        let mut reader = Reader::of(test.node(leader.0));
+        let began = test.node(leader.0).status().await.commit_index;
         for value in 0..500 {
-            test.node(leader).write(value).await.expect("the write succeeds");
+            test.node(leader.0).write(value).await.expect("the write succeeds");
             test.cluster.sleep(Duration::from_millis(2)).await;
         }
         test.cluster.sleep(Duration::from_secs(10)).await;
@@ -443,9 +387,8 @@ fn commits_are_reported_at_most_ten_times_per_second_and_the_last_one_always() {
 #[test]
 fn a_slow_reader_learns_how_many_events_it_has_missed() {
     simulate(4, async |simulator| {
-        let test = TestCluster::new(&simulator, Config::default()).await;
-        test.cluster.leader().await;
-        let node = test.node(NodeId(1));
+        let test = TestCluster::running(&simulator).await;
+        let node = test.node(1);
         let (mut slow, mut all) = (node.events(3), node.events(1000));
         for round in 0..3 {
             for value in 0..10 {
@@ -476,9 +419,8 @@ fn a_slow_reader_learns_how_many_events_it_has_missed() {
 #[test]
 fn missed_events_are_reported_in_order() {
     simulate(4, async |simulator| {
-        let test = TestCluster::new(&simulator, Config::default()).await;
-        test.cluster.leader().await;
-        let node = test.node(NodeId(1));
+        let test = TestCluster::running(&simulator).await;
+        let node = test.node(1);
         let (mut slow, mut all) = (node.events(2), node.events(1000));
         let write = async |count: u64| {
             for value in 0..count {
@@ -504,24 +446,13 @@ fn missed_events_are_reported_in_order() {
 #[test]
 fn events_report_when_a_repaired_node_votes_again() {
     simulate(8, async |simulator| {
-        let network = Network::new(Arc::new(simulator.node("network")), 1);
+        let cluster = MixedCluster::new(&simulator, 3, Config::default());
+        let hard_state = HardState { term: Term(2), voted_for: None, fence: Some(Term(1)) };
+        let write = LogWrite { hard_state: Some(hard_state), ..LogWrite::default() };
+        cluster.log(3).write(&[write]).await.expect("the write succeeds");
         let mut nodes = Vec::new();
-        for id in (1..=3).map(NodeId) {
-            let mut log = MemoryLog::new();
-            if id == NodeId(3) {
-                let hard_state = HardState { term: Term(2), voted_for: None, fence: Some(Term(1)) };
-                let write = LogWrite { hard_state: Some(hard_state), ..LogWrite::default() };
-                log.write(&[write]).await.expect("the write succeeds");
-            }
-            let node = Node::builder(id, Sum::default())
-                .members((1..=3).map(|id| (NodeId(id), Network::address(NodeId(id)))))
-                .storage(log)
-                .transport(network.transport(id))
-                .runtime(Arc::new(simulator.node("machine")))
-                .start();
-            let node = node.await.expect("the node starts");
-            network.attach(id, node.inbox());
-            nodes.push(node);
+        for node in 1..=3 {
+            nodes.push(cluster.start(node, Sum::default()).await);
         }
         let mut events = nodes[2].events(1000);
         nodes[2].write(1).await.expect("the write succeeds");
@@ -539,26 +470,17 @@ fn events_report_when_a_repaired_node_votes_again() {
 
 #[test]
 fn the_last_event_of_a_failed_node_contains_the_reason() {
-    simulate(6, async |simulator| {
-        let runtime: SharedRuntime = Arc::new(simulator.node("alone"));
-        let network = Network::new(runtime.clone(), 1);
-        let node = Node::builder(NodeId(1), Sum::default())
-            .members([(NodeId(1), Network::address(NodeId(1)))])
-            .storage(MemoryLog::new())
-            .transport(network.transport(NodeId(1)))
-            .runtime(runtime)
-            .start()
-            .await
-            .expect("the node starts");
+    simulate_on_one_machine(6, async |runtime| {
+        let node = single_node(&runtime, Sum::default()).start().await.expect("the node starts");
         let mut events = node.events(100);
         node.write(1).await.expect("the write succeeds");
-        assert!(node.write(TOO_LARGE).await.is_err());
+        assert!(node.write(Sum::PANIC).await.is_err());
         let mut received = Vec::new();
         while let Some(event) = events.next().await {
             received.push(event.change);
         }
         let failure = node.stopped().await;
-        assert!(failure.as_ref().is_some_and(|reason| reason.contains("too large")));
+        assert!(failure.as_ref().is_some_and(|reason| reason.contains("has a bug")));
         assert_eq!(received.last(), Some(&EventKind::Stopped { failure: failure.clone() }));
         let mut late = node.events(100);
         assert_eq!(late.next().await.map(|event| event.change), Some(EventKind::Stopped { failure }));
@@ -569,15 +491,14 @@ fn the_last_event_of_a_failed_node_contains_the_reason() {
 #[test]
 fn events_report_broken_and_new_connections() {
     simulate(7, async |simulator| {
-        let mut test = TestCluster::new(&simulator, Config::default()).await;
-        let leader = test.cluster.leader().await;
-        let mut reader = Reader::of(test.node(leader));
+        let mut test = TestCluster::new(&simulator);
+        let leader = test.start_all().await;
+        let mut reader = Reader::of(test.node(leader.0));
         let peer = NodeId(leader.0 % 3 + 1);
-        test.machines.crash(peer);
-        test.cluster.forget_node(peer);
+        test.crash(peer.0);
         test.cluster.sleep(Duration::from_secs(2)).await;
-        let mut late = Reader::of(test.node(leader));
-        test.start(peer).await;
+        let mut late = Reader::of(test.node(leader.0));
+        test.start(peer.0).await;
         test.cluster.sleep(Duration::from_secs(2)).await;
         reader.read();
         let changes: Vec<&EventKind> = reader

@@ -23,9 +23,11 @@ use raft_actor::{
     storage::StorageError,
     types::{GroupId, LogId, LogIndex, NodeId, Role, SenderIdentity, Term},
 };
-use raft_actor_testkit::{Cluster, MemoryLog, Network, SimRuntime, seeds};
+use raft_actor_testkit::{Cluster, MemoryLog, seeds};
 
-use crate::support::{HookedLog, simulate_on_one_machine};
+use crate::support::{
+    HookedLog, TestCluster, deliver, simulate, simulate_on_one_machine, single_node, three_nodes,
+};
 
 /// A state machine that panics or fails when it receives certain commands.
 #[derive(Default)]
@@ -64,17 +66,10 @@ async fn fail_if(broken: Arc<AtomicBool>) -> Result<(), StorageError> {
 }
 
 async fn alone(runtime: &SharedRuntime, broken: &Arc<AtomicBool>) -> Node<Fragile> {
-    let network = Network::new(runtime.clone(), 1);
     let broken = broken.clone();
     let before_write = move || fail_if(broken.clone());
-    Node::builder(NodeId(1), Fragile::default())
-        .members([(NodeId(1), "alone")])
-        .storage(HookedLog { log: MemoryLog::new(), before_write })
-        .transport(network.transport(NodeId(1)))
-        .runtime(runtime.clone())
-        .start()
-        .await
-        .expect("the node starts")
+    let log = HookedLog { log: MemoryLog::new(), before_write };
+    single_node(runtime, Fragile::default()).storage(log).start().await.expect("the node starts")
 }
 
 #[test]
@@ -157,13 +152,8 @@ fn a_failed_node_with_a_stalled_disk_stops_within_ten_seconds() {
                 Ok(())
             }
         };
-        let network = Network::new(runtime.clone(), 1);
-        let starting = Node::builder(NodeId(1), Fragile::default())
-            .members([(NodeId(1), "alone")])
-            .storage(HookedLog { log: MemoryLog::new(), before_write })
-            .transport(network.transport(NodeId(1)))
-            .runtime(runtime.clone())
-            .start();
+        let log = HookedLog { log: MemoryLog::new(), before_write };
+        let starting = single_node(&runtime, Fragile::default()).storage(log).start();
         let node = starting.await.expect("the node starts");
         let last = async {
             sleep(&*runtime, Duration::from_millis(5)).await;
@@ -184,7 +174,7 @@ fn a_failed_node_with_a_stalled_disk_stops_within_ten_seconds() {
 #[test]
 fn forwarded_commands_that_cannot_be_decoded_are_rejected() {
     simulate_on_one_machine(9, async |runtime| {
-        let cluster = three(&runtime).await;
+        let cluster = three_nodes::<Fragile>(&runtime).await;
         let leader = cluster.leader().await;
         let before = cluster.node(leader).status().await.last_log_id;
         for from in [NodeId(leader.0 % 3 + 1), NodeId(99)] {
@@ -202,25 +192,10 @@ fn forwarded_commands_that_cannot_be_decoded_are_rejected() {
     });
 }
 
-fn deliver(node: &Node<Fragile>, from: NodeId, message: Message) {
-    node.inbox().deliver(vec![Envelope {
-        group: GroupId(0),
-        from,
-        to: node.id(),
-        identity: SenderIdentity::default(),
-        message,
-    }]);
-}
-
-async fn three(runtime: &SharedRuntime) -> Cluster<Fragile> {
-    let cluster = Cluster::start(runtime.clone(), 3, Config::default(), Fragile::default).await;
-    cluster.expect("three nodes start")
-}
-
 #[test]
 fn messages_with_the_highest_possible_numbers_change_nothing() {
     simulate_on_one_machine(9, async |runtime| {
-        let cluster = three(&runtime).await;
+        let cluster = three_nodes::<Fragile>(&runtime).await;
         let leader = cluster.leader().await;
         let term = cluster.node(leader).status().await.term;
         let last_log_id = LogId::new(Term(u64::MAX), LogIndex(u64::MAX));
@@ -249,7 +224,7 @@ fn messages_with_the_highest_possible_numbers_change_nothing() {
 #[test]
 fn messages_for_another_node_or_group_are_ignored() {
     simulate_on_one_machine(9, async |runtime| {
-        let cluster = three(&runtime).await;
+        let cluster = three_nodes::<Fragile>(&runtime).await;
         let leader = cluster.leader().await;
         let before = cluster.node(leader).status().await;
         let timeout = Message::RequestVote(RequestVote {
@@ -285,15 +260,9 @@ fn messages_for_another_node_or_group_are_ignored() {
 #[test]
 fn a_restart_uses_the_members_in_the_log() {
     simulate_on_one_machine(9, async |runtime| {
-        let network = Network::new(runtime.clone(), 1);
         let log = MemoryLog::new();
         let start = |members: Vec<(NodeId, String)>| {
-            Node::builder(NodeId(1), Fragile::default())
-                .members(members)
-                .storage(log.clone())
-                .transport(network.transport(NodeId(1)))
-                .runtime(runtime.clone())
-                .start()
+            single_node(&runtime, Fragile::default()).members(members).storage(log.clone()).start()
         };
         let node = start(vec![(NodeId(1), "here".to_owned())]).await.expect("the node starts");
         assert_eq!(node.write(1).await, Ok(1));
@@ -314,21 +283,14 @@ fn a_restart_uses_the_members_in_the_log() {
 #[test]
 fn a_crashed_leader_is_replaced_before_an_election_timeout() {
     for seed in 0..seeds(5) {
-        let simulator = SimRuntime::new(seed);
-        let machines = [1, 2, 3].map(|node| simulator.node(&format!("machine {node}")));
-        let network: SharedRuntime = Arc::new(simulator.node("network"));
-        simulator.run_until(async {
-            let mut cluster = Cluster::new(network.clone(), 3, Config::default(), Fragile::default);
-            for (machine, node) in machines.iter().zip(1..) {
-                cluster.start_node(NodeId(node), Arc::new(machine.clone())).await.expect("the node starts");
-            }
-            let leader = cluster.leader().await;
-            cluster.node(leader).write(1).await.expect("the write succeeds");
-            machines[leader.0 as usize - 1].crash();
-            cluster.forget_node(leader);
-            let crashed = network.now();
-            cluster.leader().await;
-            let took = network.now().since(crashed);
+        simulate(seed, async |simulator| {
+            let mut test = TestCluster::new(&simulator);
+            let leader = test.start_all().await.0;
+            test.node(leader).write(1).await.expect("the write succeeds");
+            test.crash(leader);
+            let crashed = simulator.now();
+            test.cluster.leader().await;
+            let took = simulator.now().since(crashed);
             assert!(took < Config::default().election_timeout_min, "seed {seed}: {took:?}");
         });
     }

@@ -15,7 +15,7 @@ use futures_util::{
     future::{join, join_all},
 };
 use raft_actor::{
-    Config, GroupId, Groups, Node, NodeBuilder, Position, StartError, StateMachine, WriteError,
+    Config, GroupId, Groups, Node, NodeBuilder, StartError, StateMachine, WriteError,
     message::Envelope,
     node::ShutdownOutcome,
     runtime::{Runtime, sleep, timeout},
@@ -433,25 +433,14 @@ fn a_node_can_be_a_witness_in_one_group_and_a_full_member_in_another() {
     });
 }
 
-struct Panics;
-
-impl StateMachine for Panics {
-    type Command = ();
-    type Output = ();
-
-    fn apply(&mut self, _: Position, (): ()) {
-        panic!("this state machine has a bug");
-    }
-}
-
 #[test]
 fn after_one_group_has_failed_the_others_continue_and_a_shutdown_waits_for_them() {
     simulate(1, async |simulator| {
         let processes = Processes::start_all(&simulator, 4).await;
         let leader = processes.leaders().await[&GroupId(1)];
         let groups = &processes.running[&leader].groups;
-        let failing = alone(groups, 0, Panics).start().await.unwrap();
-        assert!(failing.write(()).await.is_err() && failing.stopped().await.is_some());
+        let failing = alone(groups, 0, Sum::default()).start().await.unwrap();
+        assert!(failing.write(Sum::PANIC).await.is_err() && failing.stopped().await.is_some());
         assert_eq!(processes.node(leader.0, 1).write(1).await, Ok(1));
 
         let outcome = groups.shutdown().await;

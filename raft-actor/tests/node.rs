@@ -8,32 +8,14 @@ use raft_actor::{
     error::{StartError, WriteError},
     node::Node,
     runtime::{SharedRuntime, actix::ActixRuntime, tokio::TokioRuntime},
-    state_machine::{Position, StateMachine},
     types::{NodeId, Role},
 };
-use raft_actor_testkit::{Cluster, MemoryLog, Network};
 
-use crate::support::simulate_on_one_machine;
-
-#[derive(Default)]
-struct Counter {
-    value: u64,
-}
-
-impl StateMachine for Counter {
-    type Command = u64;
-    type Output = u64;
-
-    fn apply(&mut self, _: Position, add: u64) -> u64 {
-        self.value += add;
-        self.value
-    }
-}
+use crate::support::{Sum, simulate_on_one_machine, single_node, three_nodes};
 
 /// The application. It does not know which runtime it runs on.
 async fn count_to_three(runtime: SharedRuntime) {
-    let cluster =
-        Cluster::start(runtime, 3, Config::default(), Counter::default).await.expect("three nodes start");
+    let cluster = three_nodes::<Sum>(&runtime).await;
     let leader = cluster.leader().await;
     let mut outputs = Vec::new();
     for node in cluster.nodes().values() {
@@ -41,7 +23,7 @@ async fn count_to_three(runtime: SharedRuntime) {
     }
     assert_eq!(outputs, [1, 2, 3], "each output includes the earlier writes");
     for node in cluster.nodes().values() {
-        assert_eq!(node.read(|counter| counter.value).await, Ok(3), "a linearizable read on {}", node.id());
+        assert_eq!(node.read(|sum| sum.0).await, Ok(3), "a linearizable read on {}", node.id());
     }
     let status = cluster.node(leader).status().await;
     assert_eq!(status.role, Role::Leader);
@@ -69,17 +51,8 @@ fn the_application_runs_on_the_simulator() {
     simulate_on_one_machine(7, count_to_three);
 }
 
-async fn alone(config: Config, runtime: SharedRuntime) -> Node<Counter> {
-    let network = Network::new(runtime.clone(), 1);
-    Node::builder(NodeId(1), Counter::default())
-        .members([(NodeId(1), "alone")])
-        .storage(MemoryLog::new())
-        .transport(network.transport(NodeId(1)))
-        .runtime(runtime)
-        .config(config)
-        .start()
-        .await
-        .expect("the node starts")
+async fn alone(config: Config, runtime: SharedRuntime) -> Node<Sum> {
+    single_node(&runtime, Sum::default()).config(config).start().await.expect("the node starts")
 }
 
 #[test]
@@ -92,7 +65,7 @@ fn a_write_above_the_limit_is_rejected_immediately() {
             futures_util::future::join3(node.write(1), node.write(1), node.write(1)).await;
         assert_eq!((first, second), (Ok(1), Ok(2)));
         assert_eq!(third, Err(WriteError::Overloaded));
-        assert_eq!(node.read(|counter| counter.value).await, Ok(2));
+        assert_eq!(node.read(|sum| sum.0).await, Ok(2));
         assert_eq!(node.write(1).await, Ok(3), "the limit is available again");
         node.shutdown().await;
     });
@@ -115,9 +88,7 @@ fn a_stopped_node_rejects_writes_and_still_reports_its_status() {
 #[test]
 fn a_clean_shutdown_transfers_leadership_without_an_election_timeout() {
     simulate_on_one_machine(5, async |runtime| {
-        let mut cluster = Cluster::start(runtime.clone(), 3, Config::default(), Counter::default)
-            .await
-            .expect("the cluster starts");
+        let mut cluster = three_nodes::<Sum>(&runtime).await;
         let old = cluster.leader().await;
         let before = runtime.now();
         cluster.node(old).shutdown().await;
@@ -136,9 +107,7 @@ fn a_clean_shutdown_transfers_leadership_without_an_election_timeout() {
 #[test]
 fn writes_during_a_leadership_transfer_are_applied_by_the_next_leader() {
     simulate_on_one_machine(8, async |runtime| {
-        let cluster = Cluster::start(runtime.clone(), 3, Config::default(), Counter::default)
-            .await
-            .expect("the cluster starts");
+        let cluster = three_nodes::<Sum>(&runtime).await;
         let old = cluster.leader().await;
         let node = cluster.node(old);
         cluster.network().delay(Duration::from_millis(10)..=Duration::from_millis(10));
@@ -155,11 +124,7 @@ fn writes_during_a_leadership_transfer_are_applied_by_the_next_leader() {
         }
         let new = cluster.leader().await;
         assert_ne!(old, new);
-        assert_eq!(
-            cluster.node(new).read(|counter| counter.value).await,
-            Ok(1_111),
-            "each write is applied once"
-        );
+        assert_eq!(cluster.node(new).read(|sum| sum.0).await, Ok(1_111), "each write is applied once");
         cluster.shutdown().await;
     });
 }
@@ -167,15 +132,8 @@ fn writes_during_a_leadership_transfer_are_applied_by_the_next_leader() {
 #[test]
 fn a_node_that_is_not_an_initial_member_does_not_start() {
     simulate_on_one_machine(6, async |runtime| {
-        let network = Network::new(runtime.clone(), 1);
-        let start = |members: Vec<(NodeId, String)>| {
-            Node::builder(NodeId(1), Counter::default())
-                .members(members)
-                .storage(MemoryLog::new())
-                .transport(network.transport(NodeId(1)))
-                .runtime(runtime.clone())
-                .start()
-        };
+        let start =
+            |members: Vec<(NodeId, String)>| single_node(&runtime, Sum::default()).members(members).start();
         assert!(matches!(start(vec![]).await, Err(StartError::NoMembers { node: NodeId(1) })));
         let others = vec![(NodeId(2), "elsewhere".to_owned())];
         assert!(matches!(start(others).await, Err(StartError::NotAMember { node: NodeId(1) })));

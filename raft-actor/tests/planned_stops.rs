@@ -3,28 +3,16 @@
 use std::{cell::Cell, time::Duration};
 
 use futures_util::future::{join, join_all};
-use raft_actor::{Config, NodeId, Position, ShutdownOutcome, StateMachine};
+use raft_actor::{Config, NodeId, ShutdownOutcome};
 use raft_actor_testkit::Cluster;
 
-use crate::support::{TestCluster, simulate, simulate_on_one_machine};
-
-#[derive(Default)]
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    type Command = ();
-    type Output = ();
-
-    fn apply(&mut self, _: Position, (): ()) {
-        self.0 += 1;
-    }
-}
+use crate::support::{Sum, TestCluster, simulate, simulate_on_one_machine, three_nodes};
 
 /// Runs `event` on the leader while both followers forward writes. The links between the leader and one
 /// follower are slow, so that its requests and their replies are in flight during the transfer.
-fn check(event: impl AsyncFn(&Cluster<Counter>, NodeId) + Copy) {
+fn check(event: impl AsyncFn(&Cluster<Sum>, NodeId) + Copy) {
     simulate_on_one_machine(1, async move |runtime| {
-        let cluster = Cluster::start(runtime, 3, Config::default(), Counter::default).await.unwrap();
+        let cluster = three_nodes::<Sum>(&runtime).await;
         let leader = cluster.leader().await;
         let (near, far) = (NodeId(leader.0 % 3 + 1), NodeId((leader.0 + 1) % 3 + 1));
         cluster.network().slow(leader, far, Duration::from_millis(30));
@@ -33,7 +21,7 @@ fn check(event: impl AsyncFn(&Cluster<Counter>, NodeId) + Copy) {
         let writers = (0..16).zip([near, far].into_iter().cycle()).map(async |(delay, id)| {
             cluster.sleep(Duration::from_millis(4 * delay)).await;
             while !is_over.get() {
-                assert_eq!(cluster.node(id).write(()).await, Ok(()), "node {id}");
+                assert_eq!(cluster.node(id).write(1).await.err(), None, "node {id}");
                 acknowledged.set(acknowledged.get() + 1);
                 cluster.sleep(Duration::from_millis(10)).await;
             }
@@ -45,7 +33,7 @@ fn check(event: impl AsyncFn(&Cluster<Counter>, NodeId) + Copy) {
             is_over.set(true);
         };
         join(join_all(writers), event).await;
-        assert_eq!(cluster.node(near).read(|counter| counter.0).await, Ok(acknowledged.get()));
+        assert_eq!(cluster.node(near).read(|sum| sum.0).await, Ok(acknowledged.get()));
         cluster.shutdown().await;
     });
 }
@@ -63,9 +51,9 @@ fn a_follower_waits_for_the_replies_of_a_leader_that_has_transferred_leadership(
 #[test]
 fn a_leader_that_stops_chooses_no_successor_that_has_just_stopped() {
     simulate_on_one_machine(1, async move |runtime| {
-        let cluster = Cluster::start(runtime, 5, Config::default(), Counter::default).await.unwrap();
+        let cluster = Cluster::start(runtime, 5, Config::default(), Sum::default).await.unwrap();
         let leader = cluster.leader().await;
-        cluster.node(leader).write(()).await.unwrap();
+        cluster.node(leader).write(1).await.unwrap();
         cluster.sleep(Duration::from_secs(1)).await;
         let favourite = NodeId(if leader.0 == 1 { 2 } else { 1 });
         cluster.node(favourite).shutdown().await;

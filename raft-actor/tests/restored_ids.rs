@@ -11,7 +11,7 @@ use raft_actor::{
 };
 use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimRuntime};
 
-use crate::support::{Machines, Sum, TestCluster, simulate, simulate_on_one_machine};
+use crate::support::{MixedCluster, Sum, TestCluster, simulate, simulate_on_one_machine};
 
 #[test]
 fn a_second_restore_does_not_repeat_log_ids() {
@@ -34,55 +34,37 @@ fn a_second_restore_does_not_repeat_log_ids() {
 /// Three nodes that start from a backup.
 struct Restored {
     file: String,
-    machines: Machines,
-    network: Network,
-    disks: [(MemoryLog, MemorySnapshots); 3],
+    cluster: MixedCluster,
     nodes: BTreeMap<u64, Node<Sum>>,
     witness: Option<Node<Witness>>,
 }
 
 impl Restored {
     async fn new(simulator: &Arc<SimRuntime>, file: &str, running: &[u64]) -> Restored {
-        let mut cluster = Restored {
-            file: file.to_owned(),
-            machines: Machines::new(simulator),
-            network: Network::new(simulator.clone(), simulator.random()),
-            disks: [1, 2, 3].map(|disk| (MemoryLog::new().with_incarnation(disk), MemorySnapshots::new())),
-            nodes: BTreeMap::new(),
-            witness: None,
-        };
+        let cluster = MixedCluster::new(simulator, 3, Config::default());
+        (1..=3).for_each(|node| cluster.replace_disk(node, MemoryLog::new().with_incarnation(node)));
         cluster.network.delay(Duration::from_millis(1)..=Duration::from_millis(20));
+        let mut restored = Restored { file: file.to_owned(), cluster, nodes: BTreeMap::new(), witness: None };
         for node in running {
-            cluster.start(*node).await;
+            restored.start(*node).await;
         }
-        cluster
+        restored
     }
 
     async fn start(&mut self, node: u64) {
-        let (id, (log, snapshots)) = (NodeId(node), self.disks[node as usize - 1].clone());
-        let members = [1, 2, 3].map(|node| (NodeId(node), Network::address(NodeId(node))));
-        let builder = Node::builder(id, Sum::default()).members(members).restore(&self.file);
-        let builder = builder.witnesses(self.witness.as_ref().map(Node::id));
-        let builder = builder.storage(log).snapshots(snapshots).transport(self.network.transport(id));
-        let started = builder.runtime(self.machines.boot(id)).start().await.unwrap();
-        self.network.attach(id, started.inbox());
-        self.nodes.insert(node, started);
+        let builder = self.cluster.builder(node, Sum::default()).restore(&self.file);
+        self.nodes.insert(node, self.cluster.try_start(builder).await.unwrap());
     }
 
     /// Starts node 3 as a witness. Call this before the other nodes start.
     async fn start_witness(&mut self) {
-        let (id, (log, snapshots)) = (NodeId(3), self.disks[2].clone());
-        let members = [1, 2, 3].map(|node| (NodeId(node), Network::address(NodeId(node))));
-        let builder = Node::witness(id).members(members).witnesses([id]).restore(&self.file);
-        let builder = builder.storage(log).snapshots(snapshots).transport(self.network.transport(id));
-        let started = builder.runtime(self.machines.boot(id)).start().await.unwrap();
-        self.network.attach(id, started.inbox());
-        self.witness = Some(started);
+        self.cluster.witnesses = vec![NodeId(3)];
+        let builder = self.cluster.witness(3).restore(&self.file);
+        self.witness = Some(self.cluster.try_start(builder).await.unwrap());
     }
 
     fn crash(&mut self, node: u64) {
-        self.machines.crash(NodeId(node));
-        self.network.detach(NodeId(node));
+        self.cluster.crash(node);
         self.nodes.remove(&node);
     }
 }

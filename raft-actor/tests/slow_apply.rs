@@ -24,9 +24,9 @@ use raft_actor::{
     state_machine::{Position, StateMachine, StateMachineError},
     types::{NodeId, Time},
 };
-use raft_actor_testkit::{Cluster, SimNode, SimRuntime, seeds};
+use raft_actor_testkit::{Cluster, SimRuntime, seeds};
 
-use crate::support::{Sum, simulate};
+use crate::support::{Sum, TestCluster, simulate};
 
 /// Longer than the longest election timeout.
 const BLOCKED: Duration = Duration::from_secs(3);
@@ -195,30 +195,14 @@ impl Observer for Heartbeats {
     }
 }
 
-/// Three nodes on simulated machines whose state machines take three seconds for everything.
-struct SlowMachines {
-    cluster: Cluster<Sum>,
-    machines: BTreeMap<NodeId, SimNode>,
-    heartbeats: Arc<Heartbeats>,
-}
-
-impl SlowMachines {
-    async fn start(simulator: &SimRuntime) -> SlowMachines {
-        let heartbeats = Arc::<Heartbeats>::default();
-        let mut cluster = Cluster::new(Arc::new(simulator.node("network")), 3, config(), Sum::default);
-        let observer = heartbeats.clone();
-        cluster.observe(move |_| observer.clone());
-        let mut machines = BTreeMap::new();
-        for id in (1..=3).map(NodeId) {
-            let machine = simulator.node(&format!("machine {id}"));
-            cluster.start_node(id, Arc::new(machine.clone())).await.expect("the node starts");
-            machines.insert(id, machine);
-        }
-        cluster.leader().await;
-        let work_time = Duration::from_secs(3);
-        machines.values().for_each(|machine| machine.set_work_time(work_time..=work_time));
-        SlowMachines { cluster, machines, heartbeats }
-    }
+/// Starts three nodes on simulated machines whose state machines take three seconds for everything.
+async fn slow_machines(simulator: &Arc<SimRuntime>, heartbeats: Arc<Heartbeats>) -> TestCluster {
+    let mut test = TestCluster::with(simulator, config(), Sum::default);
+    test.cluster.observe(move |_| heartbeats.clone());
+    test.start_all().await;
+    let work_time = Duration::from_secs(3);
+    (1..=3).for_each(|node| test.machines.machine(NodeId(node)).set_work_time(work_time..=work_time));
+    test
 }
 
 #[test]
@@ -226,24 +210,24 @@ fn a_state_machine_that_needs_seconds_delays_no_heartbeat() {
     const WRITES: u64 = 12;
     for seed in 0..seeds(2) {
         simulate(seed, async |simulator| {
-            let mut test = SlowMachines::start(&simulator).await;
+            let heartbeats = Arc::<Heartbeats>::default();
+            let mut test = slow_machines(&simulator, heartbeats.clone()).await;
             let leader = test.cluster.leader().await;
             let term = test.cluster.node(leader).status().await.term;
             let away = NodeId(leader.0 % 3 + 1);
-            test.machines[&away].crash();
-            test.cluster.forget_node(away);
+            test.crash(away.0);
             for sum in 1..=WRITES {
                 assert_eq!(test.cluster.node(leader).write(1).await, Ok(sum));
             }
             // The node needs a snapshot, which it restores for three seconds.
-            let machine = test.machines[&away].clone();
+            let machine = test.machines.machine(away).clone();
             test.cluster.start_node(away, Arc::new(machine)).await.expect("the node starts again");
             let has_all = test.cluster.node(away).wait_for(|sum| (sum.0 == WRITES).then_some(()));
             assert_eq!(has_all.await, Ok(()), "seed {seed}");
             assert!(test.cluster.snapshots(away).received() > 0, "seed {seed}: the node gets a snapshot");
             assert_eq!(test.cluster.leader().await, leader, "seed {seed}");
             assert_eq!(test.cluster.node(leader).status().await.term, term, "seed {seed}");
-            let gap = Duration::from_nanos(test.heartbeats.longest_gap.load(Ordering::Relaxed));
+            let gap = Duration::from_nanos(heartbeats.longest_gap.load(Ordering::Relaxed));
             let idle_interval = config().election_timeout_min / 3;
             assert!(gap <= 2 * idle_interval, "seed {seed}: no heartbeat for {gap:?}");
         });

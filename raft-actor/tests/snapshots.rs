@@ -1,21 +1,20 @@
 //! Tests snapshots: a node that was away catches up with a snapshot, and a restart continues from one.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
 use raft_actor::{
     config::Config,
     entry::SnapshotView,
     error::SnapshotError,
-    runtime::{SharedRuntime, sleep},
     sessions::{SessionCommand, SessionLimits, SessionOutput, Sessions},
     state_machine::{BatchStateMachine, Position, Records, StateMachine, StateMachineError},
     status::PeerState,
     types::{LogId, LogIndex, NodeId, Term},
 };
-use raft_actor_testkit::{Cluster, MemorySnapshots, SimRuntime, suite::snapshot_storage};
+use raft_actor_testkit::{Cluster, MemorySnapshots, suite::snapshot_storage};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{Machines, simulate};
+use crate::support::{TestCluster, simulate};
 
 /// The commands that clients send.
 #[derive(Serialize, Deserialize)]
@@ -71,18 +70,6 @@ fn config() -> Config {
     config.trailing_entries = 5;
     config.snapshot_chunk_bytes = 64;
     config
-}
-
-async fn start(simulator: &Arc<SimRuntime>, config: Config) -> (Machines, SharedRuntime, Cluster<Store>) {
-    let mut machines = Machines::new(simulator);
-    let runtime: SharedRuntime = Arc::new(simulator.node("runtime"));
-    let mut cluster = Cluster::new(runtime.clone(), 3, config, Store::default);
-    for number in 1..=3 {
-        let id = NodeId(number);
-        let runtime = machines.boot(id);
-        cluster.start_node(id, runtime).await.expect("the node starts");
-    }
-    (machines, runtime, cluster)
 }
 
 /// Sends random commands to random nodes. Returns how much they certainly added to the sum, and how much
@@ -165,31 +152,29 @@ fn in_memory_snapshots_pass_the_suite() {
 #[test]
 fn a_node_catches_up_with_a_snapshot_although_no_client_writes() {
     simulate(3, async |simulator| {
-        let (mut machines, runtime, mut cluster) = start(&simulator, config()).await;
+        let mut test = TestCluster::with(&simulator, config(), Store::default);
         let mut chance = fastrand::Rng::with_seed(3);
-        cluster.leader().await;
-        write_some(&cluster, &mut chance, 15).await;
-        machines.crash(NodeId(3));
-        cluster.forget_node(NodeId(3));
-        write_some(&cluster, &mut chance, 200).await;
-        let leader = cluster.leader().await;
-        let status = cluster.node(leader).status().await;
+        test.start_all().await;
+        write_some(&test.cluster, &mut chance, 15).await;
+        test.crash(3);
+        write_some(&test.cluster, &mut chance, 200).await;
+        let leader = test.cluster.leader().await;
+        let status = test.cluster.node(leader).status().await;
         assert!(status.first_index > LogIndex(100), "the log was compacted: {status:?}");
         // There are no more writes, so the leader learns only from its heartbeats which entries the node
         // lacks.
-        let machine = machines.boot(NodeId(3));
-        cluster.start_node(NodeId(3), machine).await.expect("the node starts again");
-        let before = cluster.node(NodeId(3)).status().await.applied_index;
+        test.start(3).await;
+        let before = test.cluster.node(NodeId(3)).status().await.applied_index;
         assert!(before < status.first_index);
-        sleep(&*runtime, Duration::from_secs(3)).await;
-        let after = cluster.node(NodeId(3)).status().await;
+        test.cluster.sleep(Duration::from_secs(3)).await;
+        let after = test.cluster.node(NodeId(3)).status().await;
         assert_eq!(after.applied_index, status.applied_index);
-        assert_eq!(cluster.snapshots(NodeId(3)).received(), 1);
-        assert!(cluster.snapshots(leader).all().len() <= 3, "the node deletes old snapshots");
-        let peers = cluster.node(leader).status().await.peers;
+        assert_eq!(test.cluster.snapshots(NodeId(3)).received(), 1);
+        assert!(test.cluster.snapshots(leader).all().len() <= 3, "the node deletes old snapshots");
+        let peers = test.cluster.node(leader).status().await.peers;
         assert!(peers.values().all(|peer| peer.state == PeerState::Replicate), "{peers:?}");
-        assert_same_state(&cluster).await;
-        cluster.shutdown().await;
+        assert_same_state(&test.cluster).await;
+        test.cluster.shutdown().await;
     });
 }
 
@@ -197,11 +182,10 @@ fn a_node_catches_up_with_a_snapshot_although_no_client_writes() {
 fn a_snapshot_directly_after_the_first_write_contains_it() {
     for seed in 0..8 {
         simulate(seed, async |simulator| {
-            let (mut machines, mut config) = (Machines::new(&simulator), config());
+            let mut config = config();
             config.apply_inline = seed % 2 == 0;
-            let runtime = machines.boot(NodeId(1));
-            let mut cluster = Cluster::new(runtime.clone(), 1, config, Store::default);
-            cluster.start_node(NodeId(1), runtime).await.expect("the node starts");
+            let cluster =
+                Cluster::start(simulator, 1, config, Store::default).await.expect("the node starts");
             let node = cluster.node(NodeId(1));
             node.write(Command::Add(1)).await.expect("the write waits for the election");
             assert!(node.snapshot().await.expect("the snapshot succeeds").last.index >= LogIndex(3));
@@ -215,30 +199,28 @@ fn a_restart_continues_from_a_requested_snapshot() {
         let mut config = config();
         config.snapshot_entries = 1_000_000;
         config.trailing_entries = 0;
-        let (mut machines, _, mut cluster) = start(&simulator, config).await;
+        let mut test = TestCluster::with(&simulator, config, Store::default);
         let mut chance = fastrand::Rng::with_seed(5);
-        let leader = cluster.leader().await;
-        write_some(&cluster, &mut chance, 50).await;
-        let node = cluster.node(leader).clone();
+        let leader = test.start_all().await;
+        write_some(&test.cluster, &mut chance, 50).await;
+        let node = test.cluster.node(leader).clone();
         let snapshot = node.snapshot().await.expect("the snapshot succeeds");
         assert_eq!(snapshot.membership.voters().len(), 3);
         assert!(snapshot.last.index >= LogIndex(50), "{snapshot:?}");
         let status = node.status().await;
         assert_eq!(status.snapshot.as_ref(), Some(&snapshot));
         assert_eq!(status.first_index, snapshot.last.index.next());
-        write_some(&cluster, &mut chance, 10).await;
-        let store = state_of(&cluster, leader).await;
+        write_some(&test.cluster, &mut chance, 10).await;
+        let store = state_of(&test.cluster, leader).await;
 
-        machines.crash(leader);
-        cluster.forget_node(leader);
-        cluster.leader().await;
-        let runtime = machines.boot(leader);
-        cluster.start_node(leader, runtime).await.expect("the node starts again");
-        assert!(cluster.node(leader).status().await.applied_index >= snapshot.last.index);
-        assert_eq!(state_of(&cluster, leader).await, store);
-        assert_eq!(cluster.node(leader).status().await.membership.voters().len(), 3);
-        assert_same_state(&cluster).await;
-        cluster.shutdown().await;
+        test.crash(leader.0);
+        test.cluster.leader().await;
+        test.start(leader.0).await;
+        assert!(test.cluster.node(leader).status().await.applied_index >= snapshot.last.index);
+        assert_eq!(state_of(&test.cluster, leader).await, store);
+        assert_eq!(test.cluster.node(leader).status().await.membership.voters().len(), 3);
+        assert_same_state(&test.cluster).await;
+        test.cluster.shutdown().await;
         assert_eq!(node.snapshot().await, Err(SnapshotError::Stopped));
     });
 }

@@ -7,15 +7,16 @@ use std::{
 };
 
 use raft_actor::{
+    config::Config,
     events::EventKind,
     node::{Node, ShutdownOutcome},
     runtime::{Runtime, SharedRuntime, sleep, timeout},
     storage::StorageError,
     types::{NodeId, Role},
 };
-use raft_actor_testkit::{MemoryLog, Network, SimRuntime, seeds};
+use raft_actor_testkit::{SimRuntime, seeds};
 
-use crate::support::{HookedLog, Sum, simulate};
+use crate::support::{HookedLog, MixedCluster, Sum, simulate};
 
 /// How long each write of a node takes. If the disk is stalled, this is longer than the test.
 type WriteTime = Arc<Mutex<Duration>>;
@@ -32,41 +33,32 @@ async fn delay_write(runtime: SharedRuntime, write_time: WriteTime) -> Result<()
     Ok(())
 }
 
-struct TestCluster {
+struct SlowDisks {
     runtime: SharedRuntime,
     nodes: BTreeMap<NodeId, Node<Sum>>,
     write_times: BTreeMap<NodeId, WriteTime>,
 }
 
-impl TestCluster {
-    async fn start(simulator: &SimRuntime, count: u64) -> TestCluster {
-        TestCluster::start_on(simulator, count, |_| Duration::ZERO).await
+impl SlowDisks {
+    async fn start(simulator: &Arc<SimRuntime>, count: u64) -> SlowDisks {
+        SlowDisks::start_on(simulator, count, |_| Duration::ZERO).await
     }
 
     async fn start_on(
-        simulator: &SimRuntime,
+        simulator: &Arc<SimRuntime>,
         count: u64,
         write_time: impl Fn(NodeId) -> Duration,
-    ) -> TestCluster {
-        let runtime: SharedRuntime = Arc::new(simulator.node("runtime"));
-        let network = Network::new(runtime.clone(), 1);
-        let mut test = TestCluster { runtime, nodes: BTreeMap::new(), write_times: BTreeMap::new() };
+    ) -> SlowDisks {
+        let cluster = MixedCluster::new(simulator, count, Config::default());
+        let runtime = cluster.runtime.clone();
+        let mut test = SlowDisks { runtime, nodes: BTreeMap::new(), write_times: BTreeMap::new() };
         for id in (1..=count).map(NodeId) {
-            let (write_time, machine): (WriteTime, SharedRuntime) =
-                (Arc::new(Mutex::new(write_time(id))), Arc::new(simulator.node("machine")));
-            let (slow, clock) = (write_time.clone(), machine.clone());
-            let node = Node::builder(id, Sum::default())
-                .members((1..=count).map(|number| (NodeId(number), Network::address(NodeId(number)))))
-                .storage(HookedLog {
-                    log: MemoryLog::new(),
-                    before_write: move || delay_write(clock.clone(), slow.clone()),
-                })
-                .transport(network.transport(id))
-                .runtime(machine)
-                .start()
-                .await
-                .expect("the node starts");
-            network.attach(id, node.inbox());
+            let write_time = Arc::new(Mutex::new(write_time(id)));
+            let (slow, clock) = (write_time.clone(), test.runtime.clone());
+            let before_write = move || delay_write(clock.clone(), slow.clone());
+            let log = HookedLog { log: cluster.log(id.0), before_write };
+            let builder = cluster.builder(id.0, Sum::default()).storage(log);
+            let node = cluster.try_start(builder).await.expect("the node starts");
             test.nodes.insert(id, node);
             test.write_times.insert(id, write_time);
         }
@@ -108,7 +100,7 @@ impl TestCluster {
 #[test]
 fn a_leader_with_a_stalled_disk_is_replaced_and_catches_up_later() {
     simulate(3, async |simulator| {
-        let test = TestCluster::start(&simulator, 3).await;
+        let test = SlowDisks::start(&simulator, 3).await;
         let stalled = test.leader().await;
         let other = NodeId(stalled.0 % 3 + 1);
         test.nodes[&other].write(1).await.expect("the write succeeds");
@@ -153,7 +145,7 @@ fn a_leader_with_a_stalled_disk_is_replaced_and_catches_up_later() {
 #[test]
 fn a_follower_with_a_stalled_disk_delays_no_writes() {
     simulate(3, async |simulator| {
-        let test = TestCluster::start(&simulator, 3).await;
+        let test = SlowDisks::start(&simulator, 3).await;
         let leader = test.leader().await;
         let stalled = NodeId(leader.0 % 3 + 1);
         test.write_time(stalled, STALLED);
@@ -179,7 +171,7 @@ fn a_leader_with_a_slow_disk_keeps_its_role() {
         (1, [STALLED, STALLED]),
     ] {
         simulate(3, async |simulator| {
-            let test = TestCluster::start(&simulator, count).await;
+            let test = SlowDisks::start(&simulator, count).await;
             let leader = test.leader().await;
             test.nodes[&leader].write(1).await.expect("the write succeeds");
             let term = test.nodes[&leader].status().await.term;
@@ -206,7 +198,7 @@ fn nodes_with_disks_slower_than_an_election_timeout_elect_a_leader() {
         for seed in 0..seeds(1) {
             simulate(seed, async |simulator| {
                 let test =
-                    TestCluster::start_on(&simulator, count, |id| write_times[usize::from(id.0 > 1)]).await;
+                    SlowDisks::start_on(&simulator, count, |id| write_times[usize::from(id.0 > 1)]).await;
                 // A new leader may immediately lose its role to a node that started an election in a later
                 // term.
                 let written = timeout(&*test.runtime, Duration::from_secs(60), async {
@@ -225,7 +217,7 @@ fn nodes_with_disks_slower_than_an_election_timeout_elect_a_leader() {
 fn a_leader_is_elected_after_the_disk_of_a_voter_was_stalled() {
     for seed in 0..seeds(1) {
         simulate(seed, async |simulator| {
-            let test = TestCluster::start(&simulator, 3).await;
+            let test = SlowDisks::start(&simulator, 3).await;
             let leader = test.leader().await;
             let (stalled, other) = (NodeId(leader.0 % 3 + 1), NodeId((leader.0 + 1) % 3 + 1));
             test.write_time(stalled, STALLED);
@@ -249,7 +241,7 @@ fn a_leader_is_elected_after_the_disk_of_a_voter_was_stalled() {
 #[test]
 fn a_shutdown_waits_at_most_ten_seconds_for_a_stalled_disk() {
     simulate(3, async |simulator| {
-        let test = TestCluster::start(&simulator, 3).await;
+        let test = SlowDisks::start(&simulator, 3).await;
         let leader = test.leader().await;
         test.nodes[&leader].write(1).await.expect("the write succeeds");
         test.write_time(leader, STALLED);

@@ -1,5 +1,8 @@
 //! State machines, clusters and storages that several test modules use.
 
+mod mixed_cluster;
+mod test_node;
+
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use async_trait::async_trait;
@@ -7,13 +10,19 @@ use bytes::Bytes;
 use raft_actor::{
     config::Config,
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
-    node::Node,
+    message::{Envelope, Message},
+    node::{Node, NodeBuilder},
     runtime::SharedRuntime,
     state_machine::{BatchStateMachine, Position, StateMachine, StateMachineError},
     storage::{LogStorage, Scrubber, SnapshotStorage, StorageError},
-    types::{LogId, LogIndex, NodeId},
+    types::{GroupId, LogId, LogIndex, NodeId, SenderIdentity},
 };
-use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, SimNode, SimRuntime};
+use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime};
+
+pub(crate) use self::{
+    mixed_cluster::MixedCluster,
+    test_node::{Gate, TestNode},
+};
 
 /// Runs a test in the simulator.
 pub(crate) fn simulate<T>(seed: u64, test: impl AsyncFnOnce(Arc<SimRuntime>) -> T) -> T {
@@ -30,11 +39,17 @@ pub(crate) fn simulate_on_one_machine(seed: u64, test: impl AsyncFnOnce(SharedRu
 #[derive(Default)]
 pub(crate) struct Sum(pub(crate) u64);
 
+impl Sum {
+    /// This command makes `apply` panic.
+    pub(crate) const PANIC: u64 = 1 << 40;
+}
+
 impl StateMachine for Sum {
     type Command = u64;
     type Output = u64;
 
     fn apply(&mut self, _: Position, value: u64) -> u64 {
+        assert!(value != Sum::PANIC, "this state machine has a bug");
         self.0 += value;
         self.0
     }
@@ -81,6 +96,33 @@ impl StateMachine for Journal {
         self.values = postcard::from_bytes(&bytes)?;
         Ok(())
     }
+}
+
+/// Takes a snapshot after every 20 entries, and purges all entries that it covers.
+pub(crate) fn frequent_compaction() -> Config {
+    let mut config = Config::default();
+    (config.snapshot_entries, config.trailing_entries) = (20, 0);
+    config
+}
+
+/// Prepares the only node of a cluster, with an empty log and without a snapshot storage.
+pub(crate) fn single_node<S: BatchStateMachine>(runtime: &SharedRuntime, state: S) -> NodeBuilder<S> {
+    Node::builder(NodeId(1), state)
+        .members([(NodeId(1), "alone")])
+        .storage(MemoryLog::new())
+        .transport(Network::new(runtime.clone(), 1).transport(NodeId(1)))
+        .runtime(runtime.clone())
+}
+
+/// Starts three nodes with default settings, all on one machine.
+pub(crate) async fn three_nodes<S: BatchStateMachine + Default>(runtime: &SharedRuntime) -> Cluster<S> {
+    Cluster::start(runtime.clone(), 3, Config::default(), S::default).await.expect("three nodes start")
+}
+
+/// Delivers a message as if the node `from` had sent it.
+pub(crate) fn deliver<S: BatchStateMachine>(node: &Node<S>, from: NodeId, message: Message) {
+    let (group, to, identity) = (GroupId(0), node.id(), SenderIdentity::default());
+    node.inbox().deliver(vec![Envelope { group, from, to, identity, message }]);
 }
 
 /// The machine of each node, all in the same simulator.
@@ -165,6 +207,13 @@ impl<S: BatchStateMachine> TestCluster<S> {
     pub(crate) fn crash(&mut self, node: u64) {
         self.machines.crash(NodeId(node));
         self.cluster.forget_node(NodeId(node));
+    }
+
+    /// Cuts the network between a node and each of the three nodes.
+    pub(crate) fn isolate(&self, node: u64) {
+        for other in (1..=3).filter(|other| *other != node) {
+            self.cluster.network().partition(NodeId(node), NodeId(other));
+        }
     }
 
     pub(crate) fn node(&self, node: u64) -> &Node<S> {

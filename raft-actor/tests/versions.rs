@@ -18,18 +18,17 @@ use raft_actor::{
     core::{Effect, Input},
     entry::{Entry, Payload, SnapshotMeta, SnapshotView},
     error::WriteError,
-    message::{AppendEntries, Envelope, InstallSnapshot, Message, TimeoutNow},
+    message::{AppendEntries, InstallSnapshot, Message, TimeoutNow},
     node::{Consistency, Node},
     observer::{Observer, Step},
-    runtime::{SharedRuntime, sleep},
-    state_machine::{BatchStateMachine, Position, StateMachine, StateMachineError},
+    state_machine::{Position, StateMachine, StateMachineError},
     status::Status,
-    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
+    types::{ClusterTime, LogId, LogIndex, NodeId, Role, Term, Time},
 };
-use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network};
+use raft_actor_testkit::{Cluster, SimRuntime};
 use serde::{Deserialize, Serialize};
 
-use crate::support::simulate_on_one_machine;
+use crate::support::{MixedCluster, deliver, frequent_compaction, simulate, simulate_on_one_machine};
 
 #[derive(Serialize, Deserialize)]
 enum Command {
@@ -154,54 +153,27 @@ impl Observer for Counts {
     }
 }
 
-/// Three nodes whose versions differ. Node 3 never leads.
-struct TestCluster {
-    runtime: SharedRuntime,
-    network: Network,
-    config: Config,
-    counts: Arc<Counts>,
-    disks: Vec<(MemoryLog, MemorySnapshots)>,
+/// Prepares three nodes whose versions can differ. Node 3 never leads.
+fn three_machines(simulator: &Arc<SimRuntime>, config: Config) -> MixedCluster {
+    let mut test = MixedCluster::new(simulator, 3, config);
+    test.priorities = vec![(NodeId(3), 0)];
+    test
 }
 
-impl TestCluster {
-    fn new(runtime: SharedRuntime, config: Config) -> TestCluster {
-        let network = Network::new(runtime.clone(), 1);
-        let disks = (0..3).map(|_| Default::default()).collect();
-        TestCluster { runtime, network, config, counts: Arc::default(), disks }
-    }
-
-    async fn start<S: BatchStateMachine>(&self, id: u64, machine: S) -> Node<S> {
-        let (log, snapshots) = self.disks[id as usize - 1].clone();
-        let node = Node::builder(NodeId(id), machine)
-            .members((1..=3).map(|id| (NodeId(id), format!("node {id}"))))
-            .priorities([(NodeId(3), 0)])
-            .storage(log)
-            .snapshots(snapshots)
-            .transport(self.network.transport(NodeId(id)))
-            .runtime(self.runtime.clone())
-            .config(self.config.clone())
-            .observer(self.counts.clone())
-            .start()
-            .await
-            .expect("the node starts");
-        self.network.attach(NodeId(id), node.inbox());
-        node
-    }
-
-    async fn stop<S: BatchStateMachine>(&self, node: Node<S>) {
-        self.network.detach(node.id());
-        node.shutdown().await;
-    }
-
-    async fn sleep(&self, seconds: u64) {
-        sleep(&*self.runtime, Duration::from_secs(seconds)).await;
-    }
+/// Starts all nodes with version 2, and waits until that version is in force.
+async fn start_upgraded(test: &MixedCluster) -> [Node<Release<2>>; 3] {
+    let start = |node| test.start(node, Release::new());
+    let nodes = [start(1).await, start(2).await, start(3).await];
+    test.sleep(2).await;
+    nodes
 }
 
 #[test]
 fn a_node_rejects_commands_that_it_cannot_decode_until_it_is_upgraded() {
-    simulate_on_one_machine(7, async |runtime| {
-        let test = TestCluster::new(runtime, Config::default());
+    simulate(7, async |simulator| {
+        let mut test = three_machines(&simulator, Config::default());
+        let counts = Arc::<Counts>::default();
+        test.observer = Some(counts.clone());
         let (one, two) = (test.start(1, Number::<2>(0)).await, test.start(2, Number::<2>(0)).await);
         let old = test.start(3, Number::<1>(0)).await;
         assert_eq!(one.write(Command::Add(1)).await, Ok(1));
@@ -212,13 +184,9 @@ fn a_node_rejects_commands_that_it_cannot_decode_until_it_is_upgraded() {
             one.write(Command::Add(1)).await.expect("the write succeeds");
         }
         test.sleep(1).await;
-        let sent = test.counts.appends.load(Ordering::Relaxed);
+        let sent = counts.appends.load(Ordering::Relaxed);
         test.sleep(30).await;
-        assert_eq!(
-            test.counts.appends.load(Ordering::Relaxed),
-            sent,
-            "the leader does not repeat the message"
-        );
+        assert_eq!(counts.appends.load(Ordering::Relaxed), sent, "the leader does not repeat the message");
 
         let Status { last_log_id, applied_index, failure, replication_error, .. } = old.status().await;
         assert_eq!(
@@ -242,10 +210,10 @@ fn a_node_rejects_commands_that_it_cannot_decode_until_it_is_upgraded() {
 
 #[test]
 fn a_snapshot_takes_a_node_past_a_command_that_it_cannot_decode() {
-    simulate_on_one_machine(7, async |runtime| {
+    simulate(7, async |simulator| {
         let mut config = Config::default();
         (config.snapshot_entries, config.trailing_entries, config.inflight_max) = (20, 0, 4);
-        let test = TestCluster::new(runtime, config);
+        let test = three_machines(&simulator, config);
         let (one, two) = (test.start(1, Number::<2>(0)).await, test.start(2, Number::<2>(0)).await);
         let old = test.start(3, Number::<1>(0)).await;
         assert_eq!(one.write(Command::Add(1)).await, Ok(1));
@@ -267,10 +235,10 @@ fn a_snapshot_takes_a_node_past_a_command_that_it_cannot_decode() {
 
 #[test]
 fn a_node_that_cannot_restore_a_snapshot_keeps_its_data_and_retries_less_often() {
-    simulate_on_one_machine(7, async |runtime| {
-        let mut config = Config::default();
-        (config.snapshot_entries, config.trailing_entries) = (20, 0);
-        let test = TestCluster::new(runtime, config);
+    simulate(7, async |simulator| {
+        let mut test = three_machines(&simulator, frequent_compaction());
+        let counts = Arc::<Counts>::default();
+        test.observer = Some(counts.clone());
         let (one, two) = (test.start(1, Number::<3>(0)).await, test.start(2, Number::<3>(0)).await);
         let old = test.start(3, Number::<1>(0)).await;
         assert_eq!(one.write(Command::Add(5)).await, Ok(5));
@@ -285,7 +253,7 @@ fn a_node_that_cannot_restore_a_snapshot_keeps_its_data_and_retries_less_often()
         test.sleep(120).await;
         // The node tries to restore the snapshot after 0, 10, 30 and 70 seconds, or slightly later: each
         // attempt begins when the leader sends the snapshot again.
-        let rejected = test.counts.rejected.load(Ordering::Relaxed);
+        let rejected = counts.rejected.load(Ordering::Relaxed);
         assert!((3..=4).contains(&rejected), "{rejected} attempts");
         let status = old.status().await;
         assert_eq!((status.failure, status.applied_index < LogIndex(10)), (None, true));
@@ -294,7 +262,7 @@ fn a_node_that_cannot_restore_a_snapshot_keeps_its_data_and_retries_less_often()
         assert!(error_text.contains("unknown format"), "{error_text}");
         let number = old.read_with(Consistency::Local, |number| number.0).await;
         assert_eq!(number, Ok(5), "the state is unchanged");
-        assert!(!test.disks[2].1.is_one_set_aside(), "the snapshot is deleted");
+        assert!(!test.snapshots(3).is_one_set_aside(), "the snapshot is deleted");
 
         // After a restart, the node still has all its previous data. It only has to be upgraded.
         test.stop(old).await;
@@ -334,10 +302,8 @@ impl StateMachine for Lossy {
 
 #[test]
 fn a_node_stops_if_it_cannot_return_to_its_state_after_a_rejected_snapshot() {
-    simulate_on_one_machine(7, async |runtime| {
-        let mut config = Config::default();
-        (config.snapshot_entries, config.trailing_entries) = (20, 0);
-        let test = TestCluster::new(runtime, config);
+    simulate(7, async |simulator| {
+        let test = three_machines(&simulator, frequent_compaction());
         let (one, _two) = (test.start(1, Number::<3>(0)).await, test.start(2, Number::<3>(0)).await);
         let old = test.start(3, Lossy(Number(0))).await;
         assert_eq!(one.write(Command::Add(5)).await, Ok(5));
@@ -353,11 +319,6 @@ fn a_node_stops_if_it_cannot_return_to_its_state_after_a_rejected_snapshot() {
         let failure = old.status().await.failure.expect("the node has stopped").to_string();
         assert!(failure.contains("unknown format") && failure.contains("the number is lost"), "{failure}");
     });
-}
-
-fn deliver<S: BatchStateMachine>(node: &Node<S>, from: NodeId, message: Message) {
-    let (group, to, identity) = (GroupId(0), node.id(), SenderIdentity::default());
-    node.inbox().deliver(vec![Envelope { group, from, to, identity, message }]);
 }
 
 #[test]
@@ -428,8 +389,8 @@ fn forged_entries_and_snapshots_stop_no_node() {
 
 #[test]
 fn a_new_command_is_accepted_as_soon_as_the_last_member_is_upgraded() {
-    simulate_on_one_machine(7, async |runtime| {
-        let test = TestCluster::new(runtime, Config::default());
+    simulate(7, async |simulator| {
+        let test = three_machines(&simulator, Config::default());
         let (one, two) = (test.start(1, Release::<1>::new()).await, test.start(2, Release::<1>::new()).await);
         let three = test.start(3, Release::<1>::new()).await;
         assert_eq!(one.write(Command::Add(1)).await, Ok(1));
@@ -458,11 +419,9 @@ fn a_new_command_is_accepted_as_soon_as_the_last_member_is_upgraded() {
 
 #[test]
 fn a_node_with_an_old_release_votes_and_stores_entries_but_does_not_apply_them() {
-    simulate_on_one_machine(7, async |runtime| {
-        let test = TestCluster::new(runtime, Config::default());
-        let (one, two) = (test.start(1, Release::<2>::new()).await, test.start(2, Release::<2>::new()).await);
-        let three = test.start(3, Release::<2>::new()).await;
-        test.sleep(2).await;
+    simulate(7, async |simulator| {
+        let test = three_machines(&simulator, Config::default());
+        let [one, two, three] = start_upgraded(&test).await;
         assert_eq!(one.write(Command::Add(1)).await, Ok(101));
         assert_eq!(one.write(Command::Double).await, Ok(302));
 
@@ -489,8 +448,8 @@ fn a_node_with_an_old_release_votes_and_stores_entries_but_does_not_apply_them()
 
 #[test]
 fn one_node_can_hold_a_new_version_back() {
-    simulate_on_one_machine(7, async |runtime| {
-        let mut test = TestCluster::new(runtime, Config::default());
+    simulate(7, async |simulator| {
+        let mut test = three_machines(&simulator, Config::default());
         let (one, two) = (test.start(1, Release::<2>::new()).await, test.start(2, Release::<2>::new()).await);
         test.config.version_max = 1;
         let three = test.start(3, Release::<2>::new()).await;
@@ -509,11 +468,9 @@ fn one_node_can_hold_a_new_version_back() {
 
 #[test]
 fn a_new_command_waits_for_the_next_leader_if_this_one_has_an_old_release() {
-    simulate_on_one_machine(7, async |runtime| {
-        let test = TestCluster::new(runtime, Config::default());
-        let (one, two) = (test.start(1, Release::<2>::new()).await, test.start(2, Release::<2>::new()).await);
-        let three = test.start(3, Release::<2>::new()).await;
-        test.sleep(2).await;
+    simulate(7, async |simulator| {
+        let test = three_machines(&simulator, Config::default());
+        let [one, two, three] = start_upgraded(&test).await;
         assert_eq!(one.write(Command::Double).await, Ok(100));
 
         test.stop(one).await;
@@ -536,11 +493,9 @@ fn a_new_command_waits_for_the_next_leader_if_this_one_has_an_old_release() {
 
 #[test]
 fn an_old_release_does_not_pass_the_state_before_the_upgrade_off_as_its_own() {
-    simulate_on_one_machine(7, async |runtime| {
-        let test = TestCluster::new(runtime, Config::default());
-        let (one, two) = (test.start(1, Release::<2>::new()).await, test.start(2, Release::<2>::new()).await);
-        let three = test.start(3, Release::<2>::new()).await;
-        test.sleep(2).await;
+    simulate(7, async |simulator| {
+        let test = three_machines(&simulator, Config::default());
+        let [one, two, three] = start_upgraded(&test).await;
         three.write(Command::Add(1)).await.expect("the write succeeds");
         test.sleep(1).await;
         test.stop(three).await;
@@ -556,13 +511,9 @@ fn an_old_release_does_not_pass_the_state_before_the_upgrade_off_as_its_own() {
 
 #[test]
 fn an_old_release_never_restores_the_state_of_a_new_one() {
-    simulate_on_one_machine(7, async |runtime| {
-        let mut config = Config::default();
-        (config.snapshot_entries, config.trailing_entries) = (20, 0);
-        let test = TestCluster::new(runtime, config);
-        let (one, two) = (test.start(1, Release::<2>::new()).await, test.start(2, Release::<2>::new()).await);
-        let three = test.start(3, Release::<2>::new()).await;
-        test.sleep(2).await;
+    simulate(7, async |simulator| {
+        let test = three_machines(&simulator, frequent_compaction());
+        let [one, two, three] = start_upgraded(&test).await;
         test.stop(three).await;
         for _ in 0..100 {
             one.write(Command::Add(0)).await.expect("the write succeeds");

@@ -12,7 +12,7 @@ use raft_actor::{
 };
 use raft_actor_testkit::Cluster;
 
-use crate::support::{Machines, Sum, simulate, simulate_on_one_machine};
+use crate::support::{Sum, TestCluster, simulate, simulate_on_one_machine};
 
 /// Waits until the sum is at least `goal`, and returns it.
 async fn at_least(node: &Node<Sum>, goal: u64) -> Result<u64, ReadError> {
@@ -54,22 +54,20 @@ fn a_condition_is_checked_after_a_restored_snapshot() {
     simulate(1, async |simulator| {
         let mut config = Config::default();
         (config.snapshot_entries, config.trailing_entries) = (10, 0);
-        let mut machines = Machines::new(&simulator);
-        let mut cluster = Cluster::new(Arc::new(simulator.node("network")), 3, config, Sum::default);
-        for id in [1, 2].map(NodeId) {
-            cluster.start_node(id, machines.boot(id)).await.expect("the node starts");
-        }
-        let leader = cluster.leader().await;
+        let mut test = TestCluster::with(&simulator, config, Sum::default);
+        test.start(1).await;
+        test.start(2).await;
+        let leader = test.cluster.leader().await;
         for sum in 1..=30 {
-            assert_eq!(cluster.node(leader).write(1).await, Ok(sum));
+            assert_eq!(test.cluster.node(leader).write(1).await, Ok(sum));
         }
-        cluster.node(leader).snapshot().await.expect("the snapshot succeeds");
+        test.cluster.node(leader).snapshot().await.expect("the snapshot succeeds");
         let id = NodeId(3);
-        cluster.start_node(id, machines.boot(id)).await.expect("the node starts");
-        assert_eq!(at_least(cluster.node(id), 1).await, Ok(30), "the snapshot contains all writes");
-        cluster.sleep(Duration::from_millis(100)).await;
-        assert_eq!(cluster.snapshots(id).received(), 1, "the writes came in a snapshot");
-        cluster.shutdown().await;
+        test.start(id.0).await;
+        assert_eq!(at_least(test.cluster.node(id), 1).await, Ok(30), "the snapshot contains all writes");
+        test.cluster.sleep(Duration::from_millis(100)).await;
+        assert_eq!(test.cluster.snapshots(id).received(), 1, "the writes came in a snapshot");
+        test.cluster.shutdown().await;
     });
 }
 

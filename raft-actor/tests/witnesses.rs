@@ -11,28 +11,20 @@ use std::{
 };
 
 use raft_actor::{
-    config::Config,
     core::{Effect, Raft},
     error::{StartError, WriteError},
     membership::{ChangeError, MembershipError},
-    node::{Node, NodeBuilder, recovery::ClusterRecovery},
+    node::{Node, recovery::ClusterRecovery},
     observer::{Observer, Step},
-    runtime::{SharedRuntime, sleep, timeout},
-    state_machine::{BatchStateMachine, Witness},
+    runtime::{sleep, timeout},
+    state_machine::Witness,
     types::{LogIndex, NodeId, Role, Time},
 };
-use raft_actor_testkit::{MemoryLog, MemorySnapshots, Network, SimRuntime, seeds};
+use raft_actor_testkit::{MemoryLog, Network, SimRuntime, seeds};
 
-use crate::support::{Journal, Machines, simulate};
+use crate::support::{Journal, MixedCluster, frequent_compaction, simulate};
 
 const WITNESS: NodeId = NodeId(3);
-
-/// Compacts the log frequently, and keeps only the entries that are needed.
-fn config() -> Config {
-    let mut config = Config::default();
-    (config.snapshot_entries, config.trailing_entries) = (20, 0);
-    config
-}
 
 /// Counts how often a node was elected.
 #[derive(Clone, Default)]
@@ -48,42 +40,23 @@ impl Observer for Elections {
 }
 
 /// A cluster with the full nodes 1 and 2, and the witness 3.
-struct TestCluster {
-    runtime: SharedRuntime,
-    machines: Machines,
-    network: Network,
-    disks: BTreeMap<NodeId, (MemoryLog, MemorySnapshots)>,
+struct Nodes {
+    cluster: MixedCluster,
     full: BTreeMap<NodeId, Node<Journal>>,
     witness: Option<Node<Witness>>,
     elections: Elections,
 }
 
-impl TestCluster {
-    async fn new(simulator: &Arc<SimRuntime>) -> TestCluster {
-        let runtime: SharedRuntime = Arc::new(simulator.node("test"));
-        let mut test = TestCluster {
-            machines: Machines::new(simulator),
-            network: Network::new(runtime.clone(), runtime.random()),
-            runtime,
-            disks: BTreeMap::new(),
-            full: BTreeMap::new(),
-            witness: None,
-            elections: Elections::default(),
-        };
+impl Nodes {
+    async fn new(simulator: &Arc<SimRuntime>) -> Nodes {
+        let mut cluster = MixedCluster::new(simulator, 3, frequent_compaction());
+        cluster.witnesses = vec![WITNESS];
+        let mut test =
+            Nodes { cluster, full: BTreeMap::new(), witness: None, elections: Elections::default() };
         for node in 1..=3 {
             test.start(NodeId(node)).await;
         }
         test
-    }
-
-    /// Sets the options that all nodes have in common. The first three nodes know each other, and later
-    /// ones join.
-    fn compose<S: BatchStateMachine>(&mut self, id: NodeId, builder: NodeBuilder<S>) -> NodeBuilder<S> {
-        let members = (1..=3).map(|node| (NodeId(node), Network::address(NodeId(node))));
-        let builder = if id.0 <= 3 { builder.members(members).witnesses([WITNESS]) } else { builder.join() };
-        let (log, snapshots) = self.disks.entry(id).or_default().clone();
-        let builder = builder.storage(log).snapshots(snapshots).config(config());
-        builder.transport(self.network.transport(id)).runtime(self.machines.boot(id))
     }
 
     async fn start(&mut self, id: NodeId) {
@@ -95,23 +68,19 @@ impl TestCluster {
     }
 
     async fn start_full(&mut self, id: NodeId) -> Result<(), StartError> {
-        let node = self.compose(id, Node::builder(id, Journal::default())).start().await?;
-        self.network.attach(id, node.inbox());
+        let node = self.cluster.try_start(self.cluster.builder(id.0, Journal::default())).await?;
         self.full.insert(id, node);
         Ok(())
     }
 
     async fn start_witness(&mut self, id: NodeId) -> Result<(), StartError> {
-        let builder = Node::witness(id).observer(self.elections.clone());
-        let node = self.compose(id, builder).start().await?;
-        self.network.attach(id, node.inbox());
-        self.witness = Some(node);
+        let builder = self.cluster.witness(id.0).observer(self.elections.clone());
+        self.witness = Some(self.cluster.try_start(builder).await?);
         Ok(())
     }
 
     fn crash(&mut self, id: NodeId) {
-        self.machines.crash(id);
-        self.network.detach(id);
+        self.cluster.crash(id.0);
         self.full.remove(&id);
         if id == WITNESS {
             self.witness = None;
@@ -134,7 +103,7 @@ impl TestCluster {
             if history.acknowledged.len() > before + 15 {
                 return;
             }
-            sleep(&*self.runtime, Duration::from_millis(self.runtime.random() % 20)).await;
+            sleep(&*self.cluster.runtime, Duration::from_millis(self.cluster.runtime.random() % 20)).await;
         }
         panic!("writes succeed with {} full nodes", self.full.len());
     }
@@ -143,7 +112,7 @@ impl TestCluster {
         loop {
             match self.full[&id].read(|journal| journal.values.clone()).await {
                 Ok(values) => return values,
-                Err(_) => sleep(&*self.runtime, Duration::from_millis(50)).await,
+                Err(_) => sleep(&*self.cluster.runtime, Duration::from_millis(50)).await,
             }
         }
     }
@@ -180,7 +149,7 @@ fn assert_exactly_once(journals: &[Vec<u64>], acknowledged: &BTreeMap<u64, u64>,
 /// Crashes one node after another, often the current leader. Each crash follows soon after the previous
 /// node has restarted, even if that node has not caught up.
 async fn crash_one_after_the_other(simulator: Arc<SimRuntime>, seed: u64, elected: &AtomicU64) {
-    let mut test = TestCluster::new(&simulator).await;
+    let mut test = Nodes::new(&simulator).await;
     let mut history = History::default();
     let mut chance = fastrand::Rng::with_seed(seed);
     test.write_some(&mut history).await;
@@ -195,17 +164,17 @@ async fn crash_one_after_the_other(simulator: Arc<SimRuntime>, seed: u64, electe
         test.write_some(&mut history).await;
         test.write_some(&mut history).await;
         test.start(lost).await;
-        sleep(&*test.runtime, Duration::from_millis(chance.u64(0..80))).await;
+        sleep(&*test.cluster.runtime, Duration::from_millis(chance.u64(0..80))).await;
     }
     let journals = [test.journal_of(NodeId(1)).await, test.journal_of(NodeId(2)).await];
     assert_exactly_once(&journals, &history.acknowledged, &history.rejected);
     assert!(history.acknowledged.len() > 300);
-    sleep(&*test.runtime, Duration::from_secs(2)).await;
+    test.cluster.sleep(2).await;
     let status = test.witness.as_ref().expect("the witness runs").status().await;
     assert_ne!(status.role, Role::Leader, "the witness leads only for a short time");
     let compacted = status.commit_index.0.saturating_sub(status.first_index.0);
     assert!(compacted < 100, "the witness compacts its log: {status:?}");
-    let empty = test.disks[&WITNESS].1.all();
+    let empty = test.cluster.snapshots(WITNESS.0).all();
     assert!(!empty.is_empty() && empty.iter().all(|it| it.size_bytes == 0 && it.without_state), "{empty:?}");
     elected.fetch_add(test.elections.0.load(Ordering::Relaxed), Ordering::Relaxed);
 }
@@ -225,7 +194,7 @@ fn two_full_nodes_and_a_witness_lose_no_write_when_any_one_node_crashes() {
 #[test]
 fn a_full_node_can_catch_up_from_the_witness() {
     simulate(3, async |simulator| {
-        let mut test = TestCluster::new(&simulator).await;
+        let mut test = Nodes::new(&simulator).await;
         let mut history = History::default();
         test.write_some(&mut history).await;
         // This fails if node 1 already leads, which is fine.
@@ -241,22 +210,22 @@ fn a_full_node_can_catch_up_from_the_witness() {
         test.write_some(&mut history).await;
         let journals = [test.journal_of(NodeId(2)).await];
         assert_exactly_once(&journals, &history.acknowledged, &history.rejected);
-        assert!(test.disks[&NodeId(2)].1.received() == 0, "node 2 received no snapshot");
+        assert!(test.cluster.snapshots(2).received() == 0, "node 2 received no snapshot");
     });
 }
 
 #[test]
 fn a_witness_receives_snapshots_without_their_data() {
     simulate(5, async |simulator| {
-        let mut test = TestCluster::new(&simulator).await;
+        let mut test = Nodes::new(&simulator).await;
         let mut history = History::default();
         test.crash(WITNESS);
         for _ in 0..10 {
             test.write_some(&mut history).await;
         }
         test.start(WITNESS).await;
-        sleep(&*test.runtime, Duration::from_secs(2)).await;
-        let (_, snapshots) = &test.disks[&WITNESS];
+        test.cluster.sleep(2).await;
+        let snapshots = test.cluster.snapshots(WITNESS.0);
         assert_eq!(snapshots.received(), 1);
         assert!(snapshots.all().iter().all(|it| it.size_bytes == 0 && it.without_state));
         let status = test.witness.as_ref().expect("the witness runs").status().await;
@@ -273,14 +242,14 @@ fn is_role_mismatch(result: Result<(), StartError>) -> bool {
 #[test]
 fn a_node_does_not_start_if_its_role_differs_from_the_initial_members() {
     simulate(1, async |simulator| {
-        let mut test = TestCluster::new(&simulator).await;
+        let mut test = Nodes::new(&simulator).await;
         // This applies to existing data as well as to an empty disk.
         for _ in 0..2 {
             test.crash(NodeId(3));
             test.crash(NodeId(1));
             assert!(is_role_mismatch(test.start_full(NodeId(3)).await), "node 3 must be a witness");
             assert!(is_role_mismatch(test.start_witness(NodeId(1)).await), "node 1 must be a full node");
-            test.disks.clear();
+            [1, 3].into_iter().for_each(|node| test.cluster.replace_disk(node, MemoryLog::new()));
             test.start(NodeId(3)).await;
             test.start(NodeId(1)).await;
         }
@@ -290,12 +259,12 @@ fn a_node_does_not_start_if_its_role_differs_from_the_initial_members() {
 #[test]
 fn a_node_stops_if_it_is_added_with_the_wrong_role() {
     simulate(1, async |simulator| {
-        let mut test = TestCluster::new(&simulator).await;
+        let mut test = Nodes::new(&simulator).await;
         let mut history = History::default();
         for _ in 0..4 {
             test.write_some(&mut history).await;
         }
-        let stops = async |test: &TestCluster, reason: Option<String>| {
+        let stops = async |test: &Nodes, reason: Option<String>| {
             let reason = reason.expect("the node has failed");
             assert!(
                 reason.contains("remove it and add it again") || reason.contains("was started as"),
@@ -306,17 +275,18 @@ fn a_node_stops_if_it_is_added_with_the_wrong_role() {
         test.start_full(NodeId(4)).await.expect("the node starts");
         let address = Network::address(NodeId(4));
         test.full[&NodeId(1)].add_witness(NodeId(4), address.clone()).await.expect("the node is added");
-        let reason = timeout(&*test.runtime, Duration::from_secs(9), test.full[&NodeId(4)].stopped()).await;
+        let reason =
+            timeout(&*test.cluster.runtime, Duration::from_secs(9), test.full[&NodeId(4)].stopped()).await;
         stops(&test, reason.expect("the node stops in time")).await;
-        assert_eq!(test.disks[&NodeId(4)].1.received(), 0, "the node kept no snapshot without state");
+        assert_eq!(test.cluster.snapshots(4).received(), 0, "the node kept no snapshot without state");
         test.full[&NodeId(1)].remove_member(NodeId(4)).await.expect("the member is removed");
         test.crash(NodeId(4));
-        test.disks.remove(&NodeId(4));
+        test.cluster.replace_disk(4, MemoryLog::new());
 
         test.start_witness(NodeId(4)).await.expect("the node starts");
         test.full[&NodeId(1)].add_learner(NodeId(4), address).await.expect("the node is added");
         let witness = test.witness.clone().expect("the witness runs");
-        let reason = timeout(&*test.runtime, Duration::from_secs(9), witness.stopped()).await;
+        let reason = timeout(&*test.cluster.runtime, Duration::from_secs(9), witness.stopped()).await;
         stops(&test, reason.expect("the node stops in time")).await;
     });
 }
@@ -325,13 +295,13 @@ fn a_node_stops_if_it_is_added_with_the_wrong_role() {
 #[test]
 fn the_disk_of_a_witness_cannot_start_a_full_node() {
     simulate(1, async |simulator| {
-        let mut test = TestCluster::new(&simulator).await;
+        let mut test = Nodes::new(&simulator).await;
         let mut history = History::default();
         for _ in 0..4 {
             test.write_some(&mut history).await;
         }
-        sleep(&*test.runtime, Duration::from_secs(2)).await;
-        let (log, snapshots) = &test.disks[&WITNESS];
+        test.cluster.sleep(2).await;
+        let (log, snapshots) = (test.cluster.log(WITNESS.0), test.cluster.snapshots(WITNESS.0));
         let (mut log, snapshots) = (log.copy(), snapshots.copy());
         let recovery =
             ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.expect("the disk is intact");
@@ -339,7 +309,7 @@ fn the_disk_of_a_witness_cannot_start_a_full_node() {
         assert!(error.to_string().contains("is a witness"), "{error}");
 
         test.full[&NodeId(1)].remove_member(WITNESS).await.expect("the member is removed");
-        sleep(&*test.runtime, Duration::from_secs(2)).await;
+        test.cluster.sleep(2).await;
         test.crash(WITNESS);
         let error =
             test.start_full(WITNESS).await.expect_err("the disk of a witness is rejected").to_string();
@@ -350,7 +320,7 @@ fn the_disk_of_a_witness_cannot_start_a_full_node() {
 #[test]
 fn a_witness_can_be_added_promoted_and_given_a_priority() {
     simulate(1, async |simulator| {
-        let mut test = TestCluster::new(&simulator).await;
+        let mut test = Nodes::new(&simulator).await;
         let mut history = History::default();
         test.write_some(&mut history).await;
         test.start_witness(NodeId(4)).await.expect("the node starts");

@@ -7,13 +7,13 @@ use raft_actor::{
     BatchStateMachine, Config, Node, NodeId, Position, Role, SerdeMachine, Sessions, StateMachine,
     StateMachineError, WriteError,
     node::AnyNode,
-    runtime::{SharedRuntime, sleep},
+    runtime::sleep,
     sessions::{SessionCommand, SessionLimits, SessionOutput},
 };
-use raft_actor_testkit::{MemoryLog, MemorySnapshots, Network};
+use raft_actor_testkit::SimRuntime;
 use serde::{Deserialize, Serialize};
 
-use crate::support::{Sum, simulate_on_one_machine};
+use crate::support::{MixedCluster, Sum, simulate};
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type")]
@@ -78,39 +78,26 @@ fn owned(key: u8) -> Command {
 }
 
 struct Site {
-    runtime: SharedRuntime,
-    network: Network,
-    disks: [(MemoryLog, MemorySnapshots); 3],
+    cluster: MixedCluster,
     nodes: RefCell<BTreeMap<NodeId, Arc<dyn AnyNode>>>,
 }
 
 impl Site {
-    fn new(runtime: SharedRuntime) -> Site {
-        Site {
-            network: Network::new(runtime.clone(), 1),
-            runtime,
-            disks: Default::default(),
-            nodes: RefCell::default(),
-        }
+    fn new(simulator: &Arc<SimRuntime>) -> Site {
+        let mut config = Config::default();
+        config.trailing_entries = 1;
+        Site { cluster: MixedCluster::new(simulator, 3, config), nodes: RefCell::default() }
     }
 
     async fn start<S: BatchStateMachine + Default>(&self, id: u64) -> Node<S> {
-        let (log, snapshots) = self.disks[id as usize - 1].clone();
-        let mut config = Config::default();
-        config.trailing_entries = 1;
-        let builder =
-            Node::builder(NodeId(id), S::default()).storage(log).snapshots(snapshots).config(config);
-        let builder = builder.members((1..=3).map(|id| (NodeId(id), Network::address(NodeId(id)))));
-        let builder = builder.transport(self.network.transport(NodeId(id))).runtime(self.runtime.clone());
-        let node = builder.start().await.expect("the node starts");
-        self.network.attach(NodeId(id), node.inbox());
+        let node = self.cluster.start(id, S::default()).await;
         self.nodes.borrow_mut().insert(node.id(), Arc::new(node.clone()));
         node
     }
 
     async fn stop<S: BatchStateMachine>(&self, node: Node<S>) {
         node.shutdown().await;
-        self.network.detach(node.id());
+        self.cluster.network.detach(node.id());
     }
 
     async fn upgrade<S: BatchStateMachine, T: BatchStateMachine + Default>(&self, node: Node<S>) -> Node<T> {
@@ -122,7 +109,7 @@ impl Site {
     }
 
     async fn settle(&self) {
-        sleep(&*self.runtime, Duration::from_secs(3)).await;
+        self.cluster.sleep(3).await;
     }
 
     async fn elect<S: BatchStateMachine>(&self, node: &Node<S>) {
@@ -145,8 +132,8 @@ fn assert_rejected(result: &Result<usize, WriteError>, cause: &str) {
 
 #[test]
 fn a_new_field_is_rejected_until_all_members_have_it_and_other_writes_continue() {
-    simulate_on_one_machine(1, async |runtime| {
-        let site = Site::new(runtime);
+    simulate(1, async |simulator| {
+        let site = Site::new(&simulator);
         let (one, two, three) =
             (site.start::<Old>(1).await, site.start::<Old>(2).await, site.start::<Old>(3).await);
         site.settle().await;
@@ -183,8 +170,8 @@ fn a_new_field_is_rejected_until_all_members_have_it_and_other_writes_continue()
 
 #[test]
 fn the_leader_notices_a_member_that_goes_back_to_the_old_build() {
-    simulate_on_one_machine(2, async |runtime| {
-        let site = Site::new(runtime);
+    simulate(2, async |simulator| {
+        let site = Site::new(&simulator);
         let (one, two, three) =
             (site.start::<New>(1).await, site.start::<New>(2).await, site.start::<New>(3).await);
         site.elect(&one).await;
@@ -198,12 +185,12 @@ fn the_leader_notices_a_member_that_goes_back_to_the_old_build() {
 #[test]
 fn an_old_member_that_was_absent_waits_and_names_the_field() {
     for takes_snapshot in [false, true] {
-        simulate_on_one_machine(3, async |runtime| {
-            let site = Site::new(runtime);
+        simulate(3, async |simulator| {
+            let site = Site::new(&simulator);
             let (one, _two, three) =
                 (site.start::<New>(1).await, site.start::<New>(2).await, site.start::<Old>(3).await);
             site.elect(&one).await;
-            site.network.partition(NodeId(1), NodeId(3));
+            site.cluster.network.partition(NodeId(1), NodeId(3));
             for key in 1..=5 {
                 assert_eq!(one.write(owned(key)).await, Ok(key.into()));
             }
@@ -211,7 +198,7 @@ fn an_old_member_that_was_absent_waits_and_names_the_field() {
                 site.settle().await;
                 one.snapshot().await.unwrap();
             }
-            site.network.heal();
+            site.cluster.network.heal();
             site.settle().await;
             let error = three.status().await.replication_error.expect("the node reports its problem");
             let field = if takes_snapshot { r#"field "owners""# } else { r#"field "owner""# };
@@ -248,8 +235,8 @@ impl StateMachine for SerdeSum {
 fn an_application_switches_from_postcard_and_keeps_its_log_snapshots_and_sessions() {
     type Before = Sessions<Sum>;
     type After = Sessions<SerdeMachine<SerdeSum>>;
-    simulate_on_one_machine(4, async |runtime| {
-        let site = Site::new(runtime);
+    simulate(4, async |simulator| {
+        let site = Site::new(&simulator);
         let (one, two, three) =
             (site.start::<Before>(1).await, site.start::<Before>(2).await, site.start::<Before>(3).await);
         site.settle().await;
@@ -279,17 +266,17 @@ fn an_application_switches_from_postcard_and_keeps_its_log_snapshots_and_session
 
 #[test]
 fn a_write_waits_for_the_response_of_a_member_that_has_just_connected() {
-    simulate_on_one_machine(5, async |runtime| {
-        let site = Site::new(runtime);
+    simulate(5, async |simulator| {
+        let site = Site::new(&simulator);
         let (one, _two, three) =
             (site.start::<New>(1).await, site.start::<New>(2).await, site.start::<New>(3).await);
         site.elect(&one).await;
         site.stop(three).await;
         site.settle().await;
-        site.network.slow(NodeId(3), NodeId(1), Duration::from_millis(80));
+        site.cluster.network.slow(NodeId(3), NodeId(1), Duration::from_millis(80));
         let _three = site.start::<Old>(3).await;
         while one.status().await.unreachable.contains(&NodeId(3)) {
-            sleep(&*site.runtime, Duration::from_millis(1)).await;
+            sleep(&*simulator, Duration::from_millis(1)).await;
         }
         assert_rejected(&one.write(owned(0)).await, "node 3 cannot decode");
     });
