@@ -1,6 +1,4 @@
-//! What the three forms of the map share. This also compiles with release 0.1.2.
-
-pub type Rows = Vec<(String, String)>;
+//! The routes of the three forms without shards. This also compiles with release 0.1.2.
 
 /// Defines `serve` for a type of service. `$get` looks up a key in its state.
 macro_rules! routes {
@@ -11,7 +9,7 @@ macro_rules! routes {
         async fn put(raft: $service, path: web::Path<(u64, u64, usize)>) -> Result<String, Error> {
             let (first, count, value_bytes) = path.into_inner();
             let rows = (first..first + count).map(|key| (format!("key-{key:09}"), "v".repeat(value_bytes)));
-            raft.write(rows.collect::<routes::Rows>()).await.map(|()| String::new())
+            raft.write(rows.collect::<Vec<_>>()).await.map(|()| String::new())
         }
 
         async fn get(raft: $service, key: web::Path<u64>) -> Result<Option<String>, Error> {

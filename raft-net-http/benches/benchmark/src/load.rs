@@ -1,4 +1,4 @@
-//! Generates the same load for every system.
+//! Generates the same load for the map and for etcd.
 
 use std::{
     sync::{
@@ -13,11 +13,14 @@ use raft_service::{
     tokio::{task::JoinSet, time},
 };
 
-use crate::{Result, TIMEOUT, grpc, map::Map};
+use crate::{Result, cluster::Cluster, grpc, json_api, map::Map, table::percentile};
 
 pub const KEYS: u32 = 10_000;
 pub const VALUE_BYTES: usize = 128;
 const WARM_UP: Duration = Duration::from_millis(200);
+
+/// How long a request may take.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kind of request, and the client that sends it.
 pub enum Requests {
@@ -28,8 +31,8 @@ pub enum Requests {
 }
 
 pub struct Load {
-    pub requests: Requests,
-    pub acknowledged: AtomicU64,
+    requests: Requests,
+    acknowledged: AtomicU64,
 }
 
 pub struct Measurement {
@@ -41,6 +44,18 @@ pub struct Measurement {
 impl Load {
     pub fn new(requests: Requests) -> Arc<Load> {
         Arc::new(Load { requests, acknowledged: AtomicU64::new(0) })
+    }
+
+    /// Prepares writes through one node. Only etcd uses `grpc_connections`.
+    pub async fn writes(cluster: &Cluster, node: usize, grpc_connections: u32) -> Result<Arc<Load>> {
+        if !cluster.is_etcd() {
+            return Ok(Load::new(Requests::Write(cluster.client(&[node]).await?)));
+        }
+        let mut connections = Vec::new();
+        for _ in 0..grpc_connections {
+            connections.push(grpc::Connection::open(&cluster.processes.address(node)).await?);
+        }
+        Ok(Load::new(Requests::Etcd(connections)))
     }
 
     pub async fn send(&self, caller: u32) -> Result<()> {
@@ -77,10 +92,22 @@ impl Load {
         }));
         let results = time::timeout(duration + TIMEOUT, callers.join_all()).await?;
         let mut times = results.into_iter().collect::<Result<Vec<Vec<Duration>>>>()?.concat();
-        times.sort_unstable();
-        let percentile = |percent: usize| times[times.len() * percent / 100].as_secs_f64() * 1e3;
         // The last response of each caller arrives after the end, so it counts only for the latency.
         let per_second = (times.len() as f64 - f64::from(in_flight)) / duration.as_secs_f64();
-        Ok(Measurement { per_second, median_ms: percentile(50), p99_ms: percentile(99) })
+        let (median_ms, p99_ms) = (percentile(&mut times, 50), percentile(&mut times, 99));
+        Ok(Measurement { per_second, median_ms, p99_ms })
+    }
+
+    /// Returns the number of applied writes. Fails unless as many were acknowledged.
+    pub async fn check_applied(&self, cluster: &Cluster) -> Result<u64> {
+        let applied = match &self.requests {
+            Requests::Write(client) | Requests::Read(client) => client.query(String::new()).await?.1,
+            Requests::Sharded(client) => client.query_all(String::new()).await?.iter().map(|it| it.1).sum(),
+            Requests::Etcd(_) => json_api::revision(&cluster.status(cluster.leader()?)?)? - 1,
+        };
+        match self.acknowledged.load(Ordering::Relaxed) {
+            count if count == applied => Ok(count),
+            count => Err(format!("{count} writes were acknowledged, but {applied} were applied").into()),
+        }
     }
 }

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use raft_service::{Position, Queries, Sharded, StateMachine};
 
+pub type Rows = Vec<(String, String)>;
+
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 pub struct Map {
     pub entries: HashMap<String, String>,
@@ -11,10 +13,10 @@ pub struct Map {
 }
 
 impl StateMachine for Map {
-    type Command = Vec<(String, String)>;
+    type Command = Rows;
     type Output = ();
 
-    fn apply(&mut self, _: Position, rows: Vec<(String, String)>) {
+    fn apply(&mut self, _: Position, rows: Rows) {
         self.entries.extend(rows);
         self.writes += 1;
     }
@@ -31,7 +33,7 @@ impl Queries for Map {
 }
 
 impl Sharded for Map {
-    fn command_key(rows: &Vec<(String, String)>) -> Option<impl AsRef<[u8]>> {
+    fn command_key(rows: &Rows) -> Option<impl AsRef<[u8]>> {
         rows.first().map(|(key, _)| key)
     }
 

@@ -1,19 +1,17 @@
 //! A map in memory that is cheap to clone.
 
-#[macro_use]
-#[path = "../routes.rs"]
-mod routes;
-
 use raft_service::{Position, Service, StateMachine, tokio};
+
+use crate::plain::map::Rows;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Map(imbl::OrdMap<String, String>);
 
 impl StateMachine for Map {
-    type Command = routes::Rows;
+    type Command = Rows;
     type Output = ();
 
-    fn apply(&mut self, _: Position, rows: routes::Rows) {
+    fn apply(&mut self, _: Position, rows: Rows) {
         self.0.extend(rows);
     }
 
@@ -25,6 +23,6 @@ impl StateMachine for Map {
 routes!(Service<Map>, |map: &Map, key| map.0.get(key).cloned());
 
 #[tokio::main]
-async fn main() -> std::process::ExitCode {
+pub async fn main() -> std::process::ExitCode {
     serve(Service::start(Map::default()).await).await
 }

@@ -1,0 +1,227 @@
+//! Starts the nodes of a program, and waits for them.
+
+use std::{
+    ffi::OsString,
+    ops::RangeInclusive,
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
+
+use raft_harness::Processes;
+use raft_service::{
+    Client, ConnectOptions,
+    raft_actor_client::{HttpClient, Operator},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    Result,
+    http::{self, Http},
+    map::Map,
+    program::Program,
+    usage,
+};
+
+/// The timeout for a step such as a restart. It suffices for a state of several GB.
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The nodes are numbered from 1. A change of a public field applies to the nodes that start later.
+pub struct Cluster {
+    /// It has two ports per voter. The additional ones are for the peers of etcd, or for a node that joins.
+    pub processes: Processes,
+    pub flags: Vec<OsString>,
+    /// The setting `members`, which etcd does not have.
+    pub members: String,
+    /// The limit of each node's heap, in MiB.
+    pub memory_max: Option<u64>,
+    program: Program,
+    voters: usize,
+    agent: ureq::Agent,
+    status_clients: Vec<HttpClient>,
+    /// The options of a client, if the nodes use TLS.
+    tls: Option<ConnectOptions>,
+}
+
+impl Cluster {
+    /// Starts no node.
+    pub fn new(program: &Program, voters: usize, flags: &str) -> Cluster {
+        let processes = Processes::new(2 * voters);
+        let status_client = |address| HttpClient::new([address], Duration::from_secs(5));
+        Cluster {
+            flags: flags.split_whitespace().map(OsString::from).collect(),
+            members: processes.members(voters),
+            memory_max: None,
+            program: program.clone(),
+            voters,
+            agent: http::agent(STEP_TIMEOUT),
+            status_clients: processes.addresses().into_iter().map(status_client).collect(),
+            tls: None,
+            processes,
+        }
+    }
+
+    /// Starts three nodes, and does not wait for them.
+    pub fn started(program: &Program, flags: &str) -> Result<Cluster> {
+        let mut cluster = Cluster::new(program, 3, flags);
+        cluster.start_voters()?;
+        Ok(cluster)
+    }
+
+    #[cfg(feature = "tls")]
+    pub fn enable_tls(&mut self) -> Result {
+        use raft_actor::types::{ClusterId, NodeId};
+
+        let directory = self.processes.path("certs");
+        let nodes = self.voters().map(|node| (NodeId(node as u64), Vec::new())).collect();
+        raft_service::raft_actor_client::certificates::create(&directory, ClusterId(1), &nodes)?;
+        for client in &mut self.status_clients {
+            *client = client.clone().with_certificates(&directory.join("operator"))?;
+        }
+        self.tls = Some(ConnectOptions::default().with_certificates(directory.join("client"))?);
+        Ok(())
+    }
+
+    #[cfg(not(feature = "tls"))]
+    pub fn enable_tls(&mut self) -> Result {
+        Err("this build has no TLS; build with `--features tls`".into())
+    }
+
+    pub fn is_etcd(&self) -> bool {
+        self.program == Program::Etcd
+    }
+
+    pub fn voters(&self) -> RangeInclusive<usize> {
+        1..=self.voters
+    }
+
+    /// Returns the voters after `node`, and then those before it.
+    pub fn others(&self, node: usize) -> Vec<usize> {
+        (node + 1..=self.voters).chain(1..node).collect()
+    }
+
+    pub fn addresses(&self) -> Vec<String> {
+        self.voters().map(|node| self.processes.address(node)).collect()
+    }
+
+    pub fn process_ids(&self) -> Vec<u32> {
+        self.processes.nodes().filter_map(|node| Some(self.processes.running(node)?.id())).collect()
+    }
+
+    pub fn start_voters(&mut self) -> Result {
+        self.voters().try_for_each(|node| self.start(node))
+    }
+
+    /// Starts a node, with its earlier data if it has any. A node after the voters waits to be added.
+    pub fn start(&mut self, node: usize) -> Result {
+        let executable = self.program.executable()?;
+        let mut command = Command::new(&executable);
+        if let Some(mebibytes) = self.memory_max {
+            command = Command::new("prlimit");
+            command.arg(format!("--data={}", mebibytes << 20)).arg(executable);
+        }
+        self.program.configure(&mut command);
+        if self.is_etcd() {
+            self.add_etcd_flags(node, &mut command);
+        } else {
+            self.add_node_flags(node, &mut command);
+        }
+        command.args(&self.flags);
+        Ok(self.processes.spawn(node, command)?)
+    }
+
+    fn add_node_flags(&self, node: usize, command: &mut Command) {
+        command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);
+        command.args(["--members", &self.members, "--data"]).arg(self.processes.data(node));
+        command.args((node > self.voters).then_some("--join"));
+        if self.tls.is_some() {
+            command.arg("--certs").arg(self.processes.path(&format!("certs/node-{node}")));
+        }
+    }
+
+    fn add_etcd_flags(&self, node: usize, command: &mut Command) {
+        let url = |port| format!("http://{}", self.processes.address(port));
+        let members = Vec::from_iter(self.voters().map(|node| format!("{node}={}", url(node + self.voters))));
+        let (client, peer) = (url(node), url(node + self.voters));
+        command.args(["--name", &node.to_string(), "--initial-cluster", &members.join(",")]);
+        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        command.arg("--data-dir").arg(self.processes.data(node));
+    }
+
+    pub fn http(&self, node: usize) -> Http {
+        Http { agent: self.agent.clone(), address: self.processes.address(node) }
+    }
+
+    pub fn operator(&self) -> Operator {
+        Operator::new(self.addresses(), Duration::from_secs(10))
+    }
+
+    /// Connects to these nodes of the map.
+    pub async fn client(&self, nodes: &[usize]) -> Result<Client<Map>> {
+        let addresses = nodes.iter().map(|node| self.processes.address(*node));
+        Ok(raft_service::connect(addresses, self.tls.clone().unwrap_or_default()).await?)
+    }
+
+    pub fn status(&self, node: usize) -> Result<Value> {
+        let client = &self.status_clients[node - 1];
+        Ok(match self.program {
+            Program::Etcd => client.read("/v3/maintenance/status", &json!({}))?,
+            _ => client.get("/raft/v1/status")?,
+        })
+    }
+
+    /// Waits until all voters name the same leader.
+    pub fn leader(&self) -> Result<usize> {
+        self.retry(|| {
+            let all = self.voters().map(|node| self.status(node)).collect::<Result<Vec<_>>>()?;
+            let leads = |node: &usize| {
+                let id = all[node - 1].get("id").or(all[node - 1].pointer("/header/member_id"));
+                all.iter().all(|status| Some(&status["leader"]) == id)
+            };
+            Ok(self.voters().find(leads).ok_or("the nodes do not agree on a leader")?)
+        })
+    }
+
+    /// Waits until this number of data groups exists, and all groups are healthy.
+    pub fn wait_for_groups(&self, count: u32) -> Result {
+        let operator = self.operator();
+        self.retry(|| match operator.groups()?.ok_or("the program has only one group")? {
+            all if all.is_healthy && all.group_count > count as usize => Ok(()),
+            all => Err(format!("the {count} groups are not ready: {}", all.summary).into()),
+        })
+    }
+
+    pub fn retry<T>(&self, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        self.retry_every(Duration::from_millis(20), attempt)
+    }
+
+    /// Repeats `attempt` until it succeeds. Fails after [`STEP_TIMEOUT`], or as soon as a node has exited.
+    pub fn retry_every<T>(&self, pause: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        let began = Instant::now();
+        loop {
+            let problem = match attempt() {
+                Ok(value) => return Ok(value),
+                Err(error) if self.process_ids().into_iter().any(usage::has_exited) => {
+                    format!("a node has exited: {error}")
+                }
+                Err(error) if began.elapsed() > STEP_TIMEOUT => format!("waited {STEP_TIMEOUT:?}: {error}"),
+                Err(_) => {
+                    thread::sleep(pause);
+                    continue;
+                }
+            };
+            return Err(format!("{problem}\n{}", self.processes.last_log_lines()).into());
+        }
+    }
+
+    /// Returns the highest figure of the running nodes. `figure` gets the id of each process.
+    pub fn largest(&self, figure: impl Fn(u32) -> Result<f64>) -> Result<f64> {
+        self.process_ids().into_iter().try_fold(0.0, |most: f64, process| Ok(most.max(figure(process)?)))
+    }
+
+    /// Returns the highest value of a field such as `VmRSS`, in MiB.
+    pub fn memory(&self, field: &str) -> Result<f64> {
+        self.largest(|process| usage::memory(process, field))
+    }
+}

@@ -1,0 +1,66 @@
+//! The subcommands. Each of them prints one table.
+
+mod backup;
+mod delay;
+mod failover;
+mod idle;
+mod json;
+mod large_state;
+mod leases;
+mod moves;
+mod throughput;
+mod watch;
+
+use clap::Subcommand;
+
+use crate::{Result, rounds::Rounds};
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Writes of the Rust client with a session, compared with etcd over gRPC
+    Writes(throughput::Writes),
+    /// One JSON request per write, compared with another build. Needs wrk
+    Json(json::Json),
+    /// Writes with TLS, compared with none
+    Tls(throughput::Tls),
+    /// Writes to few and to many groups
+    Groups(throughput::Groups),
+    /// The latency of writes and reads with a delay between the nodes
+    Delay(delay::Delay),
+    /// The time without writes after the leader freezes or is killed, compared with etcd
+    Failover(failover::Failover),
+    /// Whether the applied writes equal the acknowledged ones if the leader is killed under load
+    Crash(failover::Crash),
+    /// The memory, disk space, restart time and pauses of a large state. Needs wrk
+    LargeState(large_state::LargeState),
+    /// What idle groups of the example cost, and how long their nodes need to restart
+    Idle(idle::Idle),
+    /// How long writes to the example wait while a shard moves
+    Move(moves::Move),
+    /// A backup of the example's shards during writes and moves, and its restore on other nodes
+    Backup(backup::Backup),
+    /// Writes, memory and delays while clients watch a key of the example, compared with etcd. Needs wrk
+    Watch(watch::Watches),
+    /// How late a lease of the example expires if the leader is killed, compared with etcd
+    Leases(leases::Leases),
+}
+
+impl Command {
+    pub fn run(&self, rounds: Rounds) -> Result {
+        match self {
+            Command::Writes(command) => command.run(rounds),
+            Command::Json(command) => command.run(rounds),
+            Command::Tls(command) => command.run(rounds),
+            Command::Groups(command) => command.run(rounds),
+            Command::Delay(command) => command.run(rounds),
+            Command::Failover(command) => command.run(rounds),
+            Command::Crash(command) => rounds.repeat(async || command.measure().await),
+            Command::LargeState(command) => command.run(rounds),
+            Command::Idle(command) => rounds.repeat(async || command.measure()),
+            Command::Move(command) => rounds.repeat(async || command.measure().await),
+            Command::Backup(command) => rounds.repeat(async || command.measure().await),
+            Command::Watch(command) => command.run(rounds),
+            Command::Leases(command) => command.run(rounds),
+        }
+    }
+}

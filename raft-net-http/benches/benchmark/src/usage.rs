@@ -1,0 +1,42 @@
+//! Reads the resource usage of a process from Linux.
+
+use std::{fs, os::unix::fs::MetadataExt, path::Path};
+
+use crate::Result;
+
+/// The unit of CPU time in `/proc`, on all current architectures.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// Returns the number in a field of the status of a process, such as `Threads`.
+pub fn status(process: u32, field: &str) -> Result<f64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    let value = line.and_then(|line| line.split_whitespace().next());
+    Ok(value.ok_or_else(|| format!("the process {process} reports no {field}"))?.parse()?)
+}
+
+/// Returns a field such as `VmRSS`, in MiB.
+pub fn memory(process: u32, field: &str) -> Result<f64> {
+    Ok(status(process, field)? / 1024.0)
+}
+
+/// A child that has exited keeps its status until its parent waits for it, but has no memory.
+pub fn has_exited(process: u32) -> bool {
+    memory(process, "VmRSS").is_err()
+}
+
+/// Returns the sum of user and system time.
+pub fn cpu_seconds(process: u32) -> Result<f64> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
+    // The second field is the program's name in parentheses, and can contain spaces. The times are 14 and 15.
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks = fields.skip(11).take(2).map(|field| Ok(field.parse::<f64>()?)).sum::<Result<f64>>()?;
+    Ok(ticks / TICKS_PER_SECOND)
+}
+
+/// Returns the allocated MiB, as `du` does. A file that a node deletes meanwhile counts as empty.
+pub fn disk_space(path: &Path) -> f64 {
+    let bytes = fs::symlink_metadata(path).map_or(0, |file| file.blocks() * 512);
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    bytes as f64 / f64::from(1 << 20) + entries.map(|entry| disk_space(&entry.path())).sum::<f64>()
+}
