@@ -1,13 +1,12 @@
 //! The processes of a cluster, with their ports, data directories and logs.
 
 use std::{
-    env,
     ffi::OsString,
     fs::{self, File},
     io,
     net::UdpSocket,
     ops::RangeInclusive,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Command, ExitStatus, Stdio},
     thread,
     time::Duration,
@@ -37,19 +36,14 @@ pub struct Processes {
 impl Processes {
     /// Reserves a port for each node, and a directory for their files. Starts no node.
     pub fn new(nodes: usize) -> Processes {
-        Processes::new_in(&env::temp_dir(), nodes).expect("a temporary directory can be created")
-    }
-
-    /// Does the same with a directory in `parent`.
-    pub fn new_in(parent: &Path, nodes: usize) -> io::Result<Processes> {
         let (first, _port_locks) = ports::lock(nodes);
-        Ok(Processes {
+        Processes {
             running: (0..nodes).map(|_| None).collect(),
             hosts: vec!["127.0.0.1".to_owned(); nodes],
             ports: (first..).take(nodes).collect(),
             _port_locks,
-            directory: tempfile::tempdir_in(parent)?,
-        })
+            directory: tempfile::tempdir().expect("a temporary directory can be created"),
+        }
     }
 
     /// Returns the numbers of all nodes.
