@@ -1,0 +1,12 @@
+//! The map of `plain.rs` with shards. The variable `DATA_GROUPS` sets the number of groups.
+
+use raft_service::{ShardedService, tokio};
+
+use crate::plain::map::Map;
+
+#[tokio::main]
+pub async fn main() -> std::process::ExitCode {
+    let groups =
+        std::env::var("DATA_GROUPS").map_or(Ok(1), |text| text.parse()).expect("DATA_GROUPS is a number");
+    ShardedService::<Map>::builder().initial_groups(groups).start_or_exit().await.serve(|_| ()).await
+}

@@ -1,0 +1,30 @@
+//! A map on disk.
+
+use raft_service::{
+    Position,
+    store::{self, AnyTable, Store, StoreResult, StoreService, Table, Transaction, View},
+    tokio,
+};
+
+use crate::plain::map::Rows;
+
+const MAP: Table<String, String> = Table::new("map");
+
+struct Map;
+
+impl Store for Map {
+    type Command = Rows;
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = &[&MAP];
+
+    fn apply(tables: &mut Transaction, _: Position, rows: Rows) -> StoreResult<()> {
+        rows.iter().try_for_each(|(key, value)| tables.insert(MAP, key, value))
+    }
+}
+
+routes!(StoreService<Map>, |tables: &View, key| tables.get(MAP, key).expect("the database works"));
+
+#[tokio::main]
+pub async fn main() -> std::process::ExitCode {
+    serve(store::builder::<Map>().start_or_exit().await).await
+}
