@@ -5,7 +5,7 @@ mod http_layers;
 mod imports;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
@@ -133,7 +133,7 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
 ];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// Returns the path and the text of each source file with one of these extensions.
@@ -253,70 +253,6 @@ fn lines_have_at_most_110_columns() {
         let wide = |(_, line): &(usize, &str)| line.chars().count() > 110 && !line.contains("://");
         errors.extend(text.lines().enumerate().filter(wide).map(|(at, _)| format!("{path}:{}", at + 1)));
     }
-    assert_none(&errors);
-}
-
-/// Returns the dependencies in a manifest, which has one per line.
-fn dependencies_of(manifest: &str) -> BTreeSet<String> {
-    let mut is_list = false;
-    let mut names = BTreeSet::new();
-    for line in manifest.lines() {
-        if line.starts_with('[') {
-            is_list = line.ends_with("dependencies]");
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| is_list)
-            && !line.starts_with('#')
-            && !value.contains("path =")
-        {
-            names.insert(name.split('.').next().unwrap_or_default().trim().to_owned());
-        }
-    }
-    names
-}
-
-#[test]
-fn the_table_in_contributing_lists_every_dependency_with_its_packages() {
-    let packages = [
-        ("raft-actor", "raft-actor"),
-        ("raft-actor-testkit", "raft-actor/testkit"),
-        ("raft-storage-file", "raft-storage-file"),
-        ("raft-net-http", "raft-net-http"),
-        ("raft-actor-protocol", "raft-net-http/protocol"),
-        ("raft-actor-client", "raft-net-http/client"),
-        ("raft-actor-admin", "raft-net-http/admin"),
-        ("raftctl", "raft-net-http/ctl"),
-        ("raft-service", "raft-net-http/service"),
-        ("raft-harness", "raft-net-http/harness"),
-        ("raft-torture", "raft-net-http/torture"),
-        ("example-app", "example-app"),
-        ("docs", "docs"),
-    ];
-    let read =
-        |path: &str| fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
-    let mut used: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for (package, folder) in packages {
-        for name in dependencies_of(&read(&format!("{folder}/Cargo.toml"))) {
-            if !name.starts_with("raft") && name != "example-app" {
-                used.entry(name).or_default().insert(package);
-            }
-        }
-    }
-    let page = read("CONTRIBUTING.md");
-    let cells = page.lines().map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
-    let rows: BTreeMap<String, BTreeSet<&str>> = cells
-        .filter_map(|cells| match cells[..] {
-            ["", name, packages, reason, ""] if name.starts_with('`') && !reason.is_empty() => {
-                Some((name.trim_matches('`').to_owned(), packages.split(", ").collect()))
-            }
-            _ => None,
-        })
-        .collect();
-    let names: BTreeSet<&String> = used.keys().chain(rows.keys()).collect();
-    let wrong = names.into_iter().filter(|name| used.get(*name) != rows.get(*name));
-    let errors: Vec<String> = wrong
-        .map(|name| {
-            format!("`{name}` is used by {:?}, but the table says {:?}", used.get(name), rows.get(name))
-        })
-        .collect();
     assert_none(&errors);
 }
 

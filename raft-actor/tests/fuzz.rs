@@ -6,7 +6,7 @@ mod targets;
 
 use raft_harness::corpus;
 
-const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/");
+const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/");
 
 #[test]
 fn arbitrary_session_tables_cause_no_panic() {

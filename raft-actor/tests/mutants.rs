@@ -7,7 +7,7 @@ use raft_actor_testkit::mutants::Mutant;
 
 #[test]
 fn every_patch_applies() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace");
+    let root = &Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mutants = Mutant::all(root).unwrap_or_else(|error| panic!("{error}"));
     let apply = |mutant: &Mutant| mutant.apply(|file| fs::read_to_string(root.join(file)));
     let errors: Vec<String> = mutants.iter().filter_map(|mutant| apply(mutant).err()).collect();

@@ -6,7 +6,7 @@ use std::{fs, path::PathBuf};
 use raft_actor_testkit::script::{frames, run};
 
 fn directory() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scripts")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts")
 }
 
 fn list(directory: PathBuf) -> impl Iterator<Item = PathBuf> {

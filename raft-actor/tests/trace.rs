@@ -229,7 +229,7 @@ fn incomplete_lines_are_skipped_and_damaged_ones_are_reported() {
 
 /// Compares the text with a file that the book shows. With `UPDATE=1`, this writes the file instead.
 fn compare(file: &str, actual: &str) {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/trace").join(file);
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("trace").join(file);
     if std::env::var_os("UPDATE").is_some_and(|update| update == "1") {
         fs::write(&path, actual).expect("the file can be written");
     }

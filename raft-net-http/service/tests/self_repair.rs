@@ -240,5 +240,5 @@ async fn a_sharded_node_without_join_heals_a_deleted_group_0() {
     fs::remove_dir_all(data.join("group0")).unwrap();
     cluster.leader_of(GroupId(0)).await;
     cluster.restart(3);
-    until(async || cluster.node(3).map().await.is_ok()).await;
+    until(async || cluster.node(3).node().map().await.is_ok()).await;
 }
