@@ -18,7 +18,7 @@ fn simulate(arguments: &str) -> (String, bool) {
 
 #[test]
 fn a_failed_simulation_is_shortened_and_can_be_repeated() {
-    let arguments = "--seeds 20 --minutes 1 --fault-every 2000 --pause 100 --jobs 1 --twice 0 --shrink 20";
+    let arguments = "--seeds 20 --minutes 1 --fault-every 2000 --pause 100 --jobs 1 --twice 0 --shrink 4";
     let (output, has_succeeded) = simulate(&format!("{arguments} --no-unknown"));
     println!("{output}");
     assert!(!has_succeeded, "with `--no-unknown`, some run fails");

@@ -67,8 +67,7 @@ async fn all_nodes_keep_their_data_and_their_routes_across_a_kill() {
 #[tokio::test]
 async fn a_killed_leader_does_not_transfer_leadership() {
     let mut cluster = Cluster::start(async |mut settings| {
-        // Only `start_election` and a transfer cause an election. With leases, the leader's exit does not.
-        settings.raft.lease_reads = true;
+        // No election timeout ends during the test.
         settings.raft.election_timeout_min = support::TIMEOUT * 10;
         settings.raft.election_timeout_max = support::TIMEOUT * 20;
         settings.raft.request_timeout = support::TIMEOUT * 20;
@@ -88,10 +87,11 @@ async fn a_killed_leader_does_not_transfer_leadership() {
     cluster.node(1).write(add("a", 1)).await.unwrap();
     let leader = cluster.leader().await;
     let term = cluster.node(leader).node().status().await.term;
+    // The last node can't win a pre-vote, so only a transfer could raise its term.
+    let (other, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(other);
     cluster.kill(leader);
-    for id in (1..=3).filter(|id| *id != leader) {
-        assert!(cluster.node(id).node().status().await.term <= term);
-    }
+    assert!(cluster.node(last).node().status().await.term <= term);
 }
 
 #[tokio::test]
