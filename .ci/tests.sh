@@ -118,11 +118,11 @@ step_fuzzers() {
     done
 }
 
-# test_mutants PART: tests every fourth mutant.
+# test_mutants PART: tests every sixth mutant.
 test_mutants() {
     need_program ip iproute2
     local names
-    names=$(basename -s .patch raft-actor/testkit/mutants/*.patch | sed -n "$1~4p")
+    names=$(basename -s .patch raft-actor/testkit/mutants/*.patch | sed -n "$1~6p")
     CARGO_INCREMENTAL=1 cargo run --quiet --locked -p raft-actor-testkit --bin mutants -- $names
 }
 
@@ -130,3 +130,5 @@ step_mutants_1() { test_mutants 1; }
 step_mutants_2() { test_mutants 2; }
 step_mutants_3() { test_mutants 3; }
 step_mutants_4() { test_mutants 4; }
+step_mutants_5() { test_mutants 5; }
+step_mutants_6() { test_mutants 6; }
