@@ -68,7 +68,14 @@ pub(super) async fn recover(
         let synced;
         (state_machine, synced) = call(runtime, state_machine, |it| it.sync()).await?;
         synced.map_err(StartError::Load)?;
-        adopt(snapshots, &contained).await?;
+        adopt(snapshots, &contained).await.map_err(|error| match error {
+            StorageError::Refused(reason) if self_repair && newest.is_none() => {
+                StorageError::Waiting(format!(
+                    "this node has no snapshot; mount the volume of its snapshots; if it is mounted, {reason}"
+                ))
+            }
+            error => error,
+        })?;
         newest = Some(contained.clone());
     }
     check(&state, newest.as_ref(), is_durable || is_witness).map_err(|error| {

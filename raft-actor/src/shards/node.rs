@@ -379,7 +379,7 @@ impl Parts {
     }
 
     async fn start_tasks(self, application: &'static dyn Application) -> Result<Arc<Router>, StartError> {
-        let Parts { groups, storage, config, initial_groups, shards, mut joins, backup } = self;
+        let Parts { groups, storage, config, initial_groups, shards, joins, backup } = self;
         if config.self_repair {
             storage.protect_replicas(&[]);
         }
@@ -387,8 +387,6 @@ impl Parts {
         let mut builder = match open().await {
             Err(error @ StorageError::Waiting(_)) if config.self_repair => {
                 repair(&groups, storage.clone(), groups.survey(&config), MAP_GROUP, error.into()).await?;
-                // A leader has responded, so the new replica must not form a cluster.
-                joins = true;
                 open().await
             }
             opened => opened,

@@ -338,8 +338,10 @@ impl GroupStorage for SharedGroupStorage {
 
     fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
         if self.is_orphan(group)? {
-            // The new replica heals like a lost disk.
-            return self.open_member(group).map(drop);
+            // The new replica heals like a lost disk. Its fence keeps it from forming a cluster.
+            let _log = self.open_member(group)?;
+            let Some(member) = Member::read(&*self.disk(), &self.layout.log(group))? else { return Ok(()) };
+            return self.shared_log()?.0.link().with(move |shared| shared.empty_group(&member));
         }
         let Some(LostSnapshot { member, damaged, gap }) = self.lost_snapshot(group)? else {
             return Ok(());

@@ -120,6 +120,12 @@ fn a_node_without_group_0_asks_the_members_in_the_files_of_its_other_groups() {
             cluster.delete_group(3, 0);
             cluster.members = vec![3];
             cluster.start(&[3]).await;
+            // The node restarts before a leader has reached it, and must not form a cluster of its own.
+            cluster.isolate(3);
+            cluster.start(&[3]).await;
+            cluster.sleep(5).await;
+            assert_eq!(cluster.replicas(3)[&GroupId(0)].status().await.leader, None);
+            cluster.network.heal();
             cluster.assert_heals().await;
         });
     }

@@ -160,7 +160,12 @@ fn finding(
     if groups.iter().all(|id| advice::heals_by_itself(cause, node, &health.groups[id], status(id))) {
         // With the name of its cause, `raftctl shard rebuild` of an earlier release would interfere.
         let problem: &str = if cause == Cause::LostData { "has lost its data" } else { phrases(cause).0 };
-        let message = format!("Node {node} {problem}. This heals by itself. Keep the other nodes running.");
+        let mut message =
+            format!("Node {node} {problem}. This heals by itself. Keep the other nodes running.");
+        if cause == Cause::LostData {
+            // A successor stops asking to join while its predecessor responds.
+            message += " If it has started while its old machine was running, restart it.";
+        }
         return Finding::new("self_repair", vec![node], &message);
     }
     let affected = || health.groups.values().filter(|it| it.problems.contains_key(&node));

@@ -1,16 +1,19 @@
 //! Stores in a cluster of three.
 
-use std::{fs, process};
+use std::{
+    fs,
+    process::{self, ExitCode},
+};
 
 use raft_service::{
-    ClientConfig, ClusterTime,
+    ClientConfig, ClusterTime, cannot_start,
     raft_actor::{Client, Consistency, NodeId},
     raft_actor_client,
     store::{StoreMachine, StoreService},
     testing::Cluster,
 };
 
-use super::{Command, DATABASE, Shop, add, compact, count, serve, until};
+use super::{Command, DATABASE, Shop, add, compact, count, serve, start, until};
 use crate::{
     self_repair::damaged,
     support::{TIMEOUT, settings},
@@ -145,12 +148,17 @@ async fn delete_installed_snapshot(has_old_log: bool) {
     };
     tokio::time::timeout(TIMEOUT, is_compacted).await.unwrap();
 
-    let data = cluster.node(follower).settings().data.clone();
+    let own = cluster.node(follower).settings().clone();
+    let data = own.data.clone();
     cluster.kill(follower);
     if has_old_log {
         fs::remove_dir_all(data.join("raft"))
             .and_then(|()| fs::rename(old.path().join("raft"), data.join("raft")))
             .unwrap();
+        let (snapshots, volume) = (data.join("snapshots"), data.join("volume"));
+        fs::rename(&snapshots, &volume).unwrap();
+        assert_eq!(cannot_start(start::<Shop>(own).await.unwrap_err()), ExitCode::from(75));
+        fs::rename(volume, snapshots).unwrap();
     }
     let files = fs::read_dir(data.join("snapshots")).unwrap().map(|it| it.unwrap().path());
     let snapshots = Vec::from_iter(files.filter(|it| it.extension().is_some_and(|it| it == "snap")));
