@@ -17,7 +17,7 @@ in_pool() {
     # With `--package`, the dependencies would get other features, and cargo would build them again.
     GIT_DIR=$scratch/none cargo nextest run --workspace --locked "${slow_targets[@]}" \
         --config-file .ci/nextest.toml --config "target.'cfg(unix)'.runner = '$PWD/.ci/sudo-if-needed'" \
-        --run-ignored all --test-threads $((3 * $(nproc))) --filterset "$1" 2>&1 | tee "$scratch/pool.log"
+        --color never --run-ignored all --test-threads $((3 * $(nproc))) --filterset "$1" 2>&1 | tee "$scratch/pool.log"
 }
 
 # files_with_tests PATHSPECS...

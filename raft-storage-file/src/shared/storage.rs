@@ -14,7 +14,7 @@ use raft_actor::{
     entry::LogState,
     runtime::SharedRuntime,
     storage::{GroupDamage, GroupStorage, LogStorage, StorageError, Storages},
-    types::GroupId,
+    types::{GroupId, HardState},
 };
 
 use super::{
@@ -167,7 +167,7 @@ impl SharedGroupStorage {
                 format!("the shared log has data of group {group}, but {} has no META", folder.display());
             return Err(StorageError::Waiting(problem));
         }
-        Ok(Box::new(self.open_member(group)?))
+        Ok(Box::new(self.open_member(group, HardState::default())?))
     }
 
     /// Returns whether a protected replica has records, but no META.
@@ -225,7 +225,8 @@ impl SharedGroupStorage {
         LostSnapshot::find(&*self.disk(), member, state?.purged().index)
     }
 
-    fn open_member(&self, group: GroupId) -> Result<GroupLog, StorageError> {
+    /// A new replica starts with the hard state `first`.
+    fn open_member(&self, group: GroupId, first: HardState) -> Result<GroupLog, StorageError> {
         // The lock of the shared log also covers the files of its groups.
         let (log, scrub): (Arc<SharedLog>, Arc<Scrub>) = self.shared_log()?;
         let (disk, layout): (Arc<dyn Disk>, Layout) = (self.disk(), Layout::of(&self.layout.log(group)));
@@ -255,7 +256,8 @@ impl SharedGroupStorage {
             }
         };
         let claimed: Member = member.clone();
-        let state: LogState = log.link().with(move |shared| shared.claim(&claimed, is_new))??;
+        let state: LogState =
+            log.link().with(move |shared| shared.claim(&claimed, is_new.then_some(first)))??;
         // `raft-storage recover` can have ended the retirement that META notes.
         let meta: Meta = Meta { is_mixed: state.hard_state.is_retired(), ..member.meta };
         let opened: GroupLog = GroupLog::new((log, scrub), disk.clone(), member.clone(), state);
@@ -277,7 +279,7 @@ impl SharedStore {
     fn claim(
         &mut self,
         member: &Member,
-        is_new: bool,
+        new: Option<HardState>,
     ) -> Result<Result<LogState, StorageError>, StorageError> {
         let group: GroupId = member.key.group;
         if self.is_open(group) {
@@ -286,8 +288,9 @@ impl SharedStore {
                 "the directory {folder} is in use by this process; stop group {group} first"
             ))));
         }
-        if is_new {
-            self.append_as(&[Record::without_entries(member.key, State::default())], false)?;
+        if let Some(hard_state) = new {
+            let state = State { hard_state, ..State::default() };
+            self.append_as(&[Record::without_entries(member.key, state)], false)?;
         }
         Ok(self.log_state(member).inspect(|_| {
             self.open.insert(member.key);
@@ -339,9 +342,8 @@ impl GroupStorage for SharedGroupStorage {
     fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
         if self.is_orphan(group)? {
             // The new replica heals like a lost disk. Its fence keeps it from forming a cluster.
-            let _log = self.open_member(group)?;
-            let Some(member) = Member::read(&*self.disk(), &self.layout.log(group))? else { return Ok(()) };
-            return self.shared_log()?.0.link().with(move |shared| shared.empty_group(&member));
+            let fenced = HardState::default().fenced().expect("term 0 has a successor");
+            return self.open_member(group, fenced).map(drop);
         }
         let Some(LostSnapshot { member, damaged, gap }) = self.lost_snapshot(group)? else {
             return Ok(());
