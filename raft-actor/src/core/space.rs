@@ -142,12 +142,12 @@ impl Raft {
             || (self.space.has_refused_snapshot && self.snapshots.failures > 0)
     }
 
-    /// The pause after this failure is long, so more free space must end it.
+    /// The pause after this failure is long, so more free space must end it. The first report causes another
+    /// attempt, because the space may have returned since the failure.
     pub(super) fn optional_snapshot_failed(&mut self) {
         if !std::mem::replace(&mut self.space.has_failed_optional, true) {
             self.space.failed_with = 0;
         }
-        self.space.has_just_failed = true;
         self.full_snapshot_failed();
     }
 

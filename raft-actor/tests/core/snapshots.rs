@@ -96,3 +96,23 @@ fn a_node_that_cannot_take_snapshots_retries_after_snapshot_entries() {
     }
     assert_eq!(asked, [5, 10, 15]);
 }
+
+#[test]
+fn a_failed_snapshot_is_retried_if_the_space_has_returned_before_the_next_report() {
+    let mut config = Config::default();
+    config.snapshot_entries = 1;
+    let mut cores = start(&voters(1), &config);
+    elect(&mut cores, ONE);
+    hold(cores.input(ONE, Input::Propose { commands: vec!["x".into()] }));
+    hold(cores.settle());
+    hold(cores.input(ONE, Input::FullSnapshotFailed));
+    for (report, retries) in
+        [(None, false), (Some(Input::FreeSpace { free_bytes: 1 << 40, log_bytes: 0 }), true)]
+    {
+        cores.events.clear();
+        hold(cores.inputs(ONE, Vec::from_iter(report)));
+        hold(cores.pass(std::time::Duration::from_secs(3)));
+        hold(cores.input(ONE, Input::SnapshotDamaged));
+        assert_eq!(effects(&mut cores, ONE).contains(&Effect::TakeSnapshot), retries);
+    }
+}
