@@ -200,7 +200,12 @@ impl Torture {
         self.wait("health: the recovery", |it| {
             (1..=nodes).try_for_each(|node| match it.cluster.health(node)? {
                 health if health.is_healthy && health.failures_tolerated >= Some(1) => Ok(()),
-                health => Err(format!("node {node} reports {health:?}").into()),
+                health => {
+                    if let Some(problem) = health.problems.iter().find(|it| it.name == "diverged") {
+                        it.load.ledger().fail(format!("replicas: {}", problem.message));
+                    }
+                    Err(format!("node {node} reports {health:?}").into())
+                }
             })
         })?;
         for (node, key) in (1..=nodes).flat_map(|node| KEYS.map(|key| (node, key))) {
