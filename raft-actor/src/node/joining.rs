@@ -110,7 +110,10 @@ fn log(Status { id: node, addresses, .. }: &Status, admission: &Admission) {
         }
         Admission::Never(cause) => {
             let cause = printable(cause);
-            tracing::error!(target: LOG_TARGET, %node, "this node stops asking to join until its next start: {cause}");
+            tracing::error!(
+                target: LOG_TARGET,
+                %node, "this node stops asking to join until its next start: {cause}"
+            );
         }
     }
 }
