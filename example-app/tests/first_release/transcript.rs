@@ -10,14 +10,14 @@ use std::{
     process::{Command, Stdio},
 };
 
-use raft_harness::process::Process;
+use raft_harness::{ports, process::Process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{REFERENCE, TIMEOUT};
 use crate::{
     PROGRAM,
-    harness::{Cluster, agent, wait_until},
+    harness::{agent, wait_until},
 };
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/first_release/transcript.txt");
@@ -45,7 +45,7 @@ fn the_output_equals_that_of_the_first_release() {
 fn replay(program: OsString, transcript: &str) -> String {
     // The other members never respond, so node 1 stays the leader.
     let peers = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let mut addresses = vec![Cluster::new(PROGRAM, 1).address(1)];
+    let mut addresses = vec![ports::reserve().to_string()];
     addresses.extend(peers.iter().map(|peer| peer.local_addr().unwrap().to_string()));
     let names = || ["NODE", "PEER_A", "PEER_B", "PEER_C"].into_iter().zip(&addresses);
     let (directory, address) = (tempfile::tempdir().unwrap(), addresses[0].clone());

@@ -2,6 +2,7 @@
 
 use std::{
     net::{SocketAddr, UdpSocket},
+    process,
     sync::atomic::{AtomicUsize, Ordering},
 };
 
@@ -15,11 +16,13 @@ const COUNT: usize = 22_000;
 ///
 /// A lock is a UDP socket with the same port. It keeps out the tests of all threads and processes.
 pub(crate) fn lock(count: usize) -> (u16, Vec<UdpSocket>) {
-    // Each search continues the last one, so a late request to a stopped node reaches no other test.
+    // Each process starts elsewhere, and each search continues the last one. So a late request to a stopped
+    // node reaches no other test.
     static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let start = process::id() as usize % COUNT * 97;
     let lock = |address| UdpSocket::bind(address).ok().filter(|_| is_free(address));
     let attempt = |_| {
-        let first = (FIRST + NEXT.fetch_add(count, Ordering::Relaxed) % COUNT) as u16;
+        let first = (FIRST + (start + NEXT.fetch_add(count, Ordering::Relaxed)) % COUNT) as u16;
         Some((first, (first..).take(count).map(loopback).map(lock).collect::<Option<_>>()?))
     };
     (0..COUNT).find_map(attempt).expect("cannot bind enough loopback ports from 10000 to 31999")
