@@ -1,8 +1,9 @@
-# The steps that run tests. Together, `tests` and `slow_tests` run all but the upgrades from older releases.
+# The steps that run tests. Together, `tests` and `slow_tests` run all but those of two release steps.
 
 # What the README's command omits.
 slow_targets=(--test slow --test docs --bin template)
 older_upgrades='test(long::upgrade::older_releases::)'
+shrinking='test(long::simulate::)'
 
 # Like `cargo test`, but fails if the arguments select no test.
 cargo_test() {
@@ -73,7 +74,11 @@ step_slow_tests() {
     need_etcd_clients
     need_rclone
     need_releases "$baseline"
-    with_releases in_pool "not $older_upgrades"
+    with_releases in_pool "not ($older_upgrades or $shrinking)"
+}
+
+step_shrinking() {
+    in_pool "$shrinking"
 }
 
 step_counts() {
