@@ -42,6 +42,19 @@ impl Raft {
         self
     }
 
+    /// Continues a join that a restart has interrupted. The only initial member can have received a log that
+    /// looks like its own first one. But a node that is alone gets a later term only by voting for itself.
+    pub(crate) fn resuming_join(mut self) -> Raft {
+        let (last_term, members) = (self.log.last().term, self.membership());
+        let is_alone = members.incarnation(self.id) == 0 && members.has_quorum(|node| node == self.id);
+        let has_followed = self.term() > last_term && self.voted_for() != Some(self.id);
+        // Yielding and repairing also raise the term, but their fence holds.
+        let may_campaign = self.fence().is_none_or(|fence| fence < last_term);
+        self.identity.is_joining |=
+            self.identity.incarnation != 0 && is_alone && has_followed && may_campaign;
+        self
+    }
+
     /// Returns whether this node is an initial member, and the members have never changed.
     fn is_initial(&self) -> bool {
         self.identity.guards_bootstrap && !self.membership().is_changed() && self.is_recorded()

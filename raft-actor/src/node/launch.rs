@@ -145,7 +145,7 @@ impl Parts {
         if snapshots.is_some() {
             raft = raft.with_snapshots(snapshot);
         }
-        raft = raft.with_version(state_machine.version()).with_database(is_durable);
+        raft = raft.resuming_join().with_version(state_machine.version()).with_database(is_durable);
         raft = raft.with_cluster_version(self.cluster_version);
         if has_lost_state {
             raft = raft.with_lost_state();

@@ -1,11 +1,16 @@
 //! With `self_repair`, an empty node with evidence of its cluster asks to join, although `join` is off.
 
+use std::time::Duration;
+
 use raft_actor::{
     GroupId, NodeId,
     node::joining::{Admission, admit},
 };
 
-use super::site::{MACHINES, Site, plain, plain_and_sharded};
+use super::{
+    machine::Process,
+    site::{MACHINES, Site, plain, plain_and_sharded},
+};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const MAIN: GroupId = GroupId(0);
@@ -76,4 +81,47 @@ fn a_witness_is_admitted_only_in_the_place_of_a_witness() {
         }
         assert_eq!(ask(5).await, Some(Admission::Member));
     });
+}
+
+#[test]
+fn a_wiped_founder_with_the_start_of_the_log_accepts_its_leader_and_never_leads_alone() {
+    for restarts in [false, true] {
+        plain(&[1], async |site| {
+            // The first snapshot has only node 1, and no disk is recorded in it.
+            site.reset(&[1], &[1], Some(&site.back_up(1).await));
+            site.start(&[1]).await;
+            site.assert_serve(&[1]).await;
+            site.machine(1).restore = None;
+            site.add(2).await;
+            site.add(3).await;
+            site.let_nodes_ask().await;
+            site.unmount(&[1]);
+            site.assert_serve(&[2, 3]).await;
+            site.machine(1).join = true;
+            site.network.delay(Duration::from_millis(10)..=Duration::from_millis(10));
+            site.start(&[1]).await;
+            let log = site.machine(1).directory(MAIN).0;
+            while log.state().last().index.0 == 0 {
+                site.sleep(1).await;
+            }
+            if restarts {
+                site.stop(&ALL);
+                site.machine(1).join = false;
+                site.start(&[1]).await;
+                site.sleep(4000).await;
+                assert!(!site.write(1, 0).await);
+                site.start(&[2, 3]).await;
+            } else {
+                let accepts_leader = async |process| {
+                    let Process::Plain(node) = process else { unreachable!() };
+                    let status = node.status().await;
+                    assert_eq!(status.membership.nodes().count(), 1);
+                    node.accepts_peer(status.leader.unwrap())
+                };
+                assert_eq!(site.call(1, accepts_leader).await, Some(true));
+            }
+            site.await_health().await;
+            site.assert_serve(&ALL).await;
+        });
+    }
 }

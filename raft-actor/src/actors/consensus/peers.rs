@@ -254,8 +254,9 @@ impl Peers {
         // The members in a repaired log can be older than the leader.
         let needs_strangers: bool =
             raft.is_main_group() && (raft.may_be_second_cluster() || raft.fence().is_some());
-        self.expected.lock().nodes =
-            (has_leader && !needs_strangers).then(|| raft.peers().keys().copied().collect());
+        // A node that catches up can have members from before the leader was added.
+        let nodes = || raft.peers().keys().copied().chain(raft.leader()).collect();
+        self.expected.lock().nodes = (has_leader && !needs_strangers).then(nodes);
     }
 }
 
