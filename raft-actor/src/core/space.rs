@@ -27,6 +27,9 @@ const ALLOCATION_BYTES_MAX: u64 = 128 << 20;
 /// How long a snapshot that did not fit waits after the free space has grown.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// That pause doubles this often, because the attempts of other groups also take space and free it again.
+const RETRY_DOUBLINGS_MAX: u32 = 6;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Space {
     log_full_since: Option<Time>,
@@ -39,9 +42,11 @@ pub(super) struct Space {
     has_refused_snapshot: bool,
     /// Whether the last snapshot for a peer, or to replace damaged data, has failed.
     pub(super) has_failed_optional: bool,
-    /// The most free space with which a snapshot has failed, and whether the next report still counts.
+    /// The most free space since it was last short, and whether the next report still counts as a failure.
     failed_with: u64,
     has_just_failed: bool,
+    /// How often more space has shortened the backoff.
+    early_retries: u32,
     /// Whether the state machine stores its state itself, so that its snapshots are nearly empty.
     has_database: bool,
 }
@@ -146,7 +151,7 @@ impl Raft {
     /// attempt, because the space may have returned since the failure.
     pub(super) fn optional_snapshot_failed(&mut self) {
         if !std::mem::replace(&mut self.space.has_failed_optional, true) {
-            self.space.failed_with = 0;
+            (self.space.failed_with, self.space.early_retries) = (0, 0);
         }
         self.full_snapshot_failed();
     }
@@ -154,20 +159,23 @@ impl Raft {
     /// Called before a failure for lack of space is recorded.
     pub(super) fn snapshot_did_not_fit(&mut self) {
         if !self.awaits_space() {
-            self.space.failed_with = 0;
+            (self.space.failed_with, self.space.early_retries) = (0, 0);
         }
         self.space.has_just_failed = true;
     }
 
-    /// Shortens the backoff if there is clearly more space than in all failed attempts. The last report is
-    /// no measure, because each attempt takes all space and frees it again.
+    /// Shortens the backoff if there is clearly more space than in the failed attempts. Space that has come
+    /// and gone does not count, because no attempt may have had it.
     fn retry_if_grown(&mut self) {
         let Space { free_bytes, failed_with, .. } = self.space;
         if std::mem::take(&mut self.space.has_just_failed) {
             self.space.failed_with = failed_with.max(free_bytes);
+        } else if free_bytes < failed_with / 2 {
+            self.space.failed_with = free_bytes;
         } else if free_bytes > failed_with.saturating_add(failed_with / 4) {
             self.space.failed_with = free_bytes;
-            let soon = self.now.after(RETRY_AFTER);
+            let soon = self.now.after(RETRY_AFTER * (1 << self.space.early_retries));
+            self.space.early_retries = RETRY_DOUBLINGS_MAX.min(self.space.early_retries + 1);
             self.snapshots.full_refused_until = self.snapshots.full_refused_until.min(soon);
             self.snapshots.refused_until = self.snapshots.refused_until.min(soon);
         }

@@ -116,3 +116,21 @@ fn a_failed_snapshot_is_retried_if_the_space_has_returned_before_the_next_report
         assert_eq!(effects(&mut cores, ONE).contains(&Effect::TakeSnapshot), retries);
     }
 }
+
+#[test]
+fn a_failed_snapshot_is_retried_if_the_space_returns_a_second_time() {
+    let mut config = Config::default();
+    config.snapshot_entries = 1;
+    let mut cores = start(&voters(1), &config);
+    elect(&mut cores, ONE);
+    hold(cores.input(ONE, Input::Propose { commands: vec!["x".into()] }));
+    hold(cores.settle());
+    for free in [[1 << 40, 1 << 40], [1 << 20, 1 << 40]] {
+        hold(cores.input(ONE, Input::FullSnapshotFailed));
+        hold(cores.inputs(ONE, free.map(|free_bytes| Input::FreeSpace { free_bytes, log_bytes: 0 }).into()));
+        cores.events.clear();
+        hold(cores.pass(std::time::Duration::from_secs(90)));
+        hold(cores.input(ONE, Input::SnapshotDamaged));
+        assert!(effects(&mut cores, ONE).contains(&Effect::TakeSnapshot), "{free:?}");
+    }
+}
