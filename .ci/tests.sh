@@ -103,7 +103,8 @@ step_torture() {
     cargo test --workspace --locked --test slow --no-run
     local runner=env run
     [ "$EUID" -eq 0 ] || runner=sudo
-    for run in plain:1 cloned:2 stored:3 sharded:5; do
+    # An even seed has the default settings. The short tortures cover the other case of each form.
+    for run in plain:2 cloned:1 stored:2 sharded:4; do
         $runner "$CARGO_TARGET_DIR/debug/torture" "${run%:*}" --seed "${run#*:}" --seconds 600
     done
 }

@@ -71,7 +71,7 @@ async fn start(cluster: ClusterId, guard: RequestGuard) -> (Node<Sessions<Words>
         .await
         .unwrap();
     let api = Api::new(&node, &Endpoint::new(cluster, TWO, node.inbox())).with_guard(guard);
-    (node, Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes()))
+    (node, Server::start_at(crate::ports::reserve(), api.routes()))
 }
 
 async fn words(node: &Node<Sessions<Words>>) -> Vec<String> {
@@ -115,7 +115,7 @@ async fn a_follower_tells_a_client_why_its_command_cannot_be_decoded() {
     let builder = Node::builder(TWO, Sessions::new(Words::default())).join().storage(MemoryLog::new());
     let node = builder.transport(HttpTransport::new(CLUSTER, TWO)).start().await.unwrap();
     let api = Api::new(&node, &Endpoint::new(CLUSTER, TWO, node.inbox()));
-    let server = Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes());
+    let server = Server::start_at(crate::ports::reserve(), api.routes());
     let answer = post(&server, "write", JSON, r#"{"Note":{}}"#);
     let (status, body) = parts(&answer);
     assert_eq!(status, "400");
@@ -156,7 +156,7 @@ async fn a_request_reaches_the_group_that_it_names() {
         nodes.push(node.start().await.unwrap());
     }
     let api = Api::for_groups(nodes.clone(), &Endpoint::new(CLUSTER, TWO, groups.inbox()));
-    let server = Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes());
+    let server = Server::start_at(crate::ports::reserve(), api.routes());
     for (group, word) in [(3, "three"), (4, "four")] {
         let options = ConnectOptions::default().with_group(GroupId(group));
         let client: Client<Words> = connect([server.address()], options).await.unwrap();
@@ -172,7 +172,7 @@ async fn a_request_reaches_the_group_that_it_names() {
 
     // The request may be meant for a group on other nodes.
     let api = Api::for_groups([nodes[0].clone()], &Endpoint::new(CLUSTER, TWO, groups.inbox()));
-    let server = Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes());
+    let server = Server::start_at(crate::ports::reserve(), api.routes());
     assert_eq!(parts(&post(&server, "write", JSON, add)).0, "400");
     groups.shutdown().await;
 }
@@ -182,7 +182,7 @@ async fn the_routes_follow_groups_that_start_restart_and_stop() {
     let http = HttpTransport::new(CLUSTER, TWO);
     let groups = Groups::new(TWO, [(TWO, "127.0.0.1:1")], http, TokioRuntime::current());
     let api = Api::<Words>::for_all_groups(&groups, &Endpoint::new(CLUSTER, TWO, groups.inbox()));
-    let server = Server::start_at("127.0.0.1:0".parse().unwrap(), api.routes());
+    let server = Server::start_at(crate::ports::reserve(), api.routes());
     let expect = |header: &str, status: &str, text: &str| {
         let answer = post(&server, "write", &format!("{JSON}{header}"), r#"{"Add":"word"}"#);
         assert!(parts(&answer).0 == status && parts(&answer).1.contains(text), "{answer}");

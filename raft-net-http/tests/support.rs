@@ -46,7 +46,7 @@ impl Server {
     }
 
     pub(crate) fn start(endpoint: &Endpoint) -> Server {
-        Server::start_at("127.0.0.1:0".parse().unwrap(), endpoint.routes())
+        Server::start_at(crate::ports::reserve(), endpoint.routes())
     }
 
     pub(crate) fn start_at(

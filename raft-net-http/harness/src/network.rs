@@ -20,11 +20,15 @@ impl Network {
     /// Returns a message that names the operation that this machine does not allow.
     pub fn new(nodes: usize) -> Result<Network, String> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        // Two networks on one machine rarely get the same number, even in different processes.
-        let number = (std::process::id() * 8 + NEXT.fetch_add(1, Ordering::Relaxed)) % 16_384;
-        let network = Network { number, nodes };
+        // The bridge reserves the number. Only its owner may exist, because a drop removes the network.
+        let network = loop {
+            let number = (std::process::id() * 8 + NEXT.fetch_add(1, Ordering::Relaxed)) % 16_384;
+            match ip(&format!("link add {} type bridge", name(number, 0))) {
+                Err(error) if error.contains("File exists") => {}
+                added => break added.map(|()| Network { number, nodes })?,
+            }
+        };
         let bridge = network.name(0);
-        ip(&format!("link add {bridge} type bridge"))?;
         ip(&format!("addr add {}/24 dev {bridge}", network.host(0)))?;
         ip(&format!("link set {bridge} up"))?;
         for node in 1..=nodes {
@@ -63,8 +67,12 @@ impl Network {
 
     /// Returns the name of a node's namespace and of its network interface. Node 0 is the bridge.
     fn name(&self, node: usize) -> String {
-        format!("raft{}n{node}", self.number)
+        name(self.number, node)
     }
+}
+
+fn name(network: u32, node: usize) -> String {
+    format!("raft{network}n{node}")
 }
 
 impl Drop for Network {

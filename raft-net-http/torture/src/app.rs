@@ -22,7 +22,7 @@ use self::stored::Stored;
 pub const FORM_VARIABLE: &str = "TEST_APP_FORM";
 pub(crate) const WEBHOOK_VARIABLE: &str = "TEST_APP_WEBHOOK";
 
-pub(crate) const SHARDS: u32 = 4;
+const SHARDS: u32 = 4;
 pub(crate) const DATA_GROUPS: u32 = 2;
 
 const REMIND_AFTER: Duration = Duration::from_millis(500);

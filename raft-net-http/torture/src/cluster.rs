@@ -65,6 +65,7 @@ impl Cluster {
         let mut command = Command::new("env");
         command.args(self.network.iter().flat_map(|it| it.inside(node))).args(wrapper).arg(&self.program);
         command.env(FORM_VARIABLE, format!("{:?}", self.form)).env(WEBHOOK_VARIABLE, &self.webhook);
+        command.env("RAFT_EXIT_WITH_PARENT", "true").env("RAFT_HTTP_WORKERS", "auto");
         command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);
         command.args(["--members", &self.processes.members(VOTERS), "--data"]).arg(self.processes.data(node));
         // Only this machine reaches the namespaces, but their addresses are not loopback.
@@ -83,11 +84,11 @@ impl Cluster {
         self.processes.running(node).inspect(|process| process.signal(signal));
     }
 
-    /// Restarts the nodes that have exited. Fails after a crash, and if the unit would leave a node down.
+    /// Restarts the nodes that have exited. Fails unless a node was killed, or has asked for a restart.
     pub(crate) fn supervise(&mut self) -> Result {
         for (node, earliest) in self.supervised.clone() {
             if let Some(status) = self.processes.take_exit(node) {
-                if !matches!(status.code(), Some(0 | 75)) && status.signal() != Some(SIGKILL) {
+                if status.code() != Some(75) && status.signal() != Some(SIGKILL) {
                     return Err(format!("supervisor: node {node} has ended with {status}").into());
                 }
                 self.supervised.insert(node, Instant::now() + RESTART_AFTER);

@@ -14,12 +14,12 @@ use raft_harness::{
     network::Network,
     strace::{can_trace, strace},
 };
-use raft_service::raft_actor::{GroupId, NodeId, ShardId, shards::MapChange};
+use raft_service::raft_actor::{GroupId, NodeId, shards::MapChange};
 use serde_json::json;
 
 use crate::{
     Result,
-    app::{Command, DATA_GROUPS, Form, SHARDS},
+    app::{Command, DATA_GROUPS, Form},
     cluster::{NODES, VOTERS},
     load::random_key,
     torture::{Torture, VOTER_TIMEOUT},
@@ -70,6 +70,11 @@ impl Fault {
         [Fault::Partition, Fault::OneWayPartition, Fault::PartialPartition].contains(&self)
     }
 
+    pub(crate) fn needs_writes(self) -> bool {
+        use Fault::{Fill, FlushFails, KillAtFlush, KillAtRename, KillAtWrite, NoSpace};
+        [Fill, NoSpace, FlushFails, KillAtWrite, KillAtFlush, KillAtRename].contains(&self)
+    }
+
     /// The store needs an operator after a full or damaged disk.
     pub(crate) fn applies_to(self, form: Form) -> bool {
         form != Form::Stored || ![Fault::Damage, Fault::Fill, Fault::NoSpace].contains(&self)
@@ -80,14 +85,8 @@ impl Torture {
     /// Returns when the cause of the fault has ended.
     pub(crate) fn cause(&mut self, fault: Fault, node: usize) -> Result {
         if self.cluster.form == Form::Sharded {
-            let (shard, to) = (ShardId(self.random.u32(..SHARDS)), GroupId(self.random.u32(1..=DATA_GROUPS)));
-            let change = MapChange::Move { shard, to };
-            self.wait("availability: a move", |it| {
-                Ok(it.cluster.operator(node).change_shard_map(&change)?)
-            })?;
+            self.wait("availability: a move", |it| it.move_shard(node))?;
         }
-        // The spare of a sharded cluster writes nothing under load.
-        let writer = if self.cluster.form == Form::Sharded { node.min(VOTERS) } else { node };
         let nth = self.random.u32(1..30);
         match fault {
             Fault::Kill => self.kill([node]),
@@ -107,16 +106,23 @@ impl Torture {
                 self.kill(1..=NODES)
             }
             Fault::Damage => self.damage(node),
-            Fault::Fill => self.fill(writer),
-            Fault::NoSpace => self.fail_all_writes(writer, 10 + nth),
-            Fault::FlushFails => self.fail_flush(writer, nth),
-            Fault::KillAtWrite => self.end_at(writer, &format!("pwrite64:signal=KILL:when={nth}"), None),
-            Fault::KillAtFlush => {
-                self.end_at(writer, &format!("fdatasync,fsync:signal=KILL:when={nth}"), None)
-            }
+            Fault::Fill => self.fill(node),
+            Fault::NoSpace => self.fail_all_writes(node, 10 + nth),
+            Fault::FlushFails => self.fail_flush(node, nth),
+            Fault::KillAtWrite => self.end_at(node, &format!("pwrite64:signal=KILL:when={nth}"), None),
+            Fault::KillAtFlush => self.end_at(node, &format!("fdatasync,fsync:signal=KILL:when={nth}"), None),
             // strace counts per thread, and a snapshot has a thread of its own.
-            Fault::KillAtRename => self.end_at(writer, "/^rename:signal=KILL:when=1", None),
+            Fault::KillAtRename => self.end_at(node, "/^rename:signal=KILL:when=1", None),
         }
+    }
+
+    /// Moves a shard that has data to the next group.
+    fn move_shard(&self, node: usize) -> Result {
+        let operator = self.cluster.operator(node);
+        let shard = operator.shard_of(&json!(Command::Increment { key: random_key().to_owned() }))?;
+        let (_, placement) = operator.shard_map()?.placements().find(|it| it.0 == shard).ok_or("no map")?;
+        let to = GroupId(placement.moving_to.unwrap_or(placement.group).0 % DATA_GROUPS + 1);
+        Ok(operator.change_shard_map(&MapChange::Move { shard, to })?)
     }
 
     fn kill(&mut self, nodes: impl IntoIterator<Item = usize>) -> Result {

@@ -11,7 +11,7 @@ mod torture;
 
 pub use self::{
     faults::Fault,
-    torture::{Plan, run},
+    torture::{Plan, interrupt, run},
 };
 
 /// An error describes a failed check, or what the machine lacks.

@@ -3,7 +3,10 @@
 use std::{
     fs,
     path::Path,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -46,10 +49,23 @@ pub struct Plan {
     pub seed: u64,
 }
 
+impl Plan {
+    fn has_frequent_housekeeping(&self) -> bool {
+        self.seed % 2 == 1
+    }
+}
+
 pub(crate) struct Torture {
     pub(crate) cluster: Cluster,
     pub(crate) random: fastrand::Rng,
     load: Arc<Load>,
+}
+
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// Ends all runs of this process with an error.
+pub fn interrupt() {
+    IS_INTERRUPTED.store(true, Ordering::Relaxed);
 }
 
 /// Prints each fault, and a summary. An error begins with the name of the check.
@@ -57,6 +73,9 @@ pub fn run(program: &Path, plan: &Plan) -> Result {
     let mut faults = plan.faults.clone();
     if faults.is_empty() {
         faults.extend(Fault::value_variants().iter().filter(|it| it.applies_to(plan.form)));
+    }
+    if let Some(fault) = faults.iter().find(|it| !it.applies_to(plan.form)) {
+        return Err(format!("the form {:?} does not support the fault {fault:?}", plan.form).into());
     }
     let network = faults.iter().any(|it| it.is_partition()).then(|| Network::new(NODES)).transpose()?;
     let host = network.as_ref().map_or("127.0.0.1".to_owned(), |it| it.host(0));
@@ -68,7 +87,7 @@ pub fn run(program: &Path, plan: &Plan) -> Result {
     let mut torture = Torture { cluster, random: fastrand::Rng::with_seed(plan.seed), load };
     let result = torture.start(plan).and_then(|()| torture.cause_all(&faults, plan));
     torture.load.stops_writing.store(true, Ordering::Relaxed);
-    let result = result.and_then(|()| torture.check_totals());
+    let result = result.and_then(|()| torture.check_totals()).and_then(|()| torture.check_logs(plan));
     torture.load.stops_reading.store(true, Ordering::Relaxed);
     result.map_err(|error| format!("{error}\n{}", torture.cluster.processes.last_log_lines()).into())
 }
@@ -77,7 +96,7 @@ impl Torture {
     fn start(&mut self, plan: &Plan) -> Result {
         let backups = self.cluster.processes.path("backups");
         fs::create_dir(&backups)?;
-        let housekeeping = if plan.seed % 2 == 1 { FREQUENT_HOUSEKEEPING } else { "" };
+        let housekeeping = if plan.has_frequent_housekeeping() { FREQUENT_HOUSEKEEPING } else { "" };
         let timeout = VOTER_TIMEOUT.as_secs();
         let flags =
             format!("--self-repair --voters {VOTERS} --voter-timeout {timeout}s {housekeeping} --backup-to");
@@ -104,6 +123,10 @@ impl Torture {
                 })?;
                 node = leader.map_or(node, |leader| leader.0 as usize);
             }
+            // The spare of a sharded cluster writes nothing under load.
+            if self.cluster.form == Form::Sharded && fault.needs_writes() {
+                node = node.min(VOTERS);
+            }
             println!("{:>5} s: {fault:?}, node {node}", began.elapsed().as_secs());
             self.cause(fault, node)?;
             self.await_health(NODES)?;
@@ -120,7 +143,7 @@ impl Torture {
         self.await_health(NODES)?;
         self.compare_replicas()?;
         let total = |count: fn(&Counter) -> u64| self.load.ledger().counters.values().map(count).sum::<u64>();
-        let logs = String::from_iter((1..=NODES).map(|node| self.cluster.processes.log(node)));
+        let logs = self.logs();
         println!(
             "{:?}: {} writes, {} reads, {} disks healed, {} repairs at startup, {} voters replaced",
             self.cluster.form,
@@ -131,6 +154,25 @@ impl Torture {
             logs.matches("replaces node").count(),
         );
         Ok(())
+    }
+
+    fn logs(&self) -> String {
+        String::from_iter((1..=NODES).map(|node| self.cluster.processes.log(node)))
+    }
+
+    /// Finds the failures that end no process, and that clients don't see.
+    fn check_logs(&mut self, plan: &Plan) -> Result {
+        let backups = |it: &Torture| it.logs().matches("saved and verified a backup").count();
+        // A long run has the time to wait for a backup after its last fault.
+        let earlier = if plan.has_frequent_housekeeping() && plan.seconds > 0 { backups(self) } else { 0 };
+        self.wait("backups: the schedule", |it| match backups(it) > earlier {
+            true => Ok(()),
+            false => Err("no node saves one".into()),
+        })?;
+        match self.logs().lines().find(|line| line.contains("panicked")) {
+            Some(line) => Err(format!("supervisor: a node has logged a panic: {line}").into()),
+            None => Ok(()),
+        }
     }
 
     fn compare_replicas(&mut self) -> Result {
@@ -162,6 +204,9 @@ impl Torture {
     ) -> Result<T> {
         let began = Instant::now();
         loop {
+            if IS_INTERRUPTED.load(Ordering::Relaxed) {
+                return Err("a signal has interrupted the torture".into());
+            }
             self.cluster.supervise()?;
             let result = attempt(self);
             if let Some(violation) = self.load.ledger().violation.take() {
