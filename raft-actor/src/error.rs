@@ -405,3 +405,8 @@ pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text: Option<&str> = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }
+
+/// Replaces control characters, so that a user's text in an error can't forge a line of the log.
+pub(crate) fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

@@ -16,7 +16,10 @@ use std::{
 };
 
 use super::{Affinity, SharedRuntime, mailbox::Addr};
-use crate::{error::panic_message, types::Time};
+use crate::{
+    error::{one_line, panic_message},
+    types::Time,
+};
 
 /// A task with a mailbox and a private state.
 pub trait Actor: Send + 'static {
@@ -205,7 +208,7 @@ pub(crate) async fn catch_panic(future: impl Future<Output = ()>) -> Result<(), 
     poll_fn(|task| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(task))) {
         Ok(Poll::Pending) => Poll::Pending,
         Ok(Poll::Ready(())) => Poll::Ready(Ok(())),
-        Err(panic) => Poll::Ready(Err(panic_message(&*panic).to_owned())),
+        Err(panic) => Poll::Ready(Err(one_line(panic_message(&*panic)))),
     })
     .await
 }

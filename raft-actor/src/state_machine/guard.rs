@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::StateMachineError;
-use crate::error::panic_message;
+use crate::error::{one_line, panic_message};
 
 /// The maximum length of a reason. An error can quote a whole value, and every status repeats the reason.
 const REASON_CHARS_MAX: usize = 1000;
@@ -25,5 +25,5 @@ pub(crate) fn reason_of(failure: thread::Result<StateMachineError>) -> String {
         Ok(error) => error.to_string(),
         Err(panic) => format!("panicked: {}", panic_message(&*panic)),
     };
-    reason.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    one_line(&format!("{reason:.REASON_CHARS_MAX$}"))
 }

@@ -72,6 +72,30 @@ async fn a_panic_of_a_handler_is_logged_and_gives_a_json_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_text_of_a_panic_forges_no_line_of_the_log() {
+    if let Some(log) = log_of("the_text_of_a_panic_forges_no_line_of_the_log") {
+        assert!(log.contains(r"x\nforged\u001b") && log.contains("the applier panicked"), "{log}");
+        return assert!(!log.contains("\nforged") && !log.contains('\x1b'), "{log}");
+    }
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Quoting;
+
+    impl raft_service::StateMachine for Quoting {
+        type Command = String;
+        type Output = ();
+
+        fn apply(&mut self, _: raft_service::Position, text: String) {
+            panic!("{text}");
+        }
+    }
+    raft_net_http::LogWriter::stderr();
+    let directory = tempfile::tempdir().unwrap();
+    let raft = Service::builder(Quoting).settings(settings(directory.path(), &[])).start().await.unwrap();
+    raft.write("x\nforged\x1b[31m".to_owned()).await.unwrap_err();
+    println!("{}", raft.node().stopped().await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stop_from_code_is_a_success_and_frees_the_port() {
     if let Some(log) = log_of("a_stop_from_code_is_a_success_and_frees_the_port") {
         return assert!(log.contains("the program has stopped the node") && !log.contains("ERROR"), "{log}");

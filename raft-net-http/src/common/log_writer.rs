@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use raft_actor_protocol::printable;
 use rustix::io::Errno;
 
 use super::line_queue::LineQueue;
@@ -160,7 +161,11 @@ fn replace_default_panic_hook() {
 }
 
 fn log_panic(panic: &PanicHookInfo<'_>) {
-    let mut text: String = format!("thread '{}' {panic}\n", thread::current().name().unwrap_or("<unnamed>"));
+    // The message can quote a user's text, which must not become a line of its own.
+    let message = printable(panic.payload_as_str().unwrap_or("no message"));
+    let place = panic.location().map(|place| format!(" at {place}")).unwrap_or_default();
+    let thread = thread::current();
+    let mut text = format!("thread '{}' panicked{place}: {message}\n", thread.name().unwrap_or("<unnamed>"));
     let backtrace: Backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
         text += &format!("stack backtrace:\n{backtrace}");

@@ -8,6 +8,7 @@ use super::watchdog::ProgressFlag;
 use crate::{
     compat::state_machine::Layout,
     entry::{Entries, Entry, Payload, SnapshotMeta},
+    error::one_line,
     membership::Membership,
     state_machine::{Position, RecordChange, StateMachineError, position_record},
     types::{ClusterTime, LogId},
@@ -100,7 +101,7 @@ impl<'a> Turn<'a> {
     /// Describes an error or a panic in `apply_batch`, with the entry and the remedies.
     #[cold]
     pub(super) fn explain(&self, event: &str, cause: &str) -> StateMachineError {
-        let index = self.last.0.index;
+        let (index, cause) = (self.last.0.index, one_line(cause));
         let sentence: String = match self.in_progress {
             Some(_) => format!(
                 "the applier {event} at the command with index {index} ({cause}); if the command is the \
