@@ -82,6 +82,9 @@ pub struct Config {
     /// this. The server gets it only from `Settings` or `Listen::with_config`, not from the builder of the
     /// node. Default: 620 s.
     pub idle_timeout: Duration,
+    /// Let the routes of `raft-net-http` accept requests with several writes or queries. Turn it off if a
+    /// proxy or middleware checks, limits or logs each call. Default: true.
+    pub client_batches: bool,
     /// Number of applied entries after which a node takes a snapshot. At least 1. If the last snapshot is
     /// larger than 1 MiB, the node also waits until the log has grown by the size of that snapshot. Default:
     /// 100,000.
@@ -157,6 +160,7 @@ impl Default for Config {
             request_timeout: Duration::from_secs(5),
             shutdown_timeout: Duration::from_secs(10),
             drain_period: Duration::ZERO,
+            client_batches: true,
             idle_timeout: Duration::from_secs(620),
             snapshot_entries: 100_000,
             snapshot_bytes: 256 << 20,

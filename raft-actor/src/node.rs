@@ -200,6 +200,11 @@ impl<S: BatchStateMachine> Node<S> {
         self.0.group
     }
 
+    /// Returns the configuration with which the node runs.
+    pub fn config(&self) -> &Config {
+        &self.0.config
+    }
+
     /// Submits a command and returns its output once it is committed and applied.
     ///
     /// Every node accepts writes. A follower forwards them to the leader. If there is no leader, the write

@@ -5,7 +5,9 @@
 //! for them, and `curl` can send them, too. [`ShardApi`] has the same routes for a sharded application.
 
 mod batch;
+mod budget;
 mod call;
+mod check;
 mod format;
 mod json_fields;
 mod route;
@@ -34,10 +36,13 @@ use raft_actor_protocol::{
 };
 use serde::Serialize;
 
+#[doc(hidden)]
+pub use self::check::CommandCheck;
 use self::{
+    budget::Budget,
     call::{Call, Operation, Replied, Reply, operation},
     format::Format,
-    route::{Routes, handler},
+    route::{AllowsBatches, Routes, handler},
     session::{LimitsMax, header},
 };
 pub use self::{
@@ -54,6 +59,7 @@ pub struct Api<S: BatchStateMachine> {
     shared: Arc<Shared<S>>,
     guard: RequestGuard,
     limits_max: LimitsMax,
+    command_check: CommandCheck,
     query_route: fn(Arc<Shared<S>>) -> Operation,
 }
 
@@ -113,6 +119,7 @@ impl<S: BatchStateMachine> Api<S> {
             shared: Arc::new(shared),
             guard: RequestGuard::local(),
             limits_max: LimitsMax::default(),
+            command_check: CommandCheck::default(),
             query_route,
         }
     }
@@ -123,6 +130,19 @@ impl<S: BatchStateMachine> Api<S> {
     /// then read and write all data, so do this only in a private network.
     pub fn with_guard(mut self, guard: RequestGuard) -> Api<S> {
         self.guard = guard;
+        self
+    }
+
+    /// Sets the check that sees each command of a remote client after it is decoded, in any encoding, alone
+    /// or in a batch. If it returns an error, the client gets that error, and the command reaches no log.
+    ///
+    /// The check runs on a thread of the server, so it must not block. It does not see the commands that your
+    /// own handlers submit. A rule that depends on the state belongs in `apply`.
+    pub fn with_command_check(
+        mut self,
+        check: impl Fn(&HttpRequest, &S::Command) -> Result<(), Failure> + Send + Sync + 'static,
+    ) -> Api<S> {
+        self.command_check = CommandCheck::new(check);
         self
     }
 
@@ -138,11 +158,14 @@ impl<S: BatchStateMachine> Api<S> {
 
     /// Returns the routes for an actix-web application: `App::new().configure(api.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
-        let Api { shared, guard, limits_max, query_route } = self.clone();
+        let Api { shared, guard, limits_max, command_check, query_route } = self.clone();
         move |config| {
+            command_check.install(config);
             let mut routes = Routes { config, node: shared.node_id };
             let write = operation(shared.clone(), write::<S>);
-            routes.calls(shared.cluster_id, &guard, write, query_route(shared.clone()));
+            let nodes = shared.clone();
+            let batches: AllowsBatches = Arc::new(move |it| Ok(nodes.select(it)?.config().client_batches));
+            routes.calls(shared.cluster_id, &guard, batches, write, query_route(shared.clone()));
             routes.post(SESSION_PATH, &guard, handler((shared, limits_max), open_session::<S>));
         }
     }
@@ -154,6 +177,7 @@ impl<S: BatchStateMachine> Clone for Api<S> {
             shared: self.shared.clone(),
             guard: self.guard.clone(),
             limits_max: self.limits_max,
+            command_check: self.command_check.clone(),
             query_route: self.query_route,
         }
     }
@@ -221,14 +245,14 @@ fn invalid(message: impl Into<String>) -> ApiError {
 }
 
 async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
-    let (node, command) = (shared.select(&call.request)?, call.format.decode_for::<S, _>(body)?);
+    let (node, command) = (shared.select(&call.request)?, call.command::<S>(body)?);
     let output = output_of(&call.request, write_in(&node, call.session()?, command).await?)?;
     Ok(Reply { body: encode_output(call.format, &output)?, leader: None })
 }
 
 async fn query<S: Queries>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
     let node = shared.select(&call.request)?;
-    let (consistency, query) = (call.consistency()?, call.format.decode_for::<S, _>(body)?);
+    let (consistency, query) = (call.consistency()?, call.query::<S>(body)?);
     let answer = Connection::<S>::query(&*node, consistency, query).await;
     Ok(Reply { body: encode_answer(call.format, answer)?, leader: None })
 }

@@ -18,5 +18,6 @@ async fn main() -> ExitCode {
     // With this setting, a lost disk and a damaged file heal without an operator.
     let builder = Service::builder(machine::Seats::default()).default_setting("self_repair", "true");
     let builder = builder.default_setting("http_workers", "auto");
-    builder.start_or_exit().await.with_queries().serve(routes::add).await
+    let raft = builder.start_or_exit().await.with_queries();
+    raft.with_command_check(|_request, command| routes::check(command)).serve(routes::add).await
 }

@@ -1,7 +1,8 @@
 //! The HTTP API. If the nodes have certificates or tokens, these routes require the role `client`.
 
 use raft_service::{
-    Error, EventStream, FeedEvent, LastEventId, Queries, Service, Session, actix_web::HttpResponse, web,
+    Error, ErrorKind, EventStream, FeedEvent, LastEventId, Queries, Service, Session,
+    actix_web::HttpResponse, web,
 };
 
 use crate::machine::{Change, Command, Seats};
@@ -17,14 +18,29 @@ pub(crate) fn add(app: &mut web::ServiceConfig) {
         .route("/changes", web::get().to(changes));
 }
 
+/// Clients can also send commands to `/raft/v1/write`, past the handlers. So `main` installs this there.
+pub(crate) fn check(command: &Command) -> Result<(), Error> {
+    match command {
+        Command::Hold { seconds: 3601.., .. } => {
+            Err(Error::new(ErrorKind::Invalid, "a hold lasts at most an hour"))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn submit(raft: Service<Seats>, session: Session, command: Command) -> Response {
+    check(&command)?;
+    raft.write_in(session, command).await.map(respond)
+}
+
 async fn hold(raft: Service<Seats>, session: Session, path: web::Path<(String, String, u64)>) -> Response {
     let (seat, customer, seconds) = path.into_inner();
-    raft.write_in(session, Command::Hold { seat, customer, seconds }).await.map(respond)
+    submit(raft, session, Command::Hold { seat, customer, seconds }).await
 }
 
 async fn confirm(raft: Service<Seats>, session: Session, path: web::Path<(String, String)>) -> Response {
     let (seat, customer) = path.into_inner();
-    raft.write_in(session, Command::Confirm { seat, customer }).await.map(respond)
+    submit(raft, session, Command::Confirm { seat, customer }).await
 }
 
 async fn show(raft: Service<Seats>, seat: web::Path<String>) -> Response {

@@ -79,6 +79,11 @@ impl<S: Sharded> ShardedNode<S> {
         ShardedNodeBuilder { parts, machine: PhantomData }
     }
 
+    /// Returns the configuration with which the node runs.
+    pub fn config(&self) -> &Config {
+        &self.0.config
+    }
+
     /// Returns the id of this node.
     pub fn id(&self) -> NodeId {
         self.0.groups.id()

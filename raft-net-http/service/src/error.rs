@@ -52,6 +52,10 @@ impl Error {
         self.kind() == ErrorKind::Invalid && !self.is_own
     }
 
+    pub(crate) fn for_client(&self) -> Failure {
+        Failure(ApiError { message: self.message_for_client(), ..self.failure.0.clone() })
+    }
+
     pub(crate) fn message_for_client(&self) -> String {
         if self.is_own { self.failure.0.message.clone() } else { without_panic_text(&self.failure.0.message) }
     }
@@ -71,7 +75,7 @@ impl ResponseError for Error {
     }
 
     fn error_response(&self) -> HttpResponse {
-        Failure(ApiError { message: self.message_for_client(), ..self.failure.0.clone() }).error_response()
+        self.for_client().error_response()
     }
 }
 

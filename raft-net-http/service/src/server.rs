@@ -10,17 +10,33 @@ use std::{
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Sharded};
 use raft_actor_admin::Admin;
-use raft_net_http::{Embedded, ShardApi};
+use raft_net_http::{Embedded, ShardApi, api::CommandCheck};
 
 use crate::{
+    error::Error,
     server_parts::{Routes, ServerParts},
     service::Service,
     sharded::ShardedService,
 };
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
+    /// Sets the check that sees each command sent to `/raft/v1/write`, in any encoding, alone or in a batch.
+    /// That route does not pass through your handlers. If the check returns an error, the client gets that
+    /// error, and the command never reaches the log.
+    ///
+    /// The check runs on a thread of the server, so it must not block. It does not see the commands that your
+    /// own code submits. A rule that depends on the state belongs in `apply`.
+    #[must_use = "only the returned handle checks commands"]
+    pub fn with_command_check(
+        mut self,
+        check: impl Fn(&HttpRequest, &M::Command) -> Result<(), Error> + Send + Sync + 'static,
+    ) -> Service<S, M> {
+        ServerParts::make_mut(&mut self.server).command_check = command_check(check);
+        self
+    }
+
     /// Replaces the client API, `/raft/v1/write`, `/raft/v1/query` and `/raft/v1/session`, with your own
-    /// protocol. Use this if your handlers check commands, so that no client can submit one past them.
+    /// protocol. No client can then submit a command past your handlers.
     /// [`connect`](crate::connect), `raftctl write` and `raftctl query` then no longer work.
     ///
     /// Unlike those of [`Service::serve`], these routes can have paths under `/raft/`. There, a `GET` request
@@ -75,6 +91,16 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
 }
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
+    /// Does the same as [`Service::with_command_check`].
+    #[must_use = "only the returned handle checks commands"]
+    pub fn with_command_check(
+        mut self,
+        check: impl Fn(&HttpRequest, &M::Command) -> Result<(), Error> + Send + Sync + 'static,
+    ) -> ShardedService<S, M> {
+        ServerParts::make_mut(&mut self.server).command_check = command_check(check);
+        self
+    }
+
     /// Does the same as [`Service::with_client_api`]. The routes of `raftctl shard` remain.
     #[must_use = "only the returned handle serves these routes"]
     pub fn with_client_api(
@@ -110,6 +136,12 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
         self.server.clone().serve(with_handle(self, routes)).await
     }
+}
+
+fn command_check<C: 'static>(
+    check: impl Fn(&HttpRequest, &C) -> Result<(), Error> + Send + Sync + 'static,
+) -> CommandCheck {
+    CommandCheck::new(move |request, command| check(request, command).map_err(|error| error.for_client()))
 }
 
 /// Makes `handle` available to the handlers of `routes`.

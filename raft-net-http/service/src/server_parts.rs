@@ -12,7 +12,9 @@ use raft_actor::{
     runtime::BoxFuture,
 };
 use raft_actor_admin::Admin;
-use raft_net_http::{Embedded, Endpoint, OtherServer, Settings, guard::PublicPaths, run, run::Served};
+use raft_net_http::{
+    Embedded, Endpoint, OtherServer, Settings, api::CommandCheck, guard::PublicPaths, run, run::Served,
+};
 
 pub(crate) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
@@ -68,6 +70,7 @@ pub(crate) struct ServerParts {
     pub(crate) api: Routes,
     /// The application's replacement for `api`.
     pub(crate) own_api: Option<Routes>,
+    pub(crate) command_check: CommandCheck,
     pub(crate) admin: Admin,
     pub(crate) public: PublicPaths,
     embedded: Embedded,
@@ -82,7 +85,8 @@ impl ServerParts {
         admin: Admin,
     ) -> ServerParts {
         let (public, embedded) = (PublicPaths::default(), Embedded::new((&settings).into()));
-        ServerParts { nodes, settings, endpoint, api, own_api: None, admin, public, embedded }
+        let command_check = CommandCheck::default();
+        ServerParts { nodes, settings, endpoint, api, own_api: None, command_check, admin, public, embedded }
     }
 
     /// Keeps the code that clones the parts out of the application's crate.
@@ -124,6 +128,7 @@ impl ServerParts {
     }
 
     fn mount_framework(&self, app: &mut web::ServiceConfig) {
+        self.command_check.install(app);
         match &self.own_api {
             // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.
             Some(own_api) => app.configure(self.admin.routes()).configure(&**own_api),

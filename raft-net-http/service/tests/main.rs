@@ -15,6 +15,7 @@ mod migration;
 mod panics_and_stops;
 mod public_routes;
 mod remote;
+mod remote_commands;
 #[cfg(target_os = "linux")]
 mod scheduling;
 mod self_repair;

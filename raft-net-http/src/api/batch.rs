@@ -24,12 +24,15 @@ use raft_actor_protocol::{
 use tokio::sync::mpsc;
 
 use super::{
-    Answer, Body, Failure,
+    Answer, Body, Budget, Failure,
     call::{Call, Operation, Replied, Reply},
     format::{Format, complete},
     invalid,
 };
-use crate::server::{drain::Unfinished, panics::report_panic};
+use crate::{
+    common::media::JSON_LINES,
+    server::{drain::Unfinished, panics::report_panic},
+};
 
 const ITEM_HEADERS: [&str; 5] =
     [SHARD_HEADER, SESSION_HEADER, SEQUENCE_HEADER, LOWEST_AWAITED_HEADER, CONSISTENCY_HEADER];
@@ -56,7 +59,7 @@ type Item = Result<(ItemHead, Bytes), ApiError>;
 /// Returns the format of the items, or `None` if the request is not a batch.
 pub(super) fn format_of(request: &HttpRequest) -> Option<Format> {
     match request.content_type() {
-        json::CONTENT_TYPE => Some(Format::Json),
+        JSON_LINES => Some(Format::Json),
         POSTCARD_BATCH => Some(Format::Postcard),
         MESSAGE_PACK_BATCH => Some(Format::MessagePack),
         _ => None,
@@ -75,15 +78,17 @@ pub(super) async fn serve(
     if let Some(name) = ITEM_HEADERS.iter().find(|name| request.headers().contains_key(**name)) {
         return Err(invalid(format!("a batch can't have the header {name}; set it in each item")).into());
     }
+    let body = complete(body)?;
+    let budget = Budget::for_body(body.len());
     let start = |(index, item): (usize, Item)| {
         let request = request.clone();
-        let call = |head| Call { request: request.clone(), format, item: Some(head) };
+        let call = |head| Call { request: request.clone(), format, item: Some(head), budget: budget.clone() };
         let running = item.map(|(head, body)| operation(call(head), Ok(body)));
         AssertUnwindSafe(async { running?.await }).catch_unwind().map(move |caught| {
             (index, caught.unwrap_or_else(|it| Err(report_panic(request.method(), request.path(), &*it))))
         })
     };
-    let items = split(format, complete(body)?, limits.items)?;
+    let items = split(format, body, limits.items)?;
     let mut running = FuturesUnordered::from_iter(items.into_iter().enumerate().map(start))
         .map(move |(index, result)| (index, result.and_then(|reply| admit(reply, &mut limits.result_bytes))));
     let first = next_chunk(format, &mut running).await.unwrap_or_default();

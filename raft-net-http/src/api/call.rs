@@ -7,7 +7,7 @@ use actix_web::{
     http::header::{HeaderName, HeaderValue},
 };
 use futures_util::future::LocalBoxFuture;
-use raft_actor::{Consistency, NodeId, ShardId};
+use raft_actor::{BatchStateMachine, Consistency, NodeId, Queries, ShardId};
 use raft_actor_protocol::{
     ApiError,
     batch::ItemHead,
@@ -15,16 +15,27 @@ use raft_actor_protocol::{
     requests::{CONSISTENCY_HEADER, LEADER_HEADER, SHARD_HEADER},
 };
 
-use super::{Body, Failure, Format, SessionHeaders, header, invalid};
+use super::{Body, Budget, Failure, Format, SessionHeaders, check, header, invalid};
 
 pub(super) struct Call {
     pub(super) request: HttpRequest,
     pub(super) format: Format,
     /// `None` for a single request, which has these values in its headers.
     pub(super) item: Option<ItemHead>,
+    pub(super) budget: Budget,
 }
 
 impl Call {
+    /// Decodes the command, and passes it to the check of the application.
+    pub(super) fn command<S: BatchStateMachine>(&self, body: Body) -> Result<S::Command, Failure> {
+        let command = self.format.decode_for::<S, _>(body, &self.budget)?;
+        check::admit(&self.request, &command).map(|()| command)
+    }
+
+    pub(super) fn query<S: Queries>(&self, body: Body) -> Result<S::Query, Failure> {
+        self.format.decode_for::<S, _>(body, &self.budget)
+    }
+
     pub(super) fn session(&self) -> Result<SessionHeaders, ApiError> {
         let session = match &self.item {
             Some(item) => SessionHeaders::new(item.session, item.sequence, item.lowest_awaited),

@@ -15,7 +15,12 @@ use raft_actor_protocol::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Body, Failure, invalid, json_fields};
+use super::{
+    Body, Failure,
+    budget::{Budget, Limited},
+    invalid, json_fields,
+};
+use crate::common::media::{BYTE_ORDER_MARK, JSON_LINES};
 
 #[derive(Clone, Copy)]
 pub(super) enum Format {
@@ -33,7 +38,8 @@ impl Format {
             MESSAGE_PACK => Ok(Format::MessagePack),
             other => {
                 let message = format!(
-                    "the content type is {other:?}, but must be {JSON} or {POSTCARD}; with curl, use --json"
+                    "the content type is {other:?}, but must be {JSON} or {POSTCARD}, or {JSON_LINES} for a \
+                     batch; with curl, use --json"
                 );
                 Err(ApiError::new(ErrorKind::ContentType, message).into())
             }
@@ -45,27 +51,33 @@ impl Format {
     pub(super) fn decode_for<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
         self,
         body: Body,
+        budget: &Budget,
     ) -> Result<T, Failure> {
-        match body {
-            Ok(body) if matches!(self, Format::Json) && S::ENCODING != Encoding::Postcard => from_json(&body),
-            body => self.decode(body),
-        }
+        let body = complete(body)?;
+        budget.spend_on(|| match self {
+            Format::Json if S::ENCODING != Encoding::Postcard => strict_json(&body),
+            _ => self.read(&body),
+        })
     }
 
     pub(super) fn decode<T: Serialize + DeserializeOwned>(self, body: Body) -> Result<T, Failure> {
         let body = complete(body)?;
-        let decoded = match self {
-            Format::Json => serde_json::from_slice(&body).map_err(|error| error.to_string()),
-            Format::Postcard => match postcard::take_from_bytes(&body) {
+        Budget::for_body(body.len()).spend_on(|| self.read(&body))
+    }
+
+    fn read<T: Serialize + DeserializeOwned>(self, body: &[u8]) -> Result<T, Failure> {
+        let decoded: Result<Limited<T>, String> = match self {
+            Format::Json => serde_json::from_slice(body).map_err(|error| error.to_string()),
+            Format::MessagePack => {
+                Encoding::MessagePack.decode_request(body).map_err(|error| error.to_string())
+            }
+            Format::Postcard => match postcard::take_from_bytes(body) {
                 Ok((value, [])) => Ok(value),
                 Ok((_, rest)) => Err(format!("{} bytes too many", rest.len())),
                 Err(error) => Err(error.to_string()),
             },
-            Format::MessagePack => {
-                Encoding::MessagePack.decode_request(&body).map_err(|error| error.to_string())
-            }
         };
-        decoded.map_err(|error| unreadable(&error))
+        decoded.map(|Limited(value)| value).map_err(|error| unreadable(&error))
     }
 
     /// Fails if the format can't represent the value.
@@ -96,10 +108,15 @@ impl Format {
 ///
 /// # Errors
 ///
-/// The body is not a `T`, or has a field that `T` would ignore and whose value is not null.
+/// The body is not a `T`, or has a field that `T` would ignore and whose value is not null. Or its values
+/// would need more than 64 MiB of memory, and more than 32 times its size.
 pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    let value: T = serde_json::from_slice(body).map_err(|error| unreadable(&error))?;
-    let Some(field) = json_fields::first_ignored(body, &value) else { return Ok(value) };
+    Budget::for_body(body.len()).spend_on(|| strict_json(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)))
+}
+
+fn strict_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    let value: Limited<T> = serde_json::from_slice(body).map_err(|error| unreadable(&error))?;
+    let Some(field) = json_fields::first_ignored(body, &value) else { return Ok(value.0) };
     let message = format!(
         "the field {field:.200?} is unknown; check its spelling, or retry once all servers support it"
     );

@@ -4,6 +4,8 @@
 //! that are missing when the value is encoded again. That includes aliases and skipped fields, but the type
 //! refuses, keeps or otherwise notices nonsense in one of those.
 
+mod outline;
+
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
@@ -15,7 +17,9 @@ use serde::{
     Serialize,
     de::{DeserializeOwned, IgnoredAny},
 };
-use serde_json::{Deserializer, Map, Value};
+use serde_json::Deserializer;
+
+use self::outline::{Field, Outline};
 
 /// Each candidate costs one more decoding of the request.
 const CANDIDATES_MAX: usize = 64;
@@ -54,8 +58,8 @@ fn find_ignored(
     if body.trim_ascii() == again {
         return None;
     }
-    let input: Value = serde_json::from_slice(body).ok()?;
-    let again: Value = serde_json::from_slice(again).ok()?;
+    let input: Outline<'_> = serde_json::from_slice(body).ok()?;
+    let again: Outline<'_> = serde_json::from_slice(again).ok()?;
     let others_max: usize = (ALIKE_BYTES / body.len()).clamp(ALIKE_MAX, 4 * CANDIDATES_MAX);
     let mut candidates: Candidates<'_> = Candidates { others_max, ..Candidates::default() };
     candidates.find(&input, &again, None);
@@ -65,7 +69,10 @@ fn find_ignored(
         let changed: Vec<u8> = [&body[..start], NONSENSE, &body[end..]].concat();
         let result = String::from_utf8(catch_unwind(|| round_trip(&changed)).ok()?.ok()?).ok()?;
         // A random default can change the result, but does not shrink it.
-        Some(!result.contains(TRACE) && size(&serde_json::from_str(&result).ok()?) >= size(&again))
+        Some(
+            !result.contains(TRACE)
+                && serde_json::from_str::<Outline<'_>>(&result).ok()?.size() >= again.size(),
+        )
     };
     let best = candidates.found.map(|by_rank| by_rank.into_values().flatten().take(2 * CANDIDATES_MAX));
     let mut paths = best.into_iter().flatten().chain(candidates.others);
@@ -74,16 +81,6 @@ fn find_ignored(
         Step::Index(index) => format!("/{index}"),
     };
     Some(paths.find(|path| is_ignored(path) == Some(true))?.into_iter().map(pointer).collect())
-}
-
-/// Counts the values that are not null.
-fn size(value: &Value) -> usize {
-    match value {
-        Value::Null => 0,
-        Value::Array(items) => 1 + items.iter().map(size).sum::<usize>(),
-        Value::Object(fields) => 1 + fields.values().map(size).sum::<usize>(),
-        _ => 1,
-    }
 }
 
 /// Returns where a value is in valid JSON.
@@ -132,20 +129,25 @@ struct Candidates<'a> {
 impl<'a> Candidates<'a> {
     /// `again` is null if `input` is missing, too. `tag` is the name of `input`, if that can be an enum's
     /// tag.
-    fn find(&mut self, input: &'a Value, again: &Value, tag: Option<&str>) {
-        for (index, item) in input.as_array().into_iter().flatten().enumerate() {
+    fn find(&mut self, input: &'a Outline<'_>, again: &Outline<'_>, tag: Option<&str>) {
+        for (index, item) in input.items().iter().enumerate() {
             self.path.push(Step::Index(index));
-            self.find(item, &again[index], None);
+            self.find(item, again.items().get(index).unwrap_or(&Outline::Null), None);
             self.path.pop();
         }
-        let Some(fields) = input.as_object() else { return };
+        let fields = input.fields();
         let mut variant: Option<[u64; 2]> = None;
-        for (name, field) in fields.iter().filter(|(_, field)| !field.is_null()) {
+        for (name, field) in fields.iter().filter(|(_, field)| !matches!(field, Outline::Null)) {
             self.path.push(Step::Name(name));
-            if again.get(name).is_none() {
-                self.add(name, *variant.get_or_insert_with(|| variant_of(tag, fields)), again.is_object());
+            if again.field(name).is_none() {
+                let has_parent = matches!(again, Outline::Object(_));
+                self.add(name, *variant.get_or_insert_with(|| variant_of(tag, fields)), has_parent);
             }
-            self.find(field, &again[name], (fields.len() == 1).then_some(name));
+            self.find(
+                field,
+                again.field(name).unwrap_or(&Outline::Null),
+                (fields.len() == 1).then_some(name),
+            );
             self.path.pop();
         }
     }
@@ -167,12 +169,12 @@ impl<'a> Candidates<'a> {
 
 /// Returns the hashes of an object's names and of its texts, which tell the variants of an enum apart. An
 /// external tag counts as a text.
-fn variant_of(tag: Option<&str>, fields: &Map<String, Value>) -> [u64; 2] {
+fn variant_of(tag: Option<&str>, fields: &[Field<'_>]) -> [u64; 2] {
     let (mut names, mut texts): (DefaultHasher, DefaultHasher) = Default::default();
     tag.hash(&mut texts);
     for (name, value) in fields {
         name.hash(&mut names);
-        value.as_str().hash(&mut texts);
+        value.text().hash(&mut texts);
     }
     [names.finish(), texts.finish()]
 }

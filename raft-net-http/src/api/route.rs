@@ -5,16 +5,23 @@
 
 use std::sync::Arc;
 
-use actix_web::{HttpRequest, Resource, Route, guard, middleware::DefaultHeaders, web};
+use actix_web::{
+    HttpRequest, HttpResponse, Resource, Route, guard,
+    http::header::{HeaderName, HeaderValue},
+    middleware::DefaultHeaders,
+    web,
+};
 use futures_util::future::LocalBoxFuture;
 use raft_actor::types::{ClusterId, NodeId};
 use raft_actor_protocol::{
+    ApiError,
     batch::BATCHES_HEADER,
+    error::ErrorKind,
     requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH},
 };
 
 use super::{
-    Answer, Body, Format, batch,
+    Answer, Body, Budget, Failure, Format, batch,
     call::{Call, Operation},
     check_cluster,
 };
@@ -30,6 +37,9 @@ pub(super) fn handler<T: Clone + Send + Sync + 'static, F: Future<Output = Answe
     Arc::new(move |request, body| Box::pin(handle(shared.clone(), request, body)))
 }
 
+/// Returns the setting `client_batches` of the node that a request is for.
+pub(super) type AllowsBatches = Arc<dyn Fn(&HttpRequest) -> Result<bool, Failure> + Send + Sync>;
+
 /// Adds routes whose responses name the node.
 pub(super) struct Routes<'a> {
     pub(super) config: &'a mut web::ServiceConfig,
@@ -42,6 +52,7 @@ impl Routes<'_> {
         &mut self,
         cluster: ClusterId,
         callers: &RequestGuard,
+        allows_batches: AllowsBatches,
         write: Operation,
         query: Operation,
     ) {
@@ -49,22 +60,24 @@ impl Routes<'_> {
         for (path, limits, operation) in
             [(WRITE_PATH, batch::WRITES, write), (QUERY_PATH, batch::QUERIES, query)]
         {
+            let allows_batches = allows_batches.clone();
             let handle = move |request: HttpRequest, body: Body| {
-                let operation = operation.clone();
+                let (operation, allows_batches) = (operation.clone(), allows_batches(&request));
                 async move {
-                    check_cluster(&request, cluster, node)?;
-                    let format = match Format::of(&request) {
-                        Ok(format) => format,
-                        Err(unknown) => {
-                            let format = batch::format_of(&request).ok_or(unknown)?;
-                            return Box::pin(batch::serve(&operation, limits, format, request, body)).await;
-                        }
+                    let announces = !matches!(allows_batches, Ok(false));
+                    let answer = match check_cluster(&request, cluster, node) {
+                        Ok(()) => serve(&operation, limits, allows_batches, request, body).await,
+                        Err(failure) => Err(failure),
                     };
-                    Ok(operation(Call { request, format, item: None }, body).await?.into_response(format))
+                    let mut response = answer.unwrap_or_else(HttpResponse::from_error);
+                    if announces {
+                        let name = const { HeaderName::from_static(BATCHES_HEADER) };
+                        response.headers_mut().insert(name, HeaderValue::from_static("1"));
+                    }
+                    response
                 }
             };
-            let headers = DefaultHeaders::new().add((BATCHES_HEADER, "1"));
-            self.add_with(headers, web::resource(path).post(handle), callers);
+            self.add(web::resource(path).post(handle), callers);
         }
     }
 
@@ -85,13 +98,31 @@ impl Routes<'_> {
     }
 
     fn add(&mut self, resource: Resource, callers: &RequestGuard) {
-        self.add_with(DefaultHeaders::new(), resource, callers);
-    }
-
-    fn add_with(&mut self, headers: DefaultHeaders, resource: Resource, callers: &RequestGuard) {
-        let headers = headers.add((FROM_HEADER, self.node.to_string()));
+        let headers = DefaultHeaders::new().add((FROM_HEADER, self.node.to_string()));
         self.config.service(resource.wrap(headers).wrap(callers.clone()));
     }
+}
+
+async fn serve(
+    operation: &Operation,
+    limits: batch::Limits,
+    allows_batches: Result<bool, Failure>,
+    request: HttpRequest,
+    body: Body,
+) -> Answer {
+    let format = match Format::of(&request) {
+        Ok(format) => format,
+        Err(unknown) => {
+            let format = batch::format_of(&request).ok_or(unknown)?;
+            if !allows_batches? {
+                let message = "the setting `client_batches` is off; send each item as a single request";
+                return Err(ApiError::new(ErrorKind::ContentType, message).into());
+            }
+            return Box::pin(batch::serve(operation, limits, format, request, body)).await;
+        }
+    };
+    let budget = Budget::for_body(body.as_ref().map_or(0, web::Bytes::len));
+    Ok(operation(Call { request, format, item: None, budget }, body).await?.into_response(format))
 }
 
 fn without_body(route: Route, handler: Handler) -> Route {

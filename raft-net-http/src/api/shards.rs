@@ -19,8 +19,8 @@ use raft_actor_protocol::{
 use serde::Deserialize;
 
 use super::{
-    Answer, Body, Call, Failure, Format, LimitsMax, Replied, Reply, Routes, check, checked, encode_answer,
-    encode_output, handler, header, invalid, open_request, operation, output_of, query_answer,
+    Answer, Body, Call, CommandCheck, Failure, Format, LimitsMax, Replied, Reply, Routes, check, checked,
+    encode_answer, encode_output, handler, header, invalid, open_request, operation, output_of, query_answer,
     session_answer,
 };
 use crate::{Endpoint, RequestGuard};
@@ -31,6 +31,7 @@ pub struct ShardApi<S: Sharded> {
     shared: Data<S>,
     guard: RequestGuard,
     limits_max: LimitsMax,
+    command_check: CommandCheck,
 }
 
 struct Shared<S: Sharded> {
@@ -46,13 +47,26 @@ impl<S: Sharded> ShardApi<S> {
     /// By default, the routes accept only loopback requests. See [`ShardApi::with_guard`].
     pub fn new(node: &ShardedNode<S>, endpoint: &Endpoint) -> ShardApi<S> {
         let shared = Shared { node: node.clone(), cluster_id: endpoint.cluster_id() };
-        ShardApi { shared: Arc::new(shared), guard: RequestGuard::local(), limits_max: LimitsMax::default() }
+        ShardApi {
+            shared: Arc::new(shared),
+            guard: RequestGuard::local(),
+            limits_max: LimitsMax::default(),
+            command_check: CommandCheck::default(),
+        }
     }
 
     /// Replaces the guard, like [`Api::with_guard`](super::Api::with_guard). If callers have certificates or
     /// tokens, only operators can change the shard map.
     pub fn with_guard(self, guard: RequestGuard) -> ShardApi<S> {
         ShardApi { guard, ..self }
+    }
+
+    /// Does the same as [`Api::with_command_check`](super::Api::with_command_check).
+    pub fn with_command_check(
+        self,
+        check: impl Fn(&HttpRequest, &S::Command) -> Result<(), Failure> + Send + Sync + 'static,
+    ) -> ShardApi<S> {
+        ShardApi { command_check: CommandCheck::new(check), ..self }
     }
 
     /// Does the same as [`Api::with_session_limits_max`](super::Api::with_session_limits_max). A client has
@@ -63,11 +77,14 @@ impl<S: Sharded> ShardApi<S> {
 
     /// Returns the routes for an actix-web application: `App::new().configure(api.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<S> {
-        let (ShardApi { shared, guard: clients, limits_max }, map_routes) = (self.clone(), self.map_routes());
+        let ShardApi { shared, guard: clients, limits_max, command_check } = self.clone();
+        let (map_routes, batches) = (self.map_routes(), shared.node.config().client_batches);
         move |config| {
+            command_check.install(config);
             let mut routes = Routes { config, node: shared.node.id() };
             let write = operation(shared.clone(), write::<S>);
-            routes.calls(shared.cluster_id, &clients, write, operation(shared.clone(), query::<S>));
+            let query = operation(shared.clone(), query::<S>);
+            routes.calls(shared.cluster_id, &clients, Arc::new(move |_| Ok(batches)), write, query);
             routes.post(SESSION_PATH, &clients, handler((shared, limits_max), open_session::<S>));
             map_routes(config);
         }
@@ -93,7 +110,12 @@ impl<S: Sharded> ShardApi<S> {
 
 impl<S: Sharded> Clone for ShardApi<S> {
     fn clone(&self) -> ShardApi<S> {
-        ShardApi { shared: self.shared.clone(), guard: self.guard.clone(), limits_max: self.limits_max }
+        ShardApi {
+            shared: self.shared.clone(),
+            guard: self.guard.clone(),
+            limits_max: self.limits_max,
+            command_check: self.command_check.clone(),
+        }
     }
 }
 
@@ -111,7 +133,7 @@ impl<S: Sharded> Shared<S> {
 
 async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
     let (shard, session) = (call.shard()?, call.session()?);
-    let command = checked::<S>(call.format.decode_for::<S, _>(body)?)?;
+    let command = checked::<S>(call.command::<S>(body)?)?;
     let shard = match shard {
         None if !session.is_in_session() => shared.shard_of(&command).await?,
         _ => shard.ok_or_else(ApiError::shard_required)?,
@@ -123,7 +145,7 @@ async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
 
 async fn query<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
     let (shard, consistency) = (call.shard()?, call.consistency()?);
-    let query = call.format.decode_for::<S, _>(body)?;
+    let query = call.query::<S>(body)?;
     let shards = shared.node.shard_count().await?;
     let shard = shard.map_or_else(|| shard_of_query::<S>(&query, shards), Ok)?;
     let answer = shared.node.query_in(shard, consistency, query).await;

@@ -7,5 +7,6 @@ pub(crate) mod file_budget;
 pub(crate) mod line_queue;
 pub(crate) mod log_limit;
 pub(crate) mod log_writer;
+pub(crate) mod media;
 pub(crate) mod resolver;
 pub(crate) mod stream;

@@ -31,6 +31,7 @@ use super::{
     other_server::Running,
     panics::catch_panics,
     timeouts::Timeouts,
+    usual_forms,
 };
 use crate::{
     Endpoint, FrameLimits, RequestGuard, Tls,
@@ -247,7 +248,7 @@ async fn bind_and_start(
         use_batch_scheduling();
         let drain = shared_drain.clone();
         let app = App::new()
-            .wrap_fn(catch_panics)
+            .wrap_fn(|request, service| catch_panics(usual_forms::rewrite(request), service))
             .wrap(guard.clone())
             .wrap_fn(admit)
             .wrap_fn(move |request, service| drain.clone().track(request, service))

@@ -18,5 +18,6 @@ mod signals;
 mod timeouts;
 #[cfg(feature = "tls")]
 mod tls;
+mod usual_forms;
 
 pub use self::{embedded::Embedded, other_server::OtherServer};

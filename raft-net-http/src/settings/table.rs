@@ -28,6 +28,7 @@ const ADDED: &[&str] = &[
     "backup_interval",
     "backup_keep",
     "backup_to",
+    "client_batches",
     "drain_period_ms",
     "idle_timeout_ms",
     "interrupt_leader_tasks",
@@ -198,6 +199,9 @@ table! {
         "How long the node keeps an idle client connection open, in milliseconds. Set it to more than the\n\
          idle timeout of your proxy. Otherwise, a request can cross the close, and fail.\n\
          A new connection must begin its first request within 5 seconds.";
+    new("client_batches", "true") => client_batches: values.flag(name),
+        "Accept requests with several writes or queries. Turn it off if a proxy or middleware checks,\n\
+         limits or logs each call. Rust clients then send single requests.";
     new("lease_reads", "false") => lease_reads: values.flag(name),
         "Let the leader answer lease reads without contacting the other nodes. This is safe only if the\n\
          clocks of all nodes run at nearly the same speed. Use the same value, and the same\n\

@@ -9,8 +9,6 @@ use serde::{
 
 use super::{Item, invalid};
 
-pub(super) const CONTENT_TYPE: &str = "application/x-ndjson";
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the field `body`")]
 struct Line {
