@@ -27,7 +27,7 @@ const ALLOCATION_BYTES_MAX: u64 = 128 << 20;
 /// How long a snapshot that did not fit waits after the free space has grown.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// That pause doubles this often, because the attempts of other groups also take space and free it again.
+/// It doubles after each failure, because the attempts of other groups also take space and free it again.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,10 +45,21 @@ pub(super) struct Space {
     /// The most free space since it was last short, and whether the next report still counts as a failure.
     failed_with: u64,
     has_just_failed: bool,
-    /// How often more space has shortened the backoff.
-    early_retries: u32,
+    /// Whether more space has shortened the current backoff, and how many such retries have failed.
+    retries_early: bool,
+    failed_retries: u32,
     /// Whether the state machine stores its state itself, so that its snapshots are nearly empty.
     has_database: bool,
+}
+
+impl Space {
+    fn count_failure(&mut self, is_repeated: bool) {
+        let was_early = std::mem::take(&mut self.retries_early);
+        self.failed_retries = RETRY_DOUBLINGS_MAX.min(self.failed_retries + u32::from(was_early));
+        if !is_repeated {
+            (self.failed_with, self.failed_retries) = (0, 0);
+        }
+    }
 }
 
 impl Raft {
@@ -150,17 +161,14 @@ impl Raft {
     /// The pause after this failure is long, so more free space must end it. The first report causes another
     /// attempt, because the space may have returned since the failure.
     pub(super) fn optional_snapshot_failed(&mut self) {
-        if !std::mem::replace(&mut self.space.has_failed_optional, true) {
-            (self.space.failed_with, self.space.early_retries) = (0, 0);
-        }
+        let is_repeated = std::mem::replace(&mut self.space.has_failed_optional, true);
+        self.space.count_failure(is_repeated);
         self.full_snapshot_failed();
     }
 
     /// Called before a failure for lack of space is recorded.
     pub(super) fn snapshot_did_not_fit(&mut self) {
-        if !self.awaits_space() {
-            (self.space.failed_with, self.space.early_retries) = (0, 0);
-        }
+        self.space.count_failure(self.awaits_space());
         self.space.has_just_failed = true;
     }
 
@@ -174,8 +182,8 @@ impl Raft {
             self.space.failed_with = free_bytes;
         } else if free_bytes > failed_with.saturating_add(failed_with / 4) {
             self.space.failed_with = free_bytes;
-            let soon = self.now.after(RETRY_AFTER * (1 << self.space.early_retries));
-            self.space.early_retries = RETRY_DOUBLINGS_MAX.min(self.space.early_retries + 1);
+            let soon = self.now.after(RETRY_AFTER * (1 << self.space.failed_retries));
+            self.space.retries_early = true;
             self.snapshots.full_refused_until = self.snapshots.full_refused_until.min(soon);
             self.snapshots.refused_until = self.snapshots.refused_until.min(soon);
         }

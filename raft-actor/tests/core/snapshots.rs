@@ -125,11 +125,13 @@ fn a_failed_snapshot_is_retried_if_the_space_returns_a_second_time() {
     elect(&mut cores, ONE);
     hold(cores.input(ONE, Input::Propose { commands: vec!["x".into()] }));
     hold(cores.settle());
-    for free in [[1 << 40, 1 << 40], [1 << 20, 1 << 40]] {
+    // Space that comes and goes without an attempt does not lengthen the pause.
+    for free in [vec![1 << 40], [1 << 20, 1 << 40].repeat(9)] {
         hold(cores.input(ONE, Input::FullSnapshotFailed));
-        hold(cores.inputs(ONE, free.map(|free_bytes| Input::FreeSpace { free_bytes, log_bytes: 0 }).into()));
+        let reports = free.iter().map(|&free_bytes| Input::FreeSpace { free_bytes, log_bytes: 0 });
+        hold(cores.inputs(ONE, Vec::from_iter(reports)));
         cores.events.clear();
-        hold(cores.pass(std::time::Duration::from_secs(90)));
+        hold(cores.pass(std::time::Duration::from_secs(30)));
         hold(cores.input(ONE, Input::SnapshotDamaged));
         assert!(effects(&mut cores, ONE).contains(&Effect::TakeSnapshot), "{free:?}");
     }
