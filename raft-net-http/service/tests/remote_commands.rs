@@ -42,6 +42,18 @@ enum Command {
     Document(Value),
     Chain(Link),
     Points(Vec<Point>),
+    Tagged(Tagged),
+    Renamed {
+        #[serde(alias = "old")]
+        name: u8,
+        pages: Vec<Option<[[u64; 32]; 32]>>,
+    },
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Tagged {
+    Rows { rows: Vec<BTreeMap<u8, u8>> },
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -245,7 +257,8 @@ async fn other_spellings_work_and_pass_by_no_check() {
     }
     server.write("Application/Postcard", [0]);
     assert_eq!(server.count(), 10);
-    assert!(server.send("/public", &[], JSON, "\u{feff}\"Add\"".as_bytes()).ends_with("accepted"));
+    // The middleware of such a route gets the body unchanged, and could overlook it.
+    assert!(server.send("/public", &[], JSON, "\u{feff}\"Add\"".as_bytes()).starts_with("HTTP/1.1 400"));
     assert!(server.write("text/plain", "").contains(LINES));
 }
 
@@ -269,6 +282,11 @@ async fn a_request_that_would_exhaust_the_stack_or_the_memory_is_refused() {
         (POSTCARD, [&[4, 0xff, 0x7f][..], &[0; 0x3fff]].concat(), memory),
         (PACK, pack(&[b"\x81\xa5Pages\xdc\x40\x00", &[0xc0; 0x4000]]), memory),
         (JSON, list("Pages", "null", 10_000), memory),
+        (
+            JSON,
+            format!(r#"{{"Tagged":{{"type":"Rows","rows":[{}{{}}]}}}}"#, "{},".repeat(200_000)).into(),
+            memory,
+        ),
         (JSON, list("Maps", &format!(r#"{{"0":{:?}}}"#, [0; 32]).replace(' ', ""), 28_000), memory),
         (JSON, list("Document", r#"{"":0}"#, 200_000), memory),
         (PACK, pack(&[b"\x81\xa8Document\xdd\x00\x04\x00\x00", &b"\x81\xa0\x00".repeat(1 << 18)]), memory),
@@ -300,6 +318,10 @@ async fn the_items_of_a_batch_share_the_memory_but_a_refused_one_spares_the_othe
     assert_eq!((response.matches("too_large").count(), server.count()), (1, 2), "{response}");
     server.write(LINES, [line(list("Pages", "null", 10_000)), line(list("Pages", "null", 100))].concat());
     assert_eq!(server.count(), 3);
+    // The search for unknown fields decodes this command twice.
+    let renamed = format!(r#"{{"Renamed":{{"old":1,"pages":[{}null]}}}}"#, "null,".repeat(3000));
+    server.write(LINES, line(renamed.into()).repeat(3));
+    assert_eq!(server.count(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -312,5 +334,6 @@ async fn large_and_deep_requests_of_ordinary_shapes_are_within_the_limits() {
     for (kind, encoding) in [(POSTCARD, Encoding::Postcard), (PACK, Encoding::MessagePack)] {
         server.write(kind, encoding.encode_request(&deep).unwrap());
     }
-    assert_eq!(server.count(), 4);
+    server.write(JSON, r#"{"Document":{"a":{"x":1},"a":{"y":2}}}"#);
+    assert_eq!(server.count(), 5);
 }

@@ -41,13 +41,16 @@ impl Budget {
         METER.with(|meter| {
             meter.limit.set(self.0.get());
             meter.spent.set(0);
+            meter.spent_max.set(0);
             meter.excess.set(None);
         });
     }
 
     fn end(&self) -> Result<(), Failure> {
-        let (left, (spent, excess)) =
-            (self.0.get(), METER.with(|meter| (meter.spent.get(), meter.excess.get())));
+        let (left, (spent, excess)) = (
+            self.0.get(),
+            METER.with(|meter| (meter.spent.get().max(meter.spent_max.get()), meter.excess.get())),
+        );
         // A refused item leaves half to the others. So it does not fail them, and the work stays limited.
         self.0.set(left - spent.min(if excess.is_some() { left / 2 } else { left }));
         let error = match excess {
@@ -99,6 +102,8 @@ enum Level {
 struct Meter {
     limit: Cell<usize>,
     spent: Cell<usize>,
+    /// The most that an earlier pass has spent.
+    spent_max: Cell<usize>,
     /// By [`Level`].
     depths: [Cell<usize>; 2],
     /// postcard drops the text of an error, and a type can ignore one.
@@ -111,6 +116,7 @@ thread_local! {
         Meter {
             limit: Cell::new(0),
             spent: Cell::new(0),
+            spent_max: Cell::new(0),
             depths: [const { Cell::new(0) }; 2],
             excess: Cell::new(None),
         }
@@ -120,7 +126,7 @@ thread_local! {
 /// The checks of a request decode it several times, and keep one result.
 fn restart() {
     METER.with(|meter| {
-        meter.spent.set(0);
+        meter.spent_max.update(|most| most.max(meter.spent.take()));
         meter.depths.iter().for_each(|depth| depth.set(0));
     });
 }

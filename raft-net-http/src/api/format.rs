@@ -20,7 +20,7 @@ use super::{
     budget::{Budget, Limited},
     invalid, json_fields,
 };
-use crate::common::media::{BYTE_ORDER_MARK, JSON_LINES};
+use crate::common::media::JSON_LINES;
 
 #[derive(Clone, Copy)]
 pub(super) enum Format {
@@ -111,7 +111,7 @@ impl Format {
 /// The body is not a `T`, or has a field that `T` would ignore and whose value is not null. Or its values
 /// would need more than 64 MiB of memory, and more than 32 times its size.
 pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    Budget::for_body(body.len()).spend_on(|| strict_json(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)))
+    Budget::for_body(body.len()).spend_on(|| strict_json(body))
 }
 
 fn strict_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {

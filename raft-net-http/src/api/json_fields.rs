@@ -30,6 +30,9 @@ const ALIKE_MAX: usize = 8;
 /// Candidates that look alike can still have different types. Their trials decode about this much.
 const ALIKE_BYTES: usize = 1 << 20;
 
+/// All trials together decode about this much, so that no request occupies a thread for long.
+const TRIAL_BYTES_MAX: usize = 32 << 20;
+
 /// Only a field of any type accepts this value. It then keeps [`TRACE`].
 const NONSENSE: &[u8] = br#"[{"raft-probe-5f1c9d":[-0.5]},"raft-probe-5f1c9d"]"#;
 const TRACE: &str = "raft-probe-5f1c9d";
@@ -74,8 +77,9 @@ fn find_ignored(
                 && serde_json::from_str::<Outline<'_>>(&result).ok()?.size() >= again.size(),
         )
     };
+    let trials_max = ALIKE_MAX.max(TRIAL_BYTES_MAX / body.len());
     let best = candidates.found.map(|by_rank| by_rank.into_values().flatten().take(2 * CANDIDATES_MAX));
-    let mut paths = best.into_iter().flatten().chain(candidates.others);
+    let mut paths = best.into_iter().flatten().chain(candidates.others).take(trials_max);
     let pointer = |step: Step<'_>| match step {
         Step::Name(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
         Step::Index(index) => format!("/{index}"),

@@ -23,6 +23,9 @@ const EMPTY_ELEMENT_BYTES: usize = 16;
 /// The input can omit a named field, but the node encodes it with its name.
 const FIELD_BYTES: usize = 64;
 
+/// A map of no known type. serde builds tagged enums and flattened fields from such a copy, out of sight.
+const UNTYPED_MAP_BYTES: usize = 640;
+
 pub(super) struct Metered<T>(pub(super) T);
 
 /// What a visitor makes of the items that it receives.
@@ -30,6 +33,8 @@ pub(super) struct Metered<T>(pub(super) T);
 enum Shape {
     /// A list or a map, which allocates them.
     Collection,
+    /// The same, if the input determines the type.
+    Untyped,
     /// A struct with this many names, or a tuple with none.
     Fields(usize),
 }
@@ -65,8 +70,12 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Metered<D> {
     }
 
     deserialize_collections! {
-        deserialize_any() deserialize_option() deserialize_seq() deserialize_map()
+        deserialize_option() deserialize_seq() deserialize_map()
         deserialize_unit_struct(name: &'static str) deserialize_newtype_struct(name: &'static str)
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.0.deserialize_any(Visit(visitor, Shape::Untyped))
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, D::Error> {
@@ -166,10 +175,13 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Visit<V> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
-        if let Shape::Fields(names) = self.1 {
-            charge(names * FIELD_BYTES)?;
-        }
-        let slots = Slots::new(self.1, access.size_hint(), MAP_SLOTS_MIN);
+        let (bytes, slots_min) = match self.1 {
+            Shape::Collection => (0, MAP_SLOTS_MIN),
+            Shape::Untyped => (UNTYPED_MAP_BYTES, 1),
+            Shape::Fields(names) => (names * FIELD_BYTES, 0),
+        };
+        charge(bytes)?;
+        let slots = Slots::new(self.1, access.size_hint(), slots_min);
         self.0.visit_map(Items { access, slots })
     }
 
@@ -188,7 +200,7 @@ struct Slots {
 impl Slots {
     fn new(shape: Shape, announced: Option<usize>, min: usize) -> Slots {
         let initial = match shape {
-            Shape::Collection => announced.unwrap_or(0).max(min),
+            Shape::Collection | Shape::Untyped => announced.unwrap_or(0).max(min),
             Shape::Fields(_) => 0,
         };
         Slots { initial, begun: 0 }

@@ -96,7 +96,10 @@ impl<'de> Visitor<'de> for Reader {
         while let Some((Outline::Text(name), value)) = access.next_entry()? {
             fields.push((name, value));
         }
+        // As in a map, the last of several equal names counts.
+        fields.reverse();
         fields.sort_by(|(a, _), (b, _)| a.cmp(b));
+        fields.dedup_by(|(a, _), (b, _)| a == b);
         Ok(Outline::Object(fields.into()))
     }
 }
