@@ -26,6 +26,10 @@ Options:
   --list     List the bugs
   --help     Print this help";
 
+/// Each bug needs a build, but only one test.
+const UNOPTIMIZED: &str = "--config profile.dev.package.raft-actor.opt-level=0 \
+    --config profile.dev.package.raft-actor-testkit.opt-level=0";
+
 fn main() -> ExitCode {
     match run(std::env::args().skip(1)) {
         Ok(true) => ExitCode::SUCCESS,
@@ -154,7 +158,7 @@ impl Sources {
     /// Runs a command in the copy, and waits for it.
     fn run(&self, command: &str) -> io::Result<Output> {
         // Build only the tests in `tests` folders, not the unit tests, examples and documentation.
-        let command = command.replacen("cargo test", "cargo test --test=*", 1);
+        let command = command.replacen("cargo test", &format!("cargo test --test=* {UNOPTIMIZED}"), 1);
         let mut words = command.split_whitespace();
         Command::new(words.next().unwrap_or_default())
             .args(words)
