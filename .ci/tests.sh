@@ -120,7 +120,7 @@ step_fuzzers() {
         # The fuzzer adds its inputs to the first directory.
         mkdir -p "$scratch/corpus/$name"
         cargo fuzz run --sanitizer none --fuzz-dir "${corpus%/corpus/*}" "$name" "$scratch/corpus/$name" \
-            "$corpus" -- -max_total_time=120 -malloc_limit_mb=256 -max_len=4096 -verbosity=0
+            "$corpus" -- -max_total_time=120 -timeout=30 -malloc_limit_mb=256 -max_len=4096 -verbosity=0
     done
 }
 

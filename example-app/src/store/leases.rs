@@ -109,7 +109,10 @@ impl Leases {
 
     /// Creates a lease.
     pub(super) fn add(&mut self, id: i64, ttl: i64, expires: ClusterTime) {
-        self.by_id.insert(id, Lease { ttl, expires, keys: BTreeSet::new() });
+        // A malformed snapshot can repeat an id. A deadline without its lease would never end.
+        if let Some(old) = self.by_id.insert(id, Lease { ttl, expires, keys: BTreeSet::new() }) {
+            self.deadlines.remove(&(old.expires, id));
+        }
         self.deadlines.insert((expires, id));
     }
 
