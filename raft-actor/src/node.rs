@@ -200,7 +200,8 @@ impl<S: BatchStateMachine> Node<S> {
         self.0.group
     }
 
-    /// Returns the configuration with which the node runs.
+    /// Returns the configuration of the node. This method is public only for `raft-net-http`.
+    #[doc(hidden)]
     pub fn config(&self) -> &Config {
         &self.0.config
     }

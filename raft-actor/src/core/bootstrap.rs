@@ -42,8 +42,11 @@ impl Raft {
         self
     }
 
-    /// Continues a join that a restart has interrupted. The only initial member can have received a log that
-    /// looks like its own first one. But a node that is alone gets a later term only by voting for itself.
+    /// Continues a join that a restart has interrupted.
+    ///
+    /// If a cluster began with one node, the start of its log has that node as the only voter. After a lost
+    /// disk, the node must not take a copy of this for a new cluster. A new cluster of one node raises its
+    /// term only by voting for itself, so any other later term comes from a leader.
     pub(crate) fn resuming_join(mut self) -> Raft {
         let (last_term, members) = (self.log.last().term, self.membership());
         let is_alone = members.incarnation(self.id) == 0 && members.has_quorum(|node| node == self.id);

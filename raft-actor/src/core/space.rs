@@ -27,7 +27,7 @@ const ALLOCATION_BYTES_MAX: u64 = 128 << 20;
 /// How long a snapshot that did not fit waits after the free space has grown.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// It doubles after each failure, because the attempts of other groups also take space and free it again.
+/// How often failed retries can double [`RETRY_AFTER`]. The attempts of other groups can look like new space.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,8 +42,9 @@ pub(super) struct Space {
     has_refused_snapshot: bool,
     /// Whether the last snapshot for a peer, or to replace damaged data, has failed.
     pub(super) has_failed_optional: bool,
-    /// The most free space since it was last short, and whether the next report still counts as a failure.
+    /// A retry needs clearly more free space than this.
     failed_with: u64,
+    /// Whether the next report shows the space with which the last attempt has failed.
     has_just_failed: bool,
     /// Whether more space has shortened the current backoff, and how many such retries have failed.
     retries_early: bool,

@@ -79,7 +79,8 @@ impl<S: Sharded> ShardedNode<S> {
         ShardedNodeBuilder { parts, machine: PhantomData }
     }
 
-    /// Returns the configuration with which the node runs.
+    /// Returns the configuration of the node. This method is public only for `raft-net-http`.
+    #[doc(hidden)]
     pub fn config(&self) -> &Config {
         &self.0.config
     }

@@ -1,7 +1,7 @@
 //! Rewrites other spellings of a request to the usual one, before any middleware of the application sees it.
 //!
-//! The routes themselves accept only the usual one. A program's middleware may pass on what it does not
-//! recognize, because the route has always refused that.
+//! The handlers must not accept other spellings themselves. Earlier releases refused them, so a program's
+//! middleware may pass them on unchecked.
 
 use actix_web::{
     HttpMessage,
