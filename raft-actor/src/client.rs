@@ -37,7 +37,7 @@ use crate::{
     node::{Consistency, Node, downcast},
     runtime::{Backoff, Runtime, SharedRuntime, sleep, timeout},
     sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput, Sessions},
-    state_machine::{BatchStateMachine, Queries, guarded},
+    state_machine::{Allowance, BatchStateMachine, Queries, guarded},
     types::{NodeId, Time},
 };
 
@@ -46,7 +46,7 @@ mod queries;
 mod session;
 
 pub use producer::Producer;
-pub(crate) use queries::failed_query;
+pub(crate) use queries::{answer_too_large, failed_query};
 use session::CurrentSession;
 pub(crate) use session::adapt_open;
 
@@ -98,8 +98,13 @@ impl<S: BatchStateMachine> Connection<S> for Node<Sessions<S>> {
     where
         S: Queries,
     {
-        let answer = |sessions: &Sessions<S>, now| guarded(|| Ok(sessions.answer_at(now, query)));
-        self.read_with_time(consistency, answer).await?.map_err(failed_query)
+        let allowance = Allowance::current();
+        let answer = move |sessions: &Sessions<S>, now| {
+            let answer = guarded(|| Ok(sessions.answer_at(now, query))).map_err(failed_query)?;
+            let is_admitted = allowance.is_none_or(|it| it.admits(S::ENCODING, &answer));
+            is_admitted.then_some(answer).ok_or_else(answer_too_large)
+        };
+        self.read_with_time(consistency, answer).await?
     }
 }
 
@@ -450,7 +455,7 @@ impl<'a> Attempts<'a> {
     fn failed(&mut self, error: WriteError) -> Result<Option<NodeId>, ClientError> {
         match error {
             WriteError::TooLarge { .. } | WriteError::Malformed | WriteError::Rejected { .. }
-                if !self.unknown =>
+                if !self.unknown || error.is_final_for_session() =>
             {
                 return Err(ClientError::Refused(error));
             }

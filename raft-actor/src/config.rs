@@ -67,6 +67,10 @@ pub struct Config {
     /// lose its leadership. The node neither detects nor times out a command or read that hangs.
     /// Default: false.
     pub apply_inline: bool,
+    /// Fail a command on which `apply` panics, instead of stopping the node. This needs a state machine with
+    /// snapshots, or the store of `raft-service`. Use the same value on every node. `None` means true in a
+    /// `Service`, and false in any other node. Default: None.
+    pub skip_panics: Option<bool>,
     /// Timeout of a write or a read. At least `election_timeout_max`. A leader transfers leadership if its
     /// state machine makes no progress for three quarters of this time. Default: 5 s.
     pub request_timeout: Duration,
@@ -157,6 +161,7 @@ impl Default for Config {
             forward_writes: true,
             version_max: 0,
             apply_inline: false,
+            skip_panics: None,
             request_timeout: Duration::from_secs(5),
             shutdown_timeout: Duration::from_secs(10),
             drain_period: Duration::ZERO,
@@ -190,6 +195,10 @@ pub struct ConfigError {
 }
 
 impl Config {
+    pub(crate) fn skips_panics(&self) -> bool {
+        self.skip_panics == Some(true)
+    }
+
     /// Returns after how long without progress a state machine counts as hanging. This is less than
     /// `request_timeout`, so that the retry of a client finds the next leader.
     pub(crate) fn apply_timeout(&self) -> Duration {

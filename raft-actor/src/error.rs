@@ -79,14 +79,36 @@ pub enum WriteError {
         /// The address of the node, and the problem.
         reason: String,
     },
-    /// The write was rejected for another reason. For example, the leader cannot decode the command, or the
-    /// command has no routing key.
+    /// The write was rejected for another reason. For example, the leader cannot decode the command, the
+    /// command has no routing key, or `apply` has panicked on it.
     /// What to do: Follow the advice in `reason`.
     #[error("{reason}")]
     Rejected {
         /// The reason, with advice.
         reason: String,
     },
+}
+
+/// The reason for a skipped command. It omits the panic, which can quote the data of other clients. Clients
+/// compare both texts, so they must never change.
+const SKIPPED: &str = "the application has failed on this command, or on an identical one within a minute, \
+                       so the cluster has skipped it; see the log of a node for the cause";
+
+/// Ends that reason if the session has recorded the skip.
+const SKIPPED_IN_SESSION: &str = "; no attempt of this write was applied, and none will be";
+
+impl WriteError {
+    pub(crate) fn skipped(is_in_session: bool) -> WriteError {
+        WriteError::Rejected {
+            reason: [SKIPPED, if is_in_session { SKIPPED_IN_SESSION } else { "" }].concat(),
+        }
+    }
+
+    /// Returns whether the error also holds for all other attempts of the write.
+    pub(crate) fn is_final_for_session(&self) -> bool {
+        let is_final = |reason: &str| reason.strip_suffix(SKIPPED_IN_SESSION) == Some(SKIPPED);
+        matches!(self, WriteError::Rejected { reason } if is_final(reason))
+    }
 }
 
 /// Why a read failed. Reads change nothing, so you can always retry them.

@@ -13,9 +13,12 @@ use crate::stored::decode_exact;
 
 /// The tags of this release. The page "Wire format" of the book lists them, too.
 pub(crate) mod tag {
+    pub(crate) const DECISION: u32 = 1;
     pub(crate) const DIGESTS_REQUEST: u32 = 2;
     pub(crate) const DIGESTS_RESPONSE: u32 = 4;
     pub(crate) const RELAYED_ADDRESS: u32 = 6;
+    pub(crate) const APPLY_INQUIRY: u32 = 8;
+    pub(crate) const APPLY_REPORT: u32 = 10;
 }
 
 /// A value that [`Extensions`] can hold.
@@ -41,6 +44,15 @@ impl Extensions {
         decode_exact(self.0.get(&T::TAG)?)
     }
 
+    pub(crate) fn set<T: Tagged>(&mut self, value: Option<&T>) {
+        self.0.remove(&T::TAG);
+        self.0.extend(value.into_iter().flat_map(|value| Extensions::of(value).0));
+    }
+
+    pub(crate) fn contains(&self, tag: u32) -> bool {
+        self.0.contains_key(&tag)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -51,6 +63,6 @@ impl Extensions {
 
     /// Returns a tag that this release neither knows nor may ignore.
     pub(crate) fn unknown_required(&self) -> Option<u32> {
-        self.0.keys().copied().find(|tag| tag % 2 == 1)
+        self.0.keys().copied().find(|tag| tag % 2 == 1 && *tag != tag::DECISION)
     }
 }

@@ -16,6 +16,7 @@ use crate::{
     types::{LogIndex, NodeId},
 };
 
+pub(crate) mod decision;
 mod joining;
 mod promotion;
 
@@ -189,6 +190,13 @@ pub enum ChangeError {
          upgrade it if it runs an old version"
     )]
     NoState,
+    /// Nothing was changed: the entry is not a command that the cluster can skip now.
+    /// What to do: Follow the advice in `reason`.
+    #[error("{reason}")]
+    NotSkippable {
+        /// The reason, with advice.
+        reason: String,
+    },
 }
 
 fn what(is_witness: bool) -> &'static str {
@@ -381,7 +389,9 @@ impl Membership {
         let member = Member::new(self.address(node)?.to_owned(), MemberRole::Voter);
         let members = BTreeMap::from([(node, member)]);
         let (version, removed, extensions) = (self.version, self.removed.clone(), self.extensions.clone());
-        Some(Membership { members, changed: true, version, removed, extensions, ..Membership::default() })
+        let only =
+            Membership { members, changed: true, version, removed, extensions, ..Membership::default() };
+        Some(only.without_hold())
     }
 
     /// Returns this membership with another [`genesis`](Membership::genesis).

@@ -44,7 +44,7 @@ use crate::{
     state_machine::{BatchStateMachine, MachineType, Witness},
     status::{Evidence, StateDigest, Status},
     transport::Inbox,
-    types::{ClusterTime, GroupId, LogId, NodeId},
+    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId},
 };
 
 mod admission;
@@ -583,6 +583,26 @@ impl<S: BatchStateMachine> Node<S> {
             return self.change_with_promotions(change).await;
         }
         self.submit_change(change).await
+    }
+
+    /// Skips the command at `index`, on which the state machine has failed, and returns the entry with this
+    /// decision. Call this on the leader, if the cluster can't decide by itself: see [`Config::skip_panics`].
+    ///
+    /// A member that does not respond, or an earlier run of any member, may have applied the command and
+    /// answered its client. That write is then lost, and such a member replaces its state when it returns.
+    /// The same holds for identical commands of the minute after it.
+    ///
+    /// # Errors
+    ///
+    /// * [`ChangeError::NotSkippable`]: the group does not wait at this command, or a member has applied it.
+    /// * [`ChangeError::Unknown`]: the command may have been skipped. The call is idempotent.
+    /// * After any other error, retry on the leader.
+    pub async fn skip_command(&self, index: LogIndex) -> Result<LogId, ChangeError> {
+        let (reply, outcome) = oneshot::channel();
+        if self.0.consensus.send_or_return(ToConsensus::SkipCommand { index, reply }).is_err() {
+            return Err(ChangeError::Stopped);
+        }
+        outcome.await.unwrap_or(Err(ChangeError::Unknown))
     }
 
     pub(crate) async fn submit_change(&self, change: MembershipChange) -> Result<LogId, ChangeError> {

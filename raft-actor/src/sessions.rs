@@ -370,6 +370,8 @@ impl<S: StateMachine> Sessions<S> {
                 SessionOutput::Output(output)
             }
             Admission::Answered(output) => output,
+            // No output says that a write was skipped.
+            Admission::Skipped => SessionOutput::Refused(SessionError::Forgotten),
         };
         self.table.end_batch();
         output
@@ -381,6 +383,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     type Output = SessionOutput<S::Output>;
 
     const ENCODING: Encoding = S::ENCODING;
+    const RECEIVES_SKIPPED_COMMANDS: bool = true;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Sessions<S>>) -> Result<(), StateMachineError> {
         let budget: u64 = self.budget();
@@ -411,6 +414,17 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         let Some(records) = self.machine.load_records()? else { return Ok(None) };
         self.table = SessionTable::from_records(&records)?;
         Ok(Some(records))
+    }
+
+    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
+        let Some(records) = self.machine.return_to_last_commit()? else { return Ok(None) };
+        self.table = SessionTable::from_records(&records)?;
+        Ok(Some(records))
+    }
+
+    fn application_part(command: &[u8]) -> Option<&[u8]> {
+        let (head, command) = SessionCommand::take(command).ok()?;
+        head.parts().1.and(S::application_part(command))
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
@@ -536,6 +550,15 @@ impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
         }
         let Some(command) = command else { return Ok(Some((at, None))) };
         match self.table.admit(at, S::ENCODING, command) {
+            Admission::Apply { write, .. } if at.is_skipped => {
+                write.into_iter().for_each(|write| self.table.skipped(write));
+                self.batch.refuse(write.is_some());
+                Ok(Some((at, None)))
+            }
+            Admission::Skipped => {
+                self.batch.refuse(true);
+                Ok(Some((at, None)))
+            }
             Admission::Apply { command, write } => {
                 self.write = write;
                 self.first_layout = at.is_first_layout().then_some(at);

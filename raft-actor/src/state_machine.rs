@@ -11,7 +11,9 @@ use crate::{
     types::{ClusterTime, LogId},
 };
 
+mod allowance;
 mod batch;
+mod blame;
 mod budget;
 mod digest;
 mod encoding;
@@ -22,7 +24,12 @@ mod message_pack;
 mod records;
 mod serde_machine;
 
+#[doc(hidden)]
+pub use allowance::Allowance;
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
+#[doc(hidden)]
+pub use blame::outside_command;
+pub(crate) use blame::take_failed_outside;
 pub(crate) use budget::with_budget;
 pub use digest::Digest;
 pub(crate) use digest::{build_of, executable_id};
@@ -53,6 +60,8 @@ pub struct Position {
     pub(crate) layout: Layout,
     /// The encoding of the command. Its output has the same one, also when a later build replays the entry.
     pub(crate) encoding: Encoding,
+    /// Whether the cluster has decided to skip the command.
+    pub(crate) is_skipped: bool,
 }
 
 impl Position {
@@ -96,8 +105,8 @@ pub type StateMachineError = Box<dyn std::error::Error + Send + Sync>;
 /// * It may block, because it runs on a worker thread. But later commands and reads wait for it, so aim for
 ///   microseconds. With [`Config::apply_inline`](crate::Config::apply_inline), it runs on the thread that
 ///   sends heartbeats, and must never block.
-/// * It never panics. A panic stops the node. The other nodes apply the same command, so the panic stops them
-///   too.
+/// * It should never panic. With [`Config::skip_panics`](crate::Config::skip_panics), a panic fails the
+///   command, and pauses the cluster while each node rebuilds its state. Otherwise, it stops every node.
 /// * If a command can't be carried out, its output says so. There is no other way to report an error.
 /// * The node calls it once for each command, in the order of the log. The first call is for the first
 ///   command in the log, or for the first one after the restored snapshot.

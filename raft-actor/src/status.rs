@@ -148,10 +148,14 @@ pub struct Status {
     /// [`Config::voters`](crate::Config::voters).
     #[serde(default)]
     pub spares: BTreeSet<NodeId>,
-    /// Set if this node can't decode a command or restore a snapshot that the leader has sent. Contains the
-    /// reason, and what to do about it. The node keeps running with the data that it has.
+    /// Set if this node can't decode or apply a command, or restore a snapshot that the leader has sent.
+    /// Contains the reason, and what to do about it. The node keeps running with the data that it has.
     #[serde(default)]
     pub replication_error: Option<String>,
+    /// Set for ten minutes after the node has overcome a failure of its state machine. Contains the index,
+    /// the panic and the outcome. See [`Config::skip_panics`](crate::Config::skip_panics).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recent_apply_failure: Option<String>,
     /// The error after which the node has stopped.
     pub failure: Option<String>,
 }

@@ -14,6 +14,7 @@ mod encodings;
 mod events;
 mod exhaustive;
 mod extensions;
+mod failed_commands;
 mod failures;
 mod feed;
 mod first_start;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raft_actor_testkit::simulation::{
-    Report,
+    Coverage, Report,
     mixed::{self, Pairs},
 };
 use raft_storage_file::simulation::SimulatedStorage;
@@ -23,6 +23,13 @@ fn automation_does_no_harm_where_features_and_faults_meet() {
         assert!(has_met(pair), "{pair} is not in {met:?}");
     }
     assert!(!has_met("Witness + Shards"));
+}
+
+#[test]
+fn no_node_applies_a_skipped_command_where_panics_and_faults_meet() {
+    let mut coverage = Coverage::default();
+    (0..4).for_each(|seed| coverage.add(&run(mixed::FIRST_SEED_WITH_PANICS + seed).0.coverage));
+    assert!(coverage.to_string().contains("commands skipped by the leader"), "{coverage}");
 }
 
 #[test]

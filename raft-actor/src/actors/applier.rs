@@ -9,6 +9,8 @@ mod any_machine;
 mod digests;
 mod housekeeping;
 mod read_back;
+mod rebuild;
+mod skips;
 mod turn;
 mod watchdog;
 
@@ -21,11 +23,15 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::any_machine::{AnyMachine, erase};
+pub(crate) use self::{
+    any_machine::{AnyMachine, erase},
+    rebuild::{Rebuilder, initial_state},
+};
 use self::{
     housekeeping::Sizes,
     read_back::with_read_back,
-    turn::{CLOCK_EVERY, Committed, Turn},
+    skips::Skips,
+    turn::{CLOCK_EVERY, Committed, Errors, Turn},
     watchdog::{ProgressFlag, ProgressReader, Watchdog},
 };
 use super::messages::{Condition, EntryWaiter, Read, ToApplier, ToConsensus, ToSnapshotter};
@@ -34,15 +40,15 @@ use crate::{
     core::Input,
     entry::{SnapshotMeta, SnapshotView},
     error::{SnapshotError, WriteError, panic_message},
-    membership::Membership,
+    membership::{Membership, decision::ApplyFailure},
     runtime::{
         actor::{Actor, Context, yield_once},
         mailbox::Addr,
         on_worker, sleep,
     },
-    state_machine::{Records, StateMachineError, guarded, position_record},
+    state_machine::{Allowance, Records, StateMachineError, guarded, position_record, take_failed_outside},
     storage::{SnapshotStorage, StorageError},
-    types::{ClusterTime, LogId, Time},
+    types::{ClusterTime, LogId, LogIndex, Time},
 };
 
 /// How long the state machine works on the thread of the actors before it lets them run. A fraction of a
@@ -73,6 +79,8 @@ pub(crate) struct Applier {
     /// The deadline of the state machine, as the core knows it.
     deadline: Option<ClusterTime>,
     sizes: Sizes,
+    /// Without this, a failure of the state machine stops the node.
+    rebuilder: Option<Rebuilder>,
 }
 
 /// Why the applier stops.
@@ -104,6 +112,11 @@ impl Applier {
         let watchdog = Watchdog::new(consensus.clone(), config);
         let machine = Machine {
             progress: watchdog.progress.clone(),
+            skips: Skips::new(state_machine.machine_type(), &membership),
+            errors: Errors::new(),
+            allowances: VecDeque::new(),
+            failure: None,
+            halted_at: None,
             state_machine,
             is_durable,
             lacks_restore: false,
@@ -120,7 +133,7 @@ impl Applier {
         };
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
         let (machine, sizes) = (Some(Box::new(machine)), Sizes::new(config, size_bytes));
-        Applier { machine, watchdog, consensus, snapshots, turns, deadline: None, sizes }
+        Applier { machine, watchdog, consensus, snapshots, turns, deadline: None, sizes, rebuilder: None }
     }
 
     /// Makes every snapshot fail if the state machine could not restore it.
@@ -147,13 +160,17 @@ impl Applier {
         while let Some(message) = self.watchdog.backlog.pop_front() {
             let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
             match message {
-                ToApplier::Apply { entries, waiters } => {
+                ToApplier::Apply { entries, mut waiters } => {
                     let is_awaited = !waiters.is_empty();
                     machine.batches.push_back(Committed { entries, received: 0, is_awaited });
                     if is_awaited {
+                        let allowance =
+                            |it: &mut EntryWaiter| Some((it.id.index, it.waiter.allowance.take()?));
+                        machine.allowances.extend(waiters.iter_mut().filter_map(allowance));
                         self.watchdog.waiters.push(waiters);
                     }
                 }
+                ToApplier::Skip(decision) => machine.skip(*decision),
                 ToApplier::Read(reads) => machine.reads.extend(reads),
                 ToApplier::WaitFor { id, condition } => machine.new_conditions.push((id, condition)),
                 ToApplier::StopWaiting { id } => drop(machine.conditions.remove(&id)),
@@ -193,13 +210,18 @@ impl Applier {
         }
         let (before, began) = (machine.applied, context.now());
         machine.read_time = before.1.after(began.since(*machine.applied_at.get_or_insert(began)));
-        match &mut self.turns {
-            Some(turns) => machine.run_in_turns(turns, context).await?,
+        let result = match &mut self.turns {
+            Some(turns) => machine.run_in_turns(turns, context).await,
             None => {
                 self.watchdog.reads.extend_from_slice(&machine.reads);
-                self.on_worker(context, Machine::run).await??;
+                let result = self.on_worker(context, Machine::run).await?;
                 self.watchdog.reads.clear();
+                result
             }
+        };
+        if let Err(error) = result {
+            // The box keeps the future of this method small.
+            return Box::pin(self.recover(error, context)).await;
         }
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         if machine.applied == before {
@@ -218,7 +240,7 @@ impl Applier {
         }
         if !self.watchdog.waiters.is_empty() {
             let any_local = self.watchdog.waiters.iter().flatten().any(|waiter| waiter.waiter.is_local());
-            answer(self.watchdog.waiters.drain(..).flatten(), &mut *machine.state_machine);
+            machine.answer(self.watchdog.waiters.drain(..).flatten());
             if any_local {
                 // Let the answered clients run first. Then their next writes have already arrived when the
                 // core learns that these entries are applied.
@@ -313,6 +335,7 @@ impl Applier {
             self.consensus.send(ToConsensus::SnapshotRejected { snapshot, reason });
             return Ok(());
         }
+        self.end_halt()?;
         self.sizes.restored(snapshot.size_bytes);
         let mut pause: Duration = RETRY_MIN;
         while let Err(error) = self.watchdog.watch(context, storage.adopt_received(&snapshot).as_mut()).await
@@ -341,16 +364,13 @@ impl Applier {
     }
 }
 
-/// Gives clients the outputs of their commands. Both are in the order of the log.
-fn answer(waiters: impl Iterator<Item = EntryWaiter>, state_machine: &mut dyn AnyMachine) {
-    let mut position = 0;
-    waiters.for_each(|EntryWaiter { id, waiter, .. }| match state_machine.find_output(id, &mut position) {
-        Some(Some(output)) => waiter.applied(id, output),
+/// Returns the error for a client whose entry has no output.
+fn error_for(errors: &Errors, id: LogId) -> WriteError {
+    match errors.binary_search_by_key(&id, |(id, _)| *id) {
+        Ok(position) => errors[position].1.clone(),
         // The log has another leader's entry at this index, so the client's write was never committed.
-        Some(None) => waiter.answer(Err(WriteError::NotLeader { leader: None })),
-        None => {}
-    });
-    state_machine.clear_outputs();
+        Err(_) => WriteError::NotLeader { leader: None },
+    }
 }
 
 /// The state machine, what the node knows about its state, and its pending work.
@@ -378,6 +398,14 @@ struct Machine {
     conditions: BTreeMap<u64, Condition>,
     /// Before this entry, the state is older than it was before the restart.
     replay_end: LogId,
+    skips: Skips,
+    /// See the fields of [`Turn`].
+    errors: Errors,
+    allowances: VecDeque<(LogIndex, Allowance)>,
+    /// Describes the last error of [`Machine::apply`] if the node may survive it.
+    failure: Option<ApplyFailure>,
+    /// Set while `batches` begins with a failed entry, and must wait.
+    halted_at: Option<LogIndex>,
 }
 
 /// Limits how long the state machine works on the thread of the actors.
@@ -404,7 +432,25 @@ impl Turns {
 
 impl Machine {
     fn has_work(&self) -> bool {
-        !(self.reads.is_empty() && self.batches.is_empty() && self.new_conditions.is_empty())
+        self.has_entries() || !(self.reads.is_empty() && self.new_conditions.is_empty())
+    }
+
+    fn has_entries(&self) -> bool {
+        !self.batches.is_empty() && self.halted_at.is_none()
+    }
+
+    /// Gives clients the outputs of their commands. Both are in the order of the log.
+    fn answer(&mut self, waiters: impl Iterator<Item = EntryWaiter>) {
+        let mut position = 0;
+        waiters.for_each(|EntryWaiter { id, waiter, .. }| {
+            match self.state_machine.find_output(id, &mut position) {
+                Some(Some(output)) => waiter.applied(id, output),
+                Some(None) => waiter.answer(Err(error_for(&self.errors, id))),
+                None => {}
+            }
+        });
+        self.state_machine.clear_outputs();
+        self.errors.clear();
     }
 
     /// Does all pending work.
@@ -413,7 +459,7 @@ impl Machine {
             read.answer(Ok((self.state_machine.state(), self.read_time)));
             self.progress.set();
         }
-        let has_changed = !self.batches.is_empty();
+        let has_changed = self.has_entries();
         if has_changed {
             self.apply(&mut 0, &|| false)?;
         }
@@ -431,8 +477,8 @@ impl Machine {
             turns.let_others_run(context).await;
             read.answer(Ok((self.state_machine.state(), self.read_time)));
         }
-        let has_changed = !self.batches.is_empty();
-        while !self.batches.is_empty() {
+        let has_changed = self.has_entries();
+        while self.has_entries() {
             if turns.since_clock >= CLOCK_EVERY {
                 turns.let_others_run(context).await;
             }
@@ -463,13 +509,29 @@ impl Machine {
             last: self.applied,
             is_complete: false,
             has_records: false,
+            skips: &mut self.skips,
+            errors: &mut self.errors,
+            allowances: &mut self.allowances,
+            is_unreadable: false,
         };
-        match catch_unwind(AssertUnwindSafe(|| self.state_machine.apply_batch(&mut turn))) {
-            Ok(Ok(())) => {}
-            // Between two commands, the error is not that of an entry: a commit has failed, for example.
-            Ok(Err(error)) if turn.in_progress.is_none() => return Err(error),
-            Ok(Err(error)) => return Err(turn.explain("failed", &error.to_string())),
-            Err(panic) => return Err(turn.explain("panicked", panic_message(&*panic))),
+        take_failed_outside();
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.state_machine.apply_batch(&mut turn)));
+        if !matches!(outcome, Ok(Ok(()))) {
+            let (machine_type, is_outside) = (self.state_machine.machine_type(), take_failed_outside());
+            // An error of a state machine in memory is its way to stop the node.
+            let is_survivable = outcome.is_err() || self.is_durable;
+            let (event, cause) = match &outcome {
+                Ok(result) => ("failed", result.as_ref().err().map(ToString::to_string).unwrap_or_default()),
+                Err(panic) => ("panicked", panic_message(&**panic).to_owned()),
+            };
+            let mut entries = self.batches.iter().flat_map(|batch| &batch.entries[batch.received..]);
+            let entry = entries.find(|entry| entry.id == turn.last.0).filter(|_| is_survivable);
+            self.failure = entry.and_then(|it| turn.failure(it, machine_type, is_outside, event, &cause));
+            return Err(match outcome {
+                // Between two commands, the error is not that of an entry: a commit has failed, for example.
+                Ok(Err(error)) if turn.in_progress.is_none() => error,
+                _ => turn.explain(event, &cause, is_outside),
+            });
         }
         span.record("last", turn.last.0.index.0);
         if !turn.is_complete {
@@ -553,7 +615,7 @@ impl Machine {
             in_one_pass || self.is_durable || self.state_machine.machine_type().restores_atomically;
         let previous = if is_atomic { Ok(None) } else { guarded(|| self.state_machine.snapshot()) };
         let records = Records::from([position_record(&snapshot)]);
-        let SnapshotMeta { last, time, membership, membership_log_id, .. } = snapshot;
+        let last = snapshot.last;
         let restored = match in_one_pass {
             true => self.state_machine.restore_in_one_pass(&records, &mut *reader),
             false => self.state_machine.restore(&records, &mut *reader),
@@ -569,8 +631,8 @@ impl Machine {
             return Ok(Err(error.to_string()));
         }
         self.state_machine.sync()?;
-        (self.applied, self.applied_at) = ((last, time), None);
-        self.membership = (membership_log_id, membership);
+        self.continue_from(snapshot, Vec::new());
+        self.applied_at = None;
         self.check_conditions(true);
         Ok(Ok(()))
     }
@@ -591,7 +653,12 @@ impl Actor for Applier {
         if let Some(turns) = &mut self.turns {
             *turns = Turns { began: context.now(), since_clock: 0 };
         }
-        let Err(stop) = self.process(batch, context).await else { return };
+        let Err(stop) = self.process(batch, context).await else {
+            if self.machine.as_ref().is_some_and(|machine| machine.halted_at.is_some()) {
+                self.watchdog.expire_halted(context);
+            }
+            return;
+        };
         if let Stop::Failed(reason) = stop {
             self.consensus.send(ToConsensus::Failed { reason: format!("state machine: {reason}") });
         }

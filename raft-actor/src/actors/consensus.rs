@@ -7,6 +7,7 @@
 //! This actor never waits for I/O, and contains no Raft rules. [`clients`], [`peers`], [`reports`] and
 //! [`shutdown`] own the rest of its state.
 
+mod apply_failures;
 mod clients;
 mod effects;
 mod housekeeping;
@@ -24,8 +25,8 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::housekeeping::TurnSignals;
 use self::{
-    clients::Clients, housekeeping::Turns, peers::Peers, reports::Reports, restart::Restart,
-    shutdown::Shutdown, snapshot_limits::SnapshotShare, unusable::UnusableData,
+    apply_failures::LastFailure, clients::Clients, housekeeping::Turns, peers::Peers, reports::Reports,
+    restart::Restart, shutdown::Shutdown, snapshot_limits::SnapshotShare, unusable::UnusableData,
 };
 use super::messages::{ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
 use crate::{
@@ -63,6 +64,7 @@ pub(crate) struct Consensus {
     snapshot_share: Option<SnapshotShare>,
     turns: Turns,
     unusable: UnusableData,
+    last_failure: Option<LastFailure>,
     reports: Reports,
     shutdown: Shutdown,
     /// When [`Consensus::check_clients`] is due.
@@ -117,6 +119,7 @@ impl Consensus {
             restart: Restart::default(),
             snapshot_share: None,
             unusable: UnusableData::default(),
+            last_failure: None,
             shutdown: Shutdown::new(shutdown),
             next_check: Time(0),
             timer_armed_for: None,
@@ -200,6 +203,10 @@ impl Consensus {
             ToConsensus::ChangeMembership { change, reply } => {
                 inputs.extend(clients.change_membership(change, reply, raft, peers, now));
             }
+            ToConsensus::SkipCommand { index, reply } => {
+                inputs.push(Input::SkipCommand { id: clients.await_change(reply, now), index });
+            }
+            ToConsensus::ApplyFailed { failure, reply } => self.apply_failed(*failure, reply, now),
             ToConsensus::ProbeFailed { peer, address } => self.probe_failed(peer, &address, now),
             ToConsensus::Report(action) => reports.events.publish(now, EventKind::SelfRepair { action }),
             ToConsensus::TransferLeadership { to, reply } => {
@@ -335,7 +342,7 @@ impl Consensus {
                 }
             }
             Message::Housekeeping(message) => self.receive_housekeeping(from, message, now),
-            Message::Extension(extensions) => {
+            Message::Extension(extensions) if !Raft::is_about_failures(&extensions) => {
                 peers.receive_relayed_address(&extensions, raft, now);
                 self.receive_digests(from, &extensions);
             }
@@ -442,6 +449,7 @@ impl Consensus {
     fn check_clients(&mut self, now: Time) {
         self.next_check = now.after(self.config.heartbeat_interval);
         self.clients.expire(self.reports.storage.log_full(), &self.raft, now);
+        self.check_halt(now);
         self.reports.check_state_machine(&self.raft, now);
         if self.raft.apply_stalled_for(now) >= Some(self.config.request_timeout) {
             self.clients.snapshot_ended(&Err(SnapshotError::Busy));
@@ -485,7 +493,8 @@ impl Consensus {
             refusal: self.peers.rejections.refusal(&self.raft),
             is_disk_replaced: self.peers.rejections.is_disk_replaced(self.raft.id()),
             addresses: self.peers.addresses(&self.raft),
-            replication_error: self.unusable.error(&self.raft),
+            replication_error: self.halt_error().or_else(|| self.unusable.error(&self.raft)),
+            recent_apply_failure: self.recent_failure(now),
             storage_warning: self.reports.storage.text(),
             digests: self.reports.digests.recent.clone(),
             ..status

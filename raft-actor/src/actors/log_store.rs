@@ -55,6 +55,11 @@ impl LogStore {
                     let result = self.read(reader, first, last, bytes_max).await?;
                     self.consensus.send(result);
                 }
+                ToLogStore::Replay { first, last, bytes_max, reply } => {
+                    let entries = self.storage.read(first, last, bytes_max).await;
+                    // The applier may have stopped. After an error, it stops the node.
+                    let _ = reply.send(entries.map_err(|error| error.to_string()));
+                }
                 ToLogStore::Purge(through) => self.purges.push_back((through, Vec::new())),
                 ToLogStore::RecordApplied(last) => self.storage.record_applied(last).await,
                 ToLogStore::Stop => context.stop(),

@@ -21,7 +21,10 @@ use crate::{
     entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
     error::{DigestError, SnapshotError},
     events::Subscriber,
-    membership::{ChangeError, MembershipChange, TransferError},
+    membership::{
+        ChangeError, MembershipChange, TransferError,
+        decision::{ApplyFailure, Decision},
+    },
     message::{Envelope, IdentityMismatch, Message},
     meters::Meters,
     runtime::{Slot, Watch, mailbox::Addr},
@@ -54,6 +57,10 @@ pub(crate) enum ToConsensus {
     Read(Read),
     ChangeMembership {
         change: MembershipChange,
+        reply: oneshot::Sender<ChangeResult>,
+    },
+    SkipCommand {
+        index: LogIndex,
         reply: oneshot::Sender<ChangeResult>,
     },
     /// The reply arrives when this node has stopped leading, or when the transfer has failed.
@@ -94,6 +101,11 @@ pub(crate) enum ToConsensus {
     /// See `Input::Applied`.
     Applied {
         index: LogIndex,
+    },
+    /// See `Input::ApplyFailed`. The reply is that of `Raft::rebuild_sources`.
+    ApplyFailed {
+        failure: Box<ApplyFailure>,
+        reply: oneshot::Sender<(Option<SnapshotMeta>, Vec<Decision>)>,
     },
     /// Something else that the core has to know. Boxed because inputs are large.
     Input(Box<Input>),
@@ -179,6 +191,13 @@ pub(crate) enum ToLogStore {
         /// The maximum total size of the entries. The first entry is returned even if it is larger.
         bytes_max: u64,
     },
+    /// Like `Read`, for the applier while it rebuilds its state.
+    Replay {
+        first: LogIndex,
+        last: LogIndex,
+        bytes_max: u64,
+        reply: oneshot::Sender<Result<Entries, String>>,
+    },
     /// Delete all entries up to and including this one.
     Purge(LogId),
     /// See `LogStorage::record_applied`.
@@ -205,6 +224,8 @@ pub(crate) enum ToApplier {
         /// The clients that wait for some of these entries, in the order of the log.
         waiters: VecDeque<EntryWaiter>,
     },
+    /// Skip the command of this committed decision.
+    Skip(Box<Decision>),
     /// Run these reads on the current state.
     Read(Vec<Read>),
     /// Call this function now and after each change of the state, until it returns false.

@@ -73,3 +73,8 @@ impl<S: Queries<Query: Clone>> Cluster<S> {
 pub(crate) fn failed_query(reason: String) -> ReadError {
     ReadError::Rejected { reason: format!("the application's code for this query has {reason}") }
 }
+
+/// Returns the error for an answer beyond an [`Allowance`](crate::state_machine::Allowance).
+pub(crate) fn answer_too_large() -> ReadError {
+    ReadError::Rejected { reason: "the results of this request are too large".to_owned() }
+}

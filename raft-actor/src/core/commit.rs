@@ -70,6 +70,8 @@ impl Raft {
         {
             let (first, bytes_max) = (self.dispatched_index.next(), self.config.append_bytes_max);
             let Some(entries) = self.read_log(LogReader::Applier, first, last, bytes_max) else { return };
+            // A hold can have arrived while the disk was reading.
+            let entries = entries.slice(0, entries.len().min((last.0 - self.dispatched_index.0) as usize));
             let bytes = entries.size_bytes();
             self.mark_log_size();
             self.dispatched_index = LogIndex(self.dispatched_index.0 + entries.len() as u64);

@@ -85,6 +85,9 @@ impl Raft {
         if self.role() != Role::Leader || self.can_serve() || !self.is_term_start_committed() {
             return;
         }
+        if self.awaits_reports() {
+            return;
+        }
         let last = self.log.last().index;
         let successor = self.best_successor();
         let mut matches = self.match_indexes();

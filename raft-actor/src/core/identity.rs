@@ -61,6 +61,7 @@
 //! ([`ClusterRecovery`](crate::node::ClusterRecovery)).
 
 use super::{
+    apply_failures::end_of,
     interface::Effect,
     progress::Progress,
     state::{Raft, RoleState},
@@ -299,6 +300,7 @@ impl Raft {
         // Terms never decrease within a log, so only the last flushed entry needs to be checked.
         if self.log.terms().term_at(self.log.flushed()).is_some_and(|term| term > fence) {
             self.hard_state.fence = None;
+            self.failures.earlier_runs = self.failures.earlier_runs.max(end_of(fence));
             self.hard_state_changed = true;
             self.effects.push(Effect::FenceLifted { fence });
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     entry::{Entries, LogWrite, SnapshotMeta},
-    membership::{ChangeError, MembershipChange, TransferError},
+    membership::{ChangeError, MembershipChange, TransferError, decision::ApplyFailure},
     message::{IdentityMismatch, Message, ReadId},
     types::{ClusterTime, LogId, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
 };
@@ -198,6 +198,15 @@ pub enum Input {
     /// The first entry of an [`Effect::ReadLog`] is damaged. The core handles this like
     /// [`Input::LogDamaged`], and reads the entry again from time to time.
     LogUnreadable { reader: LogReader, index: LogIndex },
+    /// The state machine has failed on an entry. It rebuilds the state before that entry, and waits there.
+    #[doc(hidden)]
+    ApplyFailed { failure: ApplyFailure },
+    /// That rebuild no longer needs the snapshot and the log.
+    #[doc(hidden)]
+    StateRebuilt,
+    /// An operator skips the failed command at `index`. The core answers as for [`Input::ChangeMembership`].
+    #[doc(hidden)]
+    SkipCommand { id: u64, index: LogIndex },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.
@@ -357,6 +366,9 @@ pub enum Effect {
     /// The node has taken a step of [`Config::self_repair`](crate::Config::self_repair). The text begins with
     /// a verb, and gives the reason.
     SelfRepair { action: String },
+    /// The state machine must skip the command at `index`, as the membership at `decided_at` says.
+    #[doc(hidden)]
+    SkipCommand { index: LogIndex, decided_at: LogIndex },
 }
 
 /// Why a node reads old entries from its log.

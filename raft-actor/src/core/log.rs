@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use crate::{
     entry::{Entries, Entry, LogState, LogWrite, Payload, SnapshotMeta, TermMap},
-    membership::Membership,
+    membership::{Membership, decision::Decision},
     types::{ClusterTime, HardState, LogId, LogIndex},
 };
 
@@ -19,6 +19,8 @@ pub(super) struct Log {
     /// The membership that applies if the log contains none, and the log ID of its entry.
     base: (LogId, Membership),
     memberships: Vec<(LogId, Membership)>,
+    /// The decisions in `base` and `memberships`, each once, oldest first.
+    decisions: Vec<Decision>,
     pub(super) cache: Cache,
     /// The first index that is not part of a write yet.
     unwritten: LogIndex,
@@ -40,7 +42,7 @@ impl Log {
         if state.tail.last().is_some_and(|entry| entry.id == last) {
             cache.push(state.tail);
         }
-        Log {
+        let mut log = Log {
             terms: state.terms,
             base: (LogId::ZERO, base),
             memberships: state.memberships,
@@ -48,7 +50,26 @@ impl Log {
             unwritten: last.index.next(),
             flushed: last.index,
             ..Log::default()
+        };
+        log.find_decisions();
+        log
+    }
+
+    pub(super) fn decisions(&self) -> &[Decision] {
+        &self.decisions
+    }
+
+    fn find_decisions(&mut self) {
+        self.decisions.clear();
+        for (id, membership) in [&self.base].into_iter().chain(&self.memberships) {
+            add_decision(&mut self.decisions, *id, membership);
         }
+    }
+
+    /// Returns the membership that is in force at `index`, and all later ones.
+    pub(super) fn memberships_from(&self, index: LogIndex) -> impl Iterator<Item = &Membership> {
+        let earlier = self.memberships.partition_point(|(id, _)| id.index <= index);
+        [&self.base].into_iter().chain(&self.memberships).skip(earlier).map(|(_, membership)| membership)
     }
 
     pub(super) fn terms(&self) -> &TermMap {
@@ -129,6 +150,7 @@ impl Log {
             self.terms.push(entry.id);
             if let Payload::Membership(membership) = &entry.payload {
                 self.memberships.push((entry.id, (**membership).clone()));
+                add_decision(&mut self.decisions, entry.id, membership);
             }
         }
         self.cache.push(entries);
@@ -150,6 +172,7 @@ impl Log {
         while self.memberships.last().is_some_and(|(id, _)| id.index >= from) {
             self.memberships.pop();
         }
+        self.find_decisions();
         let last = self.last().index;
         self.flushed = self.flushed.min(last);
         // A write in progress can contain entries that have just been truncated. When that write is flushed,
@@ -166,6 +189,8 @@ impl Log {
         if let Some(newest) = self.memberships.drain(..purged).next_back() {
             self.base = newest;
         }
+        let purged = self.decisions.partition_point(|decision| decision.at <= through.index);
+        self.decisions.drain(..purged.saturating_sub(1));
         self.terms.purge(through);
         self.cache.purge(through.index);
     }
@@ -174,6 +199,7 @@ impl Log {
     pub(super) fn set_base(&mut self, snapshot: &SnapshotMeta) {
         self.base = (snapshot.membership_log_id, (*snapshot.membership).clone());
         self.cache.removed_time = self.cache.removed_time.max(snapshot.time);
+        self.find_decisions();
     }
 
     /// Starts an empty log after a snapshot that replaces the whole log (Raft §7). Before this call, truncate
@@ -230,6 +256,14 @@ impl Log {
     /// can be read from disk again. Entries after `through`, and those that are not flushed yet, stay.
     pub(super) fn evict(&mut self, bytes_max: u64, through: LogIndex) {
         self.cache.evict(bytes_max, self.flushed.min(through));
+    }
+}
+
+/// The membership of a snapshot can have the decision of a later entry, which counts once the log has it.
+fn add_decision(decisions: &mut Vec<Decision>, id: LogId, membership: &Membership) {
+    if let Some(decision) = membership.decision().filter(|decision| decision.at <= id.index) {
+        decisions.truncate(decisions.partition_point(|earlier| earlier.at < decision.at));
+        decisions.push(decision);
     }
 }
 

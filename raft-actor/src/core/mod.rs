@@ -67,6 +67,7 @@ mod state;
 mod step;
 
 // The rules of Raft.
+mod apply_failures;
 mod bootstrap;
 mod cluster_time;
 mod commit;
@@ -85,6 +86,7 @@ mod replication;
 mod restart;
 mod retention;
 mod skip;
+mod skip_decisions;
 mod snapshots;
 mod space;
 mod spares;

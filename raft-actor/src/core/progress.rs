@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::{health::Activity, retention::Retention};
+use super::{health::Activity, retention::Retention, skip_decisions::Report};
 use crate::{
     config::Config,
     entry::SnapshotMeta,
@@ -55,6 +55,10 @@ pub(super) struct Progress {
     answered_in: Option<Duration>,
     /// The highest commit index that the peer can know from the messages sent to it.
     sent_commit: LogIndex,
+    /// The same, but a broken connection does not reset it.
+    ever_sent_commit: LogIndex,
+    /// Its value when `incarnation` became known. An earlier disk may have received those messages.
+    commit_sent_blindly: LogIndex,
     /// The latest read index that the peer got without a round, whose heartbeat would carry the commit index.
     pub(super) read_index: LogIndex,
     /// The latest heartbeat round that was sent, and the latest that was answered (thesis §6.4).
@@ -73,6 +77,8 @@ pub(super) struct Progress {
     pub(super) is_fenced: bool,
     /// The latest report of the peer about its state machine.
     pub(super) readiness: Readiness,
+    /// The latest report about failed commands on the current connection.
+    pub(super) report: Option<Box<Report>>,
     /// When the leader last received a reply from the peer in this term.
     last_reply: Option<Time>,
     /// The first and the last time since that reply at which an empty node with the peer's id has replied.
@@ -105,6 +111,15 @@ impl Progress {
         self.next_index
     }
 
+    pub(super) fn ever_sent_commit(&self) -> LogIndex {
+        self.ever_sent_commit
+    }
+
+    /// Returns the only disk that this leader can have told that `index` is committed, or 0 if it is unknown.
+    pub(super) fn only_disk_told(&self, index: LogIndex) -> u64 {
+        if self.commit_sent_blindly < index { self.incarnation } else { 0 }
+    }
+
     pub(super) fn incarnation(&self) -> u64 {
         self.incarnation
     }
@@ -127,7 +142,7 @@ impl Progress {
         }
         self.round_answered = self.round_answered.max(round);
         if self.incarnation == 0 {
-            self.incarnation = incarnation;
+            (self.incarnation, self.commit_sent_blindly) = (incarnation, self.ever_sent_commit);
         }
         true
     }
@@ -206,6 +221,7 @@ impl Progress {
     pub(super) fn sent(&mut self, append: &AppendEntries, now: Time) {
         let last = append.entries.last().map_or(append.prev_log_id.index, |entry| entry.id.index);
         self.sent_commit = self.sent_commit.max(append.leader_commit.min(last));
+        self.ever_sent_commit = self.ever_sent_commit.max(self.sent_commit);
         self.round_sent = append.round;
         match self.state {
             PeerState::Probe => self.probe_sent = true,
@@ -264,6 +280,7 @@ impl Progress {
 
     /// Handles the possible loss of all messages in flight. The next heartbeat probes the peer again.
     pub(super) fn disconnected(&mut self) {
+        self.report = None;
         self.is_disconnected = true;
         if let (PeerState::Snapshot, Some(snapshot)) = (self.state, &mut self.snapshot) {
             snapshot.is_asking = true;

@@ -83,11 +83,12 @@ impl Raft {
     /// Returns the index of the last entry that the state machine can apply. Later entries can contain
     /// commands of a newer version.
     pub(super) fn last_applicable(&self) -> LogIndex {
-        match (self.has_lost_state, self.is_new_enough()) {
+        let last = match (self.has_lost_state, self.is_new_enough()) {
             (true, _) => self.dispatched_index,
             (false, true) => self.skip.as_ref().map_or(LogIndex(u64::MAX), |skip| skip.first),
             (false, false) => self.log.last_of_version(self.version),
-        }
+        };
+        last.min(self.last_undisputed()).min(self.last_as_member())
     }
 
     /// Returns what this node reports to the leader about its state machine.
@@ -155,13 +156,15 @@ impl Raft {
 impl Raft {
     /// Returns the entry that a snapshot must cover, if the state machine can't continue from the log.
     fn needed_snapshot(&self) -> Option<LogIndex> {
-        if self.has_lost_state { Some(self.log.purged().index) } else { self.unreadable_next() }
+        let needed = self.end_of_missing_state().or_else(|| self.unreadable_next())?;
+        // The leader ignores a request for a skipped entry, because the skip usually ends the wait.
+        Some(self.skip_of(needed).map_or(needed, |decision| decision.at))
     }
 
     /// Sends a snapshot to a peer that has lost its state, but not its log.
     pub(super) fn send_lost_state(&mut self, to: NodeId, peer: &mut Progress) {
         // This node can't take a snapshot of entries that it has not applied yet.
-        let can_cover = |needed: &LogIndex| *needed <= self.applied_index;
+        let can_cover = |needed: &LogIndex| *needed <= self.applied_index && self.skip_of(*needed).is_none();
         let Some(needed) = peer.readiness.needs_snapshot.filter(can_cover) else { return };
         if peer.snapshot.is_some() || !peer.is_replicating() {
             return;

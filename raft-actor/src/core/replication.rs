@@ -43,6 +43,8 @@ impl Raft {
             // This leader transfers leadership as soon as it can (see `readiness.rs`).
             None if !self.can_serve() => Err(None),
             None if self.skip.is_some() => Err(None),
+            // This leader is leaving, and would not apply the commands.
+            None if self.last_as_member() <= self.log.last().index => Err(None),
             None => Ok(()),
         }
     }
@@ -154,11 +156,12 @@ impl Raft {
         // The peer must be able to check the previous entry, so that its log never has a gap.
         let prev = peer.next_index().previous();
         let Some(prev_term) = self.log.terms().term_at(prev) else { return };
+        let leader_commit = self.commit_for(LogIndex(prev.0 + entries.len() as u64));
         let append = AppendEntries {
             term: self.term(),
             prev_log_id: LogId::new(prev_term, prev),
             entries,
-            leader_commit: self.commit_index,
+            leader_commit,
             round: self.leadership().map_or(0, |leadership| leadership.round),
             match_index: if peer.is_disputed { peer.match_index() } else { LogIndex(0) },
         };
@@ -372,6 +375,7 @@ impl Raft {
         self.following.ack_due = false;
         self.identity.knows_its_log = true;
         self.answer_append(leader, AppendOutcome::Matched { match_index: self.acknowledgeable() });
+        self.report_if_waiting(leader);
     }
 }
 

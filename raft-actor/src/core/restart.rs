@@ -15,6 +15,7 @@ pub(crate) enum Obstacle {
     NoRecord,
     LostEntries,
     OlderBuild,
+    FailedCommand,
 }
 
 /// The proof that the cluster has lost a committed entry.
@@ -67,6 +68,8 @@ impl Raft {
             None
         } else if !self.is_committed(last) {
             Some(if self.lacks_record { Obstacle::NoRecord } else { Obstacle::LostEntries })
+        } else if self.last_undisputed() < last.index {
+            Some(Obstacle::FailedCommand)
         } else {
             (self.last_applicable() < last.index).then_some(Obstacle::OlderBuild)
         }
@@ -78,10 +81,10 @@ impl Raft {
 
     /// Returns the last entry that the state machine has received, or only the last one that it has applied.
     pub(crate) fn last_applied(&self, includes_pending: bool) -> LogId {
-        self.log_id_at(if includes_pending { self.dispatched_index } else { self.applied_index })
+        self.log_id_at(if includes_pending { self.last_attempted() } else { self.applied_index })
     }
 
-    fn log_id_at(&self, index: LogIndex) -> LogId {
+    pub(super) fn log_id_at(&self, index: LogIndex) -> LogId {
         self.term_at(index).map_or(LogId::ZERO, |term| LogId::new(term, index))
     }
 

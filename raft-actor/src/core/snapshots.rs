@@ -154,7 +154,8 @@ impl Raft {
         }
         let responds = peer.has_responded_within(self.config.election_timeout_max, self.now);
         let is_pause_over = self.now >= self.snapshots.full_refused_until;
-        if responds && is_pause_over && self.can_take_snapshot() && self.can_serve() {
+        let has_state = self.can_serve() || (self.halt().is_some() && !self.has_lost_state);
+        if responds && is_pause_over && self.can_take_snapshot() && has_state {
             self.take_snapshot(Effect::TakeFullSnapshot);
         }
     }
@@ -195,7 +196,9 @@ impl Raft {
     /// Purges the entries that the newest snapshot covers, except for the trailing entries. Also reports
     /// which snapshots the storage must keep.
     pub(super) fn purge_log(&mut self) {
-        let Some(latest) = &self.snapshots.latest else { return };
+        let Some(latest) = self.snapshots.latest.as_ref().filter(|_| !self.failures.is_rebuilding) else {
+            return;
+        };
         let latest_id = latest.id;
         let mut covered = self.before_trailing(latest.last.index);
         if covered > self.log.purged().index {
@@ -339,7 +342,10 @@ impl Raft {
         self.snapshots.receiving = None;
         // A snapshot covers only committed entries, so both logs are equal up to its end.
         self.following.verified = self.following.verified.max(last.index);
-        self.commit_to(last.index);
+        // The snapshot may have skipped a command whose decision is not in this log yet.
+        if snapshot.membership.decided_at() <= last.index {
+            self.commit_to(last.index);
+        }
         if self.log.flushed() >= last.index {
             self.answer_install(snapshot, snapshot.size_bytes, true);
         }
@@ -394,6 +400,7 @@ impl Raft {
         let last = snapshot.last;
         self.snapshots.failures = 0;
         self.has_lost_state = false;
+        self.state_replaced(&snapshot);
         self.snapshot_attempted(last.index);
         self.keep_latest(snapshot.clone());
         self.dispatched_index = last.index;

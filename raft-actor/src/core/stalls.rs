@@ -29,9 +29,14 @@ impl Raft {
         self.commit_index.min(self.last_applicable())
     }
 
+    /// Returns whether the state machine still works on the entries through `last`. A failed entry ends that.
+    pub(crate) fn has_backlog_through(&self, last: LogIndex) -> bool {
+        self.applied_index < last && self.applied_index < self.last_applicable()
+    }
+
     /// Returns whether the state machine is blocked, or still applies the entries that were committed in the
     /// meantime. Without the second part, a series of slow commands would move leadership after each one.
     pub(super) fn declines_leadership(&self) -> bool {
-        self.applying.blocked_since.is_some() || self.applied_index < self.applying.backlog_end
+        self.applying.blocked_since.is_some() || self.has_backlog_through(self.applying.backlog_end)
     }
 }

@@ -6,11 +6,13 @@ use std::{
 };
 
 use super::{
+    apply_failures::Failures,
     cluster_time::ClusterClock,
     healing::Damage,
     interface::{Effects, LogReader},
     log::Log,
     progress::Progress,
+    skip_decisions::Deciding,
     space::Space,
     trailing::Trailing,
 };
@@ -79,6 +81,8 @@ pub struct Raft {
     pub(super) is_impaired: bool,
     /// Whether the state machine needs a snapshot from the leader before it can apply entries.
     pub(super) has_lost_state: bool,
+    pub(super) failures: Failures,
+    pub(super) deciding: Deciding,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
     pub(super) skip: Option<super::skip::Skip>,
 
@@ -363,6 +367,7 @@ impl Raft {
     /// configuration must be valid (see [`Config::validate`]).
     pub fn new(id: NodeId, config: &Config, seed: u64, now: Time, state: LogState, base: Membership) -> Raft {
         let (hard_state, purged) = (state.hard_state, state.purged().index);
+        let failures = Failures::after_start(state.last());
         let identity = Identity { incarnation: state.incarnation, ..Identity::default() };
         // thesis §6.4.1: before the restart, this node may have promised a leader not to vote for others.
         let may_have_promised = config.lease_reads && hard_state.term > Term(0);
@@ -406,6 +411,8 @@ impl Raft {
             cluster_version: None,
             is_impaired: false,
             has_lost_state: false,
+            failures,
+            deciding: Deciding::default(),
             skip: None,
             effects: Effects::new(),
             outbox: VecDeque::new(),
@@ -441,6 +448,10 @@ impl Raft {
     /// Returns the id of this node.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        self.group
     }
 
     /// Returns whether this group stands for its process: it is the only one, or group 0.

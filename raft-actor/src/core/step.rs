@@ -116,6 +116,9 @@ impl Raft {
             Input::SnapshotWithdrawn => self.snapshot_withdrawn(),
             Input::ClusterVersion { version } => self.cluster_version = Some(version),
             Input::Impaired { is_impaired } => self.is_impaired = is_impaired,
+            Input::ApplyFailed { failure } => self.apply_failed(failure),
+            Input::StateRebuilt => self.failures.is_rebuilding = false,
+            Input::SkipCommand { id, index } => self.skip_command(id, index),
         }
     }
 
@@ -140,6 +143,12 @@ impl Raft {
             }
         }
         self.raise_version();
+        if !self.log.decisions().is_empty() {
+            self.follow_decisions();
+        }
+        if self.leadership().is_some_and(|it| it.is_heartbeat_due) || self.has_open_failure() {
+            self.decide_failure();
+        }
         if !self.membership().pending_promotions().is_empty() {
             self.promote_pending();
         }
@@ -288,6 +297,9 @@ impl Raft {
     fn receive(&mut self, from: NodeId, identity: SenderIdentity, message: Message) {
         if !self.check_evidence(from, identity, &message) {
             return;
+        }
+        if let Message::Extension(extensions) = &message {
+            return self.receive_about_failures(from, extensions);
         }
         let Some(term) = message.term() else { return self.note_voucher(from, identity, &message) };
         // No node enters the last term, because there could be no election after that term.

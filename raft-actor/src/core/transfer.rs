@@ -49,13 +49,18 @@ impl Raft {
             return Err(error);
         }
         let peer = self.leadership().and_then(|leadership| leadership.peers.get(&to));
-        let is_unready = |peer: &Progress| peer.last_reply().is_some() && !self.is_ready(peer);
+        let is_unready = |peer: &Progress| peer.last_reply().is_some() && !self.can_succeed(peer);
         if peer.is_some_and(is_unready) { Err(TransferError::NotReady(to)) } else { Ok(to) }
     }
 
     /// Returns whether the state machine of a peer can apply the log.
     pub(super) fn is_ready(&self, peer: &Progress) -> bool {
         peer.readiness.needs_snapshot.is_none() && peer.readiness.version >= self.membership().version()
+    }
+
+    /// A peer that has failed on a later entry than this leader can still send the snapshot for this one.
+    fn can_succeed(&self, peer: &Progress) -> bool {
+        self.is_ready(peer) || self.is_overtaken_by(peer)
     }
 
     /// Returns the best of the voters that could lead and have answered recently: a connected one with the
@@ -65,7 +70,9 @@ impl Raft {
         let peers = self.leadership().into_iter().flat_map(|leadership| &leadership.peers);
         let timeout = self.config.election_timeout_min;
         let able = peers.filter(|(node, peer)| {
-            membership.can_lead(**node) && peer.has_responded_within(timeout, self.now) && self.is_ready(peer)
+            membership.can_lead(**node)
+                && peer.has_responded_within(timeout, self.now)
+                && self.can_succeed(peer)
         });
         // If several nodes are equal, choose the lowest ID, so that the same state always gives the same
         // result. With several groups, the choice depends on the group.

@@ -17,7 +17,7 @@ use crate::{
     runtime::{BoxFuture, mailbox::Addr},
     state_machine::{BatchStateMachine, Position, StateMachine},
     status::{StateDigest, Status},
-    types::{ClusterTime, GroupId, LogId, NodeId},
+    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId},
 };
 
 /// The methods of a [`Node`] that do not depend on its state machine. Use this trait to handle
@@ -46,6 +46,10 @@ pub trait AnyNode: Send + Sync {
     #[doc(hidden)]
     fn digest_in_turn(&self, time: ClusterTime) -> BoxFuture<'_, Result<StateDigest, DigestError>> {
         self.digest(time)
+    }
+    async fn skip_command(&self, index: LogIndex) -> Result<LogId, ChangeError> {
+        let reason = format!("this kind of node can't skip the command at index {index}");
+        Err(ChangeError::NotSkippable { reason })
     }
     async fn shutdown(&self) -> ShutdownOutcome;
     async fn stopped(&self) -> Option<String>;
@@ -149,6 +153,10 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
 
     fn digest_in_turn(&self, time: ClusterTime) -> BoxFuture<'_, Result<StateDigest, DigestError>> {
         digest(&self.0.consensus, time, true)
+    }
+
+    async fn skip_command(&self, index: LogIndex) -> Result<LogId, ChangeError> {
+        Node::skip_command(self, index).await
     }
 
     async fn shutdown(&self) -> ShutdownOutcome {

@@ -11,11 +11,11 @@ use super::{
     restore::{ExistingCluster, FirstState, Restoration},
     running_groups::RunningGroups,
     scrub::scrub,
-    startup::{Recovered, recover},
+    startup::{Recovered, call, recover},
 };
 use crate::{
     actors::{
-        applier::{AnyMachine, Applier},
+        applier::{AnyMachine, Applier, Rebuilder, initial_state},
         consensus::{
             Actors, Consensus,
             peers::{ExpectedPeers, Peers, StartReplicator},
@@ -83,6 +83,16 @@ pub(super) struct Parts {
     pub(super) first_state: Option<FirstState>,
 }
 
+/// The state machine after its recovery. [`Recovered`] describes the fields.
+struct State {
+    state_machine: Box<dyn AnyMachine>,
+    contained: SnapshotMeta,
+    is_durable: bool,
+    lacks_restore: bool,
+    /// Set if the node rebuilds its state after a failure. See [`Rebuilder::initial_state`].
+    initial_state: Option<Vec<u8>>,
+}
+
 impl Parts {
     pub(super) fn new(id: NodeId) -> Box<Parts> {
         Box::new(Parts { id, ..Parts::default() })
@@ -115,6 +125,11 @@ impl Parts {
         let Recovered {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
         } = recovered;
+        let (state_machine, initial_state) = match self.config.skips_panics() && !recovered.lacks_restore {
+            true if is_durable || snapshot.is_some() => (state_machine, Some(Vec::new())),
+            true => call(&*runtime, state_machine, initial_state).await?,
+            false => (state_machine, None),
+        };
         self.joins |= self.joins_if_empty && state.last() == LogId::ZERO;
         self.joins |= recovered.skips_backup;
         let backup = snapshot.clone().filter(SnapshotMeta::is_backup_before_skip);
@@ -146,7 +161,7 @@ impl Parts {
             raft = raft.with_snapshots(snapshot);
         }
         raft = raft.resuming_join().with_version(state_machine.version()).with_database(is_durable);
-        raft = raft.with_cluster_version(self.cluster_version);
+        raft = raft.with_cluster_version(self.cluster_version).with_state_of(&contained.membership);
         if has_lost_state {
             raft = raft.with_lost_state();
         } else if is_durable {
@@ -156,7 +171,8 @@ impl Parts {
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft, has_lost_state);
         let is_alone = reservation.is_none();
-        let state = (state_machine, contained, is_durable, recovered.lacks_restore);
+        let lacks_restore = recovered.lacks_restore;
+        let state = State { state_machine, contained, is_durable, lacks_restore, initial_state };
         let node = self.start_actors(&runtime, storage, (transport, is_alone), raft, state);
         if let Some(reservation) = reservation {
             reservation.use_for(node.clone());
@@ -293,12 +309,7 @@ impl Parts {
         storage: Box<dyn LogStorage>,
         (transport, is_alone): (Arc<dyn Transport>, bool),
         raft: Raft,
-        (state_machine, contained, is_durable, lacks_restore): (
-            Box<dyn AnyMachine>,
-            SnapshotMeta,
-            bool,
-            bool,
-        ),
+        State { state_machine, contained, is_durable, lacks_restore, initial_state }: State,
     ) -> Node<Untyped> {
         let (write_permits, read_permits) = self.permits();
         let Parts { id, group, config, .. } = self;
@@ -331,7 +342,10 @@ impl Parts {
         let applier =
             Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
         let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.applied_before_start());
-        let applier = starter.start("applier", Addr::new(0), applier);
+        let (reader, read_bytes_max) = (log_store.clone(), config.append_bytes_max);
+        let rebuilder =
+            initial_state.map(|it| Rebuilder { log_store: reader, read_bytes_max, initial_state: it });
+        let applier = starter.start("applier", Addr::new(0), applier.with_rebuilder(rebuilder));
 
         let expected_peers = Arc::new(ExpectedPeers::default());
         let start_replicator = starter.clone().replicators(id, transport, is_alone);

@@ -8,6 +8,7 @@ use crate::{
     compat::node::exclude_older_releases,
     entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
     error::StartError,
+    membership::Membership,
     runtime::{Runtime, on_worker},
     state_machine::{Records, executable_id, position_in, position_record},
     storage::{LogStorage, SnapshotStorage, StorageError},
@@ -183,7 +184,7 @@ fn load(machine: &mut dyn AnyMachine, has_snapshots: bool) -> Result<(Option<Rec
 }
 
 /// Calls the state machine on a worker thread, because the call may block.
-async fn call<T: Send + 'static>(
+pub(super) async fn call<T: Send + 'static>(
     runtime: &dyn Runtime,
     mut state_machine: Box<dyn AnyMachine>,
     call: impl FnOnce(&mut dyn AnyMachine) -> T + Send + 'static,
@@ -241,8 +242,7 @@ fn continues_at(
     let of_snapshot = newest.filter(|snapshot| snapshot.membership_log_id.index <= last.index);
     let members = of_log.map(|(id, membership)| (*id, membership));
     let members = members.or(of_snapshot.map(|it| (it.membership_log_id, &*it.membership)));
-    let is_same_cluster =
-        members.is_none_or(|members| members == (contained.membership_log_id, &*contained.membership));
+    let is_same_cluster = members.is_none_or(|members| is_same(members, contained));
     let has_last = replaced_by.map_or(state.terms.contains(last), |snapshot| snapshot.last == last);
     if !has_last || !is_same_cluster {
         return refuse(format!(
@@ -252,6 +252,12 @@ fn continues_at(
         ));
     }
     Ok(true)
+}
+
+/// A state that has skipped a command has the decision before it reaches the entry with that decision.
+fn is_same((id, members): (LogId, &Membership), contained: &SnapshotMeta) -> bool {
+    let plain = |members: &Membership| members.clone().with_decision(None);
+    id == contained.membership_log_id && plain(members) == plain(&contained.membership)
 }
 
 /// Reads the storage. Changes nothing.

@@ -35,7 +35,19 @@ pub(crate) enum Admission<C, O> {
     Apply { command: C, write: Option<WriteId> },
     /// The state machine does not receive it.
     Answered(SessionOutput<O>),
+    /// The cluster has skipped an earlier attempt of this write.
+    Skipped,
 }
+
+/// The result of the earlier attempts of a write.
+enum Earlier<O> {
+    None,
+    Skipped,
+    Output(O),
+}
+
+/// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
+const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
 
 /// All open sessions, with the outputs that they keep. The table is part of the replicated state, so every
 /// node must change it in the same way.
@@ -282,8 +294,9 @@ impl SessionTable {
             SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
                 let write = WriteId { session, sequence, lowest_awaited, encoding: at.encoding };
                 match self.earlier_answer(at, encoding, write) {
-                    Ok(None) => return Admission::Apply { command, write: Some(write) },
-                    Ok(Some(output)) => SessionOutput::Output(output),
+                    Ok(Earlier::None) => return Admission::Apply { command, write: Some(write) },
+                    Ok(Earlier::Skipped) => return Admission::Skipped,
+                    Ok(Earlier::Output(output)) => SessionOutput::Output(output),
                     Err(error) => SessionOutput::Refused(error),
                 }
             }
@@ -291,18 +304,20 @@ impl SessionTable {
         Admission::Answered(output)
     }
 
-    /// Returns the output of an earlier attempt of this write, or `None` if the write is new.
     fn earlier_answer<O: Serialize + DeserializeOwned>(
         &mut self,
         at: Position,
         encoding: Encoding,
         write: WriteId,
-    ) -> Result<Option<O>, SessionError> {
+    ) -> Result<Earlier<O>, SessionError> {
         // A write without an open session is rejected, because its session may have expired (thesis §6.3).
         let session = self.use_now(at, write).ok_or(SessionError::SessionExpired)?;
         // A write that was applied before is not applied again (thesis §6.3).
         if let Some(answer) = session.answers.get(&write.sequence) {
-            return decode_output(encoding, answer).map(Some).map_err(|reason| {
+            if answer == SKIPPED {
+                return Ok(Earlier::Skipped);
+            }
+            return decode_output(encoding, answer).map(Earlier::Output).map_err(|reason| {
                 if let Some(reason) = reason {
                     log_lost_output(write, &reason);
                 }
@@ -312,7 +327,7 @@ impl SessionTable {
         if write.sequence < session.forgotten_below {
             return Err(SessionError::Forgotten);
         }
-        if session.has_room_for(write) { Ok(None) } else { Err(SessionError::TooFarAhead) }
+        if session.has_room_for(write) { Ok(Earlier::None) } else { Err(SessionError::TooFarAhead) }
     }
 
     /// Returns why this build can't decode the stored output of a write, if it can't.
@@ -341,6 +356,11 @@ impl SessionTable {
         if self.usage.kept_bytes > ALL_ANSWER_BYTES_MAX {
             self.forget_answers(write.session);
         }
+    }
+
+    /// Records that a write is skipped, so that no other attempt of it is applied.
+    pub(super) fn skipped(&mut self, write: WriteId) {
+        self.change(write.session, |session| session.keep(write, Bytes::from_static(SKIPPED)));
     }
 
     fn open(&mut self, at: Position, limits: SessionLimits) -> Result<SessionId, SessionError> {
@@ -561,7 +581,7 @@ impl Session {
     /// Stores the output of a write. Like the next three methods, it returns the sequence numbers of all
     /// outputs that it has changed.
     fn keep(&mut self, write: WriteId, answer: Bytes) -> Vec<u64> {
-        let is_small = answer.len() as u64 <= self.limits.answer_bytes_max;
+        let is_small = answer.len() as u64 <= self.limits.answer_bytes_max || answer == SKIPPED;
         let answer = if is_small { answer } else { Bytes::new() };
         self.answer_bytes += answer.len() as u64;
         self.answers.insert(write.sequence, answer);
@@ -605,7 +625,8 @@ impl Session {
             if self.answer_bytes <= bytes_max {
                 break;
             }
-            if !answer.is_empty() {
+            // An empty value would say that the write was applied.
+            if !answer.is_empty() && answer != SKIPPED {
                 self.answer_bytes -= std::mem::take(answer).len() as u64;
                 changed.push(*sequence);
             }

@@ -15,15 +15,15 @@ use super::{
     checksum,
     copies::CopyInfo,
     requests::Reply,
-    shard::{Shard, to_bytes},
+    shard::{Applied, Shard, to_bytes},
 };
 use crate::{
     entry::SnapshotView,
     node::{Impairment, ImpairmentWatch},
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
-        Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Records, StateMachineError, encode,
-        guarded,
+        Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Records,
+        StateMachineError, encode, guarded, outside_command,
     },
     types::{ClusterTime, GroupId, LogIndex, ShardId},
 };
@@ -177,8 +177,14 @@ pub(super) trait AnyShards {
 
     fn export(&self, shard: ShardId, generation: u64) -> Option<Arc<Export>>;
 
-    /// `now` is the time of the group.
-    fn answer(&self, shard: ShardId, now: ClusterTime, query: Input) -> Reply;
+    /// `now` is the time of the group. Returns `None` if the answer exceeds the allowance.
+    fn answer(
+        &self,
+        shard: ShardId,
+        now: ClusterTime,
+        query: Input,
+        allowance: Option<Allowance>,
+    ) -> Option<Reply>;
 
     /// Returns the index and the feed of a shard, or else the reply that explains why the group has none.
     fn changes(&self, shard: ShardId) -> Result<(LogIndex, Option<FeedView<'_>>), Reply>;
@@ -252,12 +258,20 @@ impl<S: Sharded> AnyShards for Shards<S> {
         }
     }
 
-    fn answer(&self, shard: ShardId, now: ClusterTime, query: Input) -> Reply {
+    fn answer(
+        &self,
+        shard: ShardId,
+        now: ClusterTime,
+        query: Input,
+        allowance: Option<Allowance>,
+    ) -> Option<Reply> {
         match self.slots.get(&shard).map(|slot| &slot.content) {
-            Some(Content::Serving(shard)) => Reply::Answer(Output::new(
-                shard.machine.machine().answer_at(shard.time_at(now), query.take()),
-            )),
-            _ => self.redirect(shard),
+            Some(Content::Serving(shard)) => {
+                let answer = shard.machine.machine().answer_at(shard.time_at(now), query.take());
+                let is_admitted = allowance.is_none_or(|it| it.admits(S::ENCODING, &answer));
+                is_admitted.then(|| Reply::Answer(Output::new(answer)))
+            }
+            _ => Some(self.redirect(shard)),
         }
     }
 
@@ -307,7 +321,7 @@ impl<S: Sharded> Shards<S> {
         id: ShardId,
         at: Position,
         command: Option<SessionCommand<S::Command>>,
-    ) -> Result<Option<SessionOutput<S::Output>>, StateMachineError> {
+    ) -> Result<Option<Applied<SessionOutput<S::Output>>>, StateMachineError> {
         let shards = self.slots.len() as u64;
         let Some(Slot { generation, content: Content::Serving(shard) }) = self.slots.get_mut(&id) else {
             return Ok(None);
@@ -467,18 +481,23 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
 
     const ENCODING: Encoding = S::ENCODING;
     const RESTORES_ATOMICALLY: bool = true;
+    const RECEIVES_SKIPPED_COMMANDS: bool = true;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Shards<S>>) -> Result<(), StateMachineError> {
         while let Some((at, command)) = batch.next_entry()? {
             self.time = at.time;
             let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= at.time);
             for shard in due.map(|(_, shard)| *shard).collect::<Vec<_>>() {
-                self.apply_to(shard, at, None)?;
+                outside_command(|| self.apply_to(shard, at, None))?;
             }
             let Some(command) = command else { continue };
-            batch.reply(match command {
+            let reply = match command {
                 GroupCommand::Write(shard, write) => match self.apply_to(shard, at, Some(write))? {
-                    Some(output) => Reply::Output(output),
+                    Some(Applied::Output(output)) => Reply::Output(output),
+                    Some(Applied::Skipped { is_in_session }) => {
+                        batch.refuse(is_in_session);
+                        continue;
+                    }
                     None => self.redirect(shard),
                 },
                 GroupCommand::Create(mut shards) => {
@@ -491,9 +510,17 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
                 GroupCommand::Step(shard, generation, step) => {
                     Reply::Step(self.step(shard, generation, at, step)?)
                 }
-            });
+            };
+            batch.reply(reply);
         }
         Ok(())
+    }
+
+    fn application_part(command: &[u8]) -> Option<&[u8]> {
+        match postcard::take_from_bytes(command).ok()? {
+            (GroupCommand::Write(_, ()), write) => Sessions::<S>::application_part(write),
+            _ => None,
+        }
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

@@ -402,7 +402,8 @@ impl Parts {
             builder = builder.restore_as(file, Arc::new(move |file| first_map(application, file, version)));
         }
         // The leaders of the data groups write to the map, wherever its leader is.
-        let map_config: Config = Config { forward_writes: true, ..config.clone() };
+        // The map runs no code of the application, so its commands are never skipped.
+        let map_config: Config = Config { forward_writes: true, skip_panics: None, ..config.clone() };
         let map_node = if joins { builder.join() } else { builder }.config(map_config).start().await?;
         let node = map_node.clone();
         map_node.while_leading_inline("shard map", move |leading| {

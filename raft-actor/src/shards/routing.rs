@@ -21,14 +21,14 @@ use super::{
 };
 use crate::{
     Consistency,
-    client::{adapt_open, failed_query},
+    client::{adapt_open, answer_too_large, failed_query},
     config::Config,
     error::{ReadError, WriteError},
     groups::Groups,
     node::{AnyNode, Node, Sources},
     runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
     sessions::SessionCommand,
-    state_machine::guarded,
+    state_machine::{Allowance, guarded},
     types::{GroupId, NodeId, ShardId},
 };
 
@@ -300,14 +300,13 @@ impl Router {
             }
             Request::Query(consistency, query) => {
                 let replica = replica()?;
-                let application = replica.application;
+                let (application, allowance) = (replica.application, Allowance::current());
                 let answered = replica.read_any_with_time(consistency, move |state, now| {
-                    guarded(|| Ok(application.shards(state).answer(shard, now, query)))
+                    guarded(|| Ok(application.shards(state).answer(shard, now, query, allowance)))
                 });
                 let reply = answered.await.map_err(write_error)?;
-                self.readable(
-                    reply.map_err(|it| WriteError::Rejected { reason: failed_query(it).to_string() })?,
-                )
+                let reply = reply.map_err(failed_query).and_then(|it| it.ok_or_else(answer_too_large));
+                self.readable(reply.map_err(|it| WriteError::Rejected { reason: it.to_string() })?)
             }
             Request::Index(known) => self.readable(replica()?.index(shard, known).await?),
             Request::Feed { after, waits } => self.readable(replica()?.page(shard, after, waits).await?),

@@ -33,7 +33,7 @@ impl<S: Sharded> Shard<S> {
         generation: u64,
         at: Position,
         command: Option<SessionCommand<S::Command>>,
-    ) -> Result<Option<SessionOutput<S::Output>>, StateMachineError> {
+    ) -> Result<Option<Applied<SessionOutput<S::Output>>>, StateMachineError> {
         self.advance(at.time);
         self.index = self.index.next();
         self.idle_entries = if command.is_some() { 0 } else { self.idle_entries + 1 };
@@ -130,10 +130,15 @@ pub(super) fn to_bytes(view: SnapshotView) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+pub(super) enum Applied<O> {
+    Output(O),
+    Skipped { is_in_session: bool },
+}
+
 /// A batch with one entry.
 struct SingleEntry<M: BatchStateMachine> {
     entry: Option<BatchEntry<M>>,
-    output: Option<M::Output>,
+    output: Option<Applied<M::Output>>,
 }
 
 impl<M: BatchStateMachine> BatchSource<M> for SingleEntry<M> {
@@ -142,7 +147,11 @@ impl<M: BatchStateMachine> BatchSource<M> for SingleEntry<M> {
     }
 
     fn reply(&mut self, output: M::Output) {
-        self.output = Some(output);
+        self.output = Some(Applied::Output(output));
+    }
+
+    fn refuse(&mut self, is_in_session: bool) {
+        self.output = Some(Applied::Skipped { is_in_session });
     }
 
     fn records(&mut self) -> Vec<RecordChange> {

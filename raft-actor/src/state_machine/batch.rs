@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Digest, Encoding, FeedView, Position, RecordChange, Records, StateMachine, StateMachineError, encode,
-    fire_if_due, needs_restore, position_in,
+    needs_restore, outside_command, position_in,
 };
 use crate::{
     compat::state_machine::restore_probe::{self, MissingRestore},
@@ -88,6 +88,10 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     #[doc(hidden)]
     const RESTORES_ATOMICALLY: bool = false;
 
+    /// Whether `apply_batch` also receives the skipped commands, and answers them with [`Batch::refuse`].
+    #[doc(hidden)]
+    const RECEIVES_SKIPPED_COMMANDS: bool = false;
+
     /// See [`StateMachine::ENCODING`].
     const ENCODING: Encoding = Encoding::Postcard;
 
@@ -111,6 +115,19 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     /// After an error, the node does not start.
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
         Ok(None)
+    }
+
+    /// After a failed batch, returns a database to its last commit, and returns the records of that commit.
+    /// `None` means that the state machine can't do this, and an error that its disk has failed.
+    #[doc(hidden)]
+    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
+        Ok(None)
+    }
+
+    /// Returns the application's part of an encoded command, or `None` if it has none.
+    #[doc(hidden)]
+    fn application_part(command: &[u8]) -> Option<&[u8]> {
+        Some(command)
     }
 
     /// Returns when all commits would survive a power failure. Default: returns immediately, because the
@@ -250,10 +267,18 @@ impl<M: StateMachine> BatchStateMachine for M {
     const ENCODING: Encoding = <M as StateMachine>::ENCODING;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, M>) -> Result<(), StateMachineError> {
+        let mut deadline = <M as StateMachine>::next_deadline(self);
         while let Some((at, command)) = batch.next_entry()? {
-            fire_if_due(self, at);
+            if deadline.is_some_and(|deadline| deadline <= at.time) {
+                deadline = outside_command(|| {
+                    self.fire(at);
+                    Ok::<_, StateMachineError>(<M as StateMachine>::next_deadline(self))
+                })?;
+            }
             if let Some(command) = command {
                 let output = self.apply(at, command);
+                // Before the reply, so that a panic here fails the command that has caused it.
+                deadline = <M as StateMachine>::next_deadline(self);
                 batch.reply(output);
             }
         }
@@ -384,6 +409,11 @@ impl<'a, M: BatchStateMachine> Batch<'a, M> {
         self.source.reply(output);
     }
 
+    /// See [`BatchSource::refuse`].
+    pub(crate) fn refuse(&mut self, is_in_session: bool) {
+        self.source.refuse(is_in_session);
+    }
+
     /// Returns the records that have changed. A state machine that stores its state itself must call this
     /// after the last command, and store the changes in the same transaction.
     pub fn records(&mut self) -> impl Iterator<Item = RecordChange> + use<M> {
@@ -401,6 +431,12 @@ pub trait BatchSource<M: BatchStateMachine> {
 
     /// See [`Batch::reply`].
     fn reply(&mut self, output: M::Output);
+
+    /// Replaces the reply to a skipped command. `is_in_session` says that no attempt can ever be applied.
+    #[doc(hidden)]
+    fn refuse(&mut self, is_in_session: bool) {
+        let _ = is_in_session;
+    }
 
     /// See [`Batch::records`].
     fn records(&mut self) -> Vec<RecordChange>;

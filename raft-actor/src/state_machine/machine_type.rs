@@ -20,6 +20,7 @@ pub(crate) struct MachineType {
     pub(crate) check_command: fn(&Bytes) -> Result<(), StateMachineError>,
     /// Decodes a command, and returns the version that introduced it.
     pub(crate) since: fn(&Bytes) -> Result<u32, StateMachineError>,
+    pub(crate) application_part: fn(&[u8]) -> Option<&[u8]>,
     pub(crate) decodes_first_layout: fn(&Bytes) -> bool,
     pub(crate) check_snapshot: CheckSnapshot,
 }
@@ -42,6 +43,7 @@ impl MachineType {
                 build: build_of::<S>,
                 check_command: |command| S::decode_command(command).map(drop),
                 since: |command| Ok(S::since(&S::decode_command(command)?)),
+                application_part: S::application_part,
                 #[allow(deprecated, reason = "old releases need these members")]
                 decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),
                 check_snapshot: S::check_snapshot,

@@ -46,8 +46,10 @@ impl Health {
         for (node, evidence) in nodes.iter().filter(|(node, _)| is_member(**node)) {
             let of_logs = evidence.groups.iter().filter_map(|(id, status)| {
                 health.groups.get(id).filter(|group| group.members.contains(*node))?;
-                log_alarms::of(status, (health.groups.len() > 1 || id.0 > 0).then_some(*id))
+                let group = (health.groups.len() > 1 || id.0 > 0).then_some(*id);
+                Some([log_alarms::of(status, group), log_alarms::of_failed_command(status, group)])
             });
+            let of_logs = of_logs.flatten().flatten();
             // One alarm per task, however many groups run it.
             let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
             let of_tasks = tasks.into_iter().map(|(name, reason)| {

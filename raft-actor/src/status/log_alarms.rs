@@ -1,4 +1,4 @@
-//! The alarms for a log that is full, or that no snapshot compacts.
+//! The alarms for a log that is full, that no snapshot compacts, or that has a failed command.
 
 use super::{Alarm, Impact, Status};
 use crate::types::GroupId;
@@ -37,4 +37,14 @@ pub(super) fn of(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
         );
         Alarm::new(Impact::Warning, "no_snapshots", message)
     })
+}
+
+pub(super) fn of_failed_command(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
+    let failure = status.recent_apply_failure.as_ref()?;
+    let place = group.map(|group| format!(" of group {group}")).unwrap_or_default();
+    let message = format!(
+        "The state machine{place} has failed {failure}. Fix the application. This alarm ends after ten \
+         minutes, or when the node restarts."
+    );
+    Some(Alarm::new(Impact::Warning, "apply_failed", message))
 }

@@ -136,6 +136,10 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         Ok(Some(records))
     }
 
+    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
+        self.load_records()
+    }
+
     fn sync(&mut self) -> Result<(), StateMachineError> {
         if let Some(database) = &self.database {
             let mut content = database.content();

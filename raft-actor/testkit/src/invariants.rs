@@ -445,6 +445,12 @@ impl Invariants {
         Ok(())
     }
 
+    /// A state machine that has failed on an entry drops the later ones when it restores a snapshot.
+    pub(crate) fn drop_unapplied(&mut self, id: NodeId, restored: LogIndex) {
+        let seen = self.seen.entry(id).or_default();
+        seen.applied = seen.applied.min(restored);
+    }
+
     fn check_applied(&mut self, view: NodeView<'_>) -> Result<(), Violation> {
         let id = view.raft.id();
         let (restored, applied) = (view.applied.purged(), view.applied.last().index);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_actor::{
     transport::TransportError,
-    types::{ClusterTime, GroupId, NodeId},
+    types::{ClusterTime, GroupId, LogIndex, NodeId},
 };
 use raft_actor_protocol::{
     ApiError,
@@ -33,6 +33,8 @@ pub(crate) enum Question {
     DigestInTurn(ClusterTime),
     /// The answer is an optional [`ClientAddress`](crate::ClientAddress).
     ClientAddress,
+    /// Asks the leader to skip a failed command.
+    SkipCommand(LogIndex),
     /// Stops the node, if it belongs to a cluster for development.
     Fault(FaultKind),
     /// The answers are server-sent events.

@@ -11,14 +11,14 @@ use std::{
 
 use raft_actor::{
     shards::{MapChange, ShardMap},
-    types::{GroupId, NodeId, ShardId},
+    types::{GroupId, LogIndex, NodeId, ShardId},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
     Compared, Reason,
-    changes::{LeaderChange, MembersChange, SnapshotsTaken},
+    changes::{CommandSkip, CommandSkipped, LeaderChange, MembersChange, SnapshotsTaken},
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
     groups::Overview,
@@ -128,6 +128,16 @@ impl Operator {
         }
         let changed: LeaderChanged = self.post("/raft/v1/leader", &LeaderChange { to })?;
         Ok(changed.leader)
+    }
+
+    /// Skips the failed command at `index`. This can lose an acknowledged write: see
+    /// [`Node::skip_command`](raft_actor::Node::skip_command).
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`].
+    pub fn skip_command(&self, index: LogIndex) -> Result<CommandSkipped, ClientError> {
+        self.post("/raft/v1/skip", &CommandSkip::new(index))
     }
 
     /// Returns the shard map of a sharded application.

@@ -13,7 +13,7 @@ use crate::{
         CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
         optional_path, parent, path, switch,
     },
-    leader, members, placement, recover, shards, snapshot, status, tokens, trace, watch,
+    leader, members, placement, recover, shards, skip, snapshot, status, tokens, trace, watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -89,6 +89,7 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             let to = flags.subcommand().and_then(|(_, flags)| flags.get_one::<u64>("id").copied());
             leader::transfer(&operator, to.map(NodeId), json, out)
         }
+        "skip" => skip::run(&operator, flags, json, out),
         // A snapshot of a large state takes minutes.
         "snapshot" => snapshot::take(&self::operator(flags, 60 * TIMEOUT)?, json, out),
         "compare" => compare::run(&self::operator(flags, 60 * TIMEOUT)?, group(flags), json, out),
@@ -139,6 +140,7 @@ pub fn command_line() -> Command {
         .subcommand(shards::command().subcommands(placement::commands()).subcommand(recover::command()))
         .subcommand(Command::new("snapshot").about("Take a snapshot on every node and shorten its log"))
         .subcommand(Command::new("compare").about("Check that all replicas have the same state"))
+        .subcommand(skip::command())
         .subcommand(backup::command())
         .subcommands(application::commands())
         .subcommand(certs::command())

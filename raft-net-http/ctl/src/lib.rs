@@ -20,6 +20,7 @@ mod progress;
 mod recover;
 mod replace;
 mod shards;
+mod skip;
 mod snapshot;
 mod status;
 pub mod table;

@@ -154,6 +154,39 @@ pub struct LeaderChanged {
     pub leader: Option<NodeId>,
 }
 
+/// Skips a command on which the state machine has failed: `POST /raft/v1/skip`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CommandSkip {
+    /// The index of the command.
+    pub index: LogIndex,
+}
+
+impl CommandSkip {
+    /// Creates the request for the command at `index`.
+    pub fn new(index: LogIndex) -> CommandSkip {
+        CommandSkip { index }
+    }
+}
+
+/// The answer to a [`CommandSkip`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CommandSkipped {
+    /// The index of the command.
+    pub index: LogIndex,
+    /// The index of the entry with the decision.
+    pub decided_at: LogIndex,
+}
+
+impl CommandSkipped {
+    /// Creates the answer.
+    pub fn new(index: LogIndex, decided_at: LogIndex) -> CommandSkipped {
+        CommandSkipped { index, decided_at }
+    }
+}
+
 /// The answer to `POST /raft/v1/snapshot`, which takes a snapshot on every node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotsTaken {

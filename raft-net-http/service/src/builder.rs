@@ -20,7 +20,7 @@ use raft_net_http::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    defaults::with_default,
+    defaults::{for_service, with_default},
     logging,
     service::{CustomService, Service},
     storage::{self, Files},
@@ -228,7 +228,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// [`NodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit code for it.
     /// [`into_send_sync`](crate::into_send_sync) lets it cross threads.
     pub async fn start(mut self) -> Result<Service<S, M>, Box<dyn Error>> {
-        let settings: Settings = self.take_settings();
+        let settings: Settings = for_service(self.take_settings());
         logging::start();
         if settings.witness {
             return Err(

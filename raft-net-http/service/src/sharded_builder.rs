@@ -17,7 +17,7 @@ use raft_net_http::{
 
 use crate::{
     builder::exit,
-    defaults::with_default,
+    defaults::{for_service, with_default},
     logging,
     sharded::{CustomShardedService, ShardedService},
     storage,
@@ -176,6 +176,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             let check = |settings: &Settings| storage::check_sharded(settings, uses_files);
             Settings::of_this_process_with_own(&self.defaults, |_| (), check).0
         });
+        let settings = for_service(settings);
         logging::start();
         let runtime: SharedRuntime = match self.runtime {
             Some(runtime) => runtime,

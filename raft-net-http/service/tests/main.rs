@@ -11,6 +11,7 @@ mod frameworks;
 mod handle;
 mod housekeeping;
 mod isolation;
+mod large_results;
 mod migration;
 mod panics_and_stops;
 mod public_routes;

@@ -74,7 +74,7 @@ async fn a_panic_of_a_handler_is_logged_and_gives_a_json_error() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_text_of_a_panic_forges_no_line_of_the_log() {
     if let Some(log) = log_of("the_text_of_a_panic_forges_no_line_of_the_log") {
-        assert!(log.contains(r"x\nforged\u001b") && log.contains("the applier panicked"), "{log}");
+        assert!(log.contains(r"x\nforged\u001b") && log.contains("cannot apply the command"), "{log}");
         return assert!(!log.contains("\nforged") && !log.contains('\x1b'), "{log}");
     }
     #[derive(serde::Serialize, serde::Deserialize)]
@@ -92,7 +92,7 @@ async fn the_text_of_a_panic_forges_no_line_of_the_log() {
     let directory = tempfile::tempdir().unwrap();
     let raft = Service::builder(Quoting).settings(settings(directory.path(), &[])).start().await.unwrap();
     raft.write("x\nforged\x1b[31m".to_owned()).await.unwrap_err();
-    println!("{}", raft.node().stopped().await.unwrap());
+    println!("{}", raft.node().status().await.recent_apply_failure.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]

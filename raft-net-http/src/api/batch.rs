@@ -12,6 +12,7 @@ use futures_util::{
     FutureExt, Stream, StreamExt,
     stream::{self, FuturesUnordered},
 };
+use raft_actor::state_machine::Allowance;
 use raft_actor_protocol::{
     ApiError,
     batch::{
@@ -43,16 +44,34 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Smaller results are exempt from [`Limits::result_bytes`].
 const LARGE_RESULT_BYTES: usize = 64 << 10;
 
+/// Beyond this size of a batch's results, the applier drops large ones as it produces them.
+const PRODUCED_BYTES_MAX: usize = 32 << 20;
+
+const QUERY_TOO_LARGE: &str = "the results of this batch are too large; send this query as a single request";
+
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
     items: usize,
     /// After this many bytes of results, the node refuses large ones. It must keep them for a slow reader.
     result_bytes: usize,
+    /// Explains the error of an item after the applier has begun to drop results.
+    explain: fn(ApiError) -> ApiError,
 }
 
-/// A write may be impossible to repeat, so it always gets its output.
-pub(super) const WRITES: Limits = Limits { items: WRITES_MAX, result_bytes: usize::MAX };
-pub(super) const QUERIES: Limits = Limits { items: QUERIES_MAX, result_bytes: 4 << 20 };
+/// A write may be impossible to repeat, so it gets every output that the applier has kept.
+pub(super) const WRITES: Limits =
+    Limits { items: WRITES_MAX, result_bytes: usize::MAX, explain: explain_write };
+pub(super) const QUERIES: Limits = Limits {
+    items: QUERIES_MAX,
+    result_bytes: 4 << 20,
+    explain: |_| ApiError::new(ErrorKind::TooLarge, QUERY_TOO_LARGE),
+};
+
+fn explain_write(error: ApiError) -> ApiError {
+    let message = "outcome unknown: the outputs of this batch exceed 32 MiB, so this write may have been \
+                   applied without its output; send writes with large outputs as single requests";
+    if error.error == ErrorKind::Unknown { ApiError::new(ErrorKind::Unknown, message) } else { error }
+}
 
 type Item = Result<(ItemHead, Bytes), ApiError>;
 
@@ -89,9 +108,15 @@ pub(super) async fn serve(
         })
     };
     let items = split(format, body, limits.items)?;
-    let mut running = FuturesUnordered::from_iter(items.into_iter().enumerate().map(start))
-        .map(move |(index, result)| (index, result.and_then(|reply| admit(reply, &mut limits.result_bytes))));
-    let first = next_chunk(format, &mut running).await.unwrap_or_default();
+    let allowance = Allowance::new(PRODUCED_BYTES_MAX);
+    let spent = allowance.clone();
+    let finish = move |(index, result): (usize, Replied)| match result {
+        Ok(reply) => (index, admit(reply, &mut limits.result_bytes)),
+        Err(Failure(error)) if spent.is_spent() => (index, Err((limits.explain)(error).into())),
+        failed => (index, failed),
+    };
+    let mut running = FuturesUnordered::from_iter(items.into_iter().enumerate().map(start)).map(finish);
+    let first = allowance.scope(next_chunk(format, &mut running)).await.unwrap_or_default();
     let mut response = HttpResponse::Ok();
     response.content_type(request.content_type());
     if running.get_ref().is_empty() {
@@ -105,7 +130,7 @@ pub(super) async fn serve(
     rt::spawn(async move {
         let _unfinished = unfinished;
         while let Some(chunk) = tokio::select! {
-            chunk = next_chunk(format, &mut running) => chunk,
+            chunk = allowance.scope(next_chunk(format, &mut running)) => chunk,
             () = sender.closed() => None,
         } {
             let _ = sender.send(chunk);
@@ -139,8 +164,7 @@ fn split(format: Format, mut body: Bytes, items_max: usize) -> Result<Vec<Item>,
 
 fn admit(reply: Reply, bytes_left: &mut usize) -> Replied {
     if *bytes_left == 0 && reply.body.len() > LARGE_RESULT_BYTES {
-        let message = "the results of this batch are too large; send this query as a single request";
-        return Err(ApiError::new(ErrorKind::TooLarge, message).into());
+        return Err(ApiError::new(ErrorKind::TooLarge, QUERY_TOO_LARGE).into());
     }
     *bytes_left = bytes_left.saturating_sub(reply.body.len());
     Ok(reply)

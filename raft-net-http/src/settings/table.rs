@@ -11,7 +11,7 @@ use raft_actor::{
     config::Config,
     types::{ClusterId, NodeId},
 };
-use raft_actor_protocol::parse_list;
+use raft_actor_protocol::{parse_bool, parse_list};
 
 use super::{Definition, Settings, Values, backups::read_location, check::has_log};
 use crate::{Tls, Tokens};
@@ -34,6 +34,7 @@ const ADDED: &[&str] = &[
     "interrupt_leader_tasks",
     "large_state_bytes",
     "self_repair",
+    "skip_panics",
     "voter_timeout",
     "voters",
 ];
@@ -218,6 +219,9 @@ table! {
     new("apply_inline", "false") => apply_inline: values.flag(name),
         "Apply commands and run reads on the thread that sends heartbeats. This is faster if each of them\n\
          takes far less than a millisecond. Otherwise, the leader can lose its leadership.";
+    optional("skip_panics", "false") => skip_panics: values.parse(name, parse_bool),
+        "Fail a command on which the application panics, instead of stopping the node. Use the same value\n\
+         on every node. By default, this is true in a Service, and false in any other program.";
     new("append_entries_max", "4096") => append_entries_max: values.number(name, 0),
         "Maximum number of entries in one AppendEntries message. At least 1.";
     new("append_bytes_max", "1048576") => append_bytes_max: values.number(name, 0),

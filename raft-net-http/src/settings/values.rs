@@ -114,7 +114,11 @@ impl Values {
         }
     }
 
-    fn parse<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Result<T, ParseError>) -> Option<T> {
+    pub(super) fn parse<T>(
+        &mut self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Result<T, ParseError>,
+    ) -> Option<T> {
         self.take(name, |value| Ok(parse(&spelling(value)?)?))
     }
 

@@ -18,9 +18,13 @@ use tokio::{
 pub(crate) use self::memory::Memory;
 use self::stored::Stored;
 
-/// The command line belongs to the node's settings, so these two are environment variables.
+/// The command line belongs to the node's settings, so these are environment variables.
 pub const FORM_VARIABLE: &str = "TEST_APP_FORM";
 pub(crate) const WEBHOOK_VARIABLE: &str = "TEST_APP_WEBHOOK";
+pub(crate) const BUILD_VARIABLE: &str = "TEST_APP_BUILD";
+
+/// The message of the only panic that a node may log.
+pub(crate) const PLANTED_BUG: &str = "the planted bug";
 
 const SHARDS: u32 = 4;
 pub(crate) const DATA_GROUPS: u32 = 2;
@@ -52,6 +56,16 @@ pub(crate) enum Command {
         value: String,
     },
     Delivered(u64),
+    /// Increments, and then panics in the builds up to this one.
+    Poison {
+        key: String,
+        build: u32,
+    },
+}
+
+fn panic_until(build: u32) {
+    let own = env::var(BUILD_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+    assert!(own > build, "{PLANTED_BUG}");
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ use raft_service::{
 
 use crate::{
     Result,
-    app::{FORM_VARIABLE, Form, WEBHOOK_VARIABLE},
+    app::{BUILD_VARIABLE, FORM_VARIABLE, Form, WEBHOOK_VARIABLE},
 };
 
 pub(crate) const VOTERS: usize = 3;
@@ -39,6 +39,8 @@ pub(crate) struct Cluster {
     /// The settings that all nodes share from their next start on.
     pub(crate) flags: Vec<OsString>,
     pub(crate) webhook: String,
+    /// The build that a node runs from its next start on.
+    pub(crate) build: u32,
     program: PathBuf,
     /// The nodes that should run, each with the earliest time of its next start.
     supervised: BTreeMap<usize, Instant>,
@@ -51,8 +53,18 @@ impl Cluster {
         if let Some(network) = &network {
             processes.hosts = processes.nodes().map(|node| network.host(node)).collect();
         }
-        let (disks, flags, webhook, supervised) = Default::default();
-        Cluster { disks, processes, network, form, flags, webhook, program: program.to_owned(), supervised }
+        let (disks, flags, webhook, build, supervised) = Default::default();
+        Cluster {
+            disks,
+            processes,
+            network,
+            form,
+            flags,
+            webhook,
+            build,
+            program: program.to_owned(),
+            supervised,
+        }
     }
 
     pub(crate) fn start(&mut self, node: usize) -> Result {
@@ -65,6 +77,7 @@ impl Cluster {
         let mut command = Command::new("env");
         command.args(self.network.iter().flat_map(|it| it.inside(node))).args(wrapper).arg(&self.program);
         command.env(FORM_VARIABLE, format!("{:?}", self.form)).env(WEBHOOK_VARIABLE, &self.webhook);
+        command.env(BUILD_VARIABLE, self.build.to_string());
         command.env("RAFT_EXIT_WITH_PARENT", "true").env("RAFT_HTTP_WORKERS", "auto");
         command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);
         command.args(["--members", &self.processes.members(VOTERS), "--data"]).arg(self.processes.data(node));

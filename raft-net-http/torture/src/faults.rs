@@ -63,6 +63,8 @@ pub enum Fault {
     KillAtFlush,
     /// SIGKILL just before a rename. Needs `strace`
     KillAtRename,
+    /// Commands panic after they have changed the state, and a rolling upgrade then fixes the bug
+    Panic,
 }
 
 impl Fault {
@@ -113,6 +115,7 @@ impl Torture {
             Fault::KillAtFlush => self.end_at(node, &format!("fdatasync,fsync:signal=KILL:when={nth}"), None),
             // strace counts per thread, and a snapshot has a thread of its own.
             Fault::KillAtRename => self.end_at(node, "/^rename:signal=KILL:when=1", None),
+            Fault::Panic => self.panic_and_upgrade(),
         }
     }
 
@@ -130,7 +133,7 @@ impl Torture {
         self.await_writes()
     }
 
-    fn stop(&mut self, node: usize, signal: &str) -> Result<ExitStatus> {
+    pub(crate) fn stop(&mut self, node: usize, signal: &str) -> Result<ExitStatus> {
         self.cluster.stop(node, signal);
         self.wait("supervisor: an exit", |it| {
             Ok(it.cluster.processes.take_exit(node).ok_or("the node runs")?)

@@ -7,6 +7,7 @@ mod cluster;
 mod faults;
 mod ledger;
 mod load;
+mod panics;
 mod torture;
 
 pub use self::{

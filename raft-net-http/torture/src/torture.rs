@@ -16,7 +16,7 @@ use raft_harness::{network::Network, small_disk::SmallDisk};
 
 use crate::{
     Result,
-    app::{DATA_GROUPS, Form},
+    app::{DATA_GROUPS, Form, PLANTED_BUG},
     cluster::{Cluster, NODES, VOTERS},
     faults::Fault,
     ledger::Counter,
@@ -169,13 +169,13 @@ impl Torture {
             true => Ok(()),
             false => Err("no node saves one".into()),
         })?;
-        match self.logs().lines().find(|line| line.contains("panicked")) {
+        match self.logs().lines().find(|line| line.contains("panicked") && !line.contains(PLANTED_BUG)) {
             Some(line) => Err(format!("supervisor: a node has logged a panic: {line}").into()),
             None => Ok(()),
         }
     }
 
-    fn compare_replicas(&mut self) -> Result {
+    pub(crate) fn compare_replicas(&mut self) -> Result {
         for group in 0..=if self.cluster.form == Form::Sharded { DATA_GROUPS } else { 0 } {
             let divergence = self.wait("replicas: a comparison", |it| {
                 let compared = it.cluster.operator_of(1, group).compare()?;

@@ -25,6 +25,21 @@ mod torture {
         check(Form::Stored, 3, &[Fault::KillAll, Fault::KillAtFlush, Fault::WipeAndKillAll]);
     }
 
+    #[test]
+    fn a_panic_fails_only_its_command_in_memory() {
+        check(Form::Plain, 2, &[Fault::Panic]);
+    }
+
+    #[test]
+    fn a_panic_fails_only_its_command_in_a_store() {
+        check(Form::Stored, 3, &[Fault::Panic]);
+    }
+
+    #[test]
+    fn a_panic_fails_only_its_command_in_a_shard() {
+        check(Form::Sharded, 4, &[Fault::Panic]);
+    }
+
     mod as_root {
         use super::{Fault, Form, check};
 

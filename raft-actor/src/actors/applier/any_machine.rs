@@ -2,10 +2,11 @@
 
 use std::{any::Any, io};
 
-use super::turn::{Turn, undecodable};
+use super::turn::Turn;
 use crate::{
     actors::messages::AnyOutput,
     entry::SnapshotView,
+    error::WriteError,
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, MachineType, RecordChange, Records,
         StateMachineError,
@@ -25,6 +26,7 @@ pub(crate) trait AnyMachine: Send {
     fn clear_outputs(&mut self);
     fn next_deadline(&self) -> Option<ClusterTime>;
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError>;
+    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError>;
     fn sync(&mut self) -> Result<(), StateMachineError>;
     fn version(&self) -> u32;
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError>;
@@ -83,6 +85,10 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
         self.state.load_records()
     }
 
+    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
+        self.state.return_to_last_commit()
+    }
+
     fn sync(&mut self) -> Result<(), StateMachineError> {
         self.state.sync()
     }
@@ -132,6 +138,12 @@ impl<O> Decoder<'_, '_, O> {
             self.outputs.push((id, output));
         }
     }
+
+    #[cold]
+    fn keep_error(&mut self, id: LogId, error: WriteError) {
+        self.keep_output(id, None);
+        self.turn.errors.extend(self.turn.is_awaited.then_some((id, error)));
+    }
 }
 
 impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
@@ -141,18 +153,30 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
             self.keep_output(at.id, None);
             return Ok(Some((at, None)));
         };
+        if at.is_skipped && !S::RECEIVES_SKIPPED_COMMANDS {
+            self.keep_error(at.id, WriteError::skipped(false));
+            return Ok(Some((at, None)));
+        }
         at.encoding = S::ENCODING.of(command);
         #[allow(deprecated, reason = "old releases need these members")]
         let decoded =
             if at.is_first_layout() { S::decode_first_layout(command) } else { S::decode_command(command) };
-        let command = decoded.map_err(|error| undecodable(at.id, error))?;
+        let command = decoded.map_err(|error| self.turn.undecodable(error))?;
         self.turn.in_progress = Some(at.id);
         Ok(Some((at, Some(command))))
     }
 
     fn reply(&mut self, output: S::Output) {
+        let Some(id) = self.turn.in_progress.take() else { return };
+        match self.turn.take_allowance(id.index).is_none_or(|it| it.admits(S::ENCODING, &output)) {
+            true => self.keep_output(id, Some(output)),
+            false => self.keep_error(id, WriteError::Unknown),
+        }
+    }
+
+    fn refuse(&mut self, is_in_session: bool) {
         if let Some(id) = self.turn.in_progress.take() {
-            self.keep_output(id, Some(output));
+            self.keep_error(id, WriteError::skipped(is_in_session));
         }
     }
 

@@ -1,21 +1,27 @@
 //! Hands committed entries to the state machine.
 
-use std::collections::vec_deque;
+use std::collections::{VecDeque, vec_deque};
 
 use bytes::Bytes;
 
-use super::watchdog::ProgressFlag;
+use super::{skips::Skips, watchdog::ProgressFlag};
 use crate::{
     compat::state_machine::Layout,
     entry::{Entries, Entry, Payload, SnapshotMeta},
-    error::one_line,
-    membership::Membership,
-    state_machine::{Position, RecordChange, StateMachineError, position_record},
-    types::{ClusterTime, LogId},
+    error::{WriteError, one_line},
+    membership::{
+        Membership,
+        decision::{ApplyFailure, fingerprint},
+    },
+    state_machine::{Allowance, MachineType, Position, RecordChange, StateMachineError, position_record},
+    types::{ClusterTime, LogId, LogIndex},
 };
 
 /// The applier reads the clock about once per this number of entries.
 pub(super) const CLOCK_EVERY: usize = 16;
+
+/// The maximum length of the reason for a failure. Every later membership repeats it.
+const REASON_CHARS_MAX: usize = 200;
 
 /// Committed entries.
 pub(super) struct Committed {
@@ -25,6 +31,9 @@ pub(super) struct Committed {
     /// Whether clients wait for any of the entries.
     pub(super) is_awaited: bool,
 }
+
+/// The commands that a client waits for, but that have no output, with the errors. They are sorted.
+pub(super) type Errors = Vec<(LogId, WriteError)>;
 
 /// The entries that the state machine applies in one call. If this takes too long, the call ends before the
 /// last entry, so that the other actors can run.
@@ -47,6 +56,12 @@ pub(crate) struct Turn<'a> {
     pub(super) is_complete: bool,
     /// Whether the state machine has received the records that belong to `last`.
     pub(super) has_records: bool,
+    pub(super) skips: &'a mut Skips,
+    pub(super) errors: &'a mut Errors,
+    /// The allowances of the waiting clients that have one, in the order of the log.
+    pub(super) allowances: &'a mut VecDeque<(LogIndex, Allowance)>,
+    /// Whether this build can't decode the last entry.
+    pub(super) is_unreadable: bool,
 }
 
 /// An entry, with its encoded command if it has one.
@@ -78,16 +93,31 @@ impl<'a> Turn<'a> {
         let mut at = Position::new(entry.id).with_time(entry.time).with_version(version);
         at.layout = Layout::of(entry, &self.membership.1);
         match &entry.payload {
-            Payload::Command(command) => return Ok(Some((at, Some(command)))),
+            Payload::Command(command) => {
+                at.is_skipped =
+                    self.skips.may_cover(entry) && self.skips.covers(entry, command, &mut self.membership.1);
+                return Ok(Some((at, Some(command))));
+            }
             Payload::Membership(membership) => self.change_members(entry.id, membership),
             Payload::Noop => {}
         }
         Ok(Some((at, None)))
     }
 
+    /// Removes and returns the allowance for the output of the entry at `index`.
+    #[inline]
+    pub(super) fn take_allowance(&mut self, index: LogIndex) -> Option<Allowance> {
+        loop {
+            let (first, allowance) = self.allowances.pop_front_if(|(first, _)| *first <= index)?;
+            if first == index {
+                return Some(allowance);
+            }
+        }
+    }
+
     #[cold]
     fn change_members(&mut self, id: LogId, membership: &Membership) {
-        *self.membership = (id, Box::new(membership.clone()));
+        *self.membership = (id, Box::new(self.skips.merge(membership)));
     }
 
     pub(super) fn records(&mut self) -> Vec<RecordChange> {
@@ -98,16 +128,49 @@ impl<'a> Turn<'a> {
         vec![(key, Some(record))]
     }
 
+    #[cold]
+    pub(super) fn undecodable(&mut self, error: StateMachineError) -> StateMachineError {
+        self.is_unreadable = true;
+        let id = self.last.0;
+        let sentence = format!(
+            "cannot decode the command at {id} ({error}); start the build of the application that wrote it; \
+             if no build can decode it, stop all nodes and replace it with a no-op on each of them (on \
+             files: `raft-storage skip-command DIR --index {}`)",
+            id.index
+        );
+        sentence.into()
+    }
+
+    /// Describes a failure at the last entry for the cluster. Returns `None` if the node must stop.
+    #[cold]
+    pub(super) fn failure(
+        &self,
+        entry: &Entry,
+        machine_type: &MachineType,
+        is_outside: bool,
+        event: &str,
+        cause: &str,
+    ) -> Option<ApplyFailure> {
+        let command = match &entry.payload {
+            _ if self.is_unreadable || self.membership.1.is_first_layout() => return None,
+            Payload::Command(command) if self.in_progress.is_some() && !is_outside => {
+                (machine_type.application_part)(command).map(fingerprint)
+            }
+            _ => None,
+        };
+        let reason = format!("{event}: {:.REASON_CHARS_MAX$}", one_line(cause));
+        Some(ApplyFailure { entry: entry.id, time: entry.time, command, reason })
+    }
+
     /// Describes an error or a panic in `apply_batch`, with the entry and the remedies.
     #[cold]
-    pub(super) fn explain(&self, event: &str, cause: &str) -> StateMachineError {
+    pub(super) fn explain(&self, event: &str, cause: &str, is_outside: bool) -> StateMachineError {
         let (index, cause) = (self.last.0.index, one_line(cause));
-        let sentence: String = match self.in_progress {
+        let sentence: String = match self.in_progress.filter(|_| !is_outside) {
             Some(_) => format!(
                 "the applier {event} at the command with index {index} ({cause}); if the command is the \
                  cause, every node stops there: start a build that fixes `apply`, or stop all nodes and run \
-                 `raft-storage skip-command DIR --index {index}` on each, which discards the command, and \
-                 does not help if `fire` is the cause"
+                 `raft-storage skip-command DIR --index {index}` on each, which discards the command"
             ),
             None => format!(
                 "the applier {event} outside of a command, at index {index} ({cause}); if every node stops \
@@ -121,15 +184,4 @@ impl<'a> Turn<'a> {
 #[cold]
 fn missing_reply(id: LogId) -> StateMachineError {
     format!("`apply_batch` has not called `Batch::reply` for the command at {id}").into()
-}
-
-#[cold]
-pub(super) fn undecodable(id: LogId, error: StateMachineError) -> StateMachineError {
-    let sentence = format!(
-        "cannot decode the command at {id} ({error}); start the build of the application that wrote it; if \
-         no build can decode it, stop all nodes and replace it with a no-op on each of them (on files: \
-         `raft-storage skip-command DIR --index {}`)",
-        id.index
-    );
-    sentence.into()
 }

@@ -125,6 +125,15 @@ impl Watchdog {
         true
     }
 
+    /// Times out the clients whose entries wait for a decision, now and after each interval.
+    pub(super) fn expire_halted(&mut self, context: &mut Context<ToApplier>) {
+        let now = context.now();
+        self.waiters.iter_mut().for_each(|waiters| expire_writes(waiters, now));
+        if self.waiters.iter().any(|waiters| !waiters.is_empty()) {
+            context.set_deadline(now.after(self.interval));
+        }
+    }
+
     fn resumed(&mut self) {
         if std::mem::take(&mut self.is_reported) {
             self.consensus.send(Input::ApplyResumed.into());
@@ -169,6 +178,7 @@ impl Watchdog {
             ToApplier::Housekeeping(..)
             | ToApplier::Inspect(_)
             | ToApplier::Restore(_)
+            | ToApplier::Skip(_)
             | ToApplier::SkipTo(_)
             | ToApplier::Stop => true,
         });

@@ -30,7 +30,7 @@ use crate::{
     message::{ForwardMembershipChange, ForwardWrites, Message},
     runtime::{Permits, Watch},
     state_machine::{Encoding, MachineType, cannot_decode},
-    types::{NodeId, Role, Term, Time},
+    types::{LogIndex, NodeId, Role, Term, Time},
 };
 
 pub(super) struct Clients {
@@ -128,6 +128,11 @@ impl Clients {
         })
     }
 
+    /// Returns the id with which the core reports the result of a client's change.
+    pub(super) fn await_change(&mut self, reply: oneshot::Sender<ChangeResult>, now: Time) -> u64 {
+        self.forwarding.add_change(ChangeClient::Local(reply), now.after(self.timeout))
+    }
+
     /// Forwards a client's membership change to the leader, or returns it for the core if this node leads.
     pub(super) fn change_membership(
         &mut self,
@@ -138,8 +143,7 @@ impl Clients {
         now: Time,
     ) -> Option<Input> {
         peers.note_change(raft.id(), &change, raft, now);
-        let deadline = now.after(self.timeout);
-        let id = self.forwarding.add_change(ChangeClient::Local(reply), deadline);
+        let id = self.await_change(reply, now);
         let leader = raft.leader().filter(|leader| *leader != raft.id());
         let Some(leader) = leader.filter(|_| self.forwards) else {
             return Some(Input::ChangeMembership { id, change });
@@ -215,14 +219,19 @@ impl Clients {
         self.writes.expire(now);
         self.forwarding.expire(now, raft.leader());
         if let Some(reason) = log_full.filter(|_| raft.stays_full(now)) {
-            // These writes have found no leader with space, and would otherwise time out without a reason.
-            for write in self.forwarding.take_waiting() {
-                write.waiter.answer(Err(WriteError::Unreachable { reason: reason.clone() }));
-            }
             // The node applies only flushed entries.
-            self.reads.fail_after(raft.flushed_index(), reason);
+            self.fail_after(raft.flushed_index(), reason);
         }
         self.reads.expire(now, raft.leader());
+    }
+
+    /// Fails the writes that no leader has accepted, and the reads that need an entry after `last`. They
+    /// would otherwise time out without a reason.
+    pub(super) fn fail_after(&mut self, last: LogIndex, reason: &str) {
+        for write in self.forwarding.take_waiting() {
+            write.waiter.answer(Err(WriteError::Unreachable { reason: reason.to_owned() }));
+        }
+        self.reads.fail_after(last, reason);
     }
 
     /// If there is a leader, retries the writes and reads that were waiting for one.

@@ -59,6 +59,7 @@ impl Consensus {
             Effect::PeerFenced { peer } => reports::log_fenced_peer(&self.raft, peer),
             Effect::FenceLifted { fence } => self.log_lifted_fence(fence),
             Effect::SelfRepair { action } => self.log_repair(&action),
+            Effect::SkipCommand { decided_at, .. } => self.skip_command(decided_at),
             Effect::SkipIndexes { last } => self.replace_state(ToApplier::SkipTo(last), now),
             Effect::TakeSnapshot => self.take_snapshot(false, now),
             Effect::TakeFullSnapshot => self.take_snapshot(true, now),

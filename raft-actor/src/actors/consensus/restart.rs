@@ -65,6 +65,10 @@ impl Consensus {
             Obstacle::LostEntries => format!(
                 "it had applied entry {last} before it stopped, but its log has lost that entry; {NEXT_STEP}"
             ),
+            Obstacle::FailedCommand => format!(
+                "it may have applied entry {last} before it stopped, but waits for a decision on a failed \
+                 command; use another node, or run `raftctl health`"
+            ),
             Obstacle::OlderBuild => format!(
                 "it had applied entry {last} before it stopped, but this build is too old for that entry; \
                  start the newer build"

@@ -12,9 +12,12 @@ use crate::{
     error::WriteError,
     message::{ForwardWritesReply, Message},
     runtime::{Permit, mailbox::Addr},
-    state_machine::Encoding,
+    state_machine::{Allowance, Encoding},
     types::{LogId, Time},
 };
+
+/// Beyond this size of the outputs in one reply to forwarded writes, large ones have an unknown outcome.
+const REPLY_BYTES_MAX: usize = 32 << 20;
 
 /// The client that waits for a write.
 pub(crate) struct Waiter {
@@ -23,6 +26,8 @@ pub(crate) struct Waiter {
     /// Reserves room for the write within the limits of this node. The write needs it even after its client
     /// has timed out.
     permit: Permit,
+    /// Limits the output, together with those of the other writes in the same request.
+    pub(crate) allowance: Option<Allowance>,
 }
 
 enum Client {
@@ -37,17 +42,18 @@ enum Client {
 impl Waiter {
     /// Creates the waiter for a caller of this node's handle.
     pub(crate) fn local(reply: Reply, permit: Permit) -> Waiter {
-        Waiter { client: Some(Client::Local(reply)), permit }
+        Waiter { client: Some(Client::Local(reply)), permit, allowance: Allowance::current() }
     }
 
     /// Creates the waiter for a task that runs while this node leads.
     pub(crate) fn leader_task(reply: Reply, permit: Permit) -> Waiter {
-        Waiter { client: Some(Client::LeaderTask(reply)), permit }
+        Waiter { client: Some(Client::LeaderTask(reply)), permit, allowance: None }
     }
 
     /// Creates the waiter for a write that another node has forwarded.
     pub(crate) fn remote(write: ReceivedWrite, permit: Permit) -> Waiter {
-        Waiter { client: Some(Client::Remote(write)), permit }
+        let allowance = Some(write.batch.allowance.clone());
+        Waiter { client: Some(Client::Remote(write)), permit, allowance }
     }
 
     /// Returns whether a caller of this node's handle waits. Only such a write can wait for a leader.
@@ -117,7 +123,8 @@ impl ReceivedWrite {
         reply_to: Addr<ToReplicator>,
     ) -> impl Iterator<Item = ReceivedWrite> {
         let results = Mutex::new(vec![Err(WriteError::Unknown); count]);
-        let batch = Arc::new(ReceivedBatch { id, results, reply_to });
+        let batch =
+            Arc::new(ReceivedBatch { id, results, reply_to, allowance: Allowance::new(REPLY_BYTES_MAX) });
         (0..count).map(move |position| ReceivedWrite {
             batch: batch.clone(),
             position,
@@ -144,6 +151,7 @@ struct ReceivedBatch {
     id: u64,
     results: Mutex<Vec<Result<(LogId, Bytes), WriteError>>>,
     reply_to: Addr<ToReplicator>,
+    allowance: Allowance,
 }
 
 impl Drop for ReceivedBatch {

@@ -18,8 +18,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use super::binary::{Binary, Listed};
 use crate::{
-    extensions::Extensions,
-    membership::{Member, MemberRole, Membership, MembershipChange, MembershipStep},
+    extensions::{Extensions, tag},
+    membership::{Member, MemberRole, Membership, MembershipChange, MembershipStep, decision::Decision},
     types::NodeId,
 };
 
@@ -165,6 +165,9 @@ impl<'de> Deserialize<'de> for Membership {
             return Err(Error::custom(format!(
                 "the membership has extension {tag}, which needs a later release"
             )));
+        }
+        if extensions.contains(tag::DECISION) && extensions.get::<Decision>().is_none() {
+            return Err(Error::custom("the membership has a malformed decision about a failed command"));
         }
         let (pending, removed) = (Uncompared::default(), Uncompared(removed));
         let mut membership = Membership { members, genesis, changed, version, pending, removed, extensions };

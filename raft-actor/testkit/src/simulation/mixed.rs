@@ -13,14 +13,15 @@ mod health;
 mod ingredients;
 mod journal;
 mod operator;
+mod panics;
 mod server;
 
 use std::{fs, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join, select};
 use tempfile::NamedTempFile;
 
-pub use self::ingredients::Pairs;
+pub use self::ingredients::{FIRST_SEED_WITH_PANICS, Pairs};
 use self::{
     clients::History,
     cluster::Cluster,
@@ -44,6 +45,7 @@ const EPISODES: u64 = 2;
 pub fn run(seed: u64, disks: fn(u64) -> Arc<dyn Disk>) -> Result<(Report, Pairs), String> {
     let recipe = Recipe::draw(seed, Arc::new(disks));
     let (monitor, journal) = (Arc::<Monitor>::default(), Arc::<Journal>::default());
+    panics::forget_earlier_runs();
     let outcome = run_seed(Vec::new(), seed, &monitor, async |simulator, _| {
         let (history, mut recipe) = (History::default(), recipe.clone());
         if recipe.has(Ingredient::Restore) {
@@ -59,8 +61,16 @@ pub fn run(seed: u64, disks: fn(u64) -> Arc<dyn Disk>) -> Result<(Report, Pairs)
                     .await;
                 cluster.check_data().await;
             }
+            cluster.check_skips();
         };
-        during(cluster.supervise(), episodes).await;
+        let panics = async {
+            if cluster.recipe.has(Ingredient::Panics) {
+                join(cluster.send_poison(Chance::stream(seed, "poison", 0)), cluster.resolve_halts()).await;
+            }
+        };
+        during(join(cluster.supervise(), Box::pin(panics)), episodes).await;
+        // The monitor reports a violation only when it polls again.
+        cluster.sleep(Duration::from_nanos(1)).await;
         monitor.end_groups();
         Ok(())
     });

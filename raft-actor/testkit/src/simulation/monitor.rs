@@ -97,6 +97,8 @@ struct NodeState {
     is_damaged: bool,
     /// Whether the node waits for a snapshot, because it has lost its state.
     lacks_state: bool,
+    /// Whether the state machine has failed on an entry since the last restore.
+    has_failed: bool,
     /// The disk was replaced by an old copy, so the state that the next restart finds is not predictable.
     is_replaced: bool,
 }
@@ -536,7 +538,11 @@ impl State {
                 self.coverage.note(coverage::INSTALLED, 1);
                 let known = self.nodes.entry(id).or_default();
                 known.applied = known.restoring;
+                if std::mem::take(&mut known.has_failed) {
+                    self.invariants.drop_unapplied(id, known.applied.index);
+                }
             }
+            Input::ApplyFailed { .. } => self.nodes.entry(id).or_default().has_failed = true,
             _ => {}
         }
     }

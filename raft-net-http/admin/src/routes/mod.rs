@@ -11,4 +11,5 @@ pub(crate) mod leadership;
 pub(crate) mod members;
 pub mod metrics;
 pub(crate) mod page;
+pub(crate) mod skip;
 pub(crate) mod snapshots;

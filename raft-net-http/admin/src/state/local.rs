@@ -5,12 +5,16 @@ use std::sync::Arc;
 use raft_actor::{
     node::AnyNode,
     status::StateDigest,
-    types::{ClusterId, ClusterTime, NodeId},
+    types::{ClusterId, ClusterTime, LogIndex, NodeId},
 };
-use raft_actor_protocol::{ApiError, NodeStatus, changes::SnapshotTaken, error::ErrorKind};
+use raft_actor_protocol::{
+    ApiError, NodeStatus,
+    changes::{CommandSkipped, SnapshotTaken},
+    error::ErrorKind,
+};
 
 use super::history::History;
-use crate::answer::{snapshot_error, transfer_error};
+use crate::answer::{change_error, snapshot_error, transfer_error};
 
 /// This node, without the rest of the cluster.
 pub(crate) struct LocalNode {
@@ -29,6 +33,11 @@ impl LocalNode {
     /// Transfers leadership from this node.
     pub(crate) async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), ApiError> {
         self.node.transfer_leadership(to).await.map_err(transfer_error)
+    }
+
+    pub(crate) async fn skip_command(&self, index: LogIndex) -> Result<CommandSkipped, ApiError> {
+        let decision = self.node.skip_command(index).await.map_err(change_error)?;
+        Ok(CommandSkipped::new(index, decision.index))
     }
 
     pub(crate) async fn digest(&self, time: ClusterTime, in_turn: bool) -> Result<StateDigest, ApiError> {

@@ -17,6 +17,7 @@ impl StateMachine for Map {
     type Output = ();
 
     fn apply(&mut self, _: Position, rows: Rows) {
+        assert!(!rows.is_empty(), "the benchmark `panic` needs a command that fails");
         self.entries.extend(rows);
         self.writes += 1;
     }

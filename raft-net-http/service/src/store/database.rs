@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::ErrorKind,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
@@ -120,14 +120,23 @@ impl Database {
     }
 
     /// Adds a batch to the pending transaction. An error or a panic also undoes its earlier batches, so the
-    /// node must stop. The log has their commands.
+    /// node must apply them again from the log.
     pub(super) fn write(
         &self,
         batch: &mut dyn FnMut(&WriteTransaction) -> Result<Vec<RecordChange>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
         let mut slot = self.lock();
         let pending = self.health.guard(|| slot.take().map_or_else(|| self.begin(), Ok))?;
-        let records = batch(&pending.write)?;
+        let records = match catch_unwind(AssertUnwindSafe(|| batch(&pending.write))) {
+            Ok(Ok(records)) => records,
+            failed => {
+                // During a panic, redb would leak the pages of the transaction instead of aborting it. The
+                // next access reports an error of the abort.
+                let _ = self.health.guard(|| Ok(pending.write.abort()?));
+                drop(slot);
+                return failed.unwrap_or_else(|panic| resume_unwind(panic)).map(drop);
+            }
+        };
         Ok(self.health.guard(|| {
             store_records(&pending.write, records)?;
             if self.redb.cache_stats().evictions() - pending.evictions_at_start > EVICTED_PAGES_MAX {

@@ -8,7 +8,7 @@ use std::{io, marker::PhantomData, sync::Arc};
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, SnapshotView,
     StateMachineError,
-    state_machine::{RecordChange, Records},
+    state_machine::{RecordChange, Records, outside_command},
 };
 use raft_net_http::Settings;
 
@@ -111,14 +111,20 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     const ENCODING: Encoding = Encoding::MessagePack;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
+        let mut deadline = self.latest.deadline;
         self.write(|tables| {
             while let Some((at, command)) = batch.next_entry()? {
-                if S::next_deadline(tables)?.is_some_and(|deadline| deadline <= at.time) {
-                    S::fire(tables, at)?;
+                if deadline.is_some_and(|deadline| deadline <= at.time) {
+                    deadline = outside_command(|| {
+                        S::fire(tables, at)?;
+                        tables.confirm(S::next_deadline(tables))
+                    })?;
                 }
                 if let Some(command) = command {
-                    let output = S::apply(tables, at, command);
-                    batch.reply(tables.confirm(output)?);
+                    let output = S::apply(tables, at, command)?;
+                    // Before the reply, so that an error here fails the command that has caused it.
+                    deadline = tables.confirm(S::next_deadline(tables))?;
+                    batch.reply(output);
                 }
             }
             Ok(batch.records().collect())
@@ -131,6 +137,13 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
 
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
         Ok(Some(self.latest.database.records()?))
+    }
+
+    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
+        // The failed batch has aborted the pending transaction.
+        let database = self.latest.database.clone();
+        self.latest = Latest::of::<S>(&View::frozen(&database, Schema(S::TABLES))?, &database)?;
+        self.load_records()
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {

@@ -139,7 +139,8 @@ async fn a_release_adds_a_table_and_a_field_and_the_old_one_never_drops_their_da
     tokio::spawn(async move { querying.read(|it| it.answer("pear".into())).await }).await.unwrap_err();
     assert_eq!(old.write(add("apple")).await.unwrap(), 2);
     old.write(add("pear")).await.unwrap_err();
-    assert!(old.node().stopped().await.unwrap().contains("label"));
+    assert!(old.node().status().await.recent_apply_failure.unwrap().contains("label"));
+    assert_eq!(old.write(add("apple")).await.unwrap(), 3);
 }
 
 #[derive(Serialize, Deserialize)]
@@ -165,6 +166,20 @@ async fn a_command_fails_if_its_row_would_be_unreadable() {
     let data = tempfile::tempdir().unwrap();
     let raft = alone::<WithoutDefault>(data.path()).await.unwrap();
     raft.write("readable".into()).await.unwrap();
+    raft.write(String::new()).await.unwrap_err();
+    let reason = raft.node().status().await.recent_apply_failure.unwrap();
+    assert!(reason.contains("cannot read back") && reason.contains("has skipped"), "{reason}");
+    let text = raft.read(|tables| tables.get(TEXT, &())).await.unwrap().unwrap().unwrap().text;
+    assert_eq!(text, "readable");
+    raft.write("later".into()).await.unwrap();
+}
+
+#[tokio::test]
+async fn without_skips_such_a_command_stops_the_node() {
+    let data = tempfile::tempdir().unwrap();
+    let settings =
+        crate::support::settings(data.path(), &[("address", "127.0.0.1:7001"), ("skip_panics", "false")]);
+    let raft = super::start::<WithoutDefault>(settings).await.unwrap();
     raft.write(String::new()).await.unwrap_err();
     let reason = raft.node().stopped().await.unwrap();
     assert!(reason.contains("cannot read back") && reason.contains("skip-command"), "{reason}");

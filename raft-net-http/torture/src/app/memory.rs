@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_service::{ClusterTime, Feed, FeedView, Outbox, Position, Queries, Sharded, StateMachine};
 use serde::{Deserialize, Serialize};
 
-use super::{Command, FEED_CAPACITY, Incremented, OUTBOX_CAPACITY, REMIND_AFTER};
+use super::{Command, FEED_CAPACITY, Incremented, OUTBOX_CAPACITY, REMIND_AFTER, panic_until};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Memory<const IS_CLONED: bool = false> {
@@ -40,6 +40,10 @@ impl<const IS_CLONED: bool> StateMachine for Memory<IS_CLONED> {
             }
             Command::Put { key, value } => drop(self.values.insert(key, value)),
             Command::Delivered(number) => self.outbox.acknowledge(number),
+            Command::Poison { key, build } => {
+                self.apply(at, Command::Increment { key });
+                panic_until(build);
+            }
         }
         0
     }
@@ -81,7 +85,7 @@ impl<const IS_CLONED: bool> Queries for Memory<IS_CLONED> {
 impl Sharded for Memory {
     fn command_key(command: &Command) -> Option<impl AsRef<[u8]>> {
         match command {
-            Command::Increment { key } | Command::Put { key, .. } => Some(key),
+            Command::Increment { key } | Command::Put { key, .. } | Command::Poison { key, .. } => Some(key),
             Command::Delivered(_) => None,
         }
     }

@@ -5,7 +5,7 @@ use raft_service::{
     store::{AnyTable, FeedTable, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction, View},
 };
 
-use super::{Command, FEED_CAPACITY, Incremented, OUTBOX_CAPACITY, REMIND_AFTER};
+use super::{Command, FEED_CAPACITY, Incremented, OUTBOX_CAPACITY, REMIND_AFTER, panic_until};
 
 const COUNTS: Table<String, u64> = Table::new("counts");
 const VALUES: Table<String, String> = Table::new("values");
@@ -31,6 +31,10 @@ impl Store for Stored {
             }
             Command::Put { key, value } => tables.insert(VALUES, &key, &value)?,
             Command::Delivered(number) => tables.acknowledge(OUTBOX, number)?,
+            Command::Poison { key, build } => {
+                Stored::apply(tables, at, Command::Increment { key })?;
+                panic_until(build);
+            }
         }
         Ok(0)
     }

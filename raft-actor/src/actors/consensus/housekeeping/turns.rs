@@ -139,7 +139,7 @@ impl Turns {
         now: Time,
     ) {
         let Some(turn) = &self.own else { return };
-        let is_behind = turn.pauses > 0 || has_digest || raft.applied_index() < turn.backlog_end;
+        let is_behind = turn.pauses > 0 || has_digest || raft.has_backlog_through(turn.backlog_end);
         self.set_behind(is_behind, inputs);
         let is_open =
             |(view, since): &(Weak<()>, Time)| view.strong_count() > 0 && now.since(*since) < BACKUP_MAX;

@@ -2,6 +2,7 @@
 
 use std::{cell::RefCell, slice};
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{
@@ -51,9 +52,13 @@ impl Cluster<'_> {
     }
 
     async fn write(&self, server: &Server, key: u8, padding: usize) -> bool {
+        self.write_padded(server, key, vec![1; padding].into()).await
+    }
+
+    pub(super) async fn write_padded(&self, server: &Server, key: u8, padding: Bytes) -> bool {
         let began = self.runtime.now().0;
         self.history.borrow_mut()[key as usize].writes_max += 1;
-        let result = server.write((key, vec![1; padding].into())).await;
+        let result = server.write((key, padding)).await;
         let calls = &mut self.history.borrow_mut()[key as usize];
         self.monitor.note(match result {
             Ok(revision) => {

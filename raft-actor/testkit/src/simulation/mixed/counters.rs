@@ -28,8 +28,10 @@ impl StateMachine for Counters {
     type Command = (u8, Bytes);
     type Output = i64;
 
-    fn apply(&mut self, _: Position, (key, _): (u8, Bytes)) -> i64 {
-        *self.counts.entry(key).and_modify(|count| *count += 1).or_insert(1)
+    fn apply(&mut self, _: Position, (key, padding): (u8, Bytes)) -> i64 {
+        let count = *self.counts.entry(key).and_modify(|count| *count += 1).or_insert(1);
+        super::panics::check(&padding);
+        count
     }
 }
 

@@ -101,7 +101,7 @@ impl Cluster<'_> {
     }
 
     /// Cuts the power. With a flipped bit, the node thereby loses the only intact copy of its data.
-    fn stop(&self, id: NodeId, torn: u64) -> Option<Reserved<Server>> {
+    pub(super) fn stop(&self, id: NodeId, torn: u64) -> Option<Reserved<Server>> {
         let reserved = self.reserve_node(id)?;
         if self.hit_by(&[BitFlip]).contains(&id) {
             self.can_disable(id).then(|| self.begin(DamageAtStart, id))?;

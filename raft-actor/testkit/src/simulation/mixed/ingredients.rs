@@ -65,6 +65,10 @@ ingredients! {
         DamageAtStart: 35,
         Divergence: 25,
     }
+    BUGS {
+        /// `apply` panics on some commands. See [`FIRST_SEED_WITH_PANICS`].
+        Panics: 0,
+    }
     ACTIONS {
         /// A running node reports a step of self-repair.
         RepairStep: 0,
@@ -72,6 +76,10 @@ ingredients! {
         PlannedTransfer: 0,
     }
 }
+
+/// The seeds from this one on have panics in `apply`, and no flipped bits: after a panic, the files are the
+/// only copy of a node's state.
+pub const FIRST_SEED_WITH_PANICS: u64 = 1_000_000;
 
 /// A sharded node supports none of these.
 const WITHOUT_SHARDS: [Ingredient; 4] =
@@ -94,6 +102,10 @@ impl Recipe {
         if seed.is_multiple_of(5) {
             drawn.insert(Ingredient::Shards);
             drawn.retain(|it| !WITHOUT_SHARDS.contains(it));
+        }
+        if seed >= FIRST_SEED_WITH_PANICS {
+            drawn.insert(Ingredient::Panics);
+            drawn.retain(|it| ![Ingredient::BitFlip, Ingredient::DamageAtStart].contains(it));
         }
         if !drawn.contains(&Ingredient::SelfRepair) {
             drawn.retain(|it| ![Ingredient::Spares, Ingredient::Twin].contains(it));
@@ -144,6 +156,7 @@ fn config(drawn: &BTreeSet<Ingredient>, nodes: u64, chance: &mut Chance) -> Conf
     config.promotion_lag_max = *chance.pick(&[10, 1000]);
     config.digest_interval = Duration::from_secs(3);
     config.self_repair = drawn.contains(&Ingredient::SelfRepair);
+    config.skip_panics = Some(drawn.contains(&Ingredient::Panics));
     config.lease_reads = drawn.contains(&Ingredient::LeaseReads);
     if drawn.contains(&Ingredient::Spares) {
         (config.voters, config.voter_timeout) = (nodes, chance.millis(2000, 10_000));
@@ -175,7 +188,7 @@ impl Pairs {
 
     /// Returns the name and the count of every pair, the rarest first.
     pub fn counts(&self) -> Vec<(String, u64)> {
-        let all = || FEATURES.iter().chain(FAULTS).chain(ACTIONS).map(|it| it.0);
+        let all = || FEATURES.iter().chain(FAULTS).chain(BUGS).chain(ACTIONS).map(|it| it.0);
         let pairs = all().flat_map(|one| all().filter(move |it| one < *it).map(move |other| (one, other)));
         let count = |pair| self.0.get(&pair).copied().unwrap_or(0);
         let mut counts = Vec::from_iter(pairs.map(|it| (format!("{:?} + {:?}", it.0, it.1), count(it))));

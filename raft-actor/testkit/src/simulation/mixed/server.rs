@@ -10,6 +10,7 @@ use super::{
     counters::{Counters, Query},
     ingredients::{Ingredient, Recipe},
     journal::Journal,
+    panics,
 };
 use crate::{
     database::DurableMachine,
@@ -123,6 +124,11 @@ impl Start {
         Some(admit(&*member.main, id, &Network::address(host), self.recipe.is_witness(id)).await)
     }
 
+    fn with_build(&self, runtime: SharedRuntime) -> SharedRuntime {
+        let node = self.engine.context(self.index).node;
+        if self.recipe.has(Ingredient::Panics) { panics::with_build(runtime, node) } else { runtime }
+    }
+
     fn host(&self) -> NodeId {
         self.engine.host_of(self.engine.context(self.index).node)
     }
@@ -147,7 +153,7 @@ impl Start {
             .priorities(recipe.initial_members().map(|id| (id, recipe.priority(id))))
             .storages(context.watch(disk.open(context.node, &context.runtime)?))
             .transport(self.transport())
-            .runtime(context.runtime.clone())
+            .runtime(self.with_build(context.runtime.clone()))
             .config(engine.config.clone())
             .observer(self.observer());
         if let Some(backup) = self.backup() {
@@ -161,9 +167,14 @@ impl Start {
         let Machine { disk, joins, sim_node, .. } = self.engine.machine(self.index);
         let transport = self.transport();
         let groups =
-            Groups::new(context.node, self.members(), transport, sim_node).observed_by(move |group| {
-                Some(ActionObserver { group, context: observer.context.of_group(group), ..observer.clone() })
-            });
+            Groups::new(context.node, self.members(), transport, self.with_build(Arc::new(sim_node)))
+                .observed_by(move |group| {
+                    Some(ActionObserver {
+                        group,
+                        context: observer.context.of_group(group),
+                        ..observer.clone()
+                    })
+                });
         let storage = disk.open_groups(context.node, &context.runtime).expect("the disk can hold groups");
         let builder = ShardedNode::builder(&groups, MonitoredGroups(storage, context));
         let builder = builder.config(self.engine.config.clone()).initial_groups(DATA_GROUPS).joins(joins);
@@ -228,6 +239,7 @@ impl Observer for ActionObserver {
             }
         }
         for effect in step.effects {
+            panics::observe(self.group, effect);
             if let Effect::SelfRepair { action } = effect {
                 self.record(Ingredient::RepairStep, action);
             }

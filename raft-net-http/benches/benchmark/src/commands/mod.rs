@@ -8,6 +8,7 @@ mod json;
 mod large_state;
 mod leases;
 mod moves;
+mod panic;
 mod throughput;
 mod watch;
 
@@ -31,6 +32,8 @@ pub enum Command {
     Failover(failover::Failover),
     /// Whether the applied writes equal the acknowledged ones if the leader is killed under load
     Crash(failover::Crash),
+    /// The time without writes after a command has panicked, compared with a restart
+    Panic(panic::Panic),
     /// The memory, disk space, restart time and pauses of a large state. Needs wrk
     LargeState(large_state::LargeState),
     /// What idle groups of the example cost, and how long their nodes need to restart
@@ -55,6 +58,7 @@ impl Command {
             Command::Delay(command) => command.run(rounds),
             Command::Failover(command) => command.run(rounds),
             Command::Crash(command) => rounds.repeat(async || command.measure().await),
+            Command::Panic(command) => command.run(rounds),
             Command::LargeState(command) => command.run(rounds),
             Command::Idle(command) => rounds.repeat(async || command.measure()),
             Command::Move(command) => rounds.repeat(async || command.measure().await),

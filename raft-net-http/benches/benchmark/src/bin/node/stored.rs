@@ -18,6 +18,7 @@ impl Store for Map {
     const TABLES: &[&dyn AnyTable] = &[&MAP];
 
     fn apply(tables: &mut Transaction, _: Position, rows: Rows) -> StoreResult<()> {
+        assert!(!rows.is_empty(), "the benchmark `panic` needs a command that fails");
         rows.iter().try_for_each(|(key, value)| tables.insert(MAP, key, value))
     }
 }

@@ -1,0 +1,219 @@
+//! After a failure of the state machine, returns to the state before the failed entry.
+//!
+//! A failed command may have changed any part of the state. So the applier loads the latest snapshot, or the
+//! last commit of a database, and replays the log. It handles no message meanwhile, so nobody sees the older
+//! state. The later entries and their clients stay here, until the core sends a skip or a snapshot.
+
+use std::{collections::VecDeque, io, pin::pin};
+
+use tokio::sync::oneshot;
+
+use super::{AnyMachine, Applier, Machine, Stop, skips::Skips, turn::Committed, watchdog::ProgressReader};
+use crate::{
+    actors::messages::{ToApplier, ToConsensus, ToLogStore},
+    core::Input,
+    entry::{Entries, SnapshotMeta},
+    error::WriteError,
+    membership::decision::{ApplyFailure, Decision},
+    runtime::{actor::Context, mailbox::Addr},
+    state_machine::{Records, StateMachineError, guarded, position_in, position_record},
+    types::LogIndex,
+};
+
+/// What a rebuild needs in addition to the snapshot storage.
+pub(crate) struct Rebuilder {
+    pub(crate) log_store: Addr<ToLogStore>,
+    pub(crate) read_bytes_max: u64,
+    /// The snapshot of the state before the first entry. It is used until the node has stored one.
+    pub(crate) initial_state: Vec<u8>,
+}
+
+/// Serializes a state that has applied no entry. Returns `None` if the state machine has no snapshots.
+pub(crate) fn initial_state(machine: &mut dyn AnyMachine) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let written = guarded(|| Ok(machine.snapshot()?.ok_or("no snapshots")?(&mut bytes)?));
+    written.ok().map(|()| bytes)
+}
+
+impl Applier {
+    /// Lets the node continue after a failure that [`Machine::apply`] has recorded.
+    pub(crate) fn with_rebuilder(mut self, rebuilder: Option<Rebuilder>) -> Applier {
+        self.rebuilder = rebuilder;
+        self
+    }
+
+    /// Halts before the failed entry. Stops the node with `error` if that is impossible.
+    pub(super) async fn recover(
+        &mut self,
+        error: StateMachineError,
+        context: &Context<ToApplier>,
+    ) -> Result<(), Stop> {
+        let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
+        let is_durable = machine.is_durable;
+        let Some(failure) = machine.failure.take().filter(|_| self.rebuilder.is_some()) else {
+            return Err(error.into());
+        };
+        let stored = match is_durable {
+            true => {
+                let roll_back = |it: &mut Machine| guarded(|| it.state_machine.return_to_last_commit());
+                // If the disk has failed, no output of the batch is reliable.
+                let Ok(Some(records)) = self.on_worker(context, roll_back).await? else {
+                    return Err(error.into());
+                };
+                Some(position_in(&records)?)
+            }
+            false => None,
+        };
+        let index = failure.entry.index;
+        self.rebuild(failure, stored, context).await.map_err(|stop| match stop {
+            Stop::Failed(why) => Stop::Failed(format!("{error}; the node cannot rebuild its state: {why}")),
+            Stop::Shutdown => Stop::Shutdown,
+        })?;
+        let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
+        machine.halted_at = Some(index);
+        self.consensus.send(Input::StateRebuilt.into());
+        self.on_worker(context, |machine| machine.check_conditions(true)).await
+    }
+
+    /// `stored` describes the last commit of a database.
+    async fn rebuild(
+        &mut self,
+        failure: ApplyFailure,
+        stored: Option<SnapshotMeta>,
+        context: &Context<ToApplier>,
+    ) -> Result<(), Stop> {
+        let last = failure.entry.index.previous();
+        self.answer_through(last)?;
+        self.consensus.send(ToConsensus::Applied { index: last });
+        let (reply, sources) = oneshot::channel();
+        self.consensus.send(ToConsensus::ApplyFailed { failure: Box::new(failure), reply });
+        let (snapshot, skips) =
+            self.watchdog.watch(context, pin!(sources)).await.map_err(|_| Stop::Shutdown)?;
+        let contained = match stored {
+            Some(contained) => contained,
+            None => self.load(snapshot, context).await?,
+        };
+        let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
+        let later = machine.take_batches_after(last);
+        machine.continue_from(contained, skips);
+        self.replay(last, context).await?;
+        self.machine.as_mut().ok_or(Stop::Shutdown)?.batches = later;
+        Ok(())
+    }
+
+    /// Restores the node's own snapshot, or the initial state.
+    async fn load(
+        &mut self,
+        snapshot: Option<SnapshotMeta>,
+        context: &Context<ToApplier>,
+    ) -> Result<SnapshotMeta, Stop> {
+        let storage = snapshot.as_ref().and(self.snapshots.clone()).map(|(storage, _)| storage);
+        let snapshot = snapshot.unwrap_or_default();
+        let machine = self.machine.as_ref().ok_or(Stop::Shutdown)?;
+        let mut in_one_pass = machine.state_machine.machine_type().tries_one_pass(&snapshot);
+        loop {
+            let reader = match &storage {
+                Some(storage) => self.watchdog.watch(context, storage.open(snapshot.id).as_mut()).await?,
+                None => Box::new(io::Cursor::new(self.rebuilder()?.initial_state.clone())),
+            };
+            let mut reader = ProgressReader(reader, self.watchdog.progress.clone());
+            let records = Records::from([position_record(&snapshot)]);
+            let restore = move |machine: &mut Machine| match in_one_pass {
+                true => machine.state_machine.restore_in_one_pass(&records, &mut reader),
+                false => machine.state_machine.restore(&records, &mut reader),
+            };
+            match self.on_worker(context, restore).await? {
+                Err(_) if in_one_pass => in_one_pass = false,
+                restored => return Ok(restored.map(|()| snapshot)?),
+            }
+        }
+    }
+
+    /// Applies the log through `last` again. The log store reads the next entries meanwhile.
+    async fn replay(&mut self, last: LogIndex, context: &Context<ToApplier>) -> Result<(), Stop> {
+        let applied = self.machine.as_ref().ok_or(Stop::Shutdown)?.applied.0.index;
+        let mut reading = self.read_after(applied, last)?;
+        while let Some(read) = reading {
+            let entries = self.watchdog.watch(context, pin!(read)).await.map_err(|_| Stop::Shutdown)??;
+            let end = entries.last().ok_or("the log storage has returned no entry")?.id.index;
+            reading = self.read_after(end, last)?;
+            let apply = move |machine: &mut Machine| {
+                machine.batches.push_back(Committed { entries, received: 0, is_awaited: false });
+                machine.apply(&mut 0, &|| false)
+            };
+            self.on_worker(context, apply).await??;
+        }
+        Ok(())
+    }
+
+    fn read_after(
+        &self,
+        previous: LogIndex,
+        last: LogIndex,
+    ) -> Result<Option<oneshot::Receiver<Result<Entries, String>>>, Stop> {
+        let Rebuilder { log_store, read_bytes_max, .. } = self.rebuilder()?;
+        Ok((previous < last).then(|| {
+            let (reply, entries) = oneshot::channel();
+            log_store.send(ToLogStore::Replay {
+                first: previous.next(),
+                last,
+                bytes_max: *read_bytes_max,
+                reply,
+            });
+            entries
+        }))
+    }
+
+    fn rebuilder(&self) -> Result<&Rebuilder, Stop> {
+        self.rebuilder.as_ref().ok_or(Stop::Shutdown)
+    }
+
+    /// Answers the clients of the entries through `last`. The others keep waiting.
+    fn answer_through(&mut self, last: LogIndex) -> Result<(), Stop> {
+        let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
+        let waiters = self.watchdog.waiters.drain(..).flatten();
+        let (applied, later): (VecDeque<_>, VecDeque<_>) = waiters.partition(|it| it.id.index <= last);
+        machine.answer(applied.into_iter());
+        self.watchdog.waiters.push(later);
+        Ok(())
+    }
+
+    /// Called after a restore. The snapshot contains the failed entry, and the core sends later ones again.
+    pub(super) fn end_halt(&mut self) -> Result<(), Stop> {
+        let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
+        if machine.halted_at.take().is_some() {
+            machine.batches.clear();
+            machine.allowances.clear();
+            self.watchdog
+                .waiters
+                .drain(..)
+                .flatten()
+                .for_each(|it| it.waiter.answer(Err(WriteError::Unknown)));
+        }
+        Ok(())
+    }
+}
+
+impl Machine {
+    pub(super) fn skip(&mut self, decision: Decision) {
+        self.halted_at.take_if(|index| *index == decision.subject());
+        self.skips.add(decision);
+    }
+
+    /// Records what the state contains, after it was replaced.
+    pub(super) fn continue_from(&mut self, contained: SnapshotMeta, skips: Vec<Decision>) {
+        let SnapshotMeta { last, time, membership, membership_log_id, .. } = contained;
+        self.skips = Skips::new(self.state_machine.machine_type(), &membership);
+        skips.into_iter().for_each(|decision| self.skips.add(decision));
+        (self.applied, self.membership) = ((last, time), (membership_log_id, membership));
+    }
+
+    fn take_batches_after(&mut self, last: LogIndex) -> VecDeque<Committed> {
+        let mut batches = std::mem::take(&mut self.batches);
+        batches.retain_mut(|batch| {
+            batch.received = batch.entries.partition_point(|entry| entry.id.index <= last);
+            batch.received < batch.entries.len()
+        });
+        batches
+    }
+}

@@ -1,0 +1,98 @@
+//! What the consensus actor tells operators and clients about a failure of the state machine.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::{Consensus, LOG_TARGET};
+use crate::{
+    actors::messages::ToApplier,
+    core::Input,
+    entry::SnapshotMeta,
+    membership::decision::{ApplyFailure, Decision},
+    types::{LogIndex, Time},
+};
+
+/// How long the status names a failure that the node has overcome.
+const ALARM_DURATION: Duration = Duration::from_secs(600);
+
+/// The last failure of this node's state machine.
+pub(super) struct LastFailure {
+    failure: ApplyFailure,
+    is_skipped: bool,
+    /// When the node last waited at it.
+    at: Time,
+}
+
+impl Consensus {
+    pub(super) fn apply_failed(
+        &mut self,
+        failure: ApplyFailure,
+        reply: oneshot::Sender<(Option<SnapshotMeta>, Vec<Decision>)>,
+        now: Time,
+    ) {
+        tracing::error!(target: LOG_TARGET, "{}", self.describe_halt(&failure));
+        // The step with this input purges nothing, so the sources remain. The applier may have stopped.
+        let _ = reply.send(self.raft.rebuild_sources());
+        self.last_failure = Some(LastFailure { failure: failure.clone(), is_skipped: false, at: now });
+        self.inputs.push(Input::ApplyFailed { failure });
+    }
+
+    pub(super) fn skip_command(&mut self, decided_at: LogIndex) {
+        let Some(decision) = self.raft.decision_at(decided_at) else { return };
+        let ApplyFailure { entry, reason, .. } = &decision.failure;
+        let (node, index) = (self.raft.id(), entry.index);
+        tracing::warn!(target: LOG_TARGET, %node, "skipping the command at index {index} ({reason})");
+        if let Some(last) = self.last_failure.as_mut().filter(|last| last.failure.entry == *entry) {
+            last.is_skipped = true;
+        }
+        self.actors.applier.send(ToApplier::Skip(Box::new(decision.clone())));
+    }
+
+    /// Once a decision is overdue, gives the waiting clients the reason instead of a timeout.
+    pub(super) fn check_halt(&mut self, now: Time) {
+        let Some((failure, since)) = self.raft.halt() else { return };
+        self.last_failure.iter_mut().for_each(|last| last.at = now);
+        if now.since(*since) >= self.config.request_timeout / 2 {
+            // The panic can quote the data of other clients.
+            let reason = format!(
+                "node {} cannot apply the entry at index {}; use another node, or run `raftctl health`",
+                self.raft.id(),
+                failure.entry.index
+            );
+            self.clients.fail_after(self.raft.applied_index(), &reason);
+        }
+    }
+
+    pub(super) fn halt_error(&self) -> Option<String> {
+        self.raft.halt().map(|(failure, _)| self.describe_halt(failure))
+    }
+
+    fn describe_halt(&self, ApplyFailure { entry, command, reason, .. }: &ApplyFailure) -> String {
+        let (node, index) = (self.raft.id(), entry.index);
+        if command.is_none() {
+            return format!(
+                "node {node} cannot apply the entry at index {index}, because `fire` or other code outside \
+                 of a command has failed ({reason}); no skip helps, so start a fixed build"
+            );
+        }
+        let option = self.raft.group().map(|group| format!(" --group {group}")).unwrap_or_default();
+        format!(
+            "node {node} cannot apply the command at index {index} ({reason}); it continues by itself if \
+             the leader has applied the command, or can prove that no node has; otherwise, start a fixed \
+             build, or run `raftctl skip {index}{option}`, which discards the command even if a client has \
+             seen it succeed"
+        )
+    }
+
+    pub(super) fn recent_failure(&self, now: Time) -> Option<String> {
+        let is_recent =
+            |last: &&LastFailure| now.since(last.at) < ALARM_DURATION && self.raft.halt().is_none();
+        let LastFailure { failure, is_skipped, .. } = self.last_failure.as_ref().filter(is_recent)?;
+        let outcome = match is_skipped {
+            true => "the cluster has skipped the command",
+            false => "the leader has applied the entry, and has sent a snapshot",
+        };
+        Some(format!("at index {} ({}); {outcome}", failure.entry.index, failure.reason))
+    }
+}

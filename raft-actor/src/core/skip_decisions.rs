@@ -1,0 +1,318 @@
+//! How the leader decides to skip a command on which the state machine has failed.
+//!
+//! A failure belongs to a build, and not to the log: another build, or another run, may apply the command. So
+//! the log records the skip, and the leader decides it by itself only if no node has ever applied the
+//! command. A quorum can't prove that, because any one node may have answered a client.
+//!
+//! 1. The members report that they have failed on the entry, and have never applied it. A node knows that
+//!    only of an entry that it has first received since its start.
+//! 2. The leader appends a *hold*. A node with the hold in its log does not apply the entry, even after a
+//!    restart with another build. So a report from a node that has flushed the hold stays true.
+//! 3. When the hold is committed, and every member has reported after it, the leader appends the skip. If a
+//!    report is missing, it releases the hold, and the members wait for a fixed build or for an operator.
+//!
+//! A member needs no report if it can't know that the entry is committed: the entry is from this leader's
+//! term, and this leader has not told it. Every later leader has the hold, and sends that first.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    interface::Effect,
+    progress::Progress,
+    state::{PendingChange, Raft},
+};
+use crate::{
+    extensions::{Extensions, Tagged, tag},
+    membership::{
+        ChangeError,
+        decision::{ApplyFailure, Decision, Verdict},
+    },
+    message::Message,
+    types::{LogId, LogIndex, NodeId, Role, Term, Time},
+};
+
+/// The leader asks for a [`Report`]. Only a release that can read decisions responds.
+#[derive(Serialize, Deserialize)]
+struct Inquiry {
+    term: Term,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Report {
+    term: Term,
+    incarnation: u64,
+    /// The log matches the leader's through this index, and is flushed.
+    stored: LogIndex,
+    applied: LogIndex,
+    /// See [`Raft::last_touched`].
+    touched: LogId,
+    failure: Option<ApplyFailure>,
+}
+
+impl Tagged for Inquiry {
+    const TAG: u32 = tag::APPLY_INQUIRY;
+}
+
+impl Tagged for Report {
+    const TAG: u32 = tag::APPLY_REPORT;
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Deciding {
+    /// The nodes whose release could read decisions at the last contact.
+    upgraded: BTreeSet<NodeId>,
+    /// Since when this leader has worked on its current step: the term, the entry and the newest decision.
+    began: Option<((Term, LogId, LogIndex), Time)>,
+}
+
+// Reports.
+impl Raft {
+    /// Returns whether the core handles this message.
+    pub(crate) fn is_about_failures(extensions: &Extensions) -> bool {
+        extensions.contains(tag::APPLY_INQUIRY) || extensions.contains(tag::APPLY_REPORT)
+    }
+
+    pub(super) fn receive_about_failures(&mut self, from: NodeId, extensions: &Extensions) {
+        let term = self.term();
+        if extensions.get::<Inquiry>().is_some_and(|it| it.term == term) && self.leader == Some(from) {
+            self.deciding.upgraded.insert(from);
+            self.send_report(from);
+        }
+        if let Some(report) = extensions.get::<Report>().filter(|report| report.term == term)
+            && let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&from))
+        {
+            peer.report = Some(Box::new(report));
+            self.deciding.upgraded.insert(from);
+        }
+    }
+
+    /// Called with each acknowledgement, so that a decision waits for no heartbeat.
+    pub(super) fn report_if_waiting(&mut self, leader: NodeId) {
+        if self.has_open_failure() {
+            self.send_report(leader);
+        }
+    }
+
+    fn send_report(&mut self, to: NodeId) {
+        let message = Message::Extension(Extensions::of(&self.own_report()));
+        self.effects.push(Effect::Send { to, message });
+    }
+
+    fn own_report(&self) -> Report {
+        let stored = if self.role() == Role::Leader { self.log.flushed() } else { self.acknowledgeable() };
+        Report {
+            term: self.term(),
+            incarnation: self.identity.incarnation,
+            stored,
+            applied: if self.has_lost_state { LogIndex(0) } else { self.applied_index },
+            touched: self.last_touched(),
+            failure: self.halt().map(|(failure, _)| failure.clone()),
+        }
+    }
+
+    /// Asks each peer once per connection, to learn its release. During a failure, asks with each heartbeat.
+    fn inquire(&mut self, has_failure: bool) {
+        let Some(leadership) = self.leadership().filter(|it| it.is_heartbeat_due) else { return };
+        let asks = |peer: &Progress| has_failure || (self.config.skips_panics() && peer.report.is_none());
+        let peers = leadership.peers.iter().filter(|(node, peer)| asks(peer) && self.is_in_contact(**node));
+        let peers: Vec<(NodeId, bool)> = peers.map(|(node, peer)| (*node, peer.report.is_some())).collect();
+        for (to, has_reported) in peers {
+            if !has_reported {
+                self.deciding.upgraded.remove(&to);
+            }
+            let message = Message::Extension(Extensions::of(&Inquiry { term: self.term() }));
+            self.effects.push(Effect::Send { to, message });
+        }
+    }
+
+    fn peer(&self, node: NodeId) -> Option<&Progress> {
+        self.leadership()?.peers.get(&node)
+    }
+
+    /// Returns whether this node has failed on an entry that the peer has applied.
+    pub(super) fn is_overtaken_by(&self, peer: &Progress) -> bool {
+        self.halted_at().zip(peer.report.as_ref()).is_some_and(|(index, report)| report.applied >= index)
+    }
+
+    /// Returns whether a halted leader keeps leading. The others seem ready until they reach the entry, too.
+    pub(super) fn awaits_reports(&self) -> bool {
+        let is_new = |since: Time| self.now.since(since) < self.config.election_timeout_max;
+        self.halt().is_some_and(|(failure, since)| {
+            is_new(*since) || self.log.decisions().last().is_some_and(|it| self.is_under_way(it, failure))
+        })
+    }
+
+    fn is_under_way(&self, decision: &Decision, failure: &ApplyFailure) -> bool {
+        decision.failure.entry == failure.entry
+            && (decision.verdict == Verdict::Held || decision.at > self.commit_index)
+    }
+}
+
+// Decisions.
+impl Raft {
+    fn open_hold(&self) -> Option<&Decision> {
+        self.log.decisions().last().filter(|decision| decision.verdict == Verdict::Held)
+    }
+
+    /// Returns whether a decision should not wait for the next heartbeat.
+    pub(super) fn has_open_failure(&self) -> bool {
+        self.halt().is_some() || self.open_hold().is_some()
+    }
+
+    /// Returns the failure that keeps this leader's group from applying its log.
+    fn open_failure(&self) -> Option<&ApplyFailure> {
+        let leadership = self.leadership()?;
+        let own = self.halt().map(|(failure, _)| failure);
+        let reports = leadership.peers.values().filter_map(|peer| peer.report.as_ref()?.failure.as_ref());
+        // A leader that can serve reaches the entry itself.
+        let reported = reports.filter(|_| !self.can_serve()).max_by_key(|failure| failure.entry);
+        let failure = self.open_hold().map(|hold| &hold.failure).or(own).or(reported)?;
+        self.skip_of(failure.entry.index).is_none().then_some(failure)
+    }
+
+    pub(super) fn decide_failure(&mut self) {
+        let failure = self.open_failure().cloned();
+        self.inquire(failure.is_some());
+        let Some(failure) = failure.filter(|it| it.command.is_some() && self.check_can_decide().is_ok())
+        else {
+            return;
+        };
+        let decided_at = self.log.decisions().last().map_or(LogIndex(0), |decision| decision.at);
+        let step = (self.term(), failure.entry, decided_at);
+        let began = self.deciding.began.filter(|(it, _)| *it == step).map_or(self.now, |(_, began)| began);
+        self.deciding.began = Some((step, began));
+        let (waited, is_held) = (self.now.since(began), self.open_hold().is_some());
+        // Until then, a member that works learns that the entry is committed, and tries it.
+        let ignores_absent = is_held || waited >= self.config.election_timeout_min;
+        let is_proven = |node: NodeId| {
+            (self.has_never_applied(node, failure.entry, decided_at)
+                && (is_held || self.is_stuck_before(node, failure.entry)))
+                || (ignores_absent && self.is_uninformed(node, failure.entry))
+        };
+        let members = self.membership();
+        let is_proven = self.has_same_members_since(failure.entry.index)
+            && members.nodes().all(|node| self.reads_decisions(node))
+            && members.nodes().filter(|node| !members.is_witness(*node)).all(is_proven);
+        let verdict = match (is_held, is_proven) {
+            (false, true) => Verdict::Held,
+            (true, true) => Verdict::Skipped,
+            (true, false) if waited >= self.config.election_timeout_max * 2 => Verdict::Released,
+            (_, false) => return,
+        };
+        self.append_decision(verdict, failure);
+    }
+
+    /// A decision repeats the newest membership, so that one must be final. This also makes a hold final
+    /// before its skip.
+    fn check_can_decide(&self) -> Result<(), ChangeError> {
+        let leadership = self.leadership().ok_or(ChangeError::NotLeader { leader: self.leader })?;
+        let (log_id, members) = self.log.membership();
+        if let Some(transfer) = &leadership.transfer {
+            Err(ChangeError::NotLeader { leader: Some(transfer.to) })
+        } else if !self.has_committed_in_term() || self.is_log_full() {
+            Err(ChangeError::NotReady)
+        } else if log_id.index > self.commit_index || members.is_joint() || leadership.change.is_some() {
+            Err(ChangeError::InProgress)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn report_of(&self, node: NodeId) -> Option<Report> {
+        if node == self.id { Some(self.own_report()) } else { self.peer(node)?.report.as_deref().cloned() }
+    }
+
+    /// Returns whether a member has said so after it has stored the decision.
+    fn has_never_applied(&self, node: NodeId, entry: LogId, decided_at: LogIndex) -> bool {
+        self.report_of(node).is_some_and(|report| {
+            report.touched < entry
+                && report.stored >= decided_at
+                && report.incarnation == self.only_disk_with(node, entry)
+        })
+    }
+
+    /// Returns the only disk with which a member can have applied the entry, or 0 if it is unknown.
+    fn only_disk_with(&self, node: NodeId, entry: LogId) -> u64 {
+        let recorded = self.log.memberships_from(entry.index).next().map_or(0, |it| it.incarnation(node));
+        if recorded != 0 || entry.term != self.term() {
+            return recorded;
+        }
+        // The first commands of a cluster can precede the record.
+        self.peer(node).map_or(self.identity.incarnation, |peer| peer.only_disk_told(entry.index))
+    }
+
+    /// Returns whether a member has failed on the entry, or has no state to try it.
+    fn is_stuck_before(&self, node: NodeId, entry: LogId) -> bool {
+        self.report_of(node).is_some_and(|report| match report.failure {
+            Some(failure) => failure.entry == entry,
+            None => report.applied == LogIndex(0),
+        })
+    }
+
+    fn is_uninformed(&self, node: NodeId, entry: LogId) -> bool {
+        entry.term == self.term() && self.peer(node).is_some_and(|peer| peer.ever_sent_commit() < entry.index)
+    }
+
+    fn has_same_members_since(&self, index: LogIndex) -> bool {
+        self.log.memberships_from(index).all(|members| members.nodes().eq(self.membership().nodes()))
+    }
+
+    /// An older release could store no later entry. That is acceptable only for a learner that is gone.
+    fn reads_decisions(&self, node: NodeId) -> bool {
+        node == self.id
+            || self.deciding.upgraded.contains(&node)
+            || !self.log.decisions().is_empty()
+            || !(self.membership().is_voter(node) || self.responds(node))
+    }
+
+    fn append_decision(&mut self, verdict: Verdict, failure: ApplyFailure) -> LogId {
+        let place = (self.log.last().index.next(), self.cluster_time());
+        let decision = Decision::after(self.membership(), verdict, failure, place);
+        self.append_membership(self.membership().clone().with_decision(Some(&decision)))
+    }
+}
+
+// An operator's decision.
+impl Raft {
+    pub(super) fn skip_command(&mut self, id: u64, index: LogIndex) {
+        if let Some(decision) = self.skip_of(index) {
+            return self.effects.push(Effect::MembershipChanged { id, log_id: self.log_id_at(decision.at) });
+        }
+        let checked = self.check_can_decide().and_then(|()| {
+            self.failure_to_skip(index).cloned().map_err(|reason| ChangeError::NotSkippable { reason })
+        });
+        match checked {
+            Ok(failure) => {
+                let done_by = Some(self.append_decision(Verdict::Skipped, failure).index);
+                if let Some(leadership) = self.leadership_mut() {
+                    leadership.change = Some(PendingChange { id, done_by });
+                }
+            }
+            Err(reason) => self.effects.push(Effect::MembershipRefused { id, reason }),
+        }
+    }
+
+    /// The operator vouches only for the members that do not respond, and for earlier runs.
+    fn failure_to_skip(&self, index: LogIndex) -> Result<&ApplyFailure, String> {
+        let failure = self.open_failure().ok_or("the group does not wait at a failed command")?;
+        if failure.entry.index != index {
+            return Err(format!("the group waits at index {}, and not at {index}", failure.entry.index));
+        }
+        if failure.command.is_none() {
+            return Err(format!("no command has caused the failure at index {index}; start a fixed build"));
+        }
+        for node in self.membership().nodes().filter(|node| self.is_in_contact(*node)) {
+            let report = self.report_of(node).ok_or_else(|| {
+                format!("node {node} has not confirmed that it runs release 0.1.4 or later; upgrade it")
+            })?;
+            if report.applied >= index && !self.membership().is_witness(node) {
+                return Err(format!(
+                    "node {node} has applied the command at index {index}; start its build on the other nodes"
+                ));
+            }
+        }
+        Ok(failure)
+    }
+}

@@ -1,0 +1,237 @@
+//! With `skip_panics`, a panic in `apply` fails its command, and the cluster continues.
+
+mod format;
+mod proofs;
+mod site;
+
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use raft_actor::{
+    Client, ClientConfig, ClientError, Consistency, NodeId, ReadError, WriteError,
+    membership::ChangeError,
+    sessions::{SessionCommand, SessionLimits, SessionOutput},
+    status::{Evidence, Health},
+};
+
+use self::site::{Command, FIXED, FRAGILE, Site, is_skipped};
+use crate::support::simulate;
+
+#[test]
+fn a_panic_fails_its_command_in_every_form_and_a_fixed_build_replays_to_the_same_state() {
+    for form in 0..16 {
+        simulate(form, async |simulator| {
+            let mut site = Site::new(&simulator, if form & 8 == 0 { 3 } else { 1 });
+            site.has_databases = form & 1 != 0;
+            site.cluster.config.apply_inline = form & 2 != 0;
+            site.cluster.config.snapshot_entries = if form & 4 == 0 { 100_000 } else { 7 };
+            site.start_all(FRAGILE).await;
+            for _ in 0..20 {
+                site.write(1, Command::Add(1)).await.unwrap();
+            }
+            let term = site.status(1).await.term;
+            let commands =
+                [Command::Add(1), Command::Poison(1), Command::Add(1), Command::Poison(2), Command::Add(1)];
+            let results = join_all(commands.map(|command| site.write(1, command))).await;
+            assert_eq!([&results[0], &results[2], &results[4]], [&Ok(21), &Ok(22), &Ok(23)]);
+            assert!(is_skipped(&results[1]) && is_skipped(&results[3]), "{results:?}");
+            site.expect_sum(23).await;
+            assert_eq!(site.status(1).await.term, term, "a skip needs no election");
+
+            for node in site.ids() {
+                site.restart(node, FIXED).await;
+                site.expect_sum(23).await;
+            }
+            assert_eq!(site.poison_applied(), 0);
+        });
+    }
+}
+
+#[test]
+fn repeats_are_refused_for_a_minute_without_another_panic_and_also_by_a_fixed_build() {
+    simulate(1, async |simulator| {
+        let mut site = Site::running(&simulator, FRAGILE).await;
+        assert!(join_all((0..50).map(|_| site.write(1, Command::Poison(1)))).await.iter().all(is_skipped));
+        assert!(is_skipped(&site.write(2, Command::Poison(1)).await));
+        assert_eq!(site.panics(), 3);
+        for node in 1..=3 {
+            site.node(node).snapshot().await.unwrap();
+            site.restart(node, FIXED).await;
+        }
+        assert!(is_skipped(&site.write(3, Command::Poison(1)).await));
+        site.cluster.sleep(60).await;
+        assert_eq!(site.write(3, Command::Poison(1)).await, Ok(1000));
+        site.expect_sum(1000).await;
+    });
+}
+
+#[test]
+fn a_session_refuses_the_skipped_write_for_good_and_still_answers_an_identical_earlier_one() {
+    for has_databases in [false, true] {
+        simulate(1, async |simulator| {
+            let mut site = Site::new(&simulator, 3);
+            site.has_databases = has_databases;
+            site.start_all(FRAGILE).await;
+            let limits = SessionLimits::default().with_answer_bytes_max(20);
+            let Ok(SessionOutput::Opened(session)) = site.node(1).write(SessionCommand::Open(limits)).await
+            else {
+                panic!("no session");
+            };
+            let write = |sequence, command| SessionCommand::InSession {
+                session,
+                sequence,
+                lowest_awaited: 1,
+                command,
+            };
+            site.write(1, Command::Add(1)).await.unwrap();
+            assert_eq!(site.node(1).write(write(1, Command::Take)).await, Ok(SessionOutput::Output(0)));
+            let refusal = site.node(1).write(write(2, Command::Take)).await;
+            assert!(is_skipped(&refusal), "{refusal:?}");
+            assert_eq!(site.node(2).write(write(1, Command::Take)).await, Ok(SessionOutput::Output(0)));
+
+            site.cluster.sleep(70).await;
+            site.write(1, Command::Add(5)).await.unwrap();
+            for node in 1..=3 {
+                site.node(node).snapshot().await.unwrap();
+                site.restart(node, FIXED).await;
+            }
+            assert_eq!(site.node(3).write(write(2, Command::Take)).await, refusal);
+            site.expect_sum(5).await;
+        });
+    }
+}
+
+#[test]
+fn a_client_gets_a_final_refusal_even_after_an_attempt_with_an_unknown_outcome() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FRAGILE).await;
+        let mut config = ClientConfig::default();
+        config.attempt_timeout = Duration::from_millis(700);
+        let leader = site.leader().await;
+        let client = Client::open(site.cluster.runtime.clone(), [site.node(leader)], config).await.unwrap();
+        site.cluster.network.slow(NodeId(leader % 3 + 1), NodeId(leader), Duration::from_millis(450));
+        let result = client.write(Command::Poison(1)).await;
+        assert!(matches!(result, Err(ClientError::Refused(WriteError::Rejected { .. }))), "{result:?}");
+        assert_eq!(client.write(Command::Add(1)).await, Ok(1));
+    });
+}
+
+#[test]
+fn a_command_that_fails_on_a_minority_or_a_majority_stands_and_leaves_the_format_unchanged() {
+    for (seed, fragile) in [&[0][..], &[1], &[0, 1], &[1, 2]].into_iter().enumerate() {
+        simulate(seed as u64, async |simulator| {
+            let site = Site::running(&simulator, FIXED).await;
+            let roles = site.roles().await;
+            fragile.iter().for_each(|role| site.set_build(roles[*role], FRAGILE));
+            let result = site.write(roles[0], Command::Poison(1)).await;
+            assert!(matches!(result, Ok(1000) | Err(WriteError::Unknown)), "{result:?}");
+            site.expect_sum(1000).await;
+            let status = site.status(roles[fragile[0]]).await;
+            assert!(status.recent_apply_failure.unwrap().contains("has sent a snapshot"));
+            assert!(!serde_json::to_string(&status.membership).unwrap().contains("extensions"));
+        });
+    }
+}
+
+#[test]
+fn a_leader_gets_its_state_from_a_follower_that_has_failed_on_a_later_command() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FIXED).await;
+        let [leader, ..] = site.roles().await;
+        site.set_build(leader, FRAGILE);
+        let _ = join(site.write(leader, Command::Poison(1)), site.write(leader, Command::Fatal)).await;
+        site.cluster.sleep(5).await;
+        let status = site.status(site.leader().await).await;
+        assert_eq!(status.replication_error, None);
+        site.expect_sum(1000).await;
+    });
+}
+
+#[test]
+fn a_witness_neither_delays_a_skip_nor_discards_its_log() {
+    simulate(1, async |simulator| {
+        let mut site = Site::new(&simulator, 3);
+        site.cluster.witnesses = vec![NodeId(3)];
+        let witness = site.cluster.try_start(site.cluster.witness(3)).await.unwrap();
+        site.start_all(FRAGILE).await;
+        assert!(is_skipped(&site.write(1, Command::Poison(1)).await));
+        site.expect_sum(0).await;
+        let status = witness.status().await;
+        assert_eq!((status.replication_error, status.applied_index), (None, status.commit_index));
+    });
+}
+
+#[test]
+fn a_panic_in_fire_is_never_skipped_and_the_nodes_serve_local_reads_until_a_fixed_build_runs() {
+    for has_command in [false, true] {
+        simulate(1, async |simulator| {
+            let mut site = Site::running(&simulator, FRAGILE).await;
+            let leader = site.leader().await;
+            let commands = [Command::Add(7), Command::Schedule]
+                .into_iter()
+                .chain(has_command.then_some(Command::Add(1)));
+            join_all(commands.map(|command| site.write(leader, command))).await;
+            site.cluster.sleep(5).await;
+            let status = site.status(leader).await;
+            assert!(status.replication_error.unwrap().contains("no skip helps"));
+            let refused = site.node(leader).skip_command(status.applied_index.next()).await;
+            assert!(matches!(refused, Err(ChangeError::NotSkippable { .. })), "{refused:?}");
+            assert_eq!(site.sum(2, Consistency::Local).await, Ok(7));
+            assert!(matches!(
+                site.sum(2, Consistency::Linearizable).await,
+                Err(ReadError::Unreachable { .. })
+            ));
+            assert!(matches!(site.write(2, Command::Add(1)).await, Err(WriteError::Unreachable { .. })));
+
+            site.restart(1, FIXED).await;
+            site.expect_sum(107 + u64::from(has_command)).await;
+        });
+    }
+}
+
+#[test]
+fn a_command_after_which_next_deadline_panics_is_the_one_that_fails() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FRAGILE).await;
+        assert!(is_skipped(&site.write(1, Command::BreakDeadline).await));
+        assert_eq!(site.write(1, Command::Add(1)).await, Ok(1));
+    });
+}
+
+#[test]
+fn an_alarm_names_the_index_and_the_panic_for_ten_minutes() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FRAGILE).await;
+        let index = site.status(site.leader().await).await.last_log_id.index.next();
+        site.write(1, Command::Poison(1)).await.unwrap_err();
+        let health = async || {
+            let statuses = join_all((1..=3).map(|node| site.status(node))).await;
+            let evidence = |status| {
+                let mut evidence = Evidence::default();
+                evidence.groups.insert(Default::default(), status);
+                evidence
+            };
+            Health::of(&statuses.into_iter().map(|it| (it.id, evidence(it))).collect())
+        };
+        site.cluster.sleep(1).await;
+        let now = health().await;
+        let (alarm, nodes) = now.alarms.first_key_value().unwrap();
+        assert!(alarm.message.contains(&format!("at index {index} (panicked: poison 1)")), "{alarm:?}");
+        assert_eq!((now.is_working(), &*alarm.name, nodes.len()), (true, "apply_failed", 3));
+        site.cluster.sleep(600).await;
+        assert!(health().await.is_healthy());
+    });
+}
+
+#[test]
+fn a_node_stops_unless_it_asks_for_skips() {
+    for setting in [None, Some(false)] {
+        simulate(1, async |simulator| {
+            let mut site = Site::new(&simulator, 1);
+            site.cluster.config.skip_panics = setting;
+            site.start_all(FRAGILE).await;
+            assert_eq!(site.write(1, Command::Poison(1)).await, Err(WriteError::Unknown));
+            assert!(site.node(1).stopped().await.unwrap().contains("panicked at the command"));
+        });
+    }
+}

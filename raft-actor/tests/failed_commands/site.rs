@@ -1,0 +1,227 @@
+//! A cluster whose nodes run a build with a bug, or the fixed one.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use raft_actor::{
+    ClusterTime, Config, Consistency, Node, NodeId, Position, ReadError, Sessions, SnapshotView,
+    StateMachine, StateMachineError, Status, WriteError,
+    runtime::sleep,
+    sessions::{SessionCommand, SessionOutput},
+};
+use raft_actor_testkit::{
+    MemoryLog, SimRuntime,
+    database::{DurableMachine, MemoryDatabase},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::support::MixedCluster;
+
+pub(super) const FRAGILE: bool = true;
+pub(super) const FIXED: bool = false;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Command {
+    Add(u64),
+    /// Adds 1,000. The fragile build then panics.
+    Poison(u8),
+    /// Every build panics.
+    Fatal,
+    /// Subtracts 1, and panics at 0.
+    Take,
+    /// Sets a deadline that has passed, and that adds 100. The fragile build then panics.
+    Schedule,
+    BreakDeadline,
+}
+
+#[derive(Default)]
+struct Counts {
+    panics: AtomicU64,
+    poison_applied: AtomicU64,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct State {
+    sum: u64,
+    deadline: Option<ClusterTime>,
+    is_broken: bool,
+}
+
+pub(super) struct Fragile {
+    state: State,
+    is_fragile: Arc<AtomicBool>,
+    counts: Arc<Counts>,
+}
+
+impl StateMachine for Fragile {
+    type Command = Command;
+    type Output = u64;
+
+    fn apply(&mut self, at: Position, command: Command) -> u64 {
+        match command {
+            Command::Add(amount) => self.state.sum += amount,
+            Command::Poison(number) => {
+                self.state.sum += 1000;
+                if self.is_fragile.load(Relaxed) {
+                    self.counts.panics.fetch_add(1, Relaxed);
+                    panic!("poison\n{number}");
+                }
+                self.counts.poison_applied.fetch_add(1, Relaxed);
+            }
+            Command::Fatal => panic!("fatal"),
+            Command::Take => self.state.sum = self.state.sum.checked_sub(1).expect("nothing is left"),
+            Command::Schedule => self.state.deadline = Some(at.time),
+            Command::BreakDeadline => self.state.is_broken = true,
+        }
+        self.state.sum
+    }
+
+    fn next_deadline(&self) -> Option<ClusterTime> {
+        assert!(!self.state.is_broken);
+        self.state.deadline
+    }
+
+    fn fire(&mut self, _: Position) {
+        (self.state.sum, self.state.deadline) = (self.state.sum + 100, None);
+        assert!(!self.is_fragile.load(Relaxed));
+    }
+
+    fn snapshot(&self) -> Option<SnapshotView> {
+        let state = self.state;
+        Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &state)?)))
+    }
+
+    fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        self.state = serde_json::from_reader(reader)?;
+        Ok(())
+    }
+}
+
+type Machine = Sessions<DurableMachine<Fragile>>;
+
+pub(super) struct Site {
+    pub(super) cluster: MixedCluster,
+    pub(super) has_databases: bool,
+    size: u64,
+    nodes: BTreeMap<u64, (Node<Machine>, Arc<AtomicBool>)>,
+    databases: BTreeMap<u64, MemoryDatabase>,
+    counts: Arc<Counts>,
+}
+
+pub(super) fn is_skipped<T>(result: &Result<T, WriteError>) -> bool {
+    matches!(result, Err(WriteError::Rejected { reason }) if reason.contains("has skipped it"))
+}
+
+impl Site {
+    pub(super) fn new(simulator: &Arc<SimRuntime>, size: u64) -> Site {
+        let mut config = Config::default();
+        (config.skip_panics, config.trailing_entries) = (Some(true), 0);
+        let cluster = MixedCluster::new(simulator, size, config);
+        (1..=size).for_each(|node| cluster.replace_disk(node, MemoryLog::new().with_incarnation(node)));
+        let (nodes, databases, counts) = Default::default();
+        Site { cluster, has_databases: false, size, nodes, databases, counts }
+    }
+
+    pub(super) async fn running(simulator: &Arc<SimRuntime>, build: bool) -> Site {
+        let mut site = Site::new(simulator, 3);
+        site.start_all(build).await;
+        site
+    }
+
+    pub(super) fn ids(&self) -> Vec<u64> {
+        (1..=self.size).filter(|node| !self.cluster.witnesses.contains(&NodeId(*node))).collect()
+    }
+
+    pub(super) async fn start_all(&mut self, build: bool) {
+        for node in self.ids() {
+            self.start(node, build).await;
+        }
+        self.cluster.sleep(3).await;
+    }
+
+    pub(super) async fn start(&mut self, node: u64, build: bool) {
+        let is_fragile = Arc::new(AtomicBool::new(build));
+        let machine =
+            Fragile { state: State::default(), is_fragile: is_fragile.clone(), counts: self.counts.clone() };
+        let database = self.has_databases.then(|| self.databases.entry(node).or_default().clone());
+        let started = self.cluster.start(node, Sessions::new(DurableMachine::new(machine, database))).await;
+        self.nodes.insert(node, (started, is_fragile));
+    }
+
+    pub(super) fn crash(&mut self, node: u64) {
+        self.cluster.crash(node);
+        self.nodes.remove(&node);
+    }
+
+    pub(super) async fn restart(&mut self, node: u64, build: bool) {
+        self.crash(node);
+        self.start(node, build).await;
+        self.cluster.sleep(2).await;
+    }
+
+    /// Changes the build without a restart, as if the node had started with it.
+    pub(super) fn set_build(&self, node: u64, build: bool) {
+        self.nodes[&node].1.store(build, Relaxed);
+    }
+
+    pub(super) fn node(&self, node: u64) -> Node<Machine> {
+        self.nodes[&node].0.clone()
+    }
+
+    pub(super) async fn status(&self, node: u64) -> Status {
+        self.node(node).status().await
+    }
+
+    pub(super) async fn leader(&self) -> u64 {
+        let (node, _) = self.nodes.first_key_value().unwrap();
+        self.status(*node).await.leader.expect("a node leads").0
+    }
+
+    /// Returns the leader and both followers.
+    pub(super) async fn roles(&self) -> [u64; 3] {
+        let leader = self.leader().await;
+        [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+    }
+
+    pub(super) async fn write(&self, node: u64, command: Command) -> Result<u64, WriteError> {
+        match self.node(node).write(SessionCommand::WithoutSession(command)).await? {
+            SessionOutput::Output(sum) => Ok(sum),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(super) async fn sum(&self, node: u64, level: Consistency) -> Result<u64, ReadError> {
+        self.node(node).read_with(level, |it| it.machine().machine().state.sum).await
+    }
+
+    pub(super) async fn expect_sum(&self, sum: u64) {
+        self.cluster.sleep(3).await;
+        for node in self.nodes.keys() {
+            let error = self.status(*node).await.replication_error;
+            assert_eq!(
+                (self.sum(*node, Consistency::Linearizable).await, error),
+                (Ok(sum), None),
+                "node {node}"
+            );
+        }
+    }
+
+    pub(super) async fn wait(&self, milliseconds: u64) {
+        sleep(&*self.cluster.runtime, Duration::from_millis(milliseconds)).await;
+    }
+
+    pub(super) fn panics(&self) -> u64 {
+        self.counts.panics.load(Relaxed)
+    }
+
+    pub(super) fn poison_applied(&self) -> u64 {
+        self.counts.poison_applied.load(Relaxed)
+    }
+}

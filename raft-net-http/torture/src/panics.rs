@@ -1,0 +1,69 @@
+//! Sends commands on which `apply` panics, and then upgrades the nodes to a build that applies them.
+
+use std::time::Duration;
+
+use raft_service::{ClientConfig, connect, connect_sharded, raft_actor::ClientError};
+use tokio::runtime;
+
+use crate::{
+    Result,
+    app::{Command, Form, Memory, PLANTED_BUG},
+    cluster::{NODES, VOTERS},
+    load::KEYS,
+    torture::{TIMEOUT, Torture},
+};
+
+impl Torture {
+    pub(crate) fn panic_and_upgrade(&mut self) -> Result {
+        for key in &KEYS[..3] {
+            let poison = Command::Poison { key: (*key).to_owned(), build: self.cluster.build };
+            self.expect_refusal(&poison)?;
+            self.await_writes()?;
+            let panics = |it: &Torture| it.cluster.processes.log(1).matches(PLANTED_BUG).count();
+            self.wait("panics: the recovery", |it| it.is_writable())?;
+            let before = panics(self);
+            self.expect_refusal(&poison)?;
+            if panics(self) > before {
+                return Err("panics: a repeated command has caused another one".into());
+            }
+            self.pause(Duration::from_secs(10))?;
+        }
+        let health = self.cluster.health(1)?;
+        if !health.problems.iter().any(|it| it.name == "apply_failed" && it.message.contains(PLANTED_BUG)) {
+            return Err(format!("health: no alarm names the panic: {health:?}").into());
+        }
+        self.compare_replicas()?;
+        self.cluster.build += 1;
+        for node in 1..=NODES {
+            self.stop(node, "TERM")?;
+            self.cluster.start(node)?;
+            self.wait("health: an upgrade", |it| it.is_writable())?;
+        }
+        self.compare_replicas()
+    }
+
+    /// Checks that the cluster can lose a node, whatever its alarms are.
+    fn is_writable(&self) -> Result {
+        (1..=NODES).try_for_each(|node| match self.cluster.health(node)? {
+            health if health.failures_tolerated >= Some(VOTERS / 2) => Ok(()),
+            health => Err(format!("node {node} reports {health:?}").into()),
+        })
+    }
+
+    fn expect_refusal(&self, poison: &Command) -> Result {
+        let (addresses, mut config) = (self.cluster.processes.addresses(), ClientConfig::default());
+        config.deadline = TIMEOUT;
+        let write = async {
+            Result::<_>::Ok(match self.cluster.form {
+                Form::Sharded => {
+                    connect_sharded::<Memory>(addresses, config).await?.write(poison.clone()).await
+                }
+                _ => connect::<Memory>(addresses, config).await?.write(poison.clone()).await,
+            })
+        };
+        match runtime::Builder::new_current_thread().enable_all().build()?.block_on(write)? {
+            Err(ClientError::Refused(error)) if error.to_string().contains("no attempt") => Ok(()),
+            other => Err(format!("panics: the client has no final refusal, but {other:?}").into()),
+        }
+    }
+}
