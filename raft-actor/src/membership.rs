@@ -190,10 +190,10 @@ pub enum ChangeError {
          upgrade it if it runs an old version"
     )]
     NoState,
-    /// Nothing was changed: the entry is not a command that the cluster can skip now.
+    /// Nothing was changed: the group waits at a failed command, or can't skip the named one.
     /// What to do: Follow the advice in `reason`.
     #[error("{reason}")]
-    NotSkippable {
+    FailedCommand {
         /// The reason, with advice.
         reason: String,
     },

@@ -594,7 +594,7 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// * [`ChangeError::NotSkippable`]: the group does not wait at this command, or a member has applied it.
+    /// * [`ChangeError::FailedCommand`]: the group does not wait at this command, or a member has applied it.
     /// * [`ChangeError::Unknown`]: the command may have been skipped. The call is idempotent.
     /// * After any other error, retry on the leader.
     pub async fn skip_command(&self, index: LogIndex) -> Result<LogId, ChangeError> {

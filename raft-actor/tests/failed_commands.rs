@@ -175,7 +175,7 @@ fn a_panic_in_fire_is_never_skipped_and_the_nodes_serve_local_reads_until_a_fixe
             let status = site.status(leader).await;
             assert!(status.replication_error.unwrap().contains("no skip helps"));
             let refused = site.node(leader).skip_command(status.applied_index.next()).await;
-            assert!(matches!(refused, Err(ChangeError::NotSkippable { .. })), "{refused:?}");
+            assert!(matches!(refused, Err(ChangeError::FailedCommand { .. })), "{refused:?}");
             assert_eq!(site.sum(2, Consistency::Local).await, Ok(7));
             assert!(matches!(
                 site.sum(2, Consistency::Linearizable).await,

@@ -113,6 +113,14 @@ impl Raft {
 
     /// Returns an error if this node cannot start any change now.
     pub(super) fn check_can_change(&self) -> Result<(), ChangeError> {
+        if let Some((failure, _)) =
+            self.halt().filter(|_| self.leadership().is_some() && !self.awaits_reports())
+        {
+            let index = failure.entry.index;
+            let reason =
+                format!("the group waits at the failed entry {index}; run `raftctl health` for advice");
+            return Err(ChangeError::FailedCommand { reason });
+        }
         self.accepts_proposals().map_err(|leader| ChangeError::NotLeader { leader })?;
         if !self.has_committed_in_term() {
             // Ongaro 2015, on single-server changes: an earlier leader may have started a change that is not

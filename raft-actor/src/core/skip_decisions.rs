@@ -14,7 +14,7 @@
 //! A member needs no report if it can't know that the entry is committed: the entry is from this leader's
 //! term, and this leader has not told it. Every later leader has the hold, and sends that first.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -33,10 +33,15 @@ use crate::{
     types::{LogId, LogIndex, NodeId, Role, Term, Time},
 };
 
+/// Whether each node could read decisions at its last contact with a leader. All nodes keep a copy, so that
+/// the next leader knows this of a member that is down.
+type Releases = BTreeMap<NodeId, bool>;
+
 /// The leader asks for a [`Report`]. Only a release that can read decisions responds.
 #[derive(Serialize, Deserialize)]
 struct Inquiry {
     term: Term,
+    releases: Releases,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,9 +51,12 @@ pub(super) struct Report {
     /// The log matches the leader's through this index, and is flushed.
     stored: LogIndex,
     applied: LogIndex,
+    /// See [`Raft::last_applicable`].
+    applicable: LogIndex,
     /// See [`Raft::last_touched`].
     touched: LogId,
     failure: Option<ApplyFailure>,
+    releases: Releases,
 }
 
 impl Tagged for Inquiry {
@@ -61,8 +69,9 @@ impl Tagged for Report {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deciding {
-    /// The nodes whose release could read decisions at the last contact.
-    upgraded: BTreeSet<NodeId>,
+    releases: Releases,
+    /// What this leader has last sent to all peers.
+    relayed: Releases,
     /// Since when this leader has worked on its current step: the term, the entry and the newest decision.
     began: Option<((Term, LogId, LogIndex), Time)>,
 }
@@ -76,15 +85,21 @@ impl Raft {
 
     pub(super) fn receive_about_failures(&mut self, from: NodeId, extensions: &Extensions) {
         let term = self.term();
-        if extensions.get::<Inquiry>().is_some_and(|it| it.term == term) && self.leader == Some(from) {
-            self.deciding.upgraded.insert(from);
+        if let Some(inquiry) =
+            extensions.get::<Inquiry>().filter(|it| it.term == term && self.leader == Some(from))
+        {
+            self.deciding.releases.extend(inquiry.releases.into_iter().chain([(from, true)]));
             self.send_report(from);
         }
         if let Some(report) = extensions.get::<Report>().filter(|report| report.term == term)
             && let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&from))
         {
+            let mut releases = report.releases.clone();
             peer.report = Some(Box::new(report));
-            self.deciding.upgraded.insert(from);
+            releases.append(&mut self.deciding.releases);
+            releases.insert(from, true);
+            releases.retain(|node, _| self.membership().contains(*node));
+            self.deciding.releases = releases;
         }
     }
 
@@ -107,7 +122,9 @@ impl Raft {
             incarnation: self.identity.incarnation,
             stored,
             applied: if self.has_lost_state { LogIndex(0) } else { self.applied_index },
+            applicable: self.last_applicable(),
             touched: self.last_touched(),
+            releases: self.deciding.releases.clone(),
             failure: self.halt().map(|(failure, _)| failure.clone()),
         }
     }
@@ -115,15 +132,17 @@ impl Raft {
     /// Asks each peer once per connection, to learn its release. During a failure, asks with each heartbeat.
     fn inquire(&mut self, has_failure: bool) {
         let Some(leadership) = self.leadership().filter(|it| it.is_heartbeat_due) else { return };
-        let asks = |peer: &Progress| has_failure || (self.config.skips_panics() && peer.report.is_none());
+        let asks_all = has_failure || self.deciding.releases != self.deciding.relayed;
+        let asks = |peer: &Progress| asks_all || (self.config.skips_panics() && peer.report.is_none());
         let peers = leadership.peers.iter().filter(|(node, peer)| asks(peer) && self.is_in_contact(**node));
-        let peers: Vec<(NodeId, bool)> = peers.map(|(node, peer)| (*node, peer.report.is_some())).collect();
-        for (to, has_reported) in peers {
-            if !has_reported {
-                self.deciding.upgraded.remove(&to);
-            }
-            let message = Message::Extension(Extensions::of(&Inquiry { term: self.term() }));
-            self.effects.push(Effect::Send { to, message });
+        let peers: Releases = peers.map(|(node, peer)| (*node, peer.report.is_some())).collect();
+        self.deciding.releases.extend(&peers);
+        if asks_all {
+            self.deciding.relayed.clone_from(&self.deciding.releases);
+        }
+        for to in peers.into_keys() {
+            let inquiry = Inquiry { term: self.term(), releases: self.deciding.releases.clone() };
+            self.effects.push(Effect::Send { to, message: Message::Extension(Extensions::of(&inquiry)) });
         }
     }
 
@@ -162,7 +181,7 @@ impl Raft {
     }
 
     /// Returns the failure that keeps this leader's group from applying its log.
-    fn open_failure(&self) -> Option<&ApplyFailure> {
+    pub(crate) fn open_failure(&self) -> Option<&ApplyFailure> {
         let leadership = self.leadership()?;
         let own = self.halt().map(|(failure, _)| failure);
         let reports = leadership.peers.values().filter_map(|peer| peer.report.as_ref()?.failure.as_ref());
@@ -179,22 +198,14 @@ impl Raft {
         else {
             return;
         };
-        let decided_at = self.log.decisions().last().map_or(LogIndex(0), |decision| decision.at);
-        let step = (self.term(), failure.entry, decided_at);
+        let step = (self.term(), failure.entry, self.last_decision());
         let began = self.deciding.began.filter(|(it, _)| *it == step).map_or(self.now, |(_, began)| began);
         self.deciding.began = Some((step, began));
         let (waited, is_held) = (self.now.since(began), self.open_hold().is_some());
         // Until then, a member that works learns that the entry is committed, and tries it.
         let ignores_absent = is_held || waited >= self.config.election_timeout_min;
-        let is_proven = |node: NodeId| {
-            (self.has_never_applied(node, failure.entry, decided_at)
-                && (is_held || self.is_stuck_before(node, failure.entry)))
-                || (ignores_absent && self.is_uninformed(node, failure.entry))
-        };
-        let members = self.membership();
         let is_proven = self.has_same_members_since(failure.entry.index)
-            && members.nodes().all(|node| self.reads_decisions(node))
-            && members.nodes().filter(|node| !members.is_witness(*node)).all(is_proven);
+            && self.membership().nodes().all(|node| self.has_proof_for(node, failure.entry, ignores_absent));
         let verdict = match (is_held, is_proven) {
             (false, true) => Verdict::Held,
             (true, true) => Verdict::Skipped,
@@ -204,6 +215,38 @@ impl Raft {
         self.append_decision(verdict, failure);
     }
 
+    fn last_decision(&self) -> LogIndex {
+        self.log.decisions().last().map_or(LogIndex(0), |decision| decision.at)
+    }
+
+    fn has_proof_for(&self, node: NodeId, entry: LogId, ignores_absent: bool) -> bool {
+        let has_reported = self.has_never_applied(node, entry)
+            && (self.open_hold().is_some() || self.is_stuck_before(node, entry));
+        let is_absent = ignores_absent && self.is_uninformed(node, entry);
+        self.reads_decisions(node) && (self.membership().is_witness(node) || has_reported || is_absent)
+    }
+
+    /// On a leader that waits at a command, says why it does not skip that command by itself.
+    pub(crate) fn missing_proof(&self) -> Option<String> {
+        let entry = self.open_failure()?.entry;
+        let Some(node) = self.membership().nodes().find(|node| !self.has_proof_for(*node, entry, true))
+        else {
+            let has_changed = !self.has_same_members_since(entry.index);
+            return has_changed.then(|| "the members have changed since the command".to_owned());
+        };
+        Some(match self.report_of(node) {
+            Some(report) if report.applied >= entry.index => format!("node {node} has applied it"),
+            _ if !self.is_in_contact(node) => format!("node {node} does not respond"),
+            Some(_) => format!("node {node} can't rule out that it has applied it"),
+            None => format!("node {node} has not confirmed release 0.1.4 or later"),
+        })
+    }
+
+    /// Returns whether this node must apply its log before it can append a decision.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.skip.is_some()
+    }
+
     /// A decision repeats the newest membership, so that one must be final. This also makes a hold final
     /// before its skip.
     fn check_can_decide(&self) -> Result<(), ChangeError> {
@@ -211,6 +254,10 @@ impl Raft {
         let (log_id, members) = self.log.membership();
         if let Some(transfer) = &leadership.transfer {
             Err(ChangeError::NotLeader { leader: Some(transfer.to) })
+        } else if self.is_recovering() && self.halt().is_some() {
+            let reason =
+                "a recovered node can't skip a command online; follow the advice of `raftctl health`";
+            Err(ChangeError::FailedCommand { reason: reason.to_owned() })
         } else if !self.has_committed_in_term() || self.is_log_full() {
             Err(ChangeError::NotReady)
         } else if log_id.index > self.commit_index || members.is_joint() || leadership.change.is_some() {
@@ -224,11 +271,11 @@ impl Raft {
         if node == self.id { Some(self.own_report()) } else { self.peer(node)?.report.as_deref().cloned() }
     }
 
-    /// Returns whether a member has said so after it has stored the decision.
-    fn has_never_applied(&self, node: NodeId, entry: LogId, decided_at: LogIndex) -> bool {
+    /// Returns whether a member has said so after it has stored the newest decision.
+    fn has_never_applied(&self, node: NodeId, entry: LogId) -> bool {
         self.report_of(node).is_some_and(|report| {
             report.touched < entry
-                && report.stored >= decided_at
+                && report.stored >= self.last_decision()
                 && report.incarnation == self.only_disk_with(node, entry)
         })
     }
@@ -243,11 +290,11 @@ impl Raft {
         self.peer(node).map_or(self.identity.incarnation, |peer| peer.only_disk_told(entry.index))
     }
 
-    /// Returns whether a member has failed on the entry, or has no state to try it.
+    /// Returns whether a member has failed on the entry, or can't try it.
     fn is_stuck_before(&self, node: NodeId, entry: LogId) -> bool {
         self.report_of(node).is_some_and(|report| match report.failure {
             Some(failure) => failure.entry == entry,
-            None => report.applied == LogIndex(0),
+            None => report.applicable < entry.index,
         })
     }
 
@@ -262,7 +309,7 @@ impl Raft {
     /// An older release could store no later entry. That is acceptable only for a learner that is gone.
     fn reads_decisions(&self, node: NodeId) -> bool {
         node == self.id
-            || self.deciding.upgraded.contains(&node)
+            || self.deciding.releases.get(&node) == Some(&true)
             || !self.log.decisions().is_empty()
             || !(self.membership().is_voter(node) || self.responds(node))
     }
@@ -281,7 +328,7 @@ impl Raft {
             return self.effects.push(Effect::MembershipChanged { id, log_id: self.log_id_at(decision.at) });
         }
         let checked = self.check_can_decide().and_then(|()| {
-            self.failure_to_skip(index).cloned().map_err(|reason| ChangeError::NotSkippable { reason })
+            self.failure_to_skip(index).cloned().map_err(|reason| ChangeError::FailedCommand { reason })
         });
         match checked {
             Ok(failure) => {
@@ -309,7 +356,8 @@ impl Raft {
             })?;
             if report.applied >= index && !self.membership().is_witness(node) {
                 return Err(format!(
-                    "node {node} has applied the command at index {index}; start its build on the other nodes"
+                    "node {node} has applied the command at index {index}; start its build on a voter, or \
+                     stop node {node} before you discard the command"
                 ));
             }
         }

@@ -49,7 +49,7 @@ pub trait AnyNode: Send + Sync {
     }
     async fn skip_command(&self, index: LogIndex) -> Result<LogId, ChangeError> {
         let reason = format!("this kind of node can't skip the command at index {index}");
-        Err(ChangeError::NotSkippable { reason })
+        Err(ChangeError::FailedCommand { reason })
     }
     async fn shutdown(&self) -> ShutdownOutcome;
     async fn stopped(&self) -> Option<String>;

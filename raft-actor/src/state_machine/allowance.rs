@@ -72,7 +72,10 @@ impl Allowance {
     }
 
     fn admits_size(&self, measure: &dyn Fn() -> usize) -> bool {
-        let bytes = guarded(|| Ok(measure())).unwrap_or(0);
+        self.admits_bytes(guarded(|| Ok(measure())).unwrap_or(0))
+    }
+
+    pub(crate) fn admits_bytes(&self, bytes: usize) -> bool {
         let spend = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
         bytes <= SMALL_BYTES || self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     }

@@ -207,14 +207,37 @@ fn a_member_that_was_down_before_the_command_delays_no_skip_and_never_applies_it
 }
 
 #[test]
+fn the_next_leader_knows_the_release_of_a_member_that_is_down() {
+    for seed in 0..6 {
+        simulate(seed, async |simulator| {
+            let mut site = Site::running(&simulator, FRAGILE).await;
+            let [leader, down, other] = site.roles().await;
+            site.crash(down);
+            match seed % 2 {
+                0 => site.node(leader).transfer_leadership(Some(NodeId(other))).await.unwrap(),
+                _ => site.restart(leader, FRAGILE).await,
+            }
+            site.cluster.sleep(2).await;
+            assert!(is_skipped(&site.write(other, Command::Poison(1)).await));
+        });
+    }
+}
+
+#[test]
 fn a_voter_whose_release_is_unknown_prevents_the_first_skip() {
     simulate(1, async |simulator| {
         let mut site = Site::running(&simulator, FRAGILE).await;
         site.crash(3);
+        site.crash(2);
         site.restart(1, FRAGILE).await;
-        site.restart(2, FRAGILE).await;
+        site.start(2, FRAGILE).await;
+        site.cluster.sleep(3).await;
         poison(&site, 1, 200).await;
-        expect_halt(&site).await;
+        let index = expect_halt(&site).await;
+        let leader = site.node(site.leader().await);
+        assert!(leader.status().await.replication_error.unwrap().contains("node 3 does not respond"));
+        let refused = leader.change_membership(MembershipChange::new().remove(NodeId(3))).await.unwrap_err();
+        assert!(refused.to_string().contains(&format!("waits at the failed entry {index}")), "{refused}");
         site.start(3, FRAGILE).await;
         site.expect_sum(0).await;
     });
@@ -238,7 +261,7 @@ fn an_operator_skips_online_and_a_node_that_has_applied_the_command_replaces_its
             let not_leader = ChangeError::NotLeader { leader: Some(NodeId(leader)) };
             assert_eq!(site.node(follower).skip_command(index).await, Err(not_leader));
             let other_index = site.node(leader).skip_command(index.next()).await;
-            assert!(matches!(other_index, Err(ChangeError::NotSkippable { .. })));
+            assert!(matches!(other_index, Err(ChangeError::FailedCommand { .. })));
             let decision = site.node(leader).skip_command(index).await.unwrap();
             assert_eq!(site.node(leader).skip_command(index).await, Ok(decision));
             assert_eq!(site.write(follower, Command::Add(1)).await, Ok(1));

@@ -39,7 +39,7 @@ pub(crate) fn change_error(error: ChangeError) -> ApiError {
         ChangeError::Lagging { .. }
         | ChangeError::Unresponsive { .. }
         | ChangeError::NoQuorum { .. }
-        | ChangeError::NotSkippable { .. }
+        | ChangeError::FailedCommand { .. }
         | ChangeError::NoState => ErrorKind::Conflict,
         // For an unknown outcome, and for variants that a later version may add.
         _ => ErrorKind::Unknown,

@@ -89,7 +89,9 @@ impl Applier {
         self.consensus.send(ToConsensus::ApplyFailed { failure: Box::new(failure), reply });
         let (snapshot, skips) =
             self.watchdog.watch(context, pin!(sources)).await.map_err(|_| Stop::Shutdown)?;
-        let contained = match stored {
+        // After a restore or a recovery, only the snapshot has the new index, until the next commit.
+        let is_current = |it: &SnapshotMeta| snapshot.as_ref().is_none_or(|latest| latest.last <= it.last);
+        let contained = match stored.filter(is_current) {
             Some(contained) => contained,
             None => self.load(snapshot, context).await?,
         };

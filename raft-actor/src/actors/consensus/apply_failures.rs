@@ -65,7 +65,9 @@ impl Consensus {
     }
 
     pub(super) fn halt_error(&self) -> Option<String> {
-        self.raft.halt().map(|(failure, _)| self.describe_halt(failure))
+        // A witness has no failure of its own, but it can be the leader.
+        let own = self.raft.halt().map(|(failure, _)| failure);
+        own.or_else(|| self.raft.open_failure()).map(|failure| self.describe_halt(failure))
     }
 
     fn describe_halt(&self, ApplyFailure { entry, command, reason, .. }: &ApplyFailure) -> String {
@@ -76,12 +78,20 @@ impl Consensus {
                  of a command has failed ({reason}); no skip helps, so start a fixed build"
             );
         }
+        let problem = format!("node {node} cannot apply the command at index {index} ({reason})");
+        if self.raft.is_recovering() {
+            return format!(
+                "{problem}; start a fixed build, or stop this recovered node and run `raft-storage \
+                 skip-command DIR --index {index}`"
+            );
+        }
+        let Some(obstacle) = self.raft.missing_proof() else {
+            return format!("{problem}, and waits for a snapshot or a decision from the leader");
+        };
         let option = self.raft.group().map(|group| format!(" --group {group}")).unwrap_or_default();
         format!(
-            "node {node} cannot apply the command at index {index} ({reason}); it continues by itself if \
-             the leader has applied the command, or can prove that no node has; otherwise, start a fixed \
-             build, or run `raftctl skip {index}{option}`, which discards the command even if a client has \
-             seen it succeed"
+            "{problem}, and does not skip it, because {obstacle}; start a fixed build on a voter, or run \
+             `raftctl skip {index}{option}`, which discards the command even if a client has seen it succeed"
         )
     }
 

@@ -16,8 +16,9 @@ use crate::{
     types::{LogId, Time},
 };
 
-/// Beyond this size of the outputs in one reply to forwarded writes, large ones have an unknown outcome.
-const REPLY_BYTES_MAX: usize = 32 << 20;
+/// Beyond this size of the outputs in one reply to forwarded writes, large ones have an unknown outcome. A
+/// larger reply would not fit into a frame of the HTTP transport.
+const REPLY_BYTES_MAX: usize = 60 << 20;
 
 /// The client that waits for a write.
 pub(crate) struct Waiter {
@@ -83,7 +84,12 @@ impl Waiter {
         // Release the permit first. Otherwise, a client that sends its next write at once could get an
         // overload error.
         drop(self.permit);
-        answer(self.client, result);
+        let fits =
+            |(_, output): &(LogId, Bytes)| self.allowance.is_none_or(|it| it.admits_bytes(output.len()));
+        answer(
+            self.client,
+            if result.as_ref().map_or(true, fits) { result } else { Err(WriteError::Unknown) },
+        );
     }
 
     /// Answers the client with an unknown outcome, because the write is still in progress.

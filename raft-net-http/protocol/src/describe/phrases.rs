@@ -37,9 +37,7 @@ pub(crate) fn phrases(problem: Cause) -> (&'static str, &'static str) {
         Cause::Silent => ("does not respond", "do not respond"),
         Cause::Failed => ("has stopped after an error", "have stopped after an error"),
         Cause::Rejected => ("is rejected by the others", "are rejected by the others"),
-        Cause::CannotReplicate => {
-            ("cannot read the data of the leader", "cannot read the data of the leader")
-        }
+        Cause::CannotReplicate => ("cannot apply the log", "cannot apply the log"),
         Cause::DiskStalled => ("waits for its disk", "wait for their disks"),
         Cause::Fenced => {
             ("has lost log entries, and does not vote yet", "have lost log entries, and do not vote yet")

@@ -175,6 +175,18 @@ async fn a_command_fails_if_its_row_would_be_unreadable() {
 }
 
 #[tokio::test]
+async fn the_first_command_after_a_restore_can_fail() {
+    let data = tempfile::tempdir().unwrap();
+    let [node, copy, file] = ["node", "copy", "backup"].map(|name| data.path().join(name));
+    let raft = alone::<WithoutDefault>(&node).await.unwrap();
+    raft.write("saved".into()).await.unwrap();
+    back_up(&raft, &file).await;
+    let raft = restored::<WithoutDefault>(&copy, &file).await.unwrap();
+    raft.write(String::new()).await.unwrap_err();
+    assert_eq!(raft.read(|tables| tables.get(TEXT, &())).await.unwrap().unwrap().unwrap().text, "saved");
+}
+
+#[tokio::test]
 async fn without_skips_such_a_command_stops_the_node() {
     let data = tempfile::tempdir().unwrap();
     let settings =

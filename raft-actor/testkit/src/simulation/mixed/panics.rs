@@ -159,8 +159,12 @@ impl Cluster<'_> {
         loop {
             self.sleep(Duration::from_secs(4)).await;
             let view = self.view().await;
-            let halted = view.0.iter().filter(|(_, status)| {
-                status.replication_error.as_ref().is_some_and(|error| error.contains("raftctl skip"))
+            let halted = view.0.iter().filter(|((_, node), _)| !self.recipe.is_witness(*node));
+            let halted = halted.filter(|(_, status)| {
+                status
+                    .replication_error
+                    .as_ref()
+                    .is_some_and(|error| error.contains("cannot apply the command"))
             });
             let now = BTreeSet::from_iter(halted.map(|(key, status)| (*key, status.applied_index.next())));
             for ((group, node), index) in now.intersection(&before).copied() {
