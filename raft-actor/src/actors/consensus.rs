@@ -203,9 +203,7 @@ impl Consensus {
             ToConsensus::ChangeMembership { change, reply } => {
                 inputs.extend(clients.change_membership(change, reply, raft, peers, now));
             }
-            ToConsensus::SkipCommand { index, reply } => {
-                inputs.push(Input::SkipCommand { id: clients.await_change(reply, now), index });
-            }
+            ToConsensus::SkipCommand { index, reply } => inputs.push(clients.skip_command(index, reply, now)),
             ToConsensus::ApplyFailed { failure, reply } => self.apply_failed(*failure, reply, now),
             ToConsensus::ProbeFailed { peer, address } => self.probe_failed(peer, &address, now),
             ToConsensus::Report(action) => reports.events.publish(now, EventKind::SelfRepair { action }),
@@ -213,10 +211,7 @@ impl Consensus {
                 clients.transfers.push(reply);
                 inputs.push(Input::Transfer { to });
             }
-            ToConsensus::TakeSnapshot { reply } => {
-                clients.snapshots.push(reply);
-                inputs.push(Input::TakeSnapshot);
-            }
+            ToConsensus::TakeSnapshot { reply } => inputs.push(clients.take_snapshot(reply)),
             ToConsensus::Digest { time, reply } => reports.digests.request(time, reply, now),
             // The caller may have stopped waiting. That is not an error.
             ToConsensus::Status(reply) => drop(reply.send(self.status(now))),

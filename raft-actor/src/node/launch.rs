@@ -89,7 +89,7 @@ struct State {
     contained: SnapshotMeta,
     is_durable: bool,
     lacks_restore: bool,
-    /// Set if the node rebuilds its state after a failure. See [`Rebuilder::initial_state`].
+    /// Set if the node rebuilds its state after a failure. Empty if it never needs the initial state.
     initial_state: Option<Vec<u8>>,
 }
 
@@ -342,9 +342,7 @@ impl Parts {
         let applier =
             Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
         let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.applied_before_start());
-        let (reader, read_bytes_max) = (log_store.clone(), config.append_bytes_max);
-        let rebuilder =
-            initial_state.map(|it| Rebuilder { log_store: reader, read_bytes_max, initial_state: it });
+        let rebuilder = initial_state.map(|state| Rebuilder::new(log_store.clone(), state, &config));
         let applier = starter.start("applier", Addr::new(0), applier.with_rebuilder(rebuilder));
 
         let expected_peers = Arc::new(ExpectedPeers::default());

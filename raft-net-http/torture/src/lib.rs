@@ -8,6 +8,7 @@ mod faults;
 mod ledger;
 mod load;
 mod panics;
+mod retry;
 mod torture;
 
 pub use self::{

@@ -58,7 +58,7 @@ impl Plan {
 pub(crate) struct Torture {
     pub(crate) cluster: Cluster,
     pub(crate) random: fastrand::Rng,
-    load: Arc<Load>,
+    pub(crate) load: Arc<Load>,
 }
 
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -128,8 +128,10 @@ impl Torture {
                 node = node.min(VOTERS);
             }
             println!("{:>5} s: {fault:?}, node {node}", began.elapsed().as_secs());
+            let write = self.write_to_repeat()?;
             self.cause(fault, node)?;
             self.await_health(NODES)?;
+            self.repeat(write)?;
             self.await_writes()?;
         }
         Ok(())

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use super::{AnyMachine, Applier, Machine, Stop, skips::Skips, turn::Committed, watchdog::ProgressReader};
 use crate::{
     actors::messages::{ToApplier, ToConsensus, ToLogStore},
+    config::Config,
     core::Input,
     entry::{Entries, SnapshotMeta},
     error::WriteError,
@@ -22,10 +23,16 @@ use crate::{
 
 /// What a rebuild needs in addition to the snapshot storage.
 pub(crate) struct Rebuilder {
-    pub(crate) log_store: Addr<ToLogStore>,
-    pub(crate) read_bytes_max: u64,
+    log_store: Addr<ToLogStore>,
+    read_bytes_max: u64,
     /// The snapshot of the state before the first entry. It is used until the node has stored one.
-    pub(crate) initial_state: Vec<u8>,
+    initial_state: Vec<u8>,
+}
+
+impl Rebuilder {
+    pub(crate) fn new(log_store: Addr<ToLogStore>, initial_state: Vec<u8>, config: &Config) -> Rebuilder {
+        Rebuilder { log_store, read_bytes_max: config.append_bytes_max, initial_state }
+    }
 }
 
 /// Serializes a state that has applied no entry. Returns `None` if the state machine has no snapshots.

@@ -129,8 +129,25 @@ impl Clients {
     }
 
     /// Returns the id with which the core reports the result of a client's change.
-    pub(super) fn await_change(&mut self, reply: oneshot::Sender<ChangeResult>, now: Time) -> u64 {
+    fn await_change(&mut self, reply: oneshot::Sender<ChangeResult>, now: Time) -> u64 {
         self.forwarding.add_change(ChangeClient::Local(reply), now.after(self.timeout))
+    }
+
+    pub(super) fn skip_command(
+        &mut self,
+        index: LogIndex,
+        reply: oneshot::Sender<ChangeResult>,
+        now: Time,
+    ) -> Input {
+        Input::SkipCommand { id: self.await_change(reply, now), index }
+    }
+
+    pub(super) fn take_snapshot(
+        &mut self,
+        reply: oneshot::Sender<Result<SnapshotMeta, SnapshotError>>,
+    ) -> Input {
+        self.snapshots.push(reply);
+        Input::TakeSnapshot
     }
 
     /// Forwards a client's membership change to the leader, or returns it for the core if this node leads.

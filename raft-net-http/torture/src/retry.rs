@@ -1,0 +1,57 @@
+//! Repeats an acknowledged write after each fault. The clients retry only if a fault hits a response.
+
+use std::time::Duration;
+
+use raft_harness::http::agent;
+use serde_json::{Value, json};
+
+use crate::{
+    Result,
+    app::{Command, Form},
+    load::random_key,
+    torture::Torture,
+};
+
+/// The first write of a session, and its output.
+pub(crate) struct Acknowledged {
+    command: Value,
+    headers: Vec<(&'static str, String)>,
+    count: Value,
+}
+
+impl Torture {
+    pub(crate) fn write_to_repeat(&mut self) -> Result<Acknowledged> {
+        let key = random_key();
+        let (command, mut headers) = (json!(Command::Increment { key: key.to_owned() }), Vec::new());
+        if self.cluster.form == Form::Sharded {
+            let shard =
+                self.wait("availability: a shard", |it| Ok(it.cluster.operator(1).shard_of(&command)?))?;
+            headers.push(("raft-shard", shard.to_string()));
+        }
+        let opened = self.post("session", &headers, &json!({}))?;
+        headers.extend([("raft-session", opened["session"].to_string()), ("raft-sequence", "1".to_owned())]);
+        let before = self.load.ledger().counter(key).seen;
+        self.load.ledger().counter(key).sent += 1;
+        let count = self.post("write", &headers, &command)?;
+        self.load.ledger().incremented(key, before, count.as_u64().ok_or("the output is no count")?);
+        Ok(Acknowledged { command, headers, count })
+    }
+
+    pub(crate) fn repeat(&mut self, Acknowledged { command, headers, count }: Acknowledged) -> Result {
+        match self.post("write", &headers, &command)? {
+            again if again == count => Ok(()),
+            again => Err(format!("exactly once: a write has returned {count}, and its retry {again}").into()),
+        }
+    }
+
+    fn post(&mut self, route: &str, headers: &[(&str, String)], body: &Value) -> Result<Value> {
+        self.wait("availability: a request in a session", |it| {
+            let url = format!("http://{}/raft/v1/{route}", it.cluster.processes.address(1));
+            let request = agent(Duration::from_secs(10)).post(url).content_type("application/json");
+            let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+            let mut response = request.send(body.to_string())?;
+            let text = response.body_mut().read_to_string()?;
+            if response.status().is_success() { Ok(serde_json::from_str(&text)?) } else { Err(text.into()) }
+        })
+    }
+}
