@@ -11,7 +11,7 @@ use raft_actor::{
     Client, ClientConfig, ClientError, Consistency, NodeId, ReadError, WriteError,
     membership::ChangeError,
     sessions::{SessionCommand, SessionLimits, SessionOutput},
-    status::{Evidence, Health},
+    status::{Evidence, Health, Status},
 };
 
 use self::site::{Command, FIXED, FRAGILE, Site, is_skipped};
@@ -204,22 +204,25 @@ fn an_alarm_names_the_index_and_the_panic_for_ten_minutes() {
         let site = Site::running(&simulator, FRAGILE).await;
         let index = site.status(site.leader().await).await.last_log_id.index.next();
         site.write(1, Command::Poison(1)).await.unwrap_err();
-        let health = async || {
+        let health = async |old_node| {
             let statuses = join_all((1..=3).map(|node| site.status(node))).await;
-            let evidence = |status| {
-                let mut evidence = Evidence::default();
-                evidence.groups.insert(Default::default(), status);
-                evidence
+            let evidence = |status: Status| {
+                let (id, mut evidence) = (status.id, Evidence::from(status));
+                evidence.framework_version =
+                    Some(if id.0 == old_node { "0.1.3" } else { "0.1.4" }.to_owned());
+                (id, evidence)
             };
-            Health::of(&statuses.into_iter().map(|it| (it.id, evidence(it))).collect())
+            Health::of(&statuses.into_iter().map(evidence).collect())
         };
         site.cluster.sleep(1).await;
-        let now = health().await;
+        let now = health(0).await;
         let (alarm, nodes) = now.alarms.first_key_value().unwrap();
         assert!(alarm.message.contains(&format!("at index {index} (panicked: poison 1)")), "{alarm:?}");
         assert_eq!((now.is_working(), &*alarm.name, nodes.len()), (true, "apply_failed", 3));
         site.cluster.sleep(600).await;
-        assert!(health().await.is_healthy());
+        assert!(health(0).await.is_healthy());
+        let (alarm, nodes) = health(2).await.alarms.pop_first().unwrap();
+        assert_eq!((&*alarm.name, nodes), ("upgrade_needed", [NodeId(2)].into()));
     });
 }
 

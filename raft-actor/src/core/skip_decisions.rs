@@ -234,11 +234,12 @@ impl Raft {
             let has_changed = !self.has_same_members_since(entry.index);
             return has_changed.then(|| "the members have changed since the command".to_owned());
         };
-        Some(match self.report_of(node) {
-            Some(report) if report.applied >= entry.index => format!("node {node} has applied it"),
-            _ if !self.is_in_contact(node) => format!("node {node} does not respond"),
-            Some(_) => format!("node {node} can't rule out that it has applied it"),
-            None => format!("node {node} has not confirmed release 0.1.4 or later"),
+        Some(match (self.reads_decisions(node), self.is_in_contact(node)) {
+            (false, _) => {
+                format!("node {node} is not known to run release 0.1.4, which it needs after a skip")
+            }
+            (true, false) => format!("node {node} does not respond"),
+            (true, true) => format!("node {node} can't rule out that it has applied it"),
         })
     }
 
@@ -342,7 +343,7 @@ impl Raft {
     }
 
     /// The operator vouches only for the members that do not respond, and for earlier runs.
-    fn failure_to_skip(&self, index: LogIndex) -> Result<&ApplyFailure, String> {
+    pub(crate) fn failure_to_skip(&self, index: LogIndex) -> Result<&ApplyFailure, String> {
         let failure = self.open_failure().ok_or("the group does not wait at a failed command")?;
         if failure.entry.index != index {
             return Err(format!("the group waits at index {}, and not at {index}", failure.entry.index));

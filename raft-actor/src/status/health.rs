@@ -41,6 +41,7 @@ impl Health {
             health.unavailable_shards.extend(shards.into_iter().flatten());
             health.groups.insert(id, group);
         }
+        let has_versions = nodes.values().any(|evidence| evidence.framework_version.is_some());
         // A node that was removed keeps its last state, and with it the alarms of that time.
         let is_member = |node: NodeId| health.groups.values().any(|group| group.members.contains(node));
         for (node, evidence) in nodes.iter().filter(|(node, _)| is_member(**node)) {
@@ -56,7 +57,13 @@ impl Health {
                 let message = format!("The task `{name}` fails: {reason}");
                 Alarm::new(Impact::Warning, "task_failing", message)
             });
-            for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_tasks) {
+            // The releases before 0.1.3 report no version.
+            let is_old = evidence.framework_version.as_ref().map_or(has_versions, |it| it == "0.1.3");
+            let has_decision =
+                |it: &GroupHealth| it.members.contains(*node) && it.members.decision().is_some();
+            let of_release =
+                (is_old && health.groups.values().any(has_decision)).then(log_alarms::of_old_release);
+            for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_tasks).chain(of_release) {
                 health.alarms.entry(alarm).or_default().insert(*node);
             }
         }

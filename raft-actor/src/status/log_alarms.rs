@@ -48,3 +48,9 @@ pub(super) fn of_failed_command(status: &Status, group: Option<GroupId>) -> Opti
     );
     Some(Alarm::new(Impact::Warning, "apply_failed", message))
 }
+
+pub(super) fn of_old_release() -> Alarm {
+    let message = "The log has a decision about a failed command, which the release of this node can't read. \
+                   Upgrade the node to 0.1.4 or later.";
+    Alarm::new(Impact::Warning, "upgrade_needed", message)
+}

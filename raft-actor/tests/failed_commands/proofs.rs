@@ -235,7 +235,7 @@ fn a_voter_whose_release_is_unknown_prevents_the_first_skip() {
         poison(&site, 1, 200).await;
         let index = expect_halt(&site).await;
         let leader = site.node(site.leader().await);
-        assert!(leader.status().await.replication_error.unwrap().contains("node 3 does not respond"));
+        assert!(leader.status().await.replication_error.unwrap().contains("node 3 is not known to run"));
         let refused = leader.change_membership(MembershipChange::new().remove(NodeId(3))).await.unwrap_err();
         assert!(refused.to_string().contains(&format!("waits at the failed entry {index}")), "{refused}");
         site.start(3, FRAGILE).await;
@@ -253,6 +253,7 @@ fn an_operator_skips_online_and_a_node_that_has_applied_the_command_replaces_its
             let index = site.status(leader).await.applied_index.next();
             let refused = site.node(leader).skip_command(index).await.unwrap_err();
             assert!(refused.to_string().contains(&format!("node {fixed} has applied")), "{refused}");
+            assert!(site.status(leader).await.replication_error.unwrap().ends_with(&refused.to_string()));
             site.node(fixed).snapshot().await.unwrap();
             let others = [NodeId(leader), NodeId(follower)];
             others.into_iter().for_each(|other| site.cluster.network.partition(NodeId(fixed), other));

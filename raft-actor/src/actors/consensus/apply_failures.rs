@@ -88,6 +88,9 @@ impl Consensus {
         let Some(obstacle) = self.raft.missing_proof() else {
             return format!("{problem}, and waits for a snapshot or a decision from the leader");
         };
+        if let Err(refusal) = self.raft.failure_to_skip(index) {
+            return format!("{problem}, and does not skip it, because {refusal}");
+        }
         let option = self.raft.group().map(|group| format!(" --group {group}")).unwrap_or_default();
         format!(
             "{problem}, and does not skip it, because {obstacle}; start a fixed build on a voter, or run \
