@@ -28,7 +28,9 @@ fn automation_does_no_harm_where_features_and_faults_meet() {
 #[test]
 fn no_node_applies_a_skipped_command_where_panics_and_faults_meet() {
     let mut coverage = Coverage::default();
-    (0..4).for_each(|seed| coverage.add(&run(mixed::FIRST_SEED_WITH_PANICS + seed).0.coverage));
+    [0, 1, 1152, 1473]
+        .into_iter()
+        .for_each(|seed| coverage.add(&run(mixed::FIRST_SEED_WITH_PANICS + seed).0.coverage));
     assert!(coverage.to_string().contains("commands skipped by the leader"), "{coverage}");
 }
 

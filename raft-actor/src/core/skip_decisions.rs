@@ -76,6 +76,12 @@ pub(super) struct Deciding {
     began: Option<((Term, LogId, LogIndex), Time)>,
 }
 
+impl Progress {
+    pub(super) fn has_failed(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.failure.is_some())
+    }
+}
+
 // Reports.
 impl Raft {
     /// Returns whether the core handles this message.

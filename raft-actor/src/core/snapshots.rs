@@ -207,6 +207,8 @@ impl Raft {
         // Damaged entries are of no use to any peer.
         covered = covered.max(self.snapshots.damage.last_within(latest.last.index));
         // The leader's snapshot may cover entries that this node has in its log, but has not applied yet.
+        // Once it is restored, they count as applied even before they are flushed.
+        covered = covered.min(self.log.flushed());
         let index = covered.min(self.applied_index).min(self.purge_limit());
         if index > self.log.purged().index
             && let Some(term) = self.log.terms().term_at(index)

@@ -59,8 +59,11 @@ impl Raft {
     }
 
     /// A peer that has failed on a later entry than this leader can still send the snapshot for this one.
+    /// And any failed peer can append a decision, unlike a leader whose disk is full or hangs.
     fn can_succeed(&self, peer: &Progress) -> bool {
-        self.is_ready(peer) || self.is_overtaken_by(peer)
+        self.is_ready(peer)
+            || self.is_overtaken_by(peer)
+            || (self.disk_is_behind_quorum() && peer.has_failed())
     }
 
     /// Returns the best of the voters that could lead and have answered recently: a connected one with the

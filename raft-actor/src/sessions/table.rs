@@ -212,7 +212,8 @@ impl SessionTable {
         let mut table = SessionTable::default();
         let mut names = 0;
         for (id, mut session, answers) in sessions {
-            if answers.first_key_value().is_some_and(|(first, _)| *first < session.forgotten_below) {
+            let is_forgotten = |(first, _): (&u64, _)| *first < session.forgotten_below;
+            if table.contains(id) || answers.first_key_value().is_some_and(is_forgotten) {
                 return None;
             }
             session.answer_bytes = answers.values().map(|answer| answer.len() as u64).sum();
