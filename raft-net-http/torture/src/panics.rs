@@ -15,15 +15,15 @@ use crate::{
 
 impl Torture {
     pub(crate) fn panic_and_upgrade(&mut self) -> Result {
-        for key in &KEYS[..3] {
+        let panics = |it: &Torture| it.cluster.processes.log(1).matches("panicked at").count();
+        let before = panics(self);
+        for (earlier, key) in KEYS[..3].iter().enumerate() {
             let poison = Command::Poison { key: (*key).to_owned(), build: self.cluster.build };
             self.expect_refusal(&poison)?;
             self.await_writes()?;
-            let panics = |it: &Torture| it.cluster.processes.log(1).matches(PLANTED_BUG).count();
             self.wait("panics: the recovery", |it| it.is_writable())?;
-            let before = panics(self);
             self.expect_refusal(&poison)?;
-            if panics(self) > before {
+            if panics(self) > before + earlier + 1 {
                 return Err("panics: a repeated command has caused another one".into());
             }
             self.pause(Duration::from_secs(10))?;
