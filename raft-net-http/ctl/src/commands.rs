@@ -29,7 +29,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
     let Some((command, flags)) = matches.subcommand() else { return Ok(()) };
     let changes = matches!(
         (command, flags.subcommand_name()),
-        ("member" | "leader" | "snapshot" | "write" | "certs", _)
+        ("member" | "leader" | "skip" | "snapshot" | "write" | "certs", _)
             | ("backup", Some("save"))
             | ("shard", Some("join" | "leave" | "move" | "balance" | "recover"))
     );
