@@ -33,8 +33,8 @@ use crate::{
     types::{LogId, LogIndex, NodeId, Role, Term, Time},
 };
 
-/// Whether each node could read decisions at its last contact with a leader. All nodes keep a copy, so that
-/// the next leader knows this of a member that is down.
+/// Whether each node runs a release that supports skip decisions, as of its last contact with a leader. All
+/// nodes keep a copy, so that a new leader also knows the answer for a member that is down.
 type Releases = BTreeMap<NodeId, bool>;
 
 /// The leader asks for a [`Report`]. Only a release that can read decisions responds.
@@ -278,7 +278,8 @@ impl Raft {
         if node == self.id { Some(self.own_report()) } else { self.peer(node)?.report.as_deref().cloned() }
     }
 
-    /// Returns whether a member has said so after it has stored the newest decision.
+    /// Returns whether `node` has reported that it never applied `entry`. A report counts only if the node
+    /// sent it after storing the newest decision.
     fn has_never_applied(&self, node: NodeId, entry: LogId) -> bool {
         self.report_of(node).is_some_and(|report| {
             report.touched < entry

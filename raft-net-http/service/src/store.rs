@@ -62,7 +62,8 @@ pub trait Store: 'static {
     ///
     /// # Errors
     ///
-    /// Any error of the transaction stops the node, even if this function ignores it.
+    /// A disk error stops the node, and any other error of the transaction fails the command. This holds even
+    /// if this function ignores the error.
     fn apply(tables: &mut Transaction<'_>, at: Position, command: Self::Command)
     -> StoreResult<Self::Output>;
 
