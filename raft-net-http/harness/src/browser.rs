@@ -8,7 +8,7 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::process::Process;
+use crate::{ports, process::Process};
 
 /// A browser without a window. `chromedriver` controls it over HTTP:
 /// <https://www.w3.org/TR/webdriver2/#endpoints>.
@@ -22,19 +22,16 @@ pub struct Browser {
 
 impl Browser {
     pub fn start() -> Browser {
+        // With port 0, the driver takes a free port for IPv6, and exits if that one is in use for IPv4.
+        let port = ports::reserve().port();
         let mut command = Command::new("chromedriver");
-        let driver = Process::spawn(command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()));
-        let mut driver = driver.expect("chromedriver is on the path");
+        command.arg(format!("--port={port}")).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut driver = Process::spawn(&mut command).expect("chromedriver is on the path");
         let mut output = BufReader::new(driver.stdout.take().expect("the output is a pipe"));
-        let mut line = String::new();
-        let port = loop {
-            line.clear();
-            assert_ne!(output.read_line(&mut line).expect("text"), 0, "chromedriver names its port");
-            if let Some((_, port)) = line.trim_end().trim_end_matches('.').split_once("successfully on port ")
-            {
-                break port.to_owned();
-            }
-        };
+        let mut printed = String::new();
+        while !printed.contains("started successfully") {
+            assert_ne!(output.read_line(&mut printed).expect("text"), 0, "chromedriver exits: {printed}");
+        }
         let profile = tempfile::tempdir().expect("a directory");
         let directory = format!("--user-data-dir={}", profile.path().display());
         let options = [
