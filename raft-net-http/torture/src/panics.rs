@@ -7,7 +7,7 @@ use tokio::runtime;
 
 use crate::{
     Result,
-    app::{Command, Form, Memory, PLANTED_BUG},
+    app::{Command, DATA_GROUPS, Form, Memory, PLANTED_BUG},
     cluster::{NODES, VOTERS},
     load::KEYS,
     torture::{TIMEOUT, Torture},
@@ -15,18 +15,22 @@ use crate::{
 
 impl Torture {
     pub(crate) fn panic_and_upgrade(&mut self) -> Result {
-        let panics = |it: &Torture| it.cluster.processes.log(1).matches("panicked at").count();
-        let before = panics(self);
+        let before = self.panics_by_group();
         for (earlier, key) in KEYS[..3].iter().enumerate() {
             let poison = Command::Poison { key: (*key).to_owned(), build: self.cluster.build };
             self.expect_refusal(&poison)?;
             self.await_writes()?;
             self.wait("panics: the recovery", |it| it.is_writable())?;
             self.expect_refusal(&poison)?;
-            if panics(self) > before + earlier + 1 {
+            // A shard may have moved meanwhile, and its new group knows nothing of the command.
+            let after = self.panics_by_group();
+            if after.iter().zip(&before).any(|(after, before)| *after > before + earlier + 1) {
                 return Err("panics: a repeated command has caused another one".into());
             }
             self.pause(Duration::from_secs(10))?;
+        }
+        if self.panics_by_group() == before {
+            return Err("panics: node 1 has logged none".into());
         }
         let health = self.cluster.health(1)?;
         if !health.problems.iter().any(|it| it.name == "apply_failed" && it.message.contains(PLANTED_BUG)) {
@@ -40,6 +44,16 @@ impl Torture {
             self.wait("health: an upgrade", |it| it.is_writable())?;
         }
         self.compare_replicas()
+    }
+
+    fn panics_by_group(&self) -> Vec<usize> {
+        let log = self.cluster.processes.log(1);
+        let panics = Vec::from_iter(log.lines().filter(|it| it.contains("cannot apply the command")));
+        let count = |group: u32| panics.iter().filter(|it| it.contains(&format!("{{id={group}}}"))).count();
+        match self.cluster.form {
+            Form::Sharded => (1..=DATA_GROUPS).map(count).collect(),
+            _ => vec![panics.len()],
+        }
     }
 
     /// Checks that the cluster can lose a node, whatever its alarms are.
