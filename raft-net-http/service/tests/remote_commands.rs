@@ -262,6 +262,23 @@ async fn other_spellings_work_and_pass_by_no_check() {
     assert!(server.write("text/plain", "").contains(LINES));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_of_http_1_0_gets_a_streamed_response_without_chunks() {
+    let server = Server::start(false, &[]).await;
+    // The error of the first item is ready before the result of the second.
+    let body = "{}\n{\"body\":\"Add\"}";
+    let headers =
+        format!("connection: keep-alive\r\ncontent-type: {LINES}\r\ncontent-length: {}", body.len());
+    let mut stream = connect(&server.0);
+    write!(stream, "POST /raft/v1/write HTTP/1.0\r\nhost: localhost\r\n{headers}\r\n\r\n{body}").unwrap();
+    let response = crate::support::receive(stream);
+    assert!(!response.head.contains("chunked") && !response.head.contains("length"), "{response:?}");
+    assert_eq!(
+        Vec::from_iter(response.body.lines().map(|line| &line[..10])),
+        [r#"{"index":0"#, r#"{"index":1"#]
+    );
+}
+
 fn list(variant: &str, item: &str, count: usize) -> Vec<u8> {
     format!(r#"{{"{variant}":[{}]}}"#, vec![item; count].join(",")).into()
 }

@@ -28,6 +28,7 @@ use super::{
     exit::report,
     guard::BodyBytesMax,
     hangup::Credentials,
+    old_clients::avoid_chunks,
     other_server::Running,
     panics::catch_panics,
     timeouts::Timeouts,
@@ -249,6 +250,7 @@ async fn bind_and_start(
         let drain = shared_drain.clone();
         let app = App::new()
             .wrap_fn(|request, service| catch_panics(usual_forms::rewrite(request), service))
+            .wrap_fn(avoid_chunks)
             .wrap(guard.clone())
             .wrap_fn(admit)
             .wrap_fn(move |request, service| drain.clone().track(request, service))

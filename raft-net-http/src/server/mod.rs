@@ -10,6 +10,7 @@ pub(crate) mod exit;
 pub mod guard;
 mod hangup;
 mod listen;
+mod old_clients;
 mod other_server;
 pub(crate) mod panics;
 pub(crate) mod resources;
