@@ -21,7 +21,7 @@ use crate::{
     node::AnyNode,
     runtime::{Affinity, Permit, timeout},
     sessions::{SessionCommand, SessionOutput},
-    state_machine::{Encoding, StateMachineError, cannot_decode},
+    state_machine::{Allowance, Encoding, StateMachineError, cannot_decode},
     types::{GroupId, NodeId},
 };
 
@@ -58,6 +58,9 @@ impl Router {
             return Err(WriteError::TooLarge { bytes, bytes_max: self.config.command_bytes_max });
         }
         let reply: Bytes = self.peers.request(node, target.owner.group, body.clone()).await?;
+        if Allowance::current().is_some_and(|allowance| !allowance.admits_bytes(reply.len())) {
+            return Ok(Err(WriteError::Unknown));
+        }
         let (leader, outcome) = self.application.decode_reply(&reply).map_err(|error| {
             tracing::warn!(peer = %node, reason = ?error.to_string(), "cannot decode the reply for a shard");
             WriteError::Unknown
@@ -131,7 +134,16 @@ impl Router {
         let group: GroupId = decoded.as_ref().map_or(MAP_GROUP, |(target, _)| target.owner.group);
         // An overloaded node drops the request, so the other node prefers another member for a while.
         let request_permit: Permit = self.peers.reserve(group, &body).ok()?;
+        let allowance = self.peers.results.share();
         let outcome: Outcome = match decoded {
+            Ok((target, query @ Request::Query(..))) => {
+                let answered = allowance.scope(self.execute(target, query)).await;
+                // Other requests have used the memory, so a later attempt can succeed.
+                if allowance.has_refused() { Err(WriteError::Overloaded) } else { answered }
+            }
+            Ok((target, write @ (Request::Write(_) | Request::Command { .. }))) => {
+                allowance.scope(self.execute(target, write)).await
+            }
             Ok((target, request)) => self.execute(target, request).await,
             Err(error) => Err(malformed(encoding, cannot_decode(self.groups.id(), &error.to_string()))),
         };

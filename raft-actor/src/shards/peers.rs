@@ -19,6 +19,7 @@ use crate::{
     membership::Membership,
     message::{Envelope, Message, ShardMessage},
     runtime::{Permit, Permits, Shares, sleep, timeout, until},
+    state_machine::Allowance,
     transport::PeerLink,
     types::{GroupId, NodeId, SenderIdentity, Time},
 };
@@ -45,6 +46,8 @@ pub(super) struct Peers {
     request_timeout: Duration,
     /// Limits the memory of requests and replies.
     shares: Arc<Shares>,
+    /// Limits the results for other nodes before they become replies.
+    pub(super) results: Allowance,
     state: Mutex<State>,
 }
 
@@ -96,7 +99,8 @@ impl Peers {
         let largest: u64 = config.command_bytes_max.saturating_add(HEADER_BYTES_MAX);
         let shares: Arc<Shares> =
             Shares::new(config.pending_writes_max, config.pending_write_bytes_max, largest);
-        Peers { groups, request_timeout: config.request_timeout, shares, state: Mutex::default() }
+        let results = Allowance::new(config.pending_write_bytes_max.try_into().unwrap_or(usize::MAX));
+        Peers { groups, request_timeout: config.request_timeout, shares, results, state: Mutex::default() }
     }
 
     pub(super) fn set_nodes(&self, nodes: Membership) {

@@ -9,7 +9,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
 };
 
@@ -26,7 +26,22 @@ thread_local! {
 
 /// The bytes that large results may still have. This is public only for `raft-net-http`.
 #[derive(Clone, Debug)]
-pub struct Allowance(Arc<AtomicUsize>);
+pub struct Allowance(Arc<Share>);
+
+/// The part of a limit that one request uses. It returns when the request ends.
+#[derive(Debug)]
+struct Share {
+    /// All shares of the limit have the same counter.
+    left: Arc<AtomicI64>,
+    spent: AtomicI64,
+    has_refused: AtomicBool,
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.left.fetch_add(*self.spent.get_mut(), Ordering::Relaxed);
+    }
+}
 
 /// Puts an allowance in force until it is dropped, even after a panic.
 struct Entered<'a>(&'a mut Option<Allowance>);
@@ -40,7 +55,16 @@ impl Drop for Entered<'_> {
 impl Allowance {
     /// The result that exceeds `bytes` is the last large one.
     pub fn new(bytes: usize) -> Allowance {
-        Allowance(Arc::new(bytes.into()))
+        Allowance::from_counter(Arc::new(signed(bytes).into()))
+    }
+
+    /// Returns an allowance that spends the bytes of this one, and gives them back when it is dropped.
+    pub(crate) fn share(&self) -> Allowance {
+        Allowance::from_counter(self.0.left.clone())
+    }
+
+    fn from_counter(left: Arc<AtomicI64>) -> Allowance {
+        Allowance(Arc::new(Share { left, spent: 0.into(), has_refused: false.into() }))
     }
 
     /// Charges the results of all writes and queries that `work` begins. Beyond the allowance, such a write
@@ -55,9 +79,9 @@ impl Allowance {
         .await
     }
 
-    /// Returns whether large results fail from now on.
-    pub fn is_spent(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == 0
+    /// Returns whether a result has not fit.
+    pub fn has_refused(&self) -> bool {
+        self.0.has_refused.load(Ordering::Relaxed)
     }
 
     #[inline]
@@ -76,7 +100,20 @@ impl Allowance {
     }
 
     pub(crate) fn admits_bytes(&self, bytes: usize) -> bool {
-        let spend = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
-        bytes <= SMALL_BYTES || self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+        if bytes <= SMALL_BYTES {
+            return true;
+        }
+        let (Share { left, spent, has_refused }, bytes) = (&*self.0, signed(bytes));
+        let spend = |left: i64| (left > 0).then(|| left - bytes);
+        let fits = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
+        match fits {
+            true => _ = spent.fetch_add(bytes, Ordering::Relaxed),
+            false => has_refused.store(true, Ordering::Relaxed),
+        }
+        fits
     }
+}
+
+fn signed(bytes: usize) -> i64 {
+    bytes.try_into().unwrap_or(i64::MAX)
 }

@@ -3,12 +3,18 @@
 use std::{
     io::{Read, Write},
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
 };
 
+use raft_actor::{
+    GroupId, NodeId,
+    membership::{ChangeError, MembershipChange},
+};
 use raft_service::{Position, Queries, Service, Sharded, ShardedService, StateMachine};
 use serde::{Deserialize, Deserializer, Serialize};
+use tokio::sync::Mutex;
 
-use crate::support::{connect, head, settings};
+use crate::support::{connect, eventually, head, settings};
 
 static ALIVE: AtomicUsize = AtomicUsize::new(0);
 static MOST_ALIVE: AtomicUsize = AtomicUsize::new(0);
@@ -76,8 +82,12 @@ fn send(address: &str, route: &str, sizes: &[usize]) -> String {
     response
 }
 
+/// The tests share the counters.
+static TURN: Mutex<()> = Mutex::const_new(());
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_results_of_a_batch_count_when_they_are_produced() {
+    let _turn = TURN.lock().await;
     for is_sharded in [false, true] {
         let directory = tempfile::tempdir().unwrap();
         let settings = settings(directory.path(), &[("request_timeout_ms", "60000")]);
@@ -96,5 +106,41 @@ async fn the_results_of_a_batch_count_when_they_are_produced() {
             assert!(response.contains(r#""result":"xxx"}"#), "a small result still arrives");
             assert!(MOST_ALIVE.load(Relaxed) <= 41 << 20, "{route}: {MOST_ALIVE:?}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_results_of_shards_on_another_node_count_on_both_nodes() {
+    let _turn = TURN.lock().await;
+    let directory = tempfile::tempdir().unwrap();
+    let flags = [("pending_write_bytes_max", "16MiB")];
+    let owner = settings(&directory.path().join("1"), &flags);
+    let members = format!("1={}", owner.address);
+    let router = [("node_id", "2"), ("members", &members), ("join", "true")];
+    let router = settings(&directory.path().join("2"), &[&flags[..], &router].concat());
+    let address = router.address.clone();
+    let start = async |settings| {
+        let raft = ShardedService::<Blobs>::builder().shards(1).settings(settings).start().await.unwrap();
+        let map = raft.groups().nodes()[&GroupId(0)].clone();
+        tokio::spawn(raft.serve(|_| {}));
+        map
+    };
+    let (map, _) = (start(owner).await, start(router).await);
+    while let Err(error) =
+        map.change_membership(MembershipChange::new().add_learner(NodeId(2), &address)).await
+    {
+        assert!(matches!(
+            error,
+            ChangeError::NotLeader { .. } | ChangeError::NotReady | ChangeError::InProgress
+        ));
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let succeeds = |route, size| send(&address, route, &[size]).contains(r#""result":"xxx"#).then_some(());
+    eventually(|| succeeds("write", 3));
+    for route in ["write", "query"] {
+        let response = send(&address, route, &[vec![1 << 20; 160], vec![3]].concat());
+        assert!(response.contains(r#""result":"xxx"}"#), "a small result still arrives");
+        assert!(response.len() < 34 << 20 && MOST_ALIVE.load(Relaxed) <= 41 << 20, "{route}: {MOST_ALIVE:?}");
+        eventually(|| succeeds(route, 1 << 20));
     }
 }

@@ -112,7 +112,7 @@ pub(super) async fn serve(
     let spent = allowance.clone();
     let finish = move |(index, result): (usize, Replied)| match result {
         Ok(reply) => (index, admit(reply, &mut limits.result_bytes)),
-        Err(Failure(error)) if spent.is_spent() => (index, Err((limits.explain)(error).into())),
+        Err(Failure(error)) if spent.has_refused() => (index, Err((limits.explain)(error).into())),
         failed => (index, failed),
     };
     let mut running = FuturesUnordered::from_iter(items.into_iter().enumerate().map(start)).map(finish);
