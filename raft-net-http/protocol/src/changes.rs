@@ -176,14 +176,12 @@ impl CommandSkip {
 pub struct CommandSkipped {
     /// The index of the command.
     pub index: LogIndex,
-    /// The index of the entry with the decision.
-    pub decided_at: LogIndex,
 }
 
 impl CommandSkipped {
     /// Creates the answer.
-    pub fn new(index: LogIndex, decided_at: LogIndex) -> CommandSkipped {
-        CommandSkipped { index, decided_at }
+    pub fn new(index: LogIndex) -> CommandSkipped {
+        CommandSkipped { index }
     }
 }
 

@@ -36,8 +36,8 @@ impl LocalNode {
     }
 
     pub(crate) async fn skip_command(&self, index: LogIndex) -> Result<CommandSkipped, ApiError> {
-        let decision = self.node.skip_command(index).await.map_err(change_error)?;
-        Ok(CommandSkipped::new(index, decision.index))
+        self.node.skip_command(index).await.map_err(change_error)?;
+        Ok(CommandSkipped::new(index))
     }
 
     pub(crate) async fn digest(&self, time: ClusterTime, in_turn: bool) -> Result<StateDigest, ApiError> {
