@@ -10,6 +10,7 @@ use futures_util::future::{join, join_all};
 use raft_actor::{
     Client, ClientConfig, ClientError, Consistency, NodeId, ReadError, WriteError,
     membership::ChangeError,
+    runtime::timeout,
     sessions::{SessionCommand, SessionLimits, SessionOutput},
     status::{Evidence, Health, Status},
 };
@@ -187,6 +188,44 @@ fn a_panic_in_fire_is_never_skipped_and_the_nodes_serve_local_reads_until_a_fixe
             site.expect_sum(107 + u64::from(has_command)).await;
         });
     }
+}
+
+#[test]
+fn a_group_that_waits_takes_snapshots_and_backups_of_a_large_state_without_a_turn() {
+    simulate(1, async |simulator| {
+        let mut site = Site::new(&simulator, 3);
+        site.cluster.config.large_state_bytes = 1;
+        site.start_all(FRAGILE).await;
+        site.write(1, Command::Schedule).await.unwrap();
+        site.cluster.sleep(5).await;
+        for node in site.roles().await.map(|node| site.node(node)) {
+            let work = async {
+                assert!(node.status().await.replication_error.is_some());
+                node.snapshot().await.unwrap();
+                node.backup(Consistency::Local).await.unwrap();
+            };
+            timeout(&*site.cluster.runtime, Duration::from_secs(5), work).await.expect("no turn is needed");
+        }
+    });
+}
+
+#[test]
+fn an_older_follower_gets_only_an_error_that_it_can_decode() {
+    simulate(1, async |simulator| {
+        let mut site = Site::new(&simulator, 3);
+        site.cluster.priorities = vec![(NodeId(3), 0)];
+        for node in 1..=3 {
+            site.start(node, FRAGILE).await;
+        }
+        site.ignore_extensions(3);
+        site.cluster.sleep(3).await;
+        site.write(1, Command::Poison(1)).await.unwrap_err();
+        site.cluster.sleep(5).await;
+        let leader = site.leader().await;
+        let refusal = async |node| site.node(node).add_learner(NodeId(4), "node-4").await.unwrap_err();
+        assert!(matches!(refusal(3 - leader).await, ChangeError::FailedCommand { .. }));
+        assert_eq!(refusal(3).await, ChangeError::NotLeader { leader: Some(NodeId(leader)) });
+    });
 }
 
 #[test]

@@ -326,7 +326,7 @@ impl Consensus {
             Message::ForwardWritesReply(reply) => clients.forwarding.writes_answered(reply),
             Message::ForwardMembershipChange(forward) => {
                 peers.note_change(from, &forward.change, raft, now);
-                inputs.extend(clients.receive_change(from, forward, peers, now));
+                inputs.extend(clients.receive_change(from, forward, raft, peers, now));
             }
             Message::ForwardMembershipChangeReply(reply) => {
                 clients.forwarding.change_ended(reply.id, reply.result);

@@ -74,6 +74,7 @@ mod commit;
 mod election;
 mod eligibility;
 mod eviction;
+mod failure_reports;
 mod healing;
 mod health;
 mod housekeeping;

@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::{health::Activity, retention::Retention, skip_decisions::Report};
+use super::{failure_reports::Report, health::Activity, retention::Retention};
 use crate::{
     config::Config,
     entry::SnapshotMeta,

@@ -14,175 +14,35 @@
 //! A member needs no report if it can't know that the entry is committed: the entry is from this leader's
 //! term, and this leader has not told it. Every later leader has the hold, and sends that first.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
+#[cfg(test)]
+mod tests;
 
 use super::{
     interface::Effect,
-    progress::Progress,
     state::{PendingChange, Raft},
 };
 use crate::{
-    extensions::{Extensions, Tagged, tag},
     membership::{
         ChangeError,
         decision::{ApplyFailure, Decision, Verdict},
     },
-    message::Message,
-    types::{LogId, LogIndex, NodeId, Role, Term, Time},
+    types::{LogId, LogIndex, NodeId, Term, Time},
 };
-
-/// Whether each node runs a release that supports skip decisions, as of its last contact with a leader. All
-/// nodes keep a copy, so that a new leader also knows the answer for a member that is down.
-type Releases = BTreeMap<NodeId, bool>;
-
-/// The leader asks for a [`Report`]. Only a release that can read decisions responds.
-#[derive(Serialize, Deserialize)]
-struct Inquiry {
-    term: Term,
-    releases: Releases,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Report {
-    term: Term,
-    incarnation: u64,
-    /// The log matches the leader's through this index, and is flushed.
-    stored: LogIndex,
-    applied: LogIndex,
-    /// See [`Raft::last_applicable`].
-    applicable: LogIndex,
-    /// See [`Raft::last_touched`].
-    touched: LogId,
-    failure: Option<ApplyFailure>,
-    releases: Releases,
-}
-
-impl Tagged for Inquiry {
-    const TAG: u32 = tag::APPLY_INQUIRY;
-}
-
-impl Tagged for Report {
-    const TAG: u32 = tag::APPLY_REPORT;
-}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deciding {
-    releases: Releases,
-    /// What this leader has last sent to all peers.
-    relayed: Releases,
     /// Since when this leader has worked on its current step: the term, the entry and the newest decision.
     began: Option<((Term, LogId, LogIndex), Time)>,
 }
 
-impl Progress {
-    pub(super) fn has_failed(&self) -> bool {
-        self.report.as_ref().is_some_and(|report| report.failure.is_some())
-    }
-}
-
-// Reports.
-impl Raft {
-    /// Returns whether the core handles this message.
-    pub(crate) fn is_about_failures(extensions: &Extensions) -> bool {
-        extensions.contains(tag::APPLY_INQUIRY) || extensions.contains(tag::APPLY_REPORT)
-    }
-
-    pub(super) fn receive_about_failures(&mut self, from: NodeId, extensions: &Extensions) {
-        let term = self.term();
-        if let Some(inquiry) =
-            extensions.get::<Inquiry>().filter(|it| it.term == term && self.leader == Some(from))
-        {
-            self.deciding.releases.extend(inquiry.releases.into_iter().chain([(from, true)]));
-            self.send_report(from);
-        }
-        if let Some(report) = extensions.get::<Report>().filter(|report| report.term == term)
-            && let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&from))
-        {
-            let mut releases = report.releases.clone();
-            peer.report = Some(Box::new(report));
-            releases.append(&mut self.deciding.releases);
-            releases.insert(from, true);
-            releases.retain(|node, _| self.membership().contains(*node));
-            self.deciding.releases = releases;
-        }
-    }
-
-    /// Called with each acknowledgement, so that a decision waits for no heartbeat.
-    pub(super) fn report_if_waiting(&mut self, leader: NodeId) {
-        if self.has_open_failure() {
-            self.send_report(leader);
-        }
-    }
-
-    fn send_report(&mut self, to: NodeId) {
-        let message = Message::Extension(Extensions::of(&self.own_report()));
-        self.effects.push(Effect::Send { to, message });
-    }
-
-    fn own_report(&self) -> Report {
-        let stored = if self.role() == Role::Leader { self.log.flushed() } else { self.acknowledgeable() };
-        Report {
-            term: self.term(),
-            incarnation: self.identity.incarnation,
-            stored,
-            applied: if self.has_lost_state { LogIndex(0) } else { self.applied_index },
-            applicable: self.last_applicable(),
-            touched: self.last_touched(),
-            releases: self.deciding.releases.clone(),
-            failure: self.halt().map(|(failure, _)| failure.clone()),
-        }
-    }
-
-    /// Asks each peer once per connection, to learn its release. During a failure, asks with each heartbeat.
-    fn inquire(&mut self, has_failure: bool) {
-        let Some(leadership) = self.leadership().filter(|it| it.is_heartbeat_due) else { return };
-        let asks_all = has_failure || self.deciding.releases != self.deciding.relayed;
-        let asks = |peer: &Progress| asks_all || (self.config.skips_panics() && peer.report.is_none());
-        let peers = leadership.peers.iter().filter(|(node, peer)| asks(peer) && self.is_in_contact(**node));
-        let peers: Releases = peers.map(|(node, peer)| (*node, peer.report.is_some())).collect();
-        self.deciding.releases.extend(&peers);
-        if asks_all {
-            self.deciding.relayed.clone_from(&self.deciding.releases);
-        }
-        for to in peers.into_keys() {
-            let inquiry = Inquiry { term: self.term(), releases: self.deciding.releases.clone() };
-            self.effects.push(Effect::Send { to, message: Message::Extension(Extensions::of(&inquiry)) });
-        }
-    }
-
-    fn peer(&self, node: NodeId) -> Option<&Progress> {
-        self.leadership()?.peers.get(&node)
-    }
-
-    /// Returns whether this node has failed on an entry that the peer has applied.
-    pub(super) fn is_overtaken_by(&self, peer: &Progress) -> bool {
-        self.halted_at().zip(peer.report.as_ref()).is_some_and(|(index, report)| report.applied >= index)
-    }
-
-    /// Returns whether a halted leader keeps leading. The others seem ready until they reach the entry, too.
-    pub(super) fn awaits_reports(&self) -> bool {
-        let is_new = |since: Time| self.now.since(since) < self.config.election_timeout_max;
-        self.halt().is_some_and(|(failure, since)| {
-            is_new(*since) || self.log.decisions().last().is_some_and(|it| self.is_under_way(it, failure))
-        })
-    }
-
-    fn is_under_way(&self, decision: &Decision, failure: &ApplyFailure) -> bool {
-        decision.failure.entry == failure.entry
-            && (decision.verdict == Verdict::Held || decision.at > self.commit_index)
-    }
-}
-
-// Decisions.
+// The leader's own decisions.
 impl Raft {
     fn open_hold(&self) -> Option<&Decision> {
         self.log.decisions().last().filter(|decision| decision.verdict == Verdict::Held)
     }
 
     /// Returns whether a decision should not wait for the next heartbeat.
-    pub(super) fn has_open_failure(&self) -> bool {
+    pub(super) fn is_decision_pending(&self) -> bool {
         self.halt().is_some() || self.open_hold().is_some()
     }
 
@@ -274,10 +134,6 @@ impl Raft {
         }
     }
 
-    fn report_of(&self, node: NodeId) -> Option<Report> {
-        if node == self.id { Some(self.own_report()) } else { self.peer(node)?.report.as_deref().cloned() }
-    }
-
     /// Returns whether `node` has reported that it never applied `entry`. A report counts only if the node
     /// sent it after storing the newest decision.
     fn has_never_applied(&self, node: NodeId, entry: LogId) -> bool {
@@ -317,7 +173,7 @@ impl Raft {
     /// An older release could store no later entry. That is acceptable only for a learner that is gone.
     fn reads_decisions(&self, node: NodeId) -> bool {
         node == self.id
-            || self.deciding.releases.get(&node) == Some(&true)
+            || self.had_skip_support(node)
             || !self.log.decisions().is_empty()
             || !(self.membership().is_voter(node) || self.responds(node))
     }

@@ -8,6 +8,7 @@ use std::{
 use super::{
     apply_failures::Failures,
     cluster_time::ClusterClock,
+    failure_reports::KnownReleases,
     healing::Damage,
     interface::{Effects, LogReader},
     log::Log,
@@ -83,6 +84,7 @@ pub struct Raft {
     pub(super) has_lost_state: bool,
     pub(super) failures: Failures,
     pub(super) deciding: Deciding,
+    pub(super) releases: KnownReleases,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
     pub(super) skip: Option<super::skip::Skip>,
 
@@ -413,6 +415,7 @@ impl Raft {
             has_lost_state: false,
             failures,
             deciding: Deciding::default(),
+            releases: KnownReleases::default(),
             skip: None,
             effects: Effects::new(),
             outbox: VecDeque::new(),

@@ -146,7 +146,7 @@ impl Raft {
         if !self.log.decisions().is_empty() {
             self.follow_decisions();
         }
-        if self.leadership().is_some_and(|it| it.is_heartbeat_due) || self.has_open_failure() {
+        if self.leadership().is_some_and(|it| it.is_heartbeat_due) || self.is_decision_pending() {
             self.decide_failure();
         }
         if !self.membership().pending_promotions().is_empty() {

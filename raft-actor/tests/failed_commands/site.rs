@@ -11,10 +11,12 @@ use std::{
 };
 
 use raft_actor::{
-    ClusterTime, Config, Consistency, Node, NodeId, Position, ReadError, Sessions, SnapshotView,
+    ClusterTime, Config, Consistency, Encoding, Node, NodeId, Position, ReadError, Sessions, SnapshotView,
     StateMachine, StateMachineError, Status, WriteError,
+    message::{Envelope, Message},
     runtime::sleep,
     sessions::{SessionCommand, SessionOutput},
+    transport::Inbox,
 };
 use raft_actor_testkit::{
     MemoryLog, SimRuntime,
@@ -95,12 +97,26 @@ impl StateMachine for Fragile {
 
     fn snapshot(&self) -> Option<SnapshotView> {
         let state = self.state;
+        // This counts towards `large_state_bytes`.
+        let _ = Encoding::MessagePack.encode(&state);
         Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &state)?)))
     }
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         self.state = serde_json::from_reader(reader)?;
         Ok(())
+    }
+}
+
+/// Drops the extensions from and to a node.
+struct OlderInbox(Arc<dyn Inbox>, NodeId);
+
+impl Inbox for OlderInbox {
+    fn deliver(&self, mut batch: Vec<Envelope>) {
+        batch.retain(|it| {
+            !(matches!(it.message, Message::Extension(_)) && [it.from, it.to].contains(&self.1))
+        });
+        self.0.deliver(batch);
     }
 }
 
@@ -153,6 +169,13 @@ impl Site {
         let database = self.has_databases.then(|| self.databases.entry(node).or_default().clone());
         let started = self.cluster.start(node, Sessions::new(DurableMachine::new(machine, database))).await;
         self.nodes.insert(node, (started, is_fragile));
+    }
+
+    /// Lets a node exchange only the messages of release 0.1.3.
+    pub(super) fn ignore_extensions(&self, older: u64) {
+        for (node, _) in self.nodes.values() {
+            self.cluster.network.attach(node.id(), Arc::new(OlderInbox(node.inbox(), NodeId(older))));
+        }
     }
 
     pub(super) fn crash(&mut self, node: u64) {

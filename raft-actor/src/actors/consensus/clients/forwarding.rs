@@ -59,7 +59,12 @@ pub(crate) enum ChangeClient {
     /// A caller of this node's handle.
     Local(oneshot::Sender<ChangeResult>),
     /// Another node, which has forwarded the change with this ID.
-    Remote { id: u64, reply_to: Addr<ToReplicator> },
+    Remote {
+        id: u64,
+        reply_to: Addr<ToReplicator>,
+        /// This node, unless the other one is known to decode [`ChangeError::FailedCommand`].
+        redirect: Option<NodeId>,
+    },
 }
 
 impl Forwarding {
@@ -231,7 +236,13 @@ impl ChangeClient {
         match self {
             // The caller may have stopped waiting. That is not an error.
             ChangeClient::Local(reply) => drop(reply.send(result)),
-            ChangeClient::Remote { id, reply_to } => {
+            ChangeClient::Remote { id, reply_to, redirect } => {
+                let result = result.map_err(|error| match (error, redirect) {
+                    (ChangeError::FailedCommand { .. }, leader @ Some(_)) => {
+                        ChangeError::NotLeader { leader }
+                    }
+                    (error, _) => error,
+                });
                 let reply = ForwardMembershipChangeReply { id, result };
                 reply_to.send(ToReplicator::Send(Message::ForwardMembershipChangeReply(reply)));
             }

@@ -163,7 +163,8 @@ impl Turns {
             return false;
         }
         let is_urgent = raft.is_snapshot_urgent() && self.waiting.iter().any(Job::is_snapshot);
-        if is_urgent || now.since(self.waiting_since) >= WAIT_MAX {
+        // A node that waits at a failed command has no writes to delay.
+        if is_urgent || raft.halt().is_some() || now.since(self.waiting_since) >= WAIT_MAX {
             return true;
         }
         if raft.role() == Role::Leader {
@@ -257,7 +258,7 @@ impl Turns {
         }
         match message {
             Housekeeping::Request => {
-                let is_next = self.is_free(raft, now) && !self.is_due(raft, now);
+                let is_next = raft.halt().is_some() || (self.is_free(raft, now) && !self.is_due(raft, now));
                 if !is_next && !self.busy.contains_key(&from) {
                     return Some(Housekeeping::Wait);
                 }
