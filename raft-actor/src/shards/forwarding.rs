@@ -134,23 +134,29 @@ impl Router {
         let group: GroupId = decoded.as_ref().map_or(MAP_GROUP, |(target, _)| target.owner.group);
         // An overloaded node drops the request, so the other node prefers another member for a while.
         let request_permit: Permit = self.peers.reserve(group, &body).ok()?;
-        let allowance = self.peers.results.share();
-        let outcome: Outcome = match decoded {
-            Ok((target, query @ Request::Query(..))) => {
-                let answered = allowance.scope(self.execute(target, query)).await;
-                // Other requests have used the memory, so a later attempt can succeed.
-                if allowance.has_refused() { Err(WriteError::Overloaded) } else { answered }
+        let is_query = matches!(decoded, Ok((_, Request::Query(..))));
+        let is_write = matches!(decoded, Ok((_, Request::Write(_) | Request::Command { .. })));
+        let allowance = (is_query || is_write).then(|| self.peers.results.share());
+        let outcome: Outcome = match (decoded, &allowance) {
+            (Ok((target, request)), Some(allowance)) => {
+                match allowance.scope(self.execute(target, request)).await {
+                    // Other requests have used the memory, so a later attempt can succeed.
+                    _ if is_query && allowance.has_refused() => Err(WriteError::Overloaded),
+                    outcome => outcome,
+                }
             }
-            Ok((target, write @ (Request::Write(_) | Request::Command { .. }))) => {
-                allowance.scope(self.execute(target, write)).await
-            }
-            Ok((target, request)) => self.execute(target, request).await,
-            Err(error) => Err(malformed(encoding, cannot_decode(self.groups.id(), &error.to_string()))),
+            (Ok((target, request)), None) => self.execute(target, request).await,
+            (Err(error), _) => Err(malformed(encoding, cannot_decode(self.groups.id(), &error.to_string()))),
         };
         let body: Bytes = self.encode_reply(encoding, group, outcome)?;
-        // A large request may fill the share of its group.
-        drop(request_permit);
-        let _reply_permit = self.peers.reserve(group, &body).ok()?;
+        let _permit: Permit = match allowance {
+            Some(_) => request_permit,
+            None => {
+                // A large request may fill the share of its group.
+                drop(request_permit);
+                self.peers.reserve(group, &body).ok()?
+            }
+        };
         self.peers.reply(from, ShardMessage { id, body }).await;
         Some(())
     }

@@ -121,11 +121,11 @@ async fn the_results_of_shards_on_another_node_count_on_both_nodes() {
     let address = router.address.clone();
     let start = async |settings| {
         let raft = ShardedService::<Blobs>::builder().shards(1).settings(settings).start().await.unwrap();
-        let map = raft.groups().nodes()[&GroupId(0)].clone();
-        tokio::spawn(raft.serve(|_| {}));
-        map
+        tokio::spawn(raft.clone().serve(|_| {}));
+        raft
     };
-    let (map, _) = (start(owner).await, start(router).await);
+    let (owner, router) = (start(owner).await, start(router).await);
+    let map = owner.groups().nodes()[&GroupId(0)].clone();
     while let Err(error) =
         map.change_membership(MembershipChange::new().add_learner(NodeId(2), &address)).await
     {
@@ -136,11 +136,13 @@ async fn the_results_of_shards_on_another_node_count_on_both_nodes() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let succeeds = |route, size| send(&address, route, &[size]).contains(r#""result":"xxx"#).then_some(());
-    eventually(|| succeeds("write", 3));
+    // The owner ignores a request until it has noticed the new member.
+    while !matches!(tokio::time::timeout(Duration::from_secs(1), router.write(3)).await, Ok(Ok(_))) {}
     for route in ["write", "query"] {
-        let response = send(&address, route, &[vec![1 << 20; 160], vec![3]].concat());
-        assert!(response.contains(r#""result":"xxx"}"#), "a small result still arrives");
-        assert!(response.len() < 34 << 20 && MOST_ALIVE.load(Relaxed) <= 41 << 20, "{route}: {MOST_ALIVE:?}");
+        let response = send(&address, route, &[vec![2 << 20; 60], vec![3]].concat());
+        let small = response.lines().find(|line| line.contains(r#""index":60"#)).unwrap();
+        assert!(small.contains(r#""result":"xxx""#), "{route}: {small}");
+        assert!(response.len() < 35 << 20 && MOST_ALIVE.load(Relaxed) <= 41 << 20, "{route}: {MOST_ALIVE:?}");
         eventually(|| succeeds(route, 1 << 20));
     }
 }
