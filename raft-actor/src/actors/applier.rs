@@ -164,9 +164,11 @@ impl Applier {
                     let is_awaited = !waiters.is_empty();
                     machine.batches.push_back(Committed { entries, received: 0, is_awaited });
                     if is_awaited {
-                        let allowance =
-                            |it: &mut EntryWaiter| Some((it.id.index, it.waiter.allowance.take()?));
-                        machine.allowances.extend(waiters.iter_mut().filter_map(allowance));
+                        for EntryWaiter { id, waiter, .. } in &mut waiters {
+                            if let Some(allowance) = waiter.allowance.take() {
+                                machine.allowances.push_back((id.index, allowance));
+                            }
+                        }
                         self.watchdog.waiters.push(waiters);
                     }
                 }
@@ -240,7 +242,7 @@ impl Applier {
         }
         if !self.watchdog.waiters.is_empty() {
             let any_local = self.watchdog.waiters.iter().flatten().any(|waiter| waiter.waiter.is_local());
-            machine.answer(self.watchdog.waiters.drain(..).flatten());
+            machine.answer(self.watchdog.waiters.drain(..));
             if any_local {
                 // Let the answered clients run first. Then their next writes have already arrived when the
                 // core learns that these entries are applied.
@@ -440,15 +442,17 @@ impl Machine {
     }
 
     /// Gives clients the outputs of their commands. Both are in the order of the log.
-    fn answer(&mut self, waiters: impl Iterator<Item = EntryWaiter>) {
+    fn answer(&mut self, batches: impl Iterator<Item = VecDeque<EntryWaiter>>) {
         let mut position = 0;
-        waiters.for_each(|EntryWaiter { id, waiter, .. }| {
-            match self.state_machine.find_output(id, &mut position) {
-                Some(Some(output)) => waiter.applied(id, output),
-                Some(None) => waiter.answer(Err(error_for(&self.errors, id))),
-                None => {}
+        for waiters in batches {
+            for EntryWaiter { id, waiter, .. } in Vec::from(waiters) {
+                match self.state_machine.find_output(id, &mut position) {
+                    Some(Some(output)) => waiter.applied(id, output),
+                    Some(None) => waiter.answer(Err(error_for(&self.errors, id))),
+                    None => {}
+                }
             }
-        });
+        }
         self.state_machine.clear_outputs();
         self.errors.clear();
     }

@@ -62,7 +62,11 @@ impl Raft {
     pub(super) fn apply_committed(&mut self) {
         // An entry must also be on this node's own disk. Otherwise, a crash could leave the state machine
         // ahead of the log.
-        let last = self.commit_index.min(self.log.flushed()).min(self.last_applicable());
+        let last = self.commit_index.min(self.log.flushed());
+        if self.dispatched_index >= last {
+            return;
+        }
+        let last = last.min(self.last_applicable());
         // Raft §7: if a snapshot is being restored, the next entries must be applied to its state.
         while self.dispatched_index < last
             && self.snapshots.restoring.is_none()

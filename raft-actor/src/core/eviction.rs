@@ -15,7 +15,9 @@ const SPARE_BYTES: u64 = 64 << 10;
 
 impl Raft {
     pub(super) fn evict_entries(&mut self) {
-        self.log.evict(self.config.log_cache_bytes_max, LogIndex(u64::MAX));
+        if self.log.cached_bytes() > self.config.log_cache_bytes_max {
+            self.log.evict(self.config.log_cache_bytes_max, LogIndex(u64::MAX));
+        }
         if self.log.cached_bytes() > SPARE_BYTES {
             self.log.evict(SPARE_BYTES, self.last_delivered());
         }

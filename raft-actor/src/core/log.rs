@@ -214,6 +214,7 @@ impl Log {
     }
 
     /// Returns all changes since the last write as one write, or `None` if nothing has changed.
+    #[inline]
     pub(super) fn take_write(&mut self, hard_state: Option<HardState>) -> Option<LogWrite> {
         let has_new_entries = self.unwritten <= self.last().index;
         if !has_new_entries && self.truncate_from.is_none() && hard_state.is_none() {

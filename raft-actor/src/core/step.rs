@@ -240,6 +240,7 @@ impl Raft {
     }
 
     /// Adds an [`Effect::RoleChanged`] if the role, the term or the leader has changed.
+    #[inline]
     fn report_role(&mut self) {
         let (role, term, leader) = (self.role(), self.term(), self.leader);
         if self.reported_role != (role, term, leader) {

@@ -5,7 +5,7 @@
 use std::{
     cell::RefCell,
     future::poll_fn,
-    mem,
+    mem::{self, ManuallyDrop},
     pin::pin,
     sync::{
         Arc,
@@ -21,7 +21,12 @@ use super::{Encoding, guarded};
 const SMALL_BYTES: usize = 16 << 10;
 
 thread_local! {
-    static CURRENT: RefCell<Option<Allowance>> = const { RefCell::new(None) };
+    /// It is empty between polls. Without a destructor, each write reads it in a few instructions.
+    static CURRENT: ManuallyDrop<RefCell<Option<Allowance>>> = const { ManuallyDrop::new(RefCell::new(None)) };
+}
+
+fn swap_current(other: &mut Option<Allowance>) {
+    CURRENT.with(|current| mem::swap(&mut *current.borrow_mut(), other));
 }
 
 /// The bytes that large results may still have. This is public only for `raft-net-http`.
@@ -48,7 +53,7 @@ struct Entered<'a>(&'a mut Option<Allowance>);
 
 impl Drop for Entered<'_> {
     fn drop(&mut self) {
-        CURRENT.with_borrow_mut(|current| mem::swap(current, self.0));
+        swap_current(self.0);
     }
 }
 
@@ -72,7 +77,7 @@ impl Allowance {
     pub async fn scope<T>(&self, work: impl Future<Output = T>) -> T {
         let (mut work, mut own) = (pin!(work), Some(self.clone()));
         poll_fn(|task| {
-            CURRENT.with_borrow_mut(|current| mem::swap(current, &mut own));
+            swap_current(&mut own);
             let _entered = Entered(&mut own);
             work.as_mut().poll(task)
         })
@@ -86,7 +91,7 @@ impl Allowance {
 
     #[inline]
     pub(crate) fn current() -> Option<Allowance> {
-        CURRENT.with_borrow(Clone::clone)
+        CURRENT.with(|current| current.borrow().clone())
     }
 
     /// Charges a result, and returns whether the caller may keep it.

@@ -2,14 +2,16 @@
 
 use std::{any::Any, io};
 
+use serde::Serialize;
+
 use super::turn::Turn;
 use crate::{
     actors::messages::AnyOutput,
     entry::SnapshotView,
     error::WriteError,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, MachineType, RecordChange, Records,
-        StateMachineError,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType, RecordChange,
+        Records, StateMachineError,
     },
     types::{ClusterTime, LogId},
 };
@@ -139,6 +141,22 @@ impl<O> Decoder<'_, '_, O> {
         }
     }
 
+    #[inline(never)]
+    fn keep_if_allowed(&mut self, id: LogId, output: O, encoding: Encoding)
+    where
+        O: Serialize,
+    {
+        match self.turn.take_allowance(id.index).is_none_or(|it| it.admits(encoding, &output)) {
+            true => self.keep_output(id, Some(output)),
+            false => self.keep_error(id, WriteError::Unknown),
+        }
+    }
+
+    #[cold]
+    fn keep_skip(&mut self, id: LogId, is_in_session: bool) {
+        self.keep_error(id, WriteError::skipped(is_in_session));
+    }
+
     #[cold]
     fn keep_error(&mut self, id: LogId, error: WriteError) {
         self.keep_output(id, None);
@@ -147,6 +165,7 @@ impl<O> Decoder<'_, '_, O> {
 }
 
 impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
+    #[inline(always)]
     fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
         let Some((mut at, command)) = self.turn.next_entry()? else { return Ok(None) };
         let Some(command) = command else {
@@ -154,7 +173,7 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
             return Ok(Some((at, None)));
         };
         if at.is_skipped && !S::RECEIVES_SKIPPED_COMMANDS {
-            self.keep_error(at.id, WriteError::skipped(false));
+            self.keep_skip(at.id, false);
             return Ok(Some((at, None)));
         }
         at.encoding = S::ENCODING.of(command);
@@ -168,15 +187,15 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
 
     fn reply(&mut self, output: S::Output) {
         let Some(id) = self.turn.in_progress.take() else { return };
-        match self.turn.take_allowance(id.index).is_none_or(|it| it.admits(S::ENCODING, &output)) {
+        match self.turn.allowances.is_empty() {
             true => self.keep_output(id, Some(output)),
-            false => self.keep_error(id, WriteError::Unknown),
+            false => self.keep_if_allowed(id, output, S::ENCODING),
         }
     }
 
     fn refuse(&mut self, is_in_session: bool) {
         if let Some(id) = self.turn.in_progress.take() {
-            self.keep_error(id, WriteError::skipped(is_in_session));
+            self.keep_skip(id, is_in_session);
         }
     }
 

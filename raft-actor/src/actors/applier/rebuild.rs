@@ -182,7 +182,7 @@ impl Applier {
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         let waiters = self.watchdog.waiters.drain(..).flatten();
         let (applied, later): (VecDeque<_>, VecDeque<_>) = waiters.partition(|it| it.id.index <= last);
-        machine.answer(applied.into_iter());
+        machine.answer([applied].into_iter());
         self.watchdog.waiters.push(later);
         Ok(())
     }

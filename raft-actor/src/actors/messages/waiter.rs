@@ -42,6 +42,7 @@ enum Client {
 
 impl Waiter {
     /// Creates the waiter for a caller of this node's handle.
+    #[inline(always)]
     pub(crate) fn local(reply: Reply, permit: Permit) -> Waiter {
         Waiter { client: Some(Client::Local(reply)), permit, allowance: Allowance::current() }
     }
@@ -68,7 +69,7 @@ impl Waiter {
     }
 
     /// Answers with the output of a command that this node has applied.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn applied(self, id: LogId, output: &mut dyn AnyOutput) {
         // See `answer` for the order.
         drop(self.permit);

@@ -53,7 +53,10 @@ impl Writes {
     /// Takes these writes, and returns their commands for the core.
     pub(crate) fn propose(&mut self, writes: &mut Vec<NewWrite>) -> Vec<Bytes> {
         let commands = writes.iter_mut().map(|write| std::mem::take(&mut write.command)).collect();
-        self.unanswered.append(writes);
+        match self.unanswered.is_empty() {
+            true => std::mem::swap(&mut self.unanswered, writes),
+            false => self.unanswered.append(writes),
+        }
         commands
     }
 
