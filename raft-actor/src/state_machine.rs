@@ -39,10 +39,11 @@ pub(crate) use encoding::{
 };
 pub(crate) use feed::Page;
 pub use feed::{Feed, FeedView, Outbox, OutboxFull};
-pub(crate) use guard::{guarded, reason_of};
+pub(crate) use guard::{discard, guarded, reason_of};
 pub(crate) use machine_type::{CheckSnapshot, MachineType};
 #[doc(hidden)]
 pub use message_pack::command_text;
+pub(crate) use message_pack::fingerprint;
 pub use records::{RecordChange, Records};
 pub(crate) use records::{position_in, position_record};
 pub use serde_machine::SerdeMachine;

@@ -1,6 +1,7 @@
 //! With `skip_panics`, a panic in `apply` fails its command, and the cluster continues.
 
 mod format;
+mod odd_values;
 mod proofs;
 mod site;
 

@@ -159,6 +159,11 @@ impl Raft {
         })
     }
 
+    /// Returns whether this node has failed on an entry, and no decision is about to end that.
+    pub(crate) fn is_halt_overdue(&self) -> bool {
+        self.halt().is_some() && !self.awaits_reports()
+    }
+
     fn is_under_way(&self, decision: &Decision, failure: &ApplyFailure) -> bool {
         decision.failure.entry == failure.entry
             && (decision.verdict == Verdict::Held || decision.at > self.commit_index)

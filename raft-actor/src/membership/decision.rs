@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use crc_fast::{CrcAlgorithm, checksum};
 use serde::{Deserialize, Serialize};
 
 use super::Membership;
 use crate::{
     entry::Entry,
     extensions::{Tagged, tag},
+    state_machine::fingerprint,
     types::{ClusterTime, LogId, LogIndex},
 };
 
@@ -63,11 +63,6 @@ struct Repeats {
 
 impl Tagged for Decision {
     const TAG: u32 = tag::DECISION;
-}
-
-/// Identifies the bytes of a command. Logs contain the result, so it must never change.
-pub(crate) fn fingerprint(command: &[u8]) -> u64 {
-    checksum(CrcAlgorithm::Crc64Nvme, command)
 }
 
 impl Decision {

@@ -23,7 +23,7 @@ use crate::{
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
         Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Records,
-        StateMachineError, encode, guarded, outside_command,
+        StateMachineError, discard, encode, guarded, outside_command,
     },
     types::{ClusterTime, GroupId, LogIndex, ShardId},
 };
@@ -613,7 +613,8 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
             };
             restored.insert(id, generation, content);
         }
-        *self = Shards { impairment: self.impairment.clone(), ..restored };
+        let restored = Shards { impairment: self.impairment.clone(), ..restored };
+        discard(std::mem::replace(self, restored));
         self.report_unreadable();
         Ok(())
     }

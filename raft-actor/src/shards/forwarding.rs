@@ -21,7 +21,7 @@ use crate::{
     node::AnyNode,
     runtime::{Affinity, Permit, timeout},
     sessions::{SessionCommand, SessionOutput},
-    state_machine::{Allowance, Encoding, StateMachineError, cannot_decode},
+    state_machine::{Allowance, Encoding, StateMachineError, cannot_decode, reason_of},
     types::{GroupId, NodeId},
 };
 
@@ -136,7 +136,7 @@ impl Router {
         let request_permit: Permit = self.peers.reserve(group, &body).ok()?;
         let is_query = matches!(decoded, Ok((_, Request::Query(..))));
         let is_write = matches!(decoded, Ok((_, Request::Write(_) | Request::Command { .. })));
-        let allowance = (is_query || is_write).then(|| self.peers.results.share());
+        let allowance = (is_query || is_write).then(|| self.peers.allowance_for(from));
         let outcome: Outcome = match (decoded, &allowance) {
             (Ok((target, request)), Some(allowance)) => {
                 match allowance.scope(self.execute(target, request)).await {
@@ -163,16 +163,15 @@ impl Router {
 
     fn encode_reply(&self, encoding: Encoding, group: GroupId, outcome: Outcome) -> Option<Bytes> {
         let leader: Option<NodeId> = self.routes().leaders.get(&group).copied();
-        let reply = |outcome: Outcome| self.application.encode_reply(encoding, (leader, outcome)).ok();
+        let reply = |outcome: Outcome| self.application.encode_reply(encoding, (leader, outcome));
         let is_write: bool = matches!(outcome, Ok(Reply::Output(_)));
-        match reply(outcome)? {
-            body if body.len() <= REPLY_BYTES_MAX => Some(body),
-            _ if is_write => reply(Ok(Reply::Output(SessionOutput::Refused(SessionError::AnswerGone)))),
-            _ => {
-                let reason = format!("the answer is larger than {REPLY_BYTES_MAX} bytes; ask for less data");
-                reply(Err(WriteError::Rejected { reason }))
-            }
-        }
+        let reason = match reply(outcome) {
+            Ok(body) if body.len() <= REPLY_BYTES_MAX => return Some(body),
+            Ok(_) => format!("the answer is larger than {REPLY_BYTES_MAX} bytes; ask for less data"),
+            Err(error) => format!("cannot encode the answer: {}", reason_of(Ok(error))),
+        };
+        let gone = Ok(Reply::Output(SessionOutput::Refused(SessionError::AnswerGone)));
+        reply(if is_write { gone } else { Err(WriteError::Rejected { reason }) }).ok()
     }
 
     /// Carries out a [`Request::Command`]. It never fails with `Malformed`, which the sender would take for

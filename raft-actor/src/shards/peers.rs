@@ -46,8 +46,7 @@ pub(super) struct Peers {
     request_timeout: Duration,
     /// Limits the memory of requests and replies.
     shares: Arc<Shares>,
-    /// Limits the results for other nodes before they become replies.
-    pub(super) results: Allowance,
+    result_bytes_max: usize,
     state: Mutex<State>,
 }
 
@@ -69,6 +68,8 @@ struct State {
     is_closed: bool,
     /// The share of each group, so that requests for a group without a leader leave room for the others.
     permits: BTreeMap<GroupId, Permits>,
+    /// Each node has its own, so one that does not read its replies costs the others nothing.
+    results: BTreeMap<NodeId, Allowance>,
 }
 
 /// The senders and ids of the latest requests. The ids are random, so the highest one would say nothing.
@@ -99,8 +100,14 @@ impl Peers {
         let largest: u64 = config.command_bytes_max.saturating_add(HEADER_BYTES_MAX);
         let shares: Arc<Shares> =
             Shares::new(config.pending_writes_max, config.pending_write_bytes_max, largest);
-        let results = Allowance::new(config.pending_write_bytes_max.try_into().unwrap_or(usize::MAX));
-        Peers { groups, request_timeout: config.request_timeout, shares, results, state: Mutex::default() }
+        let result_bytes_max = config.pending_write_bytes_max.try_into().unwrap_or(usize::MAX);
+        Peers {
+            groups,
+            request_timeout: config.request_timeout,
+            shares,
+            result_bytes_max,
+            state: Mutex::default(),
+        }
     }
 
     pub(super) fn set_nodes(&self, nodes: Membership) {
@@ -112,6 +119,11 @@ impl Peers {
         let mut state = self.lock();
         let permits: &Permits = state.permits.entry(group).or_insert_with(|| self.shares.add(group));
         permits.try_acquire(body.len() as u64).ok_or(WriteError::Overloaded)
+    }
+
+    /// Returns the allowance for the result of one request from `node`, until the reply is sent.
+    pub(super) fn allowance_for(&self, node: NodeId) -> Allowance {
+        self.lock().results.entry(node).or_insert_with(|| Allowance::new(self.result_bytes_max)).share()
     }
 
     /// Frees the shares of the groups that have left.

@@ -15,7 +15,7 @@ use std::{
 
 use serde::Serialize;
 
-use super::{Encoding, guarded};
+use super::Encoding;
 
 /// Smaller results neither count nor fail.
 const SMALL_BYTES: usize = 16 << 10;
@@ -97,11 +97,7 @@ impl Allowance {
     /// Charges a result, and returns whether the caller may keep it.
     pub(crate) fn admits<T: Serialize>(&self, encoding: Encoding, result: &T) -> bool {
         // A value without a destructor owns no further memory.
-        !mem::needs_drop::<T>() || self.admits_size(&|| encoding.encode(result).map_or(0, |it| it.len()))
-    }
-
-    fn admits_size(&self, measure: &dyn Fn() -> usize) -> bool {
-        self.admits_bytes(guarded(|| Ok(measure())).unwrap_or(0))
+        !mem::needs_drop::<T>() || self.admits_bytes(encoding.encode(result).map_or(0, |it| it.len()))
     }
 
     pub(crate) fn admits_bytes(&self, bytes: usize) -> bool {

@@ -9,7 +9,8 @@ use crc_fast::CrcAlgorithm;
 use serde::Serialize;
 
 pub(crate) use self::executable::executable_id;
-use self::hasher::{hash_of, hash_of_bytes, mix};
+pub(super) use self::hasher::mix;
+use self::hasher::{hash_of, hash_of_bytes};
 use super::StateMachineError;
 use crate::status::DigestValue;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{BatchStateMachine, StateMachineError, message_pack};
+use super::{BatchStateMachine, StateMachineError, guard::panic_as_error, message_pack};
 use crate::{error::WriteError, types::NodeId};
 
 /// How commands, outputs, queries and their answers are encoded in the log and on the network. See
@@ -49,26 +49,26 @@ impl Encoding {
     ///
     /// # Errors
     ///
-    /// The encoding does not support the value.
+    /// The encoding does not support the value, or its `Serialize` fails or panics.
     #[inline]
     pub fn encode(self, value: &impl Serialize) -> Result<Bytes, StateMachineError> {
-        match self {
+        panic_as_error(|| match self {
             Encoding::Postcard => Ok(postcard::to_allocvec(value)?.into()),
             Encoding::MessagePack => Ok(message_pack::encode(value)?.into()),
-        }
+        })
     }
 
     /// Decodes an output or an answer. MessagePack ignores the fields that `T` does not have.
     ///
     /// # Errors
     ///
-    /// The bytes are not a value of this type.
+    /// The bytes are not a value of this type, or its `Deserialize` panics.
     #[inline]
     pub fn decode<T: Serialize + DeserializeOwned>(self, bytes: &[u8]) -> Result<T, StateMachineError> {
-        match self.of(bytes) {
+        panic_as_error(|| match self.of(bytes) {
             Encoding::Postcard => Ok(postcard::from_bytes(bytes)?),
             Encoding::MessagePack => Ok(message_pack::decode(bytes)?),
-        }
+        })
     }
 
     /// Encodes a value in the store of `raft-service`, like the state in a snapshot.

@@ -1,6 +1,7 @@
-//! Turns errors and panics in the application's code into text for the status.
+//! Keeps a panic in the application's code from stopping the node.
 
 use std::{
+    mem,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
 };
@@ -17,6 +18,22 @@ pub(crate) fn guarded<T>(call: impl FnOnce() -> Result<T, StateMachineError>) ->
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(reason_of(Ok(error))),
         Err(panic) => Err(reason_of(Err(panic))),
+    }
+}
+
+/// Runs code of the application. Returns its error unchanged, and its panic as an error.
+#[inline]
+pub(super) fn panic_as_error<T>(
+    call: impl FnOnce() -> Result<T, StateMachineError>,
+) -> Result<T, StateMachineError> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| Err(reason_of(Err(panic)).into()))
+}
+
+/// Drops a value of the application. Nothing depends on that, so the panic hook's report is enough.
+#[inline]
+pub(crate) fn discard<T>(value: T) {
+    if mem::needs_drop::<T>() {
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(value)));
     }
 }
 

@@ -6,7 +6,10 @@ use std::{any::TypeId, io};
 
 use bytes::Bytes;
 
-use super::{BatchStateMachine, Encoding, StateMachineError, build_of, message_pack::snapshot::SMALL_BYTES};
+use super::{
+    BatchStateMachine, Encoding, StateMachineError, build_of, guard::panic_as_error,
+    message_pack::snapshot::SMALL_BYTES,
+};
 use crate::entry::SnapshotMeta;
 
 /// The items of a [`BatchStateMachine`] that need no instance.
@@ -41,8 +44,8 @@ impl MachineType {
                 restores_atomically: S::RESTORES_ATOMICALLY,
                 encoding: S::ENCODING,
                 build: build_of::<S>,
-                check_command: |command| S::decode_command(command).map(drop),
-                since: |command| Ok(S::since(&S::decode_command(command)?)),
+                check_command: |command| panic_as_error(|| S::decode_command(command).map(drop)),
+                since: |command| panic_as_error(|| Ok(S::since(&S::decode_command(command)?))),
                 application_part: S::application_part,
                 #[allow(deprecated, reason = "old releases need these members")]
                 decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),

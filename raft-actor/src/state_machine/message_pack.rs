@@ -6,6 +6,7 @@
 mod decoder;
 mod encoder;
 mod fields;
+mod fingerprint;
 mod items;
 pub(super) mod snapshot;
 mod stream;
@@ -17,6 +18,7 @@ use serde::{
     de::{DeserializeOwned, Error as _, value::Error},
 };
 
+pub(crate) use self::fingerprint::fingerprint;
 pub use self::text::command_text;
 use self::{decoder::Decoder, encoder::Encoder, items::Ignorable};
 

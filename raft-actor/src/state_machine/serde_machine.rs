@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Read},
+    mem,
     ops::Deref,
 };
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Digest, Encoding, FeedView, Position, Queries, StateMachine, StateMachineError,
+    Digest, Encoding, FeedView, Position, Queries, StateMachine, StateMachineError, discard,
     message_pack::{self, STATE_MARK, snapshot},
     needs_restore,
 };
@@ -160,14 +161,14 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
 
     fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         if let Some(bytes) = read_snapshot(reader, &mut |reader| self.state.restore(reader))? {
-            self.state = message_pack::decode_state(&bytes)?;
+            discard(mem::replace(&mut self.state, message_pack::decode_state(&bytes)?));
         }
         Ok(())
     }
 
     fn restore_in_one_pass(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         read_mark(reader, &mut |_| Err(needs_restore()))?;
-        self.state = snapshot::restore(reader)?;
+        discard(mem::replace(&mut self.state, snapshot::restore(reader)?));
         Ok(())
     }
 
@@ -206,7 +207,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
 
     fn restore_first_layout(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         if let Some(bytes) = read_snapshot(reader, &mut |reader| self.state.restore_first_layout(reader))? {
-            self.state = message_pack::decode_state(&bytes)?;
+            discard(mem::replace(&mut self.state, message_pack::decode_state(&bytes)?));
         }
         Ok(())
     }

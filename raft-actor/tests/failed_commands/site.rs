@@ -11,7 +11,7 @@ use std::{
 };
 
 use raft_actor::{
-    ClusterTime, Config, Consistency, Encoding, Node, NodeId, Position, ReadError, Sessions, SnapshotView,
+    ClusterTime, Config, Consistency, Digest, Node, NodeId, Position, ReadError, Sessions, SnapshotView,
     StateMachine, StateMachineError, Status, WriteError,
     message::{Envelope, Message},
     runtime::sleep,
@@ -98,7 +98,7 @@ impl StateMachine for Fragile {
     fn snapshot(&self) -> Option<SnapshotView> {
         let state = self.state;
         // This counts towards `large_state_bytes`.
-        let _ = Encoding::MessagePack.encode(&state);
+        Digest::of(&state);
         Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &state)?)))
     }
 

@@ -11,7 +11,7 @@ use raft_actor::{
     membership::{ChangeError, MembershipChange},
 };
 use raft_service::{Position, Queries, Service, Sharded, ShardedService, StateMachine};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::Mutex;
 
 use crate::support::{connect, eventually, head, settings};
@@ -19,8 +19,14 @@ use crate::support::{connect, eventually, head, settings};
 static ALIVE: AtomicUsize = AtomicUsize::new(0);
 static MOST_ALIVE: AtomicUsize = AtomicUsize::new(0);
 
-#[derive(Serialize)]
 struct Blob(String);
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        assert!(!self.0.is_empty(), "an empty blob has no encoding");
+        self.0.serialize(serializer)
+    }
+}
 
 impl Blob {
     fn new(bytes: usize) -> Blob {
@@ -138,7 +144,9 @@ async fn the_results_of_shards_on_another_node_count_on_both_nodes() {
     let succeeds = |route, size| send(&address, route, &[size]).contains(r#""result":"xxx"#).then_some(());
     // The owner ignores a request until it has noticed the new member.
     while !matches!(tokio::time::timeout(Duration::from_secs(1), router.write(3)).await, Ok(Ok(_))) {}
-    for route in ["write", "query"] {
+    for (route, error) in [("write", "answer_gone"), ("query", "an empty blob has no encoding")] {
+        let response = send(&address, route, &[0]);
+        assert!(response.contains(error), "{response}");
         let response = send(&address, route, &[vec![2 << 20; 60], vec![3]].concat());
         let small = response.lines().find(|line| line.contains(r#""index":60"#)).unwrap();
         assert!(small.contains(r#""result":"xxx""#), "{route}: {small}");

@@ -142,6 +142,9 @@ impl Output {
     }
 }
 
+/// A panic can quote a whole value, so a few requests could otherwise fill the disk with its log.
+pub(crate) const PANIC_CHARS_MAX: usize = 10_000;
+
 /// The default hook writes to standard error itself. With a full pipe, a thread that panics would hang
 /// instead of unwinding, so its node would neither work nor stop.
 fn replace_default_panic_hook() {
@@ -162,7 +165,7 @@ fn replace_default_panic_hook() {
 
 fn log_panic(panic: &PanicHookInfo<'_>) {
     // The message can quote a user's text, which must not become a line of its own.
-    let message = printable(panic.payload_as_str().unwrap_or("no message"));
+    let message = printable(&format!("{:.PANIC_CHARS_MAX$}", panic.payload_as_str().unwrap_or("no message")));
     let place = panic.location().map(|place| format!(" at {place}")).unwrap_or_default();
     let thread = thread::current();
     let mut text = format!("thread '{}' panicked{place}: {message}\n", thread.name().unwrap_or("<unnamed>"));

@@ -11,7 +11,7 @@ use crate::{
     error::WriteError,
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType, RecordChange,
-        Records, StateMachineError,
+        Records, StateMachineError, discard,
     },
     types::{ClusterTime, LogId},
 };
@@ -76,7 +76,7 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
     }
 
     fn clear_outputs(&mut self) {
-        self.outputs.clear();
+        self.outputs.drain(..).for_each(discard);
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
@@ -136,9 +136,7 @@ struct Decoder<'a, 'b, O> {
 
 impl<O> Decoder<'_, '_, O> {
     fn keep_output(&mut self, id: LogId, output: Option<O>) {
-        if self.turn.is_awaited {
-            self.outputs.push((id, output));
-        }
+        if self.turn.is_awaited { self.outputs.push((id, output)) } else { discard(output) }
     }
 
     #[inline(never)]
@@ -146,10 +144,11 @@ impl<O> Decoder<'_, '_, O> {
     where
         O: Serialize,
     {
-        match self.turn.take_allowance(id.index).is_none_or(|it| it.admits(encoding, &output)) {
-            true => self.keep_output(id, Some(output)),
-            false => self.keep_error(id, WriteError::Unknown),
+        if self.turn.take_allowance(id.index).is_none_or(|it| it.admits(encoding, &output)) {
+            return self.keep_output(id, Some(output));
         }
+        discard(output);
+        self.keep_error(id, WriteError::Unknown);
     }
 
     #[cold]

@@ -20,6 +20,7 @@ pub(super) struct Skips {
     /// Only an entry from this index on, or before this time, can be skipped.
     next: LogIndex,
     end_of_repeats: ClusterTime,
+    pub(super) last_skipped: LogIndex,
 }
 
 impl Skips {
@@ -31,6 +32,7 @@ impl Skips {
             in_force: None,
             next: LogIndex(u64::MAX),
             end_of_repeats: ClusterTime(0),
+            last_skipped: LogIndex(0),
         };
         skips.follow(members.decision());
         skips
@@ -73,6 +75,7 @@ impl Skips {
             if decision.is_some() {
                 self.follow(decision);
                 *members = self.merge(members);
+                self.last_skipped = entry.id.index;
                 return true;
             }
         }

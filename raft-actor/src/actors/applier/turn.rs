@@ -9,11 +9,10 @@ use crate::{
     compat::state_machine::Layout,
     entry::{Entries, Entry, Payload, SnapshotMeta},
     error::{WriteError, one_line},
-    membership::{
-        Membership,
-        decision::{ApplyFailure, fingerprint},
+    membership::{Membership, decision::ApplyFailure},
+    state_machine::{
+        Allowance, MachineType, Position, RecordChange, StateMachineError, fingerprint, position_record,
     },
-    state_machine::{Allowance, MachineType, Position, RecordChange, StateMachineError, position_record},
     types::{ClusterTime, LogId, LogIndex},
 };
 
@@ -153,6 +152,8 @@ impl<'a> Turn<'a> {
     ) -> Option<ApplyFailure> {
         let command = match &entry.payload {
             _ if self.is_unreadable || self.membership.1.is_first_layout() => return None,
+            // A second skip would change nothing.
+            _ if entry.id.index == self.skips.last_skipped => None,
             Payload::Command(command) if self.in_progress.is_some() && !is_outside => {
                 (machine_type.application_part)(command).map(fingerprint)
             }

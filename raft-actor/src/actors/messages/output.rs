@@ -17,7 +17,7 @@ use tracing::Span;
 
 use crate::{
     error::WriteError,
-    state_machine::{Encoding, StateMachineError},
+    state_machine::{Encoding, StateMachineError, discard},
     types::LogId,
 };
 
@@ -78,7 +78,6 @@ impl Reply {
         if let Some(slot) = &self.0 {
             slot.answer(result);
         }
-        // This comes last, so that the caller also gets an answer if decoding panics.
         self.0 = None;
     }
 }
@@ -153,6 +152,15 @@ struct Slot<O> {
 enum State<O> {
     Waiting(Option<Waker>),
     Answered(WriteResult<O>),
+}
+
+/// If the caller has left, the applier drops the output.
+impl<O> Drop for Slot<O> {
+    fn drop(&mut self) {
+        if mem::needs_drop::<O>() {
+            discard(mem::replace(&mut *self.lock(), State::Waiting(None)));
+        }
+    }
 }
 
 impl<O> Slot<O> {
@@ -244,8 +252,6 @@ pub(super) fn lost_output(verb: &str, error: &StateMachineError) -> WriteError {
 
 #[cfg(test)]
 mod tests {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-
     use futures_util::{FutureExt, future::join};
 
     use super::*;
@@ -268,7 +274,7 @@ mod tests {
         }
 
         let (reply, pending) = Reply::new::<Panics>(Encoding::Postcard);
-        assert!(catch_unwind(AssertUnwindSafe(|| reply.answer(Ok((LogId::ZERO, Bytes::new()))))).is_err());
+        reply.answer(Ok((LogId::ZERO, Bytes::new())));
         let result = pending.result();
         let _: &dyn Sync = &result;
         assert_eq!(result.now_or_never().unwrap().err(), Some(WriteError::Unknown));

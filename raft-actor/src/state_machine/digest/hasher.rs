@@ -18,7 +18,7 @@ pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
 
 /// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.
 #[inline]
-pub(super) fn mix(hash: u64, word: u64) -> u64 {
+pub(in crate::state_machine) fn mix(hash: u64, word: u64) -> u64 {
     let mixed: u64 = hash.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ word;
     let mixed: u64 = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed: u64 = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -164,7 +164,7 @@ impl Turns {
         }
         let is_urgent = raft.is_snapshot_urgent() && self.waiting.iter().any(Job::is_snapshot);
         // A node that waits at a failed command has no writes to delay.
-        if is_urgent || raft.halt().is_some() || now.since(self.waiting_since) >= WAIT_MAX {
+        if is_urgent || raft.is_halt_overdue() || now.since(self.waiting_since) >= WAIT_MAX {
             return true;
         }
         if raft.role() == Role::Leader {
@@ -258,7 +258,7 @@ impl Turns {
         }
         match message {
             Housekeeping::Request => {
-                let is_next = raft.halt().is_some() || (self.is_free(raft, now) && !self.is_due(raft, now));
+                let is_next = raft.is_halt_overdue() || (self.is_free(raft, now) && !self.is_due(raft, now));
                 if !is_next && !self.busy.contains_key(&from) {
                     return Some(Housekeeping::Wait);
                 }
