@@ -39,6 +39,7 @@ mod promises;
 mod promotions;
 mod read_cost;
 mod reads;
+mod replaced_peers;
 mod replay;
 mod restarts;
 mod restored_ids;

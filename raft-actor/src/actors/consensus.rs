@@ -28,7 +28,7 @@ use self::{
     apply_failures::LastFailure, clients::Clients, housekeeping::Turns, peers::Peers, reports::Reports,
     restart::Restart, shutdown::Shutdown, snapshot_limits::SnapshotShare, unusable::UnusableData,
 };
-use super::messages::{ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
+use super::messages::{ConnectionChange, ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
 use crate::{
     config::Config,
     core::{Effects, Input, LogReader, Raft},
@@ -233,9 +233,8 @@ impl Consensus {
             ToConsensus::Applied { index } => self.collect_applied(index, now),
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => peers.connection_refused(peer, raft, inputs, now),
-            ToConsensus::PeerConnected { peer, address, disk } => {
-                self.peer_connected(peer, address, disk, now)
-            }
+            ToConsensus::Connection { peer, replicator, .. } if peers.has_successor(peer, replicator) => {}
+            ToConsensus::Connection { peer, change, .. } => self.connection_changed(peer, change, now),
             ToConsensus::WritesNotForwarded { id } => clients.forwarding.writes_not_sent(id),
             ToConsensus::SnapshotRejected { snapshot, reason } => self.snapshot_rejected(&snapshot, &reason),
             ToConsensus::LogFull(error) => {
@@ -254,10 +253,16 @@ impl Consensus {
         }
     }
 
-    fn peer_connected(&mut self, peer: NodeId, address: String, disk: Option<u64>, now: Time) {
-        self.peers.connection_opened(peer, address, disk, &self.raft);
-        self.reports.events.publish(now, EventKind::PeerConnected { peer });
-        self.clients.peer_connected(peer);
+    fn connection_changed(&mut self, peer: NodeId, change: ConnectionChange, now: Time) {
+        match change {
+            ConnectionChange::Opened { address, disk } => {
+                self.peers.connection_opened(peer, address, disk, &self.raft);
+                self.reports.events.publish(now, EventKind::PeerConnected { peer });
+                self.clients.peer_connected(peer);
+            }
+            ConnectionChange::Broken => self.collect_input(Input::PeerDisconnected { peer }, now),
+            ConnectionChange::Refused => self.inputs.push(Input::PeerExited { peer }),
+        }
     }
 
     fn probe_failed(&mut self, peer: NodeId, address: &str, now: Time) {

@@ -109,11 +109,11 @@ pub(crate) enum ToConsensus {
     },
     /// Something else that the core has to know. Boxed because inputs are large.
     Input(Box<Input>),
-    PeerConnected {
+    /// `replicator` is the number of the sender. A stopped one can still report after its successor.
+    Connection {
         peer: NodeId,
-        address: String,
-        /// The incarnation that the peer has reported for this group.
-        disk: Option<u64>,
+        replicator: u64,
+        change: ConnectionChange,
     },
     /// The peer does not accept a connection at the address of a `ToReplicator::Probe`.
     ProbeFailed {
@@ -311,7 +311,18 @@ pub(crate) enum ToSnapshotter {
     Stop,
 }
 
-/// A replicator keeps the connection to one peer. It reports `Input::PeerDisconnected` and `PeerExited`.
+pub(crate) enum ConnectionChange {
+    Opened {
+        address: String,
+        /// The incarnation that the peer has reported for this group.
+        disk: Option<u64>,
+    },
+    Broken,
+    /// Nothing listens at the peer's address.
+    Refused,
+}
+
+/// A replicator keeps the connection to one peer, and reports each [`ConnectionChange`].
 pub(crate) enum ToReplicator {
     Send(Message),
     /// The peer has another address now.

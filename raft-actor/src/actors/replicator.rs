@@ -10,10 +10,9 @@ use std::{
 
 use super::{
     expected_disk::ExpectedDisk,
-    messages::{ToConsensus, ToReplicator},
+    messages::{ConnectionChange, ToConsensus, ToReplicator},
 };
 use crate::{
-    core::Input,
     message::{Envelope, IdentityMismatch, Message},
     runtime::{
         Affinity, Backoff, Runtime as _,
@@ -44,6 +43,8 @@ pub(crate) struct Route {
     pub(crate) to: NodeId,
     pub(crate) address: String,
     pub(crate) identity: SenderIdentity,
+    /// Tells the replicators of a node apart.
+    pub(crate) number: u64,
 }
 
 pub(crate) struct Replicator {
@@ -127,20 +128,20 @@ impl Replicator {
                 self.connection = Connection::Open { link, since: context.now(), closed_by_peer: None };
                 self.backoff.reset();
                 self.failure_logged = false;
-                self.consensus.send(ToConsensus::PeerConnected { peer: *to, address: address.clone(), disk });
+                self.report(ConnectionChange::Opened { address: self.route.address.clone(), disk });
             }
             Err(error) => {
                 // The peer may well be running if nothing listens at one of its less likely addresses.
                 let is_likely: bool = self.candidates.first().is_none_or(|first| first == address);
-                if is_likely && matches!(error, TransportError::NotListening { .. }) {
-                    self.consensus.send(Input::PeerExited { peer: *to }.into());
-                }
                 if error.is_not_a_member(*from) {
                     self.consensus.send(ToConsensus::NotAMember { peer: *to });
                 }
                 let mut later = self.candidates.iter().skip_while(|candidate| *candidate != address);
                 if let Some(next) = later.nth(1).or(self.candidates.first()) {
                     address.clone_from(next);
+                }
+                if is_likely && matches!(error, TransportError::NotListening { .. }) {
+                    self.report(ConnectionChange::Refused);
                 }
                 self.failed(&error, context);
             }
@@ -210,7 +211,12 @@ impl Replicator {
         if self.logs && !std::mem::replace(&mut self.failure_logged, true) {
             tracing::warn!(node = %from, peer = %to, %error, "connection failed; retrying until it works");
         }
-        self.consensus.send(Input::PeerDisconnected { peer: to }.into());
+        self.report(ConnectionChange::Broken);
+    }
+
+    fn report(&self, change: ConnectionChange) {
+        let Route { to: peer, number: replicator, .. } = self.route;
+        self.consensus.send(ToConsensus::Connection { peer, replicator, change });
     }
 
     /// Drops the unsent messages. The forwarded writes among them have certainly not been executed, so they

@@ -453,8 +453,8 @@ impl ActorStarter {
         transport: Arc<dyn Transport>,
         is_alone: bool,
     ) -> StartReplicator {
-        Box::new(move |to, address, identity| {
-            let route = Route { group: self.group, from, to, address, identity };
+        Box::new(move |to, address, identity, number| {
+            let route = Route { group: self.group, from, to, address, identity, number };
             let replicator = Replicator::new(route, transport.clone(), self.consensus.clone(), is_alone);
             self.start("replicator", Addr::new(TO_REPLICATOR_MAX), replicator)
         })

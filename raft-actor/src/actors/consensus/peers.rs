@@ -32,11 +32,14 @@ use crate::{
     types::{NodeId, SenderIdentity, Time},
 };
 
-/// Starts a replicator for a peer at an address.
-pub(crate) type StartReplicator = Box<dyn Fn(NodeId, String, SenderIdentity) -> Addr<ToReplicator> + Send>;
+/// Starts a replicator for a peer at an address, with a number.
+pub(crate) type StartReplicator =
+    Box<dyn Fn(NodeId, String, SenderIdentity, u64) -> Addr<ToReplicator> + Send>;
 
 pub(crate) struct Peers {
     start_replicator: StartReplicator,
+    /// The number of replicators that this node has started.
+    started: u64,
     /// The identity that this node sends to its peers.
     identity: SenderIdentity,
     connected: BTreeMap<NodeId, Peer>,
@@ -54,6 +57,7 @@ struct Peer {
     candidates: Vec<String>,
     expected: Arc<ExpectedDisk>,
     replicator: Addr<ToReplicator>,
+    number: u64,
     is_reachable: bool,
 }
 
@@ -70,6 +74,7 @@ impl Peers {
         expected.lock().own_disk = raft.identity().incarnation;
         let mut peers = Peers {
             start_replicator,
+            started: 0,
             identity: raft.identity(),
             connected: BTreeMap::new(),
             addresses: Addresses::new(configured, process.filter(|_| config.self_repair)),
@@ -170,6 +175,11 @@ impl Peers {
         peer.is_some_and(|peer| std::mem::replace(&mut peer.is_reachable, is_reachable) != is_reachable)
     }
 
+    /// Returns whether a newer replicator than this one connects to `node`.
+    pub(crate) fn has_successor(&self, node: NodeId, replicator: u64) -> bool {
+        self.connected.get(&node).is_some_and(|peer| peer.number != replicator)
+    }
+
     /// Returns the peers without a working connection.
     pub(crate) fn unreachable(&self) -> BTreeSet<NodeId> {
         self.connected.iter().filter(|(_, peer)| !peer.is_reachable).map(|(node, _)| *node).collect()
@@ -179,9 +189,12 @@ impl Peers {
     pub(crate) fn replicator(&mut self, node: NodeId) -> Option<&Addr<ToReplicator>> {
         if !self.connected.contains_key(&node) {
             let address: String = self.addresses.candidates(node).into_iter().next()?;
-            let replicator = (self.start_replicator)(node, address, self.identity);
+            self.started += 1;
+            let number = self.started;
+            let replicator = (self.start_replicator)(node, address, self.identity, number);
             let (candidates, expected) = Default::default();
-            self.connected.insert(node, Peer { candidates, expected, replicator, is_reachable: true });
+            self.connected
+                .insert(node, Peer { candidates, expected, replicator, number, is_reachable: true });
             self.update_replicator(node);
         }
         self.connected.get(&node).map(|peer| &peer.replicator)
