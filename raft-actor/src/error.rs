@@ -428,7 +428,10 @@ pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }
 
-/// Replaces control characters, so that a user's text in an error can't forge a line of the log.
+/// Replaces control characters, line separators and changes of the writing direction, so that a user's text
+/// in an error can't forge a line of the log.
 pub(crate) fn one_line(text: &str) -> String {
-    text.replace(char::is_control, " ")
+    let is_special =
+        |it: char| it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.replace(is_special, " ")
 }

@@ -257,7 +257,7 @@ fn an_alarm_names_the_index_and_the_panic_for_ten_minutes() {
         site.cluster.sleep(1).await;
         let now = health(0).await;
         let (alarm, nodes) = now.alarms.first_key_value().unwrap();
-        assert!(alarm.message.contains(&format!("at index {index} (panicked: poison 1)")), "{alarm:?}");
+        assert!(alarm.message.contains(&format!("at index {index} (panicked: poison  1)")), "{alarm:?}");
         assert_eq!((now.is_working(), &*alarm.name, nodes.len()), (true, "apply_failed", 3));
         site.cluster.sleep(600).await;
         assert!(health(0).await.is_healthy());

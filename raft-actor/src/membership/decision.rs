@@ -11,7 +11,6 @@ use super::Membership;
 use crate::{
     entry::Entry,
     extensions::{Tagged, tag},
-    state_machine::fingerprint,
     types::{ClusterTime, LogId, LogIndex},
 };
 
@@ -28,7 +27,7 @@ const REPEATS_MAX: usize = 16;
 pub struct ApplyFailure {
     pub(crate) entry: LogId,
     pub(crate) time: ClusterTime,
-    /// The [`fingerprint`] of the application's command. `None` if the cause is not that command, so a skip
+    /// The fingerprint of the application's command. `None` if the cause is not that command, so a skip
     /// would not help.
     pub(crate) command: Option<u64>,
     /// One short line.
@@ -94,9 +93,8 @@ impl Decision {
         self.repeats.iter().map(|it| it.skipped.1.after(REPEAT_WINDOW)).max().unwrap_or_default()
     }
 
-    /// Returns whether an entry with the application's `command` repeats a skipped one.
-    pub(crate) fn covers(&self, entry: &Entry, command: &[u8]) -> bool {
-        let command = fingerprint(command);
+    /// Returns whether an entry whose command has this fingerprint repeats a skipped one.
+    pub(crate) fn covers(&self, entry: &Entry, command: u64) -> bool {
         let follows = |(index, time): (LogIndex, ClusterTime)| {
             entry.id.index >= index && entry.time < time.after(REPEAT_WINDOW)
         };

@@ -130,6 +130,10 @@ impl Export {
     }
 
     /// Reads the snapshot back after writing it, because the move deletes the state that it was taken from.
+    fn failed(reason: String) -> Arc<Export> {
+        Export::new(Box::new(|_| Err(io::Error::other(reason))))
+    }
+
     fn of<S: Sharded>(shard: &mut Shard<S>, now: ClusterTime) -> Result<Arc<Export>, StateMachineError> {
         let view: SnapshotView = shard.snapshot_at(now)?;
         Ok(Export::new(Box::new(move |writer| {
@@ -369,11 +373,14 @@ impl<S: Sharded> Shards<S> {
             }
             (Step::Freeze { to, .. }, Some(Content::Serving(shard))) => {
                 shard.advance(at.time);
-                Content::Frozen { to, export: Export::of(shard, at.time)? }
+                // The step must have the same result in every build, so a failure can't refuse it.
+                Content::Frozen {
+                    to,
+                    export: guarded(|| Export::of(shard, at.time)).unwrap_or_else(Export::failed),
+                }
             }
             (Step::Freeze { to, .. }, Some(Content::Unreadable(reason))) => {
-                let error: io::Error = io::Error::other(reason.clone());
-                Content::Frozen { to, export: Export::new(Box::new(|_| Err(error))) }
+                Content::Frozen { to, export: Export::failed(reason.clone()) }
             }
             (Step::Install { is_first: true, part }, _) if is_new => Content::Receiving(vec![part]),
             (Step::Install { part, .. }, Some(Content::Receiving(parts))) => {
@@ -415,7 +422,7 @@ impl<S: Sharded> Shards<S> {
             Content::Frozen { .. } => self.unreadable.contains_key(&id),
             _ => self.unreadable.remove(&id).is_some(),
         };
-        self.slots.insert(id, Slot { generation, content });
+        discard(self.slots.insert(id, Slot { generation, content }));
         if has_changed {
             self.report_unreadable();
         }
@@ -468,7 +475,12 @@ impl<S: Sharded> Slot<S> {
             Content::Unreadable(reason) => return Err(reason.clone().into()),
             Content::Frozen { export, .. } => {
                 let export = export.clone();
-                Box::new(move |writer| writer.write_all(&export.bytes().map_err(io::Error::other)?.0))
+                let explain = |cause: String| {
+                    io::Error::other(format!(
+                        "a frozen shard is unavailable until a build can export it: {cause}"
+                    ))
+                };
+                Box::new(move |writer| writer.write_all(&export.bytes().map_err(explain)?.0))
             }
             Content::Deleted { .. } => Box::new(|_| Ok(())),
         })

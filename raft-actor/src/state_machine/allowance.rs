@@ -22,7 +22,8 @@ const SMALL_BYTES: usize = 16 << 10;
 
 thread_local! {
     /// It is empty between polls. Without a destructor, each write reads it in a few instructions.
-    static CURRENT: ManuallyDrop<RefCell<Option<Allowance>>> = const { ManuallyDrop::new(RefCell::new(None)) };
+    static CURRENT: ManuallyDrop<RefCell<Option<Allowance>>> =
+        const { ManuallyDrop::new(RefCell::new(None)) };
 }
 
 fn swap_current(other: &mut Option<Allowance>) {

@@ -73,7 +73,7 @@ impl StateMachine for Fragile {
                 self.state.sum += 1000;
                 if self.is_fragile.load(Relaxed) {
                     self.counts.panics.fetch_add(1, Relaxed);
-                    panic!("poison\n{number}");
+                    panic!("poison\n\u{202e}{number}");
                 }
                 self.counts.poison_applied.fetch_add(1, Relaxed);
             }

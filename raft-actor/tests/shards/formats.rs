@@ -1,6 +1,7 @@
 //! A shard that some replicas can't restore never stops them.
 
 use std::{
+    cell::Cell,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -384,6 +385,49 @@ fn a_shard_that_an_earlier_build_has_frozen_does_not_fail_snapshots() {
         restart::<SerdeMachine<State<WithHistory>>>(&cluster, &[3]).await;
         cluster.groups(3).nodes()[&GroupId(3)].snapshot().await.unwrap();
     });
+}
+
+thread_local! {
+    /// How many more times a [`Brittle`] state can be encoded.
+    static ENCODINGS_LEFT: Cell<u32> = const { Cell::new(u32::MAX) };
+}
+
+#[derive(Default, Deserialize)]
+struct Brittle(u64);
+
+impl Serialize for Brittle {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        ENCODINGS_LEFT.set(ENCODINGS_LEFT.get().checked_sub(1).expect("the state is broken"));
+        self.0.serialize(serializer)
+    }
+}
+
+impl Tally for Brittle {
+    fn increment(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[test]
+fn a_panic_in_the_snapshot_of_a_freezing_shard_does_not_stop_its_group() {
+    let was_frozen = Cell::new(false);
+    // With one of these counts, only the trial succeeds, as if a write broke the state after it.
+    for encodings in 1..=3 {
+        simulate(1, async |simulator| {
+            let cluster = Cluster::new(&simulator);
+            let node = start::<SerdeMachine<State<Brittle>>>(&cluster, &[3]).await;
+            add_group(&cluster, &node, join(4, &[1]), 3).await;
+            ENCODINGS_LEFT.set(encodings);
+            move_to(&cluster, &node, 4).await;
+            ENCODINGS_LEFT.set(u32::MAX);
+            if let Err(error) = cluster.groups(3).nodes()[&GroupId(3)].snapshot().await {
+                assert!(error.to_string().contains("a frozen shard is unavailable"), "{error}");
+                was_frozen.set(true);
+            }
+        });
+    }
+    assert!(was_frozen.get());
 }
 
 /// Another build with the same format.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{
     entry::Entry,
     membership::{Membership, decision::Decision},
-    state_machine::MachineType,
+    state_machine::{MachineType, fingerprint},
     types::{ClusterTime, LogIndex},
 };
 
@@ -80,6 +80,6 @@ impl Skips {
             }
         }
         let both = self.in_force.as_ref().zip((self.application_part)(command));
-        both.is_some_and(|(decision, command)| decision.covers(entry, command))
+        both.is_some_and(|(decision, command)| decision.covers(entry, fingerprint(command)))
     }
 }
