@@ -129,11 +129,11 @@ impl Export {
         Arc::new(Export { view: Mutex::new(Some(view)), written: OnceLock::new() })
     }
 
-    /// Reads the snapshot back after writing it, because the move deletes the state that it was taken from.
     fn failed(reason: String) -> Arc<Export> {
         Export::new(Box::new(|_| Err(io::Error::other(reason))))
     }
 
+    /// Reads the snapshot back after writing it, because the move deletes the state that it was taken from.
     fn of<S: Sharded>(shard: &mut Shard<S>, now: ClusterTime) -> Result<Arc<Export>, StateMachineError> {
         let view: SnapshotView = shard.snapshot_at(now)?;
         Ok(Export::new(Box::new(move |writer| {
@@ -465,7 +465,7 @@ impl<S: Sharded> Slot<S> {
         }
     }
 
-    fn snapshot(&mut self) -> Result<SnapshotView, StateMachineError> {
+    fn snapshot(&mut self, id: ShardId) -> Result<SnapshotView, StateMachineError> {
         Ok(match &mut self.content {
             Content::Receiving(parts) => {
                 let parts = parts.clone();
@@ -475,9 +475,10 @@ impl<S: Sharded> Slot<S> {
             Content::Unreadable(reason) => return Err(reason.clone().into()),
             Content::Frozen { export, .. } => {
                 let export = export.clone();
-                let explain = |cause: String| {
+                let explain = move |cause: String| {
                     io::Error::other(format!(
-                        "a frozen shard is unavailable until a build can export it: {cause}"
+                        "this node cannot export the frozen shard {id}, which serves no reads or writes \
+                         until one replica runs a build that can: {cause}"
                     ))
                 };
                 Box::new(move |writer| writer.write_all(&export.bytes().map_err(explain)?.0))
@@ -589,7 +590,8 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
             _ => None,
         });
         let head = Head { stages: self.stages(), idle_entries: idle_entries.collect() }.encode()?;
-        let views = self.slots.values_mut().map(Slot::snapshot).collect::<Result<Vec<_>, _>>()?;
+        let views =
+            self.slots.iter_mut().map(|(id, slot)| slot.snapshot(*id)).collect::<Result<Vec<_>, _>>()?;
         Ok(Some(Box::new(move |writer| {
             write_section(writer, &head)?;
             views.into_iter().try_for_each(|view| write_section(writer, &to_bytes(view)?))

@@ -422,7 +422,7 @@ fn a_panic_in_the_snapshot_of_a_freezing_shard_does_not_stop_its_group() {
             move_to(&cluster, &node, 4).await;
             ENCODINGS_LEFT.set(u32::MAX);
             if let Err(error) = cluster.groups(3).nodes()[&GroupId(3)].snapshot().await {
-                assert!(error.to_string().contains("a frozen shard is unavailable"), "{error}");
+                assert!(error.to_string().contains("cannot export the frozen shard 0"), "{error}");
                 was_frozen.set(true);
             }
         });
