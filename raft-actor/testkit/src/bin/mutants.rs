@@ -157,8 +157,9 @@ impl Sources {
 
     /// Runs a command in the copy, and waits for it.
     fn run(&self, command: &str) -> io::Result<Output> {
-        // Build only the tests in `tests` folders, not the unit tests, examples and documentation.
-        let command = command.replacen("cargo test", &format!("cargo test --test=* {UNOPTIMIZED}"), 1);
+        // Build no examples or documentation, and unit tests only if the command names them.
+        let targets = if command.contains(" --lib ") { "" } else { "--test=*" };
+        let command = command.replacen("cargo test", &format!("cargo test {targets} {UNOPTIMIZED}"), 1);
         let mut words = command.split_whitespace();
         Command::new(words.next().unwrap_or_default())
             .args(words)
