@@ -34,7 +34,7 @@ fn swap_current(other: &mut Option<Allowance>) {
 #[derive(Clone, Debug)]
 pub struct Allowance(Arc<Share>);
 
-/// The part of a limit that one request uses. It returns when the request ends.
+/// The part of a limit that one request uses. Dropping it frees those bytes.
 #[derive(Debug)]
 struct Share {
     /// All shares of the limit have the same counter.
@@ -85,7 +85,7 @@ impl Allowance {
         .await
     }
 
-    /// Returns whether a result has not fit.
+    /// Returns whether this allowance has refused a result.
     pub fn has_refused(&self) -> bool {
         self.0.has_refused.load(Ordering::Relaxed)
     }

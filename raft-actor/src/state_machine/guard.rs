@@ -29,7 +29,7 @@ pub(super) fn panic_as_error<T>(
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| Err(reason_of(Err(panic)).into()))
 }
 
-/// Drops a value of the application. Nothing depends on that, so the panic hook's report is enough.
+/// Drops a value of the application, and ignores a panic in its `Drop`. The panic hook still logs it.
 #[inline]
 pub(crate) fn discard<T>(value: T) {
     if mem::needs_drop::<T>() {

@@ -32,7 +32,7 @@ use crate::{
     types::{NodeId, SenderIdentity, Time},
 };
 
-/// Starts a replicator for a peer at an address, with a number.
+/// Starts a replicator for a peer at an address. The last argument is the number in its reports.
 pub(crate) type StartReplicator =
     Box<dyn Fn(NodeId, String, SenderIdentity, u64) -> Addr<ToReplicator> + Send>;
 

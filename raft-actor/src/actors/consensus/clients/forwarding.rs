@@ -62,7 +62,8 @@ pub(crate) enum ChangeClient {
     Remote {
         id: u64,
         reply_to: Addr<ToReplicator>,
-        /// This node, unless the other one is known to decode [`ChangeError::FailedCommand`].
+        /// The leader to name instead of [`ChangeError::FailedCommand`], if the other node may be too old to
+        /// decode that error.
         redirect: Option<NodeId>,
     },
 }
