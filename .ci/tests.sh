@@ -92,13 +92,14 @@ step_counts() {
 run_seeds() {
     # A release build would compile for longer, and lack the debug assertions.
     local target=$CARGO_TARGET_DIR/seeds
-    CARGO_PROFILE_DEV_OPT_LEVEL=1 cargo build --locked --target-dir "$target" -p raft-storage-file \
+    CARGO_PROFILE_DEV_OPT_LEVEL=1 cargo build --locked --target-dir "$target" -p raft-service \
         --example mixed
     printf '%s\n' "${@:2}" | xargs -n 1 -P 2 "$target/debug/examples/mixed" --seeds "$1" --first
 }
 
 step_seeds() { run_seeds 1500 0 1500; }
 step_panic_seeds() { run_seeds 1000 1000000 1001000; }
+step_store_seeds() { run_seeds 500 2000000 2000500; }
 
 step_torture() {
     need_program ip iproute2

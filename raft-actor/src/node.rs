@@ -50,6 +50,7 @@ use crate::{
 mod admission;
 mod any;
 mod builder;
+mod database;
 mod feed;
 #[doc(hidden)]
 pub mod joining;

@@ -210,6 +210,7 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::TakeSnapshot => "is asked for a snapshot".to_owned(),
         Input::SnapshotTaken { snapshot } => format!("has taken {}", show_snapshot(snapshot)),
         Input::ApplyFailed { failure } => format!("fails to apply {}", failure.entry.index),
+        Input::StateLost => "has lost its state".to_owned(),
         Input::StateRebuilt => "has rebuilt its state".to_owned(),
         Input::SkipCommand { index, .. } => format!("is asked to skip {index}"),
         Input::IndexesSkipped { .. } => "skip ended".to_owned(),

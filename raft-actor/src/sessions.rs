@@ -68,7 +68,8 @@ use crate::{
     error::SessionError,
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, FeedView, Position, Queries,
-        RecordChange, Records, StateMachine, StateMachineError, encode, fire_if_due, position_in,
+        RecordChange, Records, SharedMonitor, StateMachine, StateMachineError, encode, fire_if_due,
+        position_in,
     },
     types::ClusterTime,
 };
@@ -420,6 +421,14 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         let Some(records) = self.machine.return_to_last_commit()? else { return Ok(None) };
         self.table = SessionTable::from_records(&records)?;
         Ok(Some(records))
+    }
+
+    fn database_monitor(&self) -> Option<SharedMonitor> {
+        self.machine.database_monitor()
+    }
+
+    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
+        self.machine.rewrite_database()
     }
 
     fn application_part(command: &[u8]) -> Option<&[u8]> {

@@ -15,6 +15,7 @@ mod allowance;
 mod batch;
 mod blame;
 mod budget;
+mod database;
 mod digest;
 mod encoding;
 mod feed;
@@ -31,8 +32,12 @@ pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 pub use blame::outside_command;
 pub(crate) use blame::take_failed_outside;
 pub(crate) use budget::with_budget;
+#[doc(hidden)]
+pub use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor};
 pub use digest::Digest;
-pub(crate) use digest::{build_of, executable_id};
+#[doc(hidden)]
+pub use digest::build_of;
+pub(crate) use digest::executable_id;
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{
     cannot_decode, check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding,
@@ -44,8 +49,10 @@ pub(crate) use machine_type::{CheckSnapshot, MachineType};
 #[doc(hidden)]
 pub use message_pack::command_text;
 pub(crate) use message_pack::fingerprint;
+#[doc(hidden)]
+pub use records::position_in;
+pub(crate) use records::position_record;
 pub use records::{RecordChange, Records};
-pub(crate) use records::{position_in, position_record};
 pub use serde_machine::SerdeMachine;
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.

@@ -131,6 +131,9 @@ pub struct Status {
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]
     pub digests: Vec<StateDigest>,
+    /// Set if the latest digest has failed. Contains the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest_error: Option<String>,
     /// The addresses in use for this node and its peers. They differ from those in the member list after
     /// nodes have restarted at new addresses.
     #[serde(default)]

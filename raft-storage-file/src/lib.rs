@@ -41,4 +41,7 @@ pub use shared::storage::SharedGroupStorage;
 pub use snapshots::FileSnapshots;
 #[cfg(feature = "testkit")]
 pub use testing::{simulated_disk, simulation};
+#[cfg(feature = "tool")]
+#[doc(hidden)]
+pub use tools::database::check_database;
 pub use tools::{convert, inspect, repair, survivor};

@@ -2,6 +2,8 @@
 
 pub mod convert;
 mod data_folder;
+#[cfg(feature = "tool")]
+pub(crate) mod database;
 pub mod inspect;
 mod read_only_disk;
 pub mod repair;

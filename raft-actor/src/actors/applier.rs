@@ -6,6 +6,7 @@
 //! [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
 
 mod any_machine;
+mod damage;
 mod digests;
 mod housekeeping;
 mod read_back;
@@ -28,7 +29,8 @@ pub(crate) use self::{
     rebuild::{Rebuilder, initial_state},
 };
 use self::{
-    housekeeping::Sizes,
+    damage::{as_no_space, read_error},
+    housekeeping::{Sizes, View},
     read_back::with_read_back,
     skips::Skips,
     turn::{CLOCK_EVERY, Committed, Errors, Turn},
@@ -46,7 +48,9 @@ use crate::{
         mailbox::Addr,
         on_worker, sleep,
     },
-    state_machine::{Allowance, Records, StateMachineError, guarded, position_record, take_failed_outside},
+    state_machine::{
+        Allowance, Records, SharedMonitor, StateMachineError, guarded, position_record, take_failed_outside,
+    },
     storage::{SnapshotStorage, StorageError},
     types::{ClusterTime, LogId, LogIndex, Time},
 };
@@ -117,6 +121,8 @@ impl Applier {
             allowances: VecDeque::new(),
             failure: None,
             halted_at: None,
+            database: state_machine.database_monitor(),
+            is_damaged: false,
             state_machine,
             is_durable,
             lacks_restore: false,
@@ -179,6 +185,13 @@ impl Applier {
                 ToApplier::Housekeeping(job, if_large) => {
                     self.run(context).await?;
                     self.do_job(job, if_large, context).await?;
+                    self.check_database()?;
+                }
+                ToApplier::CheckDatabase { rewrites } => {
+                    self.run(context).await?;
+                    if !self.check_database()? && rewrites {
+                        Box::pin(self.rewrite_database(context)).await?;
+                    }
                 }
                 ToApplier::Inspect(look) => {
                     self.run(context).await?;
@@ -207,6 +220,9 @@ impl Applier {
     /// Lets the state machine do its pending work, and answers the clients.
     async fn run(&mut self, context: &Context<ToApplier>) -> Result<(), Stop> {
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
+        if machine.is_damaged {
+            return self.check_database().map(drop);
+        }
         if !machine.has_work() {
             return Ok(());
         }
@@ -227,7 +243,7 @@ impl Applier {
         }
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         if machine.applied == before {
-            return Ok(());
+            return self.check_database().map(drop);
         }
         machine.applied_at = Some(began);
         let (last, now) = machine.applied;
@@ -301,7 +317,12 @@ impl Applier {
                     Ok(snapshot) => break Some(snapshot),
                     Err(error) => self.wait_for_space(error, None, &mut pause, context).await?,
                 },
-                Err(error @ SnapshotError::Failed { .. }) => return Err(error.into()),
+                Err(SnapshotError::NoSpace { reason }) => {
+                    self.pause_for_space(reason, None, &mut pause, context).await?;
+                }
+                Err(error @ (SnapshotError::Failed { .. } | SnapshotError::Outdated { .. })) => {
+                    return Err(error.into());
+                }
                 Err(_) => {
                     tracing::warn!(
                         "the state machine has no snapshots, so log indexes of the old cluster can repeat"
@@ -322,13 +343,20 @@ impl Applier {
         let Some((storage, _)) = self.snapshots.clone() else { return Ok(()) };
         let machine = self.machine.as_ref().ok_or(Stop::Shutdown)?;
         let mut in_one_pass = machine.state_machine.machine_type().tries_one_pass(&snapshot);
+        let mut pause: Duration = RETRY_MIN;
         let restored = loop {
             let reader = self.watchdog.watch(context, storage.open(snapshot.id).as_mut()).await?;
             let reader = Box::new(ProgressReader(reader, self.watchdog.progress.clone()));
             let contained = snapshot.clone();
-            match self.on_worker(context, move |it| it.restore(contained, reader, in_one_pass)).await?? {
+            let restored = self.on_worker(context, move |it| it.restore(contained, reader, in_one_pass));
+            match restored.await??.map_err(as_no_space) {
+                Ok(()) => break Ok(()),
                 Err(_) if in_one_pass => in_one_pass = false,
-                restored => break restored,
+                // A database needs space of its own. Another transfer would not help.
+                Err(Ok(error)) => {
+                    self.wait_for_space(error, Some(Box::new(snapshot.clone())), &mut pause, context).await?;
+                }
+                Err(Err(error)) => break Err(error.to_string()),
             }
         };
         if let Err(reason) = restored {
@@ -339,7 +367,6 @@ impl Applier {
         }
         self.end_halt()?;
         self.sizes.restored(snapshot.size_bytes);
-        let mut pause: Duration = RETRY_MIN;
         while let Err(error) = self.watchdog.watch(context, storage.adopt_received(&snapshot).as_mut()).await
         {
             self.wait_for_space(error, Some(Box::new(snapshot.clone())), &mut pause, context).await?;
@@ -359,7 +386,17 @@ impl Applier {
         if !error.is_no_space() {
             return Err(error.into());
         }
-        self.consensus.send(ToConsensus::NoSpaceForSnapshot { received, reason: error.to_string() });
+        self.pause_for_space(error.to_string(), received, pause, context).await
+    }
+
+    async fn pause_for_space(
+        &mut self,
+        reason: String,
+        received: Option<Box<SnapshotMeta>>,
+        pause: &mut Duration,
+        context: &Context<ToApplier>,
+    ) -> Result<(), Stop> {
+        self.consensus.send(ToConsensus::NoSpaceForSnapshot { received, reason });
         let until: Time = context.now().after(*pause);
         *pause = RETRY_MAX.min(*pause * 2);
         self.watchdog.pause(until, context).await.then_some(()).ok_or(Stop::Shutdown)
@@ -408,6 +445,9 @@ struct Machine {
     failure: Option<ApplyFailure>,
     /// Set while `batches` begins with a failed entry, and must wait.
     halted_at: Option<LogIndex>,
+    database: Option<SharedMonitor>,
+    /// Whether the core knows that the database is damaged.
+    is_damaged: bool,
 }
 
 /// Limits how long the state machine works on the thread of the actors.
@@ -460,7 +500,7 @@ impl Machine {
     /// Does all pending work.
     fn run(&mut self) -> Result<(), StateMachineError> {
         for read in self.reads.drain(..) {
-            read.answer(Ok((self.state_machine.state(), self.read_time)));
+            read.run(self.state_machine.state(), self.read_time, &|| read_error(self.database.as_ref()));
             self.progress.set();
         }
         let has_changed = self.has_entries();
@@ -479,7 +519,7 @@ impl Machine {
     ) -> Result<(), StateMachineError> {
         for read in self.reads.drain(..) {
             turns.let_others_run(context).await;
-            read.answer(Ok((self.state_machine.state(), self.read_time)));
+            read.run(self.state_machine.state(), self.read_time, &|| read_error(self.database.as_ref()));
         }
         let has_changed = self.has_entries();
         while self.has_entries() {
@@ -567,30 +607,37 @@ impl Machine {
         if self.applied.0 < self.replay_end {
             return self.conditions.extend(self.new_conditions.drain(..));
         }
-        let state = &*self.state_machine.state();
+        let (state, veto) = (&*self.state_machine.state(), || read_error(self.database.as_ref()));
         if has_changed {
-            self.conditions.retain(|_, condition| condition(state));
+            self.conditions.retain(|_, condition| condition(state, &veto));
         }
         let new = self.new_conditions.drain(..);
         self.conditions
-            .extend(new.filter_map(|(id, mut condition)| condition(state).then_some((id, condition))));
+            .extend(new.filter_map(|(id, mut condition)| condition(state, &veto).then_some((id, condition))));
     }
 
     /// Returns a view of the state with its description. The node survives the inner error.
-    fn snapshot(
-        &mut self,
-        id: u64,
-        with_state: bool,
-    ) -> Result<Result<(SnapshotMeta, SnapshotView), SnapshotError>, StateMachineError> {
+    fn snapshot(&mut self, id: u64, with_state: bool) -> Result<View, StateMachineError> {
         // The log will be purged up to this snapshot, so the state must survive a power failure. Flush it
         // before there is a view, because some databases can't flush everything while a reader is open.
-        self.state_machine.sync()?;
-        let failed = |reason: String| Ok(Err(SnapshotError::Failed { reason }));
+        Ok(self.sync()?.and_then(|()| self.view(id, with_state)))
+    }
+
+    /// Does the same as [`Machine::snapshot`]. A backup replaces no log, so it also works on a full disk.
+    fn backup(&mut self, id: u64) -> Result<View, StateMachineError> {
+        Ok(match self.sync()? {
+            Ok(()) | Err(SnapshotError::NoSpace { .. }) => self.view(id, true),
+            Err(error) => Err(error),
+        })
+    }
+
+    fn view(&mut self, id: u64, with_state: bool) -> View {
+        let failed = |reason: String| Err(SnapshotError::Failed { reason });
         let machine_type = self.state_machine.machine_type();
         let has_state = with_state || !(self.is_durable || machine_type.is_witness);
         let view: SnapshotView = match guarded(|| self.state_machine.snapshot()) {
             Err(reason) => return failed(format!("cannot take the snapshot: {reason}")),
-            Ok(None) => return Ok(Err(SnapshotError::Unsupported)),
+            Ok(None) => return Err(SnapshotError::Unsupported),
             Ok(Some(_)) if self.lacks_restore => {
                 return failed("the state machine implements `snapshot`, but not `restore`".to_owned());
             }
@@ -602,7 +649,7 @@ impl Machine {
         let (size_bytes, without_state) = (0, !has_state);
         let snapshot =
             SnapshotMeta { id, last, time, membership, membership_log_id, size_bytes, without_state };
-        Ok(Ok((snapshot, view)))
+        Ok((snapshot, view))
     }
 
     /// Replaces the state with a snapshot. If the state machine rejects the snapshot, returns the reason, and
@@ -612,7 +659,7 @@ impl Machine {
         snapshot: SnapshotMeta,
         mut reader: Box<dyn io::Read + Send>,
         in_one_pass: bool,
-    ) -> Result<Result<(), String>, StateMachineError> {
+    ) -> Result<Result<(), StateMachineError>, StateMachineError> {
         // A failed restore can leave a state in memory half replaced, so keep a view of the current state
         // until the restore succeeds. A database returns to its previous state by itself.
         let is_atomic =
@@ -632,11 +679,11 @@ impl Machine {
                      ({why})"
                 )
             })?;
-            return Ok(Err(error.to_string()));
+            return Ok(Err(error));
         }
         self.state_machine.sync()?;
         self.continue_from(snapshot, Vec::new());
-        self.applied_at = None;
+        (self.applied_at, self.is_damaged) = (None, false);
         self.check_conditions(true);
         Ok(Ok(()))
     }

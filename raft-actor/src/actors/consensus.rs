@@ -9,6 +9,7 @@
 
 mod apply_failures;
 mod clients;
+mod database;
 mod effects;
 mod housekeeping;
 pub(crate) mod peers;
@@ -25,8 +26,9 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::housekeeping::TurnSignals;
 use self::{
-    apply_failures::LastFailure, clients::Clients, housekeeping::Turns, peers::Peers, reports::Reports,
-    restart::Restart, shutdown::Shutdown, snapshot_limits::SnapshotShare, unusable::UnusableData,
+    apply_failures::LastFailure, clients::Clients, database::Database, housekeeping::Turns, peers::Peers,
+    reports::Reports, restart::Restart, shutdown::Shutdown, snapshot_limits::SnapshotShare,
+    unusable::UnusableData,
 };
 use super::messages::{ConnectionChange, ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
 use crate::{
@@ -64,6 +66,7 @@ pub(crate) struct Consensus {
     snapshot_share: Option<SnapshotShare>,
     turns: Turns,
     unusable: UnusableData,
+    database: Database,
     last_failure: Option<LastFailure>,
     reports: Reports,
     shutdown: Shutdown,
@@ -119,6 +122,7 @@ impl Consensus {
             restart: Restart::default(),
             snapshot_share: None,
             unusable: UnusableData::default(),
+            database: Database::default(),
             last_failure: None,
             shutdown: Shutdown::new(shutdown),
             next_check: Time(0),
@@ -237,14 +241,13 @@ impl Consensus {
             ToConsensus::Connection { peer, change, .. } => self.connection_changed(peer, change, now),
             ToConsensus::WritesNotForwarded { id } => clients.forwarding.writes_not_sent(id),
             ToConsensus::SnapshotRejected { snapshot, reason } => self.snapshot_rejected(&snapshot, &reason),
-            ToConsensus::LogFull(error) => {
-                inputs.push(Input::LogFull { is_full: error.is_some() });
-                reports.storage.set_log_full(raft.id(), error);
-            }
+            ToConsensus::LogFull(error) => self.log_is_full(error),
+            ToConsensus::Database(problems) => self.database_reported(*problems),
+            ToConsensus::DatabaseDamaged { reason } => self.database_damaged(&reason),
             ToConsensus::LogUnreadable { reader, index, reason } => self.unreadable(reader, index, &reason),
             ToConsensus::NoSpaceForSnapshot { received, reason } => self.no_space_for(received, reason, now),
             ToConsensus::SnapshotSlot(slot) => self.begin_waiting_snapshot(Some(slot), now),
-            ToConsensus::Digested(result, took) => reports.digests.ended(result, took, raft.id(), now),
+            ToConsensus::Digested(result, took) => self.digest_ended(result, took, now),
             ToConsensus::Deferred(job) => self.job_deferred(job, now),
             ToConsensus::Paused => self.applier_paused(),
             ToConsensus::Resumed => self.applier_resumed(),
@@ -295,6 +298,8 @@ impl Consensus {
             }
             Input::SnapshotTaken { snapshot } => self.snapshot_ended(&Ok(snapshot.clone()), now),
             Input::SnapshotNotTaken => self.snapshot_ended(&Err(SnapshotError::Unsupported), now),
+            Input::SnapshotFailed { .. } if self.database.has_failed() => return self.abandon_snapshot(now),
+            Input::SnapshotRestored { .. } => self.database_replaced(now),
             Input::SnapshotFailed { reason } => {
                 let error = SnapshotError::Failed { reason: reason.clone() };
                 tracing::error!(node = %self.raft.id(), "{error}; the node keeps its log, and retries later");
@@ -392,6 +397,9 @@ impl Consensus {
             self.inputs.push(Input::Tick);
         }
         loop {
+            if self.database.damage.is_some() {
+                self.turn_clients_away();
+            }
             if !self.clients.new_writes.is_empty() {
                 self.reject_impossible_writes();
             }
@@ -493,7 +501,8 @@ impl Consensus {
             refusal: self.peers.rejections.refusal(&self.raft),
             is_disk_replaced: self.peers.rejections.is_disk_replaced(self.raft.id()),
             addresses: self.peers.addresses(&self.raft),
-            replication_error: self.halt_error().or_else(|| self.unusable.error(&self.raft)),
+            replication_error: self.damage_error().or(self.halt_error()).or(self.unusable.error(&self.raft)),
+            digest_error: self.reports.digests.error.clone(),
             recent_apply_failure: self.recent_failure(now),
             storage_warning: self.reports.storage.text(),
             digests: self.reports.digests.recent.clone(),

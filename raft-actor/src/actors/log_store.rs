@@ -3,19 +3,23 @@
 //!
 //! If the disk is full, the log store holds the writes, and repeats them until there is space. Reads and
 //! most purges do not wait for them, because a purge may be what frees the space.
+//!
+//! It does the same while the state machine's database has no space. The node can then apply everything that
+//! it has acknowledged, so reads continue.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, io, time::Duration};
 
 use super::messages::{ToConsensus, ToLogStore};
 use crate::{
     core::{Input, LogReader},
-    entry::LogWrite,
+    entry::{Entry, LogWrite, Payload},
     runtime::{
         actor::{Actor, Context},
         mailbox::Addr,
     },
+    state_machine::SharedMonitor,
     storage::{LogStorage, StorageError},
-    types::{HardState, LogId, LogIndex},
+    types::{HardState, LogId, LogIndex, Term},
 };
 
 /// The longest time between two attempts while the disk is full.
@@ -29,11 +33,19 @@ pub(crate) struct LogStore {
     /// The purges that follow `group`, each with the writes that follow it.
     purges: VecDeque<(LogId, Vec<LogWrite>)>,
     is_full: bool,
+    database: Option<SharedMonitor>,
+    /// The term of the last entry that was written since the start.
+    last_term: Term,
 }
 
 impl LogStore {
-    pub(crate) fn new(storage: Box<dyn LogStorage>, consensus: Addr<ToConsensus>) -> LogStore {
-        LogStore { storage, consensus, group: Vec::new(), purges: VecDeque::new(), is_full: false }
+    pub(crate) fn new(
+        storage: Box<dyn LogStorage>,
+        consensus: Addr<ToConsensus>,
+        database: Option<SharedMonitor>,
+    ) -> LogStore {
+        let (group, purges) = (Vec::new(), VecDeque::new());
+        LogStore { storage, consensus, group, purges, is_full: false, database, last_term: Term(0) }
     }
 
     /// Processes a batch of messages. The core reads only flushed entries, and a read runs before all later
@@ -128,6 +140,12 @@ impl LogStore {
     async fn flush(&mut self) -> Result<(), StorageError> {
         let Some(last) = self.group.last() else { return Ok(()) };
         let sequence = last.sequence;
+        if let Some(error) = self.database.as_ref().and_then(|database| database.lack_of_space())
+            && !self.group.iter().any(|write| is_urgent(write, self.last_term))
+        {
+            let source = io::Error::new(io::ErrorKind::StorageFull, error);
+            return Err(StorageError::no_space("take entries for", "the database", source));
+        }
         if self.group.iter().any(|write| write.hard_state.is_some_and(HardState::is_retired)) {
             // Older releases would see an ordinary fence, and let the node follow a leader again.
             self.storage.exclude_older_releases().await?;
@@ -138,10 +156,19 @@ impl LogStore {
             self.group.iter_mut().for_each(|write| write.hard_state = write.hard_state.and(newest));
             return Err(error);
         }
+        let last = self.group.iter().rev().find_map(|write| write.entries.last());
+        self.last_term = last.map_or(self.last_term, |entry| entry.id.term);
         self.group.clear();
         self.consensus.send(ToConsensus::Flushed { sequence });
         Ok(())
     }
+}
+
+/// Returns whether a write votes, truncates, begins a term, or changes the members. Reads depend on these.
+fn is_urgent(write: &LogWrite, last_term: Term) -> bool {
+    let is_urgent =
+        |entry: &Entry| entry.id.term > last_term || matches!(entry.payload, Payload::Membership(_));
+    write.hard_state.is_some() || write.truncate_from.is_some() || write.entries.iter().any(is_urgent)
 }
 
 /// Returns whether a write changes only entries after `through`, so that the purge can come first. This is

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 pub use self::read::Consistency;
 pub(crate) use self::{
     output::{AnyOutput, Pending, Reply},
-    read::{Condition, Read, downcast},
+    read::{Condition, Read, Veto, downcast},
     waiter::{EntryWaiter, ReceivedWrite, Waiter},
 };
 use super::expected_disk::ExpectedDisk;
@@ -28,6 +28,7 @@ use crate::{
     message::{Envelope, IdentityMismatch, Message},
     meters::Meters,
     runtime::{Slot, Watch, mailbox::Addr},
+    state_machine::DatabaseMonitor,
     status::{StateDigest, Status},
     storage::Findings,
     types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
@@ -159,6 +160,12 @@ pub(crate) enum ToConsensus {
     Resumed,
     /// A storage has a problem, no longer has one, or reports its free space.
     Scrubbed(Scrubbed, Box<Findings>),
+    /// The problems of the database have changed.
+    Database(Box<DatabaseProblems>),
+    /// See `Input::StateLost`.
+    DatabaseDamaged {
+        reason: String,
+    },
     /// An actor has failed, so the node must stop at once.
     Failed {
         reason: String,
@@ -168,6 +175,22 @@ pub(crate) enum ToConsensus {
 impl From<Input> for ToConsensus {
     fn from(input: Input) -> ToConsensus {
         ToConsensus::Input(Box::new(input))
+    }
+}
+
+/// What a client learns of a failed database. The cause can quote paths.
+pub(crate) const DAMAGED_DATABASE: &str = "this node cannot read its database; use another node";
+
+/// The problems of a database that works.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct DatabaseProblems {
+    pub(crate) warning: Option<String>,
+    pub(crate) lack_of_space: Option<String>,
+}
+
+impl DatabaseProblems {
+    pub(crate) fn of(monitor: &dyn DatabaseMonitor) -> DatabaseProblems {
+        DatabaseProblems { warning: monitor.warning(), lack_of_space: monitor.lack_of_space() }
     }
 }
 
@@ -245,6 +268,10 @@ pub(crate) enum ToApplier {
     Inspect(Inspection),
     /// Replace the state with this snapshot.
     Restore(SnapshotMeta),
+    /// The database has failed, or asks to be rewritten.
+    CheckDatabase {
+        rewrites: bool,
+    },
     Stop,
 }
 

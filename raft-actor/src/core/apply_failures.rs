@@ -30,7 +30,7 @@ pub(super) struct Failures {
     followed: LogIndex,
     /// The newest decision that the state had followed when it was loaded.
     loaded: LogIndex,
-    /// Set if the state contains a skipped command. A snapshot must cover this decision.
+    /// Set if the state is damaged, or contains a skipped command. A snapshot must cover this entry.
     contradicted: LogIndex,
 }
 
@@ -59,6 +59,15 @@ impl Raft {
         if let Some(leadership) = self.leadership_mut() {
             leadership.is_heartbeat_due = true;
         }
+    }
+
+    /// Clients may have seen all applied entries, so the snapshot that replaces the state must cover them.
+    pub(super) fn state_lost(&mut self) {
+        (self.has_lost_state, self.failures.is_rebuilding) = (true, false);
+        self.failures.contradicted = self.failures.contradicted.max(self.applied_index);
+        self.applying.batches.clear();
+        self.applying.bytes = 0;
+        self.following.ack_due = true;
     }
 
     /// Returns the failure at which the state machine waits, and since when.

@@ -204,6 +204,9 @@ pub enum Input {
     /// That rebuild no longer needs the snapshot and the log.
     #[doc(hidden)]
     StateRebuilt,
+    /// The database of the state machine is damaged. The state machine drops all entries until a restore.
+    #[doc(hidden)]
+    StateLost,
     /// An operator skips the failed command at `index`. The core answers as for [`Input::ChangeMembership`].
     #[doc(hidden)]
     SkipCommand { id: u64, index: LogIndex },

@@ -76,6 +76,11 @@ impl Raft {
     }
 
     pub(super) fn set_log_full(&mut self, is_full: bool) {
+        // The free space of the log's disk says nothing about that of a database.
+        if !is_full && self.space.has_database && self.snapshot_lacks_space() {
+            let soon = self.now.after(RETRY_AFTER);
+            self.snapshots.full_refused_until = self.snapshots.full_refused_until.min(soon);
+        }
         self.space.log_full_since = is_full.then(|| self.space.log_full_since.unwrap_or(self.now));
         // The time without space does not count as a stall.
         self.disk.busy_since = self.disk.busy_since.map(|_| self.now);

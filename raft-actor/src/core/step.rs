@@ -118,6 +118,7 @@ impl Raft {
             Input::Impaired { is_impaired } => self.is_impaired = is_impaired,
             Input::ApplyFailed { failure } => self.apply_failed(failure),
             Input::StateRebuilt => self.failures.is_rebuilding = false,
+            Input::StateLost => self.state_lost(),
             Input::SkipCommand { id, index } => self.skip_command(id, index),
         }
     }

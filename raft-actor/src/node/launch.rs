@@ -8,6 +8,7 @@ use std::{
 
 use super::{
     Node, Shared, Survey, Untyped,
+    database::watch_database,
     restore::{ExistingCluster, FirstState, Restoration},
     running_groups::RunningGroups,
     scrub::scrub,
@@ -23,7 +24,7 @@ use crate::{
         },
         election_timer::ElectionTimer,
         log_store::LogStore,
-        messages::{Scrubbed, ToConsensus},
+        messages::{DatabaseProblems, Scrubbed, ToApplier, ToConsensus},
         replicator::{Replicator, Route},
         snapshotter::Snapshotter,
     },
@@ -39,6 +40,7 @@ use crate::{
         mailbox::Addr,
     },
     shutdown::{ActorGuard, ShutdownState},
+    state_machine::SharedMonitor,
     storage::{LogStorage, SnapshotStorage},
     transport::Transport,
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
@@ -332,7 +334,8 @@ impl Parts {
         starter.start_scrubs(&*storage, self.snapshots.as_deref(), self.groups.as_ref(), &config);
         let election_timer =
             starter.start("election timer", Addr::new(0), ElectionTimer::new(consensus.clone()));
-        let log_store = LogStore::new(storage, consensus.clone());
+        let database = state_machine.database_monitor().map(|it| (it.clone(), DatabaseProblems::of(&*it)));
+        let log_store = LogStore::new(storage, consensus.clone(), state_machine.database_monitor());
         let log_store = starter.start("log store", Addr::new(0), log_store);
         let snapshots = self.snapshots.map(|storage| {
             let snapshotter = Snapshotter::new(storage.clone(), consensus.clone(), machine_type.is_witness);
@@ -362,6 +365,8 @@ impl Parts {
             SnapshotShare::new(groups.snapshot_limits.clone(), runtime.clone(), consensus.clone())
         });
         let actor: Consensus = actor.with_observers(self.observers).with_snapshot_share(share);
+        let actor: Consensus = actor.with_database(database.clone());
+        starter.watch_database(database, &applier, &config);
         let actor: Consensus = actor.counting_groups(move || self.groups.as_ref().map_or(1, |it| it.count()));
         let (turns, consensus) = (actor.turn_signals(), starter.start("consensus", consensus, actor));
 
@@ -443,6 +448,18 @@ impl ActorStarter {
             let task = scrub(self.runtime.clone(), scrubber, rate, groups, self.consensus.clone());
             self.runtime.spawn("scrub", Affinity::Group(self.group), Box::pin(task));
         }
+    }
+
+    fn watch_database(
+        &self,
+        database: Option<(SharedMonitor, DatabaseProblems)>,
+        applier: &Addr<ToApplier>,
+        config: &Config,
+    ) {
+        let Some(database) = database else { return };
+        let actors = (self.consensus.clone(), applier.clone());
+        let task = watch_database(self.runtime.clone(), database, config.scrub_bytes_per_second, actors);
+        self.runtime.spawn("database", Affinity::Group(self.group), Box::pin(task));
     }
 
     /// Returns a function that starts the replicator of a peer. If the process runs only this group, the

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::{Consistency, Node, Shared};
 use crate::{
-    actors::messages::{Read, ToApplier, ToConsensus},
+    actors::messages::{Read, ToApplier, ToConsensus, Veto},
     error::ReadError,
     runtime::mailbox::Addr,
     state_machine::BatchStateMachine,
@@ -51,13 +51,14 @@ impl<S: BatchStateMachine> Node<S> {
         let permit = condition_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
         let (reply, result) = oneshot::channel();
         let mut caller = Some((reply, permit));
-        let condition = move |state: &dyn Any| {
+        let condition = move |state: &dyn Any, veto: Veto<'_>| {
             if caller.as_ref().is_none_or(|(reply, _)| reply.is_closed()) {
                 return false;
             }
             // A panic of the caller's closure belongs to the caller.
             let seen = catch_unwind(AssertUnwindSafe(|| look(state))).transpose();
             if let Some(seen) = seen
+                && veto().is_none()
                 && let Some((reply, permit)) = caller.take()
             {
                 drop(permit);

@@ -10,7 +10,7 @@ use crate::{
     error::StartError,
     membership::Membership,
     runtime::{Runtime, on_worker},
-    state_machine::{Records, executable_id, position_in, position_record},
+    state_machine::{DatabaseFailure, Records, executable_id, position_in, position_record},
     storage::{LogStorage, SnapshotStorage, StorageError},
     types::{LogId, LogIndex},
 };
@@ -84,22 +84,29 @@ pub(super) async fn recover(
         let waits = self_repair && newest_index < state.purged().index;
         if waits { StorageError::Waiting(error.to_string()) } else { error }
     })?;
-    let is_complete = is_durable && continues_at(&contained, &state, newest.as_ref())?;
+    // An empty database could replay the whole log, but only a restore shows that the state is of its kind.
+    let is_empty = contained.last == LogId::ZERO && newest.as_ref().is_some_and(|it| !it.without_state);
+    let is_complete = is_durable && continues_at(&contained, &state, newest.as_ref())? && !is_empty;
     let mut has_lost_state = false;
     if let Some(snapshot) = &newest {
         let is_unusable = snapshot.membership.version() > state_machine.version()
             || (snapshot.without_state && !is_witness);
         if !is_complete && is_unusable {
+            refuse_damaged_alone(&*state_machine, &state, Some(snapshot))?;
             refuse_alone(snapshot, &state, contained.last, state_machine.version())?;
             has_lost_state = true;
         } else if let (Some(snapshots), false) = (snapshots, is_complete) {
-            state_machine = restore(state_machine, snapshots, snapshot, runtime).await?;
-            contained = snapshot.clone();
+            // A database survives a failed restore, and the leader can send what a damaged snapshot had.
+            let may_lose = is_durable && has_other_voter(&state, Some(snapshot));
+            (state_machine, has_lost_state) =
+                restore(state_machine, snapshots, snapshot, may_lose, runtime).await?;
+            contained = if has_lost_state { contained } else { snapshot.clone() };
         }
         // Change the log only after the restore, because a snapshot that can't be restored must not replace
         // the log.
         continue_after(snapshot, log, &mut state).await?;
     }
+    has_lost_state |= refuse_damaged_alone(&*state_machine, &state, newest.as_ref())?;
     exclude_older_releases(log, &state, newest.as_ref()).await?;
     let applied: LogId = last_applied(log, &mut state).await?;
     let (log, snapshot) = (state, newest);
@@ -128,29 +135,44 @@ async fn adopt(snapshots: &dyn SnapshotStorage, contained: &SnapshotMeta) -> Res
     }
 }
 
+/// With `may_lose`, a damaged snapshot is no error. Returns whether that has happened.
 async fn restore(
     mut state_machine: Box<dyn AnyMachine>,
     snapshots: &dyn SnapshotStorage,
     snapshot: &SnapshotMeta,
+    may_lose: bool,
     runtime: &dyn Runtime,
-) -> Result<Box<dyn AnyMachine>, StartError> {
+) -> Result<(Box<dyn AnyMachine>, bool), StartError> {
     let mut in_one_pass = state_machine.machine_type().tries_one_pass(snapshot);
     loop {
         let records = Records::from([position_record(snapshot)]);
-        let mut reader = snapshots.open(snapshot.id).await?;
+        let mut reader = WatchedReader { reader: snapshots.open(snapshot.id).await?, has_failed: false };
         let restore = move |machine: &mut dyn AnyMachine| {
-            match in_one_pass {
-                true => machine.restore_in_one_pass(&records, &mut *reader)?,
-                false => machine.restore(&records, &mut *reader)?,
-            }
-            machine.sync()
+            let restored = match in_one_pass {
+                true => machine.restore_in_one_pass(&records, &mut reader),
+                false => machine.restore(&records, &mut reader),
+            };
+            (restored.and_then(|()| machine.sync()), reader.has_failed)
         };
         let restored;
         (state_machine, restored) = call(runtime, state_machine, restore).await?;
         match restored {
-            Err(_) if in_one_pass => in_one_pass = false,
-            restored => return restored.map(|()| state_machine).map_err(StartError::Restore),
+            (Err(_), _) if in_one_pass => in_one_pass = false,
+            (Err(_), true) if may_lose => return Ok((state_machine, true)),
+            (restored, _) => return restored.map(|()| (state_machine, false)).map_err(StartError::Restore),
         }
+    }
+}
+
+/// Tells an error of the storage from one of the state machine.
+struct WatchedReader {
+    reader: Box<dyn io::Read + Send>,
+    has_failed: bool,
+}
+
+impl io::Read for WatchedReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.reader.read(buffer).inspect_err(|_| self.has_failed = true)
     }
 }
 
@@ -197,6 +219,32 @@ pub(super) async fn call<T: Send + 'static>(
     done.ok_or_else(|| StartError::Runtime(io::Error::other("it is shutting down")))
 }
 
+/// A node without members is about to join a cluster.
+fn has_other_voter(state: &LogState, newest: Option<&SnapshotMeta>) -> bool {
+    let logged = state.memberships.last().map(|(_, membership)| membership);
+    logged.or(newest.map(|it| &*it.membership)).is_none_or(|membership| membership.voters().len() > 1)
+}
+
+/// Returns whether the database is damaged, and refuses to start if no other member can replace it.
+fn refuse_damaged_alone(
+    machine: &dyn AnyMachine,
+    state: &LogState,
+    newest: Option<&SnapshotMeta>,
+) -> Result<bool, StorageError> {
+    let failure = machine.database_monitor().and_then(|monitor| monitor.failure());
+    let Some(DatabaseFailure::Damaged(reason)) = failure else { return Ok(false) };
+    if has_other_voter(state, newest) {
+        return Ok(true);
+    }
+    let advice = match state.purged().index {
+        LogIndex(0) => "move the database away, and the node rebuilds it from its log",
+        _ => "put an intact copy back, or restore a backup",
+    };
+    let detail = format!("it is damaged ({reason}), and no other node has the state; {advice}");
+    let source = io::Error::new(io::ErrorKind::InvalidData, detail);
+    Err(StorageError::Io { operation: "open", path: "the database".into(), source })
+}
+
 /// Refuses to start if the node needs a snapshot from another member, but there is none.
 fn refuse_alone(
     snapshot: &SnapshotMeta,
@@ -204,9 +252,8 @@ fn refuse_alone(
     contained: LogId,
     version: u32,
 ) -> Result<(), StorageError> {
-    let membership = state.memberships.last().map_or(&*snapshot.membership, |(_, membership)| membership);
     let in_force = snapshot.membership.version();
-    if membership.voters().len() > 1 {
+    if has_other_voter(state, Some(snapshot)) {
         Ok(())
     } else if in_force > version {
         refuse(format!(

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Digest, Encoding, FeedView, Position, RecordChange, Records, StateMachine, StateMachineError, encode,
-    needs_restore, outside_command, position_in,
+    Digest, Encoding, FeedView, Position, RecordChange, Records, SharedMonitor, StateMachine,
+    StateMachineError, encode, needs_restore, outside_command, position_in,
 };
 use crate::{
     compat::state_machine::restore_probe::{self, MissingRestore},
@@ -122,6 +122,18 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     #[doc(hidden)]
     fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
         Ok(None)
+    }
+
+    /// Returns the monitor of a database that survives damage and a full disk. The node calls this once.
+    #[doc(hidden)]
+    fn database_monitor(&self) -> Option<SharedMonitor> {
+        None
+    }
+
+    /// Copies that database to a new file if its monitor still asks for this. An error changes nothing.
+    #[doc(hidden)]
+    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
+        Ok(())
     }
 
     /// Returns the application's part of an encoded command, or `None` if it has none.

@@ -96,6 +96,6 @@ impl fmt::Debug for Digest {
 }
 
 /// Identifies the build. The type tells two releases apart that a test runs in one executable.
-pub(crate) fn build_of<T: ?Sized>() -> u64 {
+pub fn build_of<T: ?Sized>() -> u64 {
     hash_of_bytes(executable_id(), type_name::<T>().as_bytes())
 }

@@ -23,7 +23,7 @@ pub(crate) fn position_record(contained: &SnapshotMeta) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Returns which entries the state contains. If there is no record, it contains none.
-pub(crate) fn position_in(records: &Records) -> Result<SnapshotMeta, StateMachineError> {
+pub fn position_in(records: &Records) -> Result<SnapshotMeta, StateMachineError> {
     match records.get(POSITION) {
         Some(record) => Ok(decode_stored("the record `position` in the database", record)?),
         None => Ok(SnapshotMeta::default()),

@@ -48,7 +48,8 @@ impl Health {
             let of_logs = evidence.groups.iter().filter_map(|(id, status)| {
                 health.groups.get(id).filter(|group| group.members.contains(*node))?;
                 let group = (health.groups.len() > 1 || id.0 > 0).then_some(*id);
-                Some([log_alarms::of(status, group), log_alarms::of_failed_command(status, group)])
+                let alarms = [log_alarms::of, log_alarms::of_failed_command, log_alarms::of_failed_digest];
+                Some(alarms.map(|alarm| alarm(status, group)))
             });
             let of_logs = of_logs.flatten().flatten();
             // One alarm per task, however many groups run it.

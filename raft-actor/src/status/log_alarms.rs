@@ -1,4 +1,4 @@
-//! The alarms for a log that is full, that no snapshot compacts, or that has a failed command.
+//! The alarms for a log that is full or that no snapshot compacts, and for a failed command or digest.
 
 use super::{Alarm, Impact, Status};
 use crate::types::GroupId;
@@ -47,6 +47,18 @@ pub(super) fn of_failed_command(status: &Status, group: Option<GroupId>) -> Opti
          minutes, or when the node restarts."
     );
     Some(Alarm::new(Impact::Warning, "apply_failed", message))
+}
+
+pub(super) fn of_failed_digest(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
+    // A node that can't use its data reports that itself.
+    let error = status.digest_error.as_ref().filter(|_| status.replication_error.is_none())?;
+    let place = group.map(|group| format!(" of group {group}")).unwrap_or_default();
+    let option = group.map(|group| format!(" --group {group}")).unwrap_or_default();
+    let message = format!(
+        "The replica{place} is not compared with the others, because {error}. Fix the application, and run \
+         `raftctl compare{option}`."
+    );
+    Some(Alarm::new(Impact::Warning, "digest_failed", message))
 }
 
 pub(super) fn of_old_release() -> Alarm {

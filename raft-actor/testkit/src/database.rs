@@ -2,16 +2,18 @@
 
 use std::{
     io,
+    panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
 
+use crate::stored::OwnDatabase;
 use raft_actor::{
     entry::SnapshotView,
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, FeedView, RecordChange, Records,
-        StateMachine, StateMachineError,
+        SharedMonitor, StateMachine, StateMachineError,
     },
     types::ClusterTime,
 };
@@ -73,13 +75,28 @@ impl MemoryDatabase {
 pub struct DurableMachine<M> {
     machine: M,
     database: Option<MemoryDatabase>,
+    /// Set if the state machine has a database of its own.
+    own: Option<(FindDatabase<M>, AssertUnwindSafe<Option<SharedMonitor>>)>,
 }
+
+/// Released programs can rely on these traits of a [`DurableMachine`].
+type FindDatabase<M> =
+    Box<dyn (Fn(&mut M) -> &mut dyn OwnDatabase) + Send + Sync + UnwindSafe + RefUnwindSafe>;
 
 impl<M: StateMachine> DurableMachine<M> {
     /// Creates the state machine. `machine` must be in its initial state. If `database` is `None`, the state
     /// lives only in memory.
     pub fn new(machine: M, database: Option<MemoryDatabase>) -> DurableMachine<M> {
-        DurableMachine { machine, database }
+        DurableMachine { machine, database, own: None }
+    }
+
+    pub(crate) fn with_own_database(mut machine: M, find: FindDatabase<M>) -> DurableMachine<M> {
+        let monitor = AssertUnwindSafe(find(&mut machine).monitor());
+        DurableMachine { machine, database: None, own: Some((find, monitor)) }
+    }
+
+    fn own(&mut self) -> Option<&mut dyn OwnDatabase> {
+        self.own.as_ref().map(|(find, _)| find(&mut self.machine))
     }
 
     /// Returns the state machine whose state is stored.
@@ -105,7 +122,15 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         if let Some(database) = &self.database {
             database.commit(self.encode_state()?, batch.records());
         }
-        Ok(())
+        self.own().map_or(Ok(()), |own| own.commit(batch.records().collect()))
+    }
+
+    fn database_monitor(&self) -> Option<SharedMonitor> {
+        self.own.as_ref()?.1.as_ref().cloned()
+    }
+
+    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
+        self.own().map_or(Ok(()), OwnDatabase::rewrite)
     }
 
     fn change_feed(&self) -> Option<FeedView<'_>> {
@@ -126,7 +151,7 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
     }
 
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
-        let Some(database) = &self.database else { return Ok(None) };
+        let Some(database) = &self.database else { return self.own().map_or(Ok(None), OwnDatabase::records) };
         let Saved { state, records } = database.content().committed.clone();
         match state {
             Some(state) => self.machine.restore(&mut &state[..])?,
@@ -145,7 +170,7 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
             let mut content = database.content();
             content.flushed = content.committed.clone();
         }
-        Ok(())
+        self.own().map_or(Ok(()), OwnDatabase::sync)
     }
 
     fn version(&self) -> u32 {
@@ -169,6 +194,7 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        self.own().into_iter().for_each(|own| own.prepare_restore(records.clone()));
         let restored = self.machine.restore(reader);
         let Some(database) = &self.database else { return restored };
         if let Err(error) = restored {

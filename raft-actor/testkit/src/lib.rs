@@ -15,6 +15,9 @@ pub mod script;
 pub mod search;
 pub mod simulation;
 pub mod simulator;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "the module is no part of the stable API")]
+pub mod stored;
 pub mod suite;
 pub mod trace_hash;
 

@@ -2,6 +2,7 @@
 
 use std::{
     error::Error,
+    future::ready,
     process::{self, ExitCode},
 };
 
@@ -9,6 +10,7 @@ use raft_actor::{
     BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine, StateMachineError,
     error::StartError,
     runtime::Runtime,
+    status::{Alarm, Impact},
     storage::{LogStorage, SnapshotStorage, StorageError},
     transport::Transport,
 };
@@ -17,11 +19,12 @@ use raft_net_http::{
     run::{EXIT_FAILED, EXIT_PORT_BUSY, EXIT_REFUSED, EarlyExit, exit_on_early_signal},
     settings::{Definition, SettingsError, Values},
 };
+use raft_storage_file::FileLog;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     defaults::{for_service, with_default},
-    logging,
+    form, logging,
     service::{CustomService, Service},
     storage::{self, Files},
     witness::serve_witness,
@@ -235,6 +238,11 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
                 "the setting `witness` is on, but a witness has no state; call `serve_witness`".into()
             );
         }
+        let has_store = matches!(self.machine, Machine::OnDisk(_));
+        if has_store || !self.has_storage {
+            storage::check_log(&settings)?;
+            form::check(&settings.data, has_store)?;
+        }
         let mut repairs = Vec::new();
         if !self.has_storage {
             repairs.extend(storage::repair(&settings, self.files).await?);
@@ -249,6 +257,10 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             },
         };
         let machine = machine.map_err(|error| error as Box<dyn Error>)?;
+        let database = machine.database_monitor();
+        if has_store && FileLog::is_new(settings.data.join("raft")) {
+            form::record_store(&settings.data);
+        }
         let mut builder = settings
             .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
             .transport(settings.transport().with_sharding(false));
@@ -260,7 +272,12 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         }
         let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await;
         let node = node.map_err(start_error)?;
-        let service = Service::new(node, self.state, settings);
+        let mut service = Service::new(node, self.state, settings);
+        if let Some(database) = database {
+            form::record_store(&service.settings().data);
+            let alarm = |message: String| Alarm::new(Impact::Warning, "no_space_for_copy", message);
+            service = service.with_alarms(move || ready(Vec::from_iter(database.space_warning().map(alarm))));
+        }
         service.admin().report_startup_repairs(repairs);
         Ok(service)
     }

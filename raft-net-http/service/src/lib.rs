@@ -9,6 +9,7 @@ mod defaults;
 mod embedding;
 mod error;
 mod event_stream;
+mod form;
 mod leading;
 mod logging;
 mod server;

@@ -6,24 +6,39 @@
 mod database;
 mod directory;
 mod error;
+mod export;
+mod file;
+mod health;
 mod key;
 mod machine;
+mod monitor;
+mod opening;
 mod queue;
+mod scrub;
+#[cfg(feature = "simulator")]
+mod simulated;
 mod snapshot;
+#[cfg(feature = "simulator")]
+mod standalone;
 mod table;
 mod transaction;
 
 use raft_actor::{ClusterTime, Position};
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::opening::Place;
 pub use self::{
     error::StoreError,
-    key::Key,
+    key::{CustomKey, Key, Prefix},
     machine::StoreMachine,
     queue::{FeedTable, OutboxTable},
     table::{AnyTable, Table},
     transaction::{Rows, Transaction, View},
 };
+#[cfg(feature = "simulator")]
+pub use self::{simulated::simulation, standalone::Standalone};
+#[doc(inline)]
+pub use crate::__store_newtype_key as newtype_key;
 use crate::{Service, ServiceBuilder, builder::Machine};
 
 /// The result of an access to the tables.
@@ -35,7 +50,8 @@ pub type StoreService<S> = Service<View<'static>, StoreMachine<S>>;
 /// Returns a builder with the defaults of [`Service::start`]. The service keeps its database in the directory
 /// `store` of the data directory.
 pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
-    ServiceBuilder::new(Machine::OnDisk(StoreMachine::open), StoreMachine::view)
+    let machine = Machine::OnDisk(|settings, repairs| StoreMachine::open(&Place::of(settings)?, repairs));
+    ServiceBuilder::new(machine, StoreMachine::view)
 }
 
 /// Your tables, and the code that applies commands to them.
@@ -62,8 +78,8 @@ pub trait Store: 'static {
     ///
     /// # Errors
     ///
-    /// A disk error stops the node, and any other error of the transaction fails the command. This holds even
-    /// if this function ignores the error.
+    /// After damage, the node replaces its database. Any other error of the transaction fails the command. This
+    /// holds even if this function ignores the error.
     fn apply(tables: &mut Transaction<'_>, at: Position, command: Self::Command)
     -> StoreResult<Self::Output>;
 

@@ -27,7 +27,8 @@ fn assert_reports_the_repair(operator: Operator) {
 
 /// Damages the log of a node that restarts.
 pub(crate) fn damaged(settings: Settings, log: &str) -> Settings {
-    with_damaged_blocks(settings, log, 1)
+    // One of two blocks has entries. The other one can be the mark of an idle log.
+    with_damaged_blocks(settings, log, 2)
 }
 
 fn with_damaged_blocks(mut settings: Settings, log: &str, count: usize) -> Settings {

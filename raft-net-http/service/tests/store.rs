@@ -1,6 +1,12 @@
 //! A shop in a store on disk, and the ways to run it.
 
+mod builds;
+mod counters;
+mod damage;
 mod failures;
+mod guide;
+mod mixed;
+mod queues;
 mod replicas;
 mod tables;
 mod upgrade;

@@ -1,7 +1,10 @@
 //! What a node can run out of: the validity of its certificates, disk space, and recent backups.
 
 use std::{
-    path::PathBuf,
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::SystemTime,
 };
@@ -24,7 +27,7 @@ pub struct Resources {
 pub struct ResourceLevels {
     /// When the certificate of the node or its CA expires, whichever is first. `None` without TLS.
     pub certificate_expiry: Option<SystemTime>,
-    /// The free bytes and the size of the file system of the data directory, if they are known.
+    /// The free bytes and the size of the fullest file system in the data directory, if they are known.
     pub disk_bytes: Option<(u64, u64)>,
     /// When the newest scheduled backup that this node has saved or found began.
     pub last_backup: Option<SystemTime>,
@@ -43,27 +46,50 @@ impl Resources {
     /// Measures the resources. This blocks while the file system does not respond.
     pub fn measure(&self) -> ResourceLevels {
         let expiry = self.tls.get().map(Tls::expiry);
-        // The storage itself reports a directory that is gone.
-        let disk = self.data.get().and_then(|data| rustix::fs::statvfs(data).ok());
-        let disk_bytes =
-            disk.map(|it| [it.f_bavail, it.f_blocks].map(|n| n.saturating_mul(it.f_frsize)).into());
+        let disk = self.data.get().and_then(|data| fullest_disk(data));
+        let disk_bytes = disk.as_ref().map(|(_, bytes)| *bytes);
         let expiring = expiry.and_then(|expiry| expiry.alarm(SystemTime::now()));
         ResourceLevels {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,
             last_backup: self.backups.newest(),
-            alarms: [expiring, disk_bytes.and_then(disk_alarm), self.backups.alarm()]
-                .into_iter()
-                .flatten()
-                .collect(),
+            alarms: [
+                expiring,
+                disk.and_then(|(volume, bytes)| disk_alarm(&volume, bytes)),
+                self.backups.alarm(),
+            ]
+            .into_iter()
+            .flatten()
+            .collect(),
         }
     }
 }
 
-fn disk_alarm((free, size): (u64, u64)) -> Option<Alarm> {
+/// Returns the directory in `data` whose file system has the least room above its reserve, with the free bytes
+/// and the size. Each of the node's directories can be a volume.
+fn fullest_disk(data: &Path) -> Option<(String, (u64, u64))> {
+    let names =
+        fs::read_dir(data).into_iter().flatten().filter_map(|it| it.ok()?.file_name().into_string().ok());
+    let groups = names.filter(|name| name.strip_prefix("group").is_some_and(|id| id.parse::<u32>().is_ok()));
+    let volumes =
+        ["", "raft", "raft/log", "snapshots", "store", "wal"].map(str::to_owned).into_iter().chain(groups);
+    let mut devices = BTreeSet::new();
+    let disks = volumes.filter_map(|volume| {
+        // The storage itself reports a directory that is gone.
+        devices.insert(fs::metadata(data.join(&volume)).ok()?.dev()).then_some(())?;
+        let disk = rustix::fs::statvfs(data.join(&volume)).ok()?;
+        let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        Some((volume, (free, size)))
+    });
+    let room = |(free, size): (u64, u64)| (size == 0, i128::from(free) - i128::from(disk_reserve(size)));
+    disks.min_by_key(|(_, bytes)| room(*bytes))
+}
+
+fn disk_alarm(volume: &str, (free, size): (u64, u64)) -> Option<Alarm> {
+    let place = if volume.is_empty() { String::new() } else { format!(" of the directory `{volume}`") };
     (free < disk_reserve(size)).then(|| {
         let message = format!(
-            "The disk has only {} MiB free, and the node stores no writes when it is full. Free space or \
+            "The disk{place} has only {} MiB free, and the node stores no writes when it is full. Free space or \
              enlarge the volume.",
             free >> 20
         );
@@ -80,7 +106,7 @@ mod tests {
         for (free, size, is_low) in
             [(9, 100, true), (11, 100, false), (1000, 99_000, true), (2000, 99_000, false)]
         {
-            assert_eq!(disk_alarm((free << 20, size << 20)).is_some(), is_low, "{free} of {size} MiB");
+            assert_eq!(disk_alarm("", (free << 20, size << 20)).is_some(), is_low, "{free} of {size} MiB");
         }
     }
 }

@@ -49,7 +49,7 @@ pub enum Fault {
     Wipe,
     /// A node returns empty, and all nodes are killed during its repair
     WipeAndKillAll,
-    /// A bit flips in the log or a snapshot of a running node, which then restarts
+    /// A bit flips in the log, a snapshot or the database of a running node, which then restarts
     Damage,
     /// A file system is full for a while. Needs root
     Fill,
@@ -75,11 +75,6 @@ impl Fault {
     pub(crate) fn needs_writes(self) -> bool {
         use Fault::{Fill, FlushFails, KillAtFlush, KillAtRename, KillAtWrite, NoSpace};
         [Fill, NoSpace, FlushFails, KillAtWrite, KillAtFlush, KillAtRename].contains(&self)
-    }
-
-    /// The store needs an operator after a full or damaged disk.
-    pub(crate) fn applies_to(self, form: Form) -> bool {
-        form != Form::Stored || ![Fault::Damage, Fault::Fill, Fault::NoSpace].contains(&self)
     }
 }
 
@@ -216,7 +211,7 @@ impl Torture {
         }
         // The node can delete a file at any time.
         self.wait("a file to damage", |it| {
-            let path = it.random.choice(logs_and_snapshots(&data)).ok_or("there is none")?;
+            let path = it.random.choice(data_files(&data)).ok_or("there is none")?;
             let (file, mut bytes) = (File::options().read(true).write(true).open(path)?, Vec::new());
             (&file).take(1 << 20).read_to_end(&mut bytes)?;
             let used = Vec::from_iter((0..bytes.len()).filter(|offset| bytes[*offset] != 0));
@@ -301,10 +296,12 @@ fn next(node: usize) -> usize {
     node % NODES + 1
 }
 
-fn logs_and_snapshots(path: &Path) -> Vec<PathBuf> {
+fn data_files(path: &Path) -> Vec<PathBuf> {
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().flat_map(|entry| logs_and_snapshots(&entry.path())).collect(),
-        Err(_) if path.extension().is_some_and(|it| it == "seg" || it == "snap") => vec![path.to_owned()],
+        Ok(entries) => entries.flatten().flat_map(|entry| data_files(&entry.path())).collect(),
+        Err(_) if path.extension().is_some_and(|it| it == "seg" || it == "snap" || it == "redb") => {
+            vec![path.to_owned()]
+        }
         Err(_) => Vec::new(),
     }
 }

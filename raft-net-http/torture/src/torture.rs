@@ -72,10 +72,7 @@ pub fn interrupt() {
 pub fn run(program: &Path, plan: &Plan) -> Result {
     let mut faults = plan.faults.clone();
     if faults.is_empty() {
-        faults.extend(Fault::value_variants().iter().filter(|it| it.applies_to(plan.form)));
-    }
-    if let Some(fault) = faults.iter().find(|it| !it.applies_to(plan.form)) {
-        return Err(format!("the form {:?} does not support the fault {fault:?}", plan.form).into());
+        faults.extend(Fault::value_variants());
     }
     let network = faults.iter().any(|it| it.is_partition()).then(|| Network::new(NODES)).transpose()?;
     let host = network.as_ref().map_or("127.0.0.1".to_owned(), |it| it.host(0));

@@ -50,6 +50,12 @@ mod torture {
         }
 
         #[test]
+        #[ignore = "needs root, to mount a tmpfs"]
+        fn a_store_survives_full_and_damaged_disks() {
+            check(Form::Stored, 6, &[Fault::Fill, Fault::Damage]);
+        }
+
+        #[test]
         #[ignore = "needs root and iproute2, to create network namespaces"]
         fn a_plain_state_survives_asymmetric_partitions() {
             check(Form::Plain, 4, &[Fault::OneWayPartition, Fault::PartialPartition]);

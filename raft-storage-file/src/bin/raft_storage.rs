@@ -16,6 +16,7 @@ use raft_actor::{
     types::{LogIndex, NodeId, ShardId},
 };
 use raft_storage_file::{
+    check_database,
     convert::{Direction, convert},
     disk::{Disk, RealDisk},
     inspect::{
@@ -257,7 +258,9 @@ fn print_verdict(verdict: &Verdict, out: &mut dyn Write) -> io::Result<()> {
 
 fn verify(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed> {
     let report: Report = inspect(disk, folder(flags))?;
-    let worst = report.verdict();
+    let database = check_database(disk, folder(flags));
+    let verdicts = database.iter().map(|(_, verdict)| verdict.clone()).chain([report.verdict()]);
+    let worst = verdicts.max_by_key(Verdict::exit_code).unwrap_or(Verdict::Valid);
     if flags.get_flag("json") {
         print_json(&worst, out)?;
         return Ok(worst.exit_code());
@@ -269,6 +272,10 @@ fn verify(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Resu
     for snapshot in &report.snapshots {
         writeln!(out, "snapshot {}", snapshot.file.display())?;
         print_verdict(&snapshot.verdict, out)?;
+    }
+    if let Some((path, verdict)) = &database {
+        writeln!(out, "database {}", path.display())?;
+        print_verdict(verdict, out)?;
     }
     Ok(worst.exit_code())
 }
@@ -330,6 +337,13 @@ fn print_record(record: &Record, command: Option<&[u8]>, out: &mut dyn Write) ->
 
 fn repair_one(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed> {
     let (folder, really) = (folder(flags), flags.get_flag("yes"));
+    if let Some((path, Verdict::Damaged { detail, .. })) = check_database(disk, folder) {
+        let problem = format!("{} is damaged, and this command can't repair it: {detail}", path.display());
+        if !matches!(inspect(disk, folder)?.verdict(), Verdict::Damaged { .. }) {
+            return Err(problem.into());
+        }
+        writeln!(out, "{problem}")?;
+    }
     let done = repair(disk, folder, really)?;
     print_verdict(&done.why, out)?;
     let (is, are) = if really { ("is", "are") } else { ("would be", "would be") };

@@ -3,6 +3,7 @@
 //! [`SharedGroupStorage`].
 
 use std::{
+    any::Any,
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -26,6 +27,7 @@ use crate::{
 const NODE: &str = "/node";
 const LOG: &str = "/node/raft";
 const SNAPSHOTS: &str = "/node/snapshots";
+const DATABASE: [&str; 2] = ["/node/store/state.redb", "/node/store/checksums"];
 const UNMOUNTED: &str = "/unmounted";
 
 /// Small enough that a simulation seals, deletes and recycles segments.
@@ -129,9 +131,7 @@ impl Disk for SimulatedStorage {
         paths.retain(|path| path.extension().is_some_and(|it| it == "seg" || it == "snap"));
         let path = random.choice(paths)?;
         let bytes = disk.bytes(&path)?;
-        // Zeros are mostly padding and free space.
-        let used = bytes.chunks_exact(32).enumerate().filter(|(_, chunk)| *chunk != [0; 32]);
-        let offset = random.choice(Vec::from_iter(used))?.0 * 32 + random.usize(..32);
+        let offset = used_offset(&bytes, &mut random)?;
         Some(Box::new(move || {
             let is_there = disk.bytes(&path).is_some_and(|now| now.starts_with(&bytes[..=offset]));
             if is_there {
@@ -153,9 +153,30 @@ impl Disk for SimulatedStorage {
         moved.count() > 0
     }
 
+    fn files(&self) -> Option<Arc<dyn Any + Send + Sync>> {
+        Some(Arc::new(self.disk().clone()))
+    }
+
+    fn delete_database(&self) {
+        // A failing disk keeps it.
+        let _ = self.disk().remove(Path::new(DATABASE[0]));
+    }
+
+    fn damage_database(&self, chance: u64) {
+        let (disk, mut random) = (self.disk(), fastrand::Rng::with_seed(chance));
+        for _ in 0..random.u32(1..=8) {
+            let path = Path::new(DATABASE[usize::from(random.u8(..8) == 0)]);
+            if let Some(offset) = used_offset(&disk.bytes(path).unwrap_or_default(), &mut random) {
+                disk.flip_bit(path, offset as u64, random.u32(..8));
+            }
+        }
+    }
+
     fn self_repair(&self, start: Startup) -> BoxFuture<'static, Result<Option<String>, StorageError>> {
         let identity = Identity { cluster_id: ClusterId(1), node_id: start.node };
-        let repair = SelfRepair::new(if start.has_database { LOG } else { NODE }, identity);
+        let repair =
+            SelfRepair::new(if start.has_database || start.has_store { LOG } else { NODE }, identity);
+        let repair = if start.has_store { repair.with_database() } else { repair };
         let repair = repair.with_disk(Arc::new(self.disk().clone()));
         let repair = if start.has_shards { repair.with_shards() } else { repair };
         Box::pin(async move { repair.run(&start.survey).await })
@@ -167,6 +188,12 @@ impl Disk for SimulatedStorage {
         disk.fail_once(NEVER, io::ErrorKind::Other);
         disk.set_bytes_max(None);
     }
+}
+
+/// Selects a byte. Zeros are mostly padding and free space.
+fn used_offset(bytes: &[u8], random: &mut fastrand::Rng) -> Option<usize> {
+    let used = bytes.chunks_exact(32).enumerate().filter(|(_, chunk)| *chunk != [0; 32]);
+    Some(random.choice(Vec::from_iter(used))?.0 * 32 + random.usize(..32))
 }
 
 /// Flips up to four random bits.

@@ -11,7 +11,7 @@ use crate::{
     error::WriteError,
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType, RecordChange,
-        Records, StateMachineError, discard,
+        Records, SharedMonitor, StateMachineError, discard,
     },
     types::{ClusterTime, LogId},
 };
@@ -29,6 +29,8 @@ pub(crate) trait AnyMachine: Send {
     fn next_deadline(&self) -> Option<ClusterTime>;
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError>;
     fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError>;
+    fn database_monitor(&self) -> Option<SharedMonitor>;
+    fn rewrite_database(&mut self) -> Result<(), StateMachineError>;
     fn sync(&mut self) -> Result<(), StateMachineError>;
     fn version(&self) -> u32;
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError>;
@@ -89,6 +91,14 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
 
     fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
         self.state.return_to_last_commit()
+    }
+
+    fn database_monitor(&self) -> Option<SharedMonitor> {
+        self.state.database_monitor()
+    }
+
+    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
+        self.state.rewrite_database()
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {

@@ -13,7 +13,7 @@ use crate::{
     types::LogId,
 };
 
-type View = Result<(SnapshotMeta, SnapshotView), SnapshotError>;
+pub(super) type View = Result<(SnapshotMeta, SnapshotView), SnapshotError>;
 
 /// Whether the last view and the last digest have exceeded the limit. An application can implement one of
 /// them without a pause.
@@ -45,7 +45,7 @@ impl Applier {
     ) -> Result<(), Stop> {
         let deferred = match job {
             Job::Snapshot { with_state, is_optional } => {
-                match self.view(with_state, if_large, context).await? {
+                match self.view(move |it, id| it.snapshot(id, with_state), if_large, context).await? {
                     Some(view) => {
                         self.store(view, with_state, is_optional);
                         return Ok(());
@@ -53,7 +53,7 @@ impl Applier {
                     None => job,
                 }
             }
-            Job::Backup(reply, in_use) => match self.view(true, if_large, context).await? {
+            Job::Backup(reply, in_use) => match self.view(Machine::backup, if_large, context).await? {
                 Some(view) => {
                     let is_early = view.as_ref().is_ok_and(|(snapshot, _)| {
                         snapshot.last == LogId::ZERO || snapshot.membership.is_first_layout()
@@ -85,12 +85,12 @@ impl Applier {
 
     async fn view(
         &mut self,
-        with_state: bool,
+        take: impl Fn(&mut Machine, u64) -> Result<View, StateMachineError> + Copy + Send + 'static,
         if_large: IfLarge,
         context: &Context<ToApplier>,
     ) -> Result<Option<View>, Stop> {
         let id = context.runtime().random();
-        let take = move |machine: &mut Machine| machine.snapshot(id, with_state);
+        let take = move |machine: &mut Machine| take(machine, id);
         self.serialize(|sizes| &mut sizes.is_view_large, if_large, context, take).await
     }
 
@@ -134,8 +134,11 @@ impl Applier {
             Ok((snapshot, view)) => {
                 snapshotter.send(ToSnapshotter::Write { snapshot, view, is_optional });
             }
-            Err(SnapshotError::Failed { reason }) => {
+            Err(SnapshotError::Failed { reason } | SnapshotError::Outdated { reason }) => {
                 self.consensus.send(Input::SnapshotFailed { reason }.into())
+            }
+            Err(SnapshotError::NoSpace { reason }) => {
+                self.consensus.send(ToConsensus::NoSpaceForSnapshot { received: None, reason });
             }
             Err(_) if with_state => {
                 let reason = "a peer needs a snapshot, but `snapshot` returns `None`".to_owned();

@@ -49,12 +49,23 @@ impl Applier {
         self
     }
 
-    /// Halts before the failed entry. Stops the node with `error` if that is impossible.
+    /// Handles an error of [`Machine::run`]. The database can also fail during a rebuild.
     pub(super) async fn recover(
         &mut self,
         error: StateMachineError,
         context: &Context<ToApplier>,
     ) -> Result<(), Stop> {
+        if self.check_database()? {
+            return Ok(());
+        }
+        match self.halt(error, context).await {
+            Err(Stop::Failed(_)) if self.check_database()? => Ok(()),
+            halted => halted,
+        }
+    }
+
+    /// Halts before the failed entry. Stops the node with `error` if that is impossible.
+    async fn halt(&mut self, error: StateMachineError, context: &Context<ToApplier>) -> Result<(), Stop> {
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         let is_durable = machine.is_durable;
         let Some(failure) = machine.failure.take().filter(|_| self.rebuilder.is_some()) else {

@@ -175,6 +175,8 @@ impl Watchdog {
             ToApplier::WaitFor { id, .. } => !abandoned.remove(id),
             ToApplier::StopWaiting { id } => abandoned.contains(id),
             ToApplier::Housekeeping(Job::Backup(reply, _), _) => !reply.is_closed(),
+            // The sender repeats this message.
+            ToApplier::CheckDatabase { rewrites } => *rewrites,
             ToApplier::Housekeeping(..)
             | ToApplier::Inspect(_)
             | ToApplier::Restore(_)

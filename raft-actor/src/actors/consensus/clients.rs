@@ -25,7 +25,7 @@ use crate::{
     config::Config,
     core::{Input, Raft},
     entry::SnapshotMeta,
-    error::{SnapshotError, WriteError},
+    error::{ReadError, SnapshotError, WriteError},
     membership::{ChangeError, MembershipChange, TransferError},
     message::{ForwardMembershipChange, ForwardWrites, Message},
     runtime::{Permits, Watch},
@@ -191,6 +191,13 @@ impl Clients {
         for write in self.new_writes.extract_if(.., |write| is_affected(&write.command)) {
             write.reject(WriteError::Unreachable { reason: reason.to_owned() });
         }
+    }
+
+    /// Rejects the new reads, and those that only wait for the state.
+    pub(super) fn reject_reads(&mut self, reason: &str) {
+        let error = ReadError::Unreachable { reason: reason.to_owned() };
+        let reads = self.new_reads.drain(..).chain(self.reads.take_ready(LogIndex(u64::MAX)));
+        reads.for_each(|read| read.answer(Err(error.clone())));
     }
 
     /// Passes new writes to the core if this node leads. Otherwise, forwards them to the leader, or keeps

@@ -9,7 +9,7 @@ mod health_check;
 mod signals;
 mod turns;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use self::health_check::{DigestsRequest, DigestsResponse, Verdict};
 pub(crate) use self::signals::TurnSignals;
@@ -19,10 +19,11 @@ use crate::{
     actors::messages::{DigestReply, IfLarge, Job, ToApplier},
     core::Input,
     entry::SnapshotMeta,
-    error::SnapshotError,
+    error::{DigestError, SnapshotError},
     extensions::Extensions,
     message::{Housekeeping, Message},
     runtime::Slot,
+    status::StateDigest,
     types::{NodeId, Role, Time},
 };
 
@@ -142,6 +143,18 @@ impl Consensus {
         if let (Some(check), Some(response)) = (&mut self.turns.check, extensions.get()) {
             check.receive(from, response);
         }
+    }
+
+    pub(super) fn digest_ended(
+        &mut self,
+        result: Result<StateDigest, DigestError>,
+        took: Duration,
+        now: Time,
+    ) {
+        // A failed database has a report of its own.
+        let result =
+            result.map_err(|error| if self.database.has_failed() { DigestError::Stopped } else { error });
+        self.reports.digests.ended(result, took, self.raft.id(), now);
     }
 
     /// Returns whether one peer can lead while this leader compares its state with that of another one.

@@ -193,6 +193,11 @@ impl UnusableData {
         if let Some(impairment) = self.impairment() {
             return Some(format!("node {node}: {}", impairment.reason));
         }
+        self.last_error(raft)
+    }
+
+    /// Returns why this node could not use a command or a snapshot from the leader.
+    pub(crate) fn last_error(&self, raft: &Raft) -> Option<String> {
         let error = self.error.as_ref();
         error.filter(|(index, _)| raft.commit_index() < *index).map(|(_, error)| error.clone())
     }

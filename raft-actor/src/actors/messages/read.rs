@@ -82,12 +82,15 @@ struct Call<F, R> {
     caller: Mutex<Option<(oneshot::Sender<ReadResult<R>>, Permit)>>,
 }
 
+/// Called after a function has seen the state. An error replaces its result.
+pub(crate) type Veto<'a> = &'a dyn Fn() -> Option<ReadError>;
+
 trait Answer: Send + Sync {
-    fn answer(&self, state: Result<(&dyn Any, ClusterTime), ReadError>);
+    fn answer(&self, state: Result<(&dyn Any, ClusterTime), ReadError>, veto: Veto<'_>);
 }
 
 impl<R: Send, F: FnOnce(&dyn Any, ClusterTime) -> R + Send> Answer for Call<F, R> {
-    fn answer(&self, state: Result<(&dyn Any, ClusterTime), ReadError>) {
+    fn answer(&self, state: Result<(&dyn Any, ClusterTime), ReadError>, veto: Veto<'_>) {
         let result = match (state, take(&self.look)) {
             // A panic of the caller's closure belongs to the caller. It must not stop the applier.
             (Ok((state, now)), Some(look)) => Ok(catch_unwind(AssertUnwindSafe(|| look(state, now)))),
@@ -97,7 +100,7 @@ impl<R: Send, F: FnOnce(&dyn Any, ClusterTime) -> R + Send> Answer for Call<F, R
         if let Some((reply, permit)) = take(&self.caller) {
             drop(permit);
             // The caller may have stopped waiting. That is not an error.
-            let _ = reply.send(result);
+            let _ = reply.send(veto().map_or(result, Err));
         }
     }
 }
@@ -132,13 +135,18 @@ impl Read {
 
     /// Releases the permit, then answers the read.
     pub(crate) fn answer(self, state: Result<(&dyn Any, ClusterTime), ReadError>) {
-        self.call.answer(state);
+        self.call.answer(state, &|| None);
+    }
+
+    /// Does the same as [`Read::answer`] with a state.
+    pub(crate) fn run(self, state: &dyn Any, now: ClusterTime, veto: Veto<'_>) {
+        self.call.answer(Ok((state, now)), veto);
     }
 }
 
 /// The function of a [`Node::wait_for`](crate::node::Node::wait_for). Returns whether it must be called again
 /// when the state has changed.
-pub(crate) type Condition = Box<dyn FnMut(&dyn Any) -> bool + Send>;
+pub(crate) type Condition = Box<dyn FnMut(&dyn Any, Veto<'_>) -> bool + Send>;
 
 /// Gives the state its type back. Only a handle with the type of the state machine can pass a function.
 pub(crate) fn downcast<S: 'static>(state: &dyn Any) -> &S {

@@ -35,6 +35,7 @@ use raft_actor::{
     Config, NodeId, StartError, Status,
     node::{AnyNode, ShutdownOutcome},
     runtime::{Affinity, BoxFuture, Runtime, SharedRuntime, sleep, timeout},
+    storage::StorageError,
     transport::Inbox,
 };
 
@@ -363,6 +364,13 @@ impl<P: Process> Engine<P> {
         // The receiver may have been dropped.
         sim_node.spawn("boot", Affinity::Any, Box::pin(async move { drop(reply.send(start.await)) }));
         let started = started.await.ok().filter(|_| self.machine(index).generation == generation)?;
+        // A database reports the errors of its disk through its state machine.
+        let started = started.map_err(|error| match error {
+            StartError::Load(cause) | StartError::Restore(cause) if cause.is::<StorageError>() => {
+                cause.downcast().map_or_else(StartError::Load, |error| StartError::Storage(*error))
+            }
+            error => error,
+        });
         Some(started.map(|node| {
             self.network.attach(self.host_of(node.id()), node.inbox());
             self.on_machine(index, |machine| machine.node = Some(node.clone()));

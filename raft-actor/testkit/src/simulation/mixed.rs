@@ -15,18 +15,23 @@ mod journal;
 mod operator;
 mod panics;
 mod server;
+mod store;
 
 use std::{fs, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::{Either, join, select};
 use tempfile::NamedTempFile;
 
-pub use self::ingredients::{FIRST_SEED_WITH_PANICS, Pairs};
 use self::{
     clients::History,
     cluster::Cluster,
     ingredients::{Ingredient, Recipe},
     journal::Journal,
+};
+pub use self::{
+    ingredients::{FIRST_SEED_WITH_PANICS, FIRST_SEED_WITH_STORE, Pairs},
+    panics::check as panic_on_poison,
+    store::CountingStore,
 };
 pub use super::storage::Startup;
 use super::{BACKUPS_WORK, Chance, Disk, Report, monitor::Monitor, seeds::run_seed};
@@ -43,7 +48,23 @@ const EPISODES: u64 = 2;
 ///
 /// Describes the first violation, and the faults and automatic actions before it.
 pub fn run(seed: u64, disks: fn(u64) -> Arc<dyn Disk>) -> Result<(Report, Pairs), String> {
-    let recipe = Recipe::draw(seed, Arc::new(disks));
+    run_recipe(Recipe::draw(seed, Arc::new(disks), None))
+}
+
+/// Does the same as [`run`], but the seeds from [`FIRST_SEED_WITH_STORE`] on keep their state in `M`.
+///
+/// # Errors
+///
+/// The same as [`run`].
+pub fn run_with_store<M: CountingStore>(
+    seed: u64,
+    disks: fn(u64) -> Arc<dyn Disk>,
+) -> Result<(Report, Pairs), String> {
+    run_recipe(Recipe::draw(seed, Arc::new(disks), Some(server::start_store::<M>)))
+}
+
+fn run_recipe(recipe: Recipe) -> Result<(Report, Pairs), String> {
+    let seed = recipe.seed;
     let (monitor, journal) = (Arc::<Monitor>::default(), Arc::<Journal>::default());
     panics::forget_earlier_runs();
     let outcome = run_seed(Vec::new(), seed, &monitor, async |simulator, _| {

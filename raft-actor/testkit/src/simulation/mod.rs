@@ -44,7 +44,10 @@ pub use self::{
     workload::{Call, Chance, Command, Operation, Outcome, Output, Workload},
 };
 use self::{engine::Setup, storage::NewDisk};
-use super::invariants::Violation;
+use crate::{
+    invariants::Violation,
+    stored::{OwnDatabase, StoredMachine},
+};
 use raft_actor::config::Config;
 
 /// An acknowledged write is in the log, unchanged and at the acknowledged position.
@@ -82,6 +85,8 @@ pub const ROUTING: &str = "Routing keys";
 /// A restored shard has a prefix of its history with every write from before the backup, and its sessions.
 pub const BACKUPS_WORK: &str = "Backups work";
 
+type FindDatabase<M> = fn(&mut M) -> &mut dyn OwnDatabase;
+
 /// A simulation of clusters that run a workload. Cheap to clone.
 pub struct Simulation<W: Workload> {
     workload: Arc<W>,
@@ -93,6 +98,7 @@ pub struct Simulation<W: Workload> {
     sizes: Vec<u64>,
     config: Option<Config>,
     has_databases: bool,
+    own_database: Option<FindDatabase<W::Machine>>,
     has_default_disks: bool,
     has_self_repair: bool,
 }
@@ -169,6 +175,7 @@ impl<W: Workload> Simulation<W> {
             sizes: vec![3, 3, 5],
             config: None,
             has_databases: false,
+            own_database: None,
             has_default_disks: true,
             has_self_repair: false,
         }
@@ -229,6 +236,16 @@ impl<W: Workload> Simulation<W> {
     pub fn with_databases(mut self) -> Simulation<W> {
         self.has_databases = true;
         self
+    }
+
+    /// Runs the state machine's own database on the disks. This is public only for the store of `raft-service`.
+    #[doc(hidden)]
+    pub fn with_own_databases(mut self) -> Simulation<W>
+    where
+        W::Machine: StoredMachine,
+    {
+        self.own_database = Some(StoredMachine::database);
+        self.with_databases()
     }
 
     /// Turns [`Config::self_repair`] on. A node that [loses its disk](FaultKind::LostDisk) then restarts with

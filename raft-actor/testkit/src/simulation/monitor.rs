@@ -542,7 +542,9 @@ impl State {
                     self.invariants.drop_unapplied(id, known.applied.index);
                 }
             }
-            Input::ApplyFailed { .. } => self.nodes.entry(id).or_default().has_failed = true,
+            Input::ApplyFailed { .. } | Input::StateLost => {
+                self.nodes.entry(id).or_default().has_failed = true
+            }
             _ => {}
         }
     }
@@ -597,6 +599,9 @@ impl State {
         self.coverage.note(coverage::STEPS, 1);
         step.inputs.iter().for_each(|input| self.count_input(id, input));
         for input in step.inputs {
+            if matches!(input, Input::StateLost) {
+                self.coverage.note("databases found damaged", 1);
+            }
             if let Input::SnapshotFailed { reason } = input {
                 return Err(Violation { invariant: SNAPSHOTS_WORK, what: format!("node {id}: {reason}") });
             }

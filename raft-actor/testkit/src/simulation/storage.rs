@@ -2,6 +2,7 @@
 //! [`Monitor`].
 
 use std::{
+    any::Any,
     collections::BTreeMap,
     io,
     sync::{
@@ -84,6 +85,20 @@ pub trait Disk: Send + Sync + 'static {
         false
     }
 
+    /// Returns the files, for a database on this disk.
+    #[doc(hidden)]
+    fn files(&self) -> Option<Arc<dyn Any + Send + Sync>> {
+        None
+    }
+
+    /// Deletes that database.
+    #[doc(hidden)]
+    fn delete_database(&self) {}
+
+    /// Flips some bits in the files of that database.
+    #[doc(hidden)]
+    fn damage_database(&self, _chance: u64) {}
+
     /// Runs the storage's repair at startup, and returns what it has done.
     #[doc(hidden)]
     fn self_repair(&self, _start: Startup) -> BoxFuture<'static, Result<Option<String>, StorageError>> {
@@ -93,12 +108,17 @@ pub trait Disk: Send + Sync + 'static {
 
 /// A node that is about to open its disk.
 #[doc(hidden)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Startup {
     pub node: NodeId,
     pub survey: Survey,
     pub has_shards: bool,
     pub has_database: bool,
+    /// Whether that database is in the files of the disk.
+    pub has_store: bool,
+    pub self_repair: bool,
+    pub disk: Arc<dyn Disk>,
 }
 
 /// Faults of a disk.

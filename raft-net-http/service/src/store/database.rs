@@ -1,24 +1,20 @@
-//! The redb file: its tables, its checksums, its commits and its failures.
+//! The redb database: its tables, the checksums of its rows, and its commits.
 
 use std::{
-    fs::{self, File},
-    io::ErrorKind,
+    io,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
 };
 
 use crc_fast::{CrcAlgorithm, Digest};
 use raft_actor::state_machine::{RecordChange, Records, StateMachineError};
+use raft_storage_file::disk::DiskFile;
 use redb::{
     AccessGuard, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
 };
 
-use super::error::StoreError;
+use super::{error::StoreError, file::StoreFile, health::Health};
 
 pub(super) type Raw = &'static [u8];
 pub(super) type Row = (Vec<u8>, Vec<u8>);
@@ -27,77 +23,8 @@ pub(super) type Row = (Vec<u8>, Vec<u8>);
 pub(super) const ROWS: TableDefinition<Raw, Raw> = TableDefinition::new("rows-1");
 const RECORDS: TableDefinition<Raw, Raw> = TableDefinition::new("records-1");
 
-/// The file next to the database that tells the next start about damage.
-pub(super) const DAMAGE_NOTE: &str = "DAMAGED";
-
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
-
-pub(super) fn is_damage(kind: Option<ErrorKind>) -> bool {
-    matches!(kind, Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof))
-}
-
-/// Remembers the first failure of a database. Every later access fails, too.
-pub(super) struct Health {
-    directory: PathBuf,
-    /// Damage in a new file that is not in use yet must not condemn the current one.
-    notes_damage: AtomicBool,
-    failure: OnceLock<StoreError>,
-}
-
-impl Health {
-    pub(super) fn new(directory: &Path, notes_damage: bool) -> Arc<Health> {
-        Arc::new(Health {
-            directory: directory.to_owned(),
-            notes_damage: notes_damage.into(),
-            failure: OnceLock::new(),
-        })
-    }
-
-    /// Leaves a note about any damage that later calls find.
-    pub(super) fn note_damage(&self) {
-        self.notes_damage.store(true, Ordering::Relaxed);
-    }
-
-    /// Runs calls of redb, which can panic on a damaged page. They must not include the application's code.
-    pub(super) fn guard<T>(&self, call: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
-        if let Some(failure) = self.failure.get() {
-            return Err(failure.clone());
-        }
-        let panicked = |_| Err(redb::Error::Corrupted("redb has panicked".to_owned()));
-        catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(panicked).map_err(|error| self.fail(&error))
-    }
-
-    fn fail(&self, error: &redb::Error) -> StoreError {
-        let io_kind = match error {
-            redb::Error::Io(error) => Some(error.kind()),
-            redb::Error::Corrupted(_) => Some(ErrorKind::InvalidData),
-            _ => None,
-        };
-        if is_damage(io_kind) && self.notes_damage.load(Ordering::Relaxed) {
-            // Without the note, the node finds the damage again.
-            let _ = fs::write(self.directory.join(DAMAGE_NOTE), error.to_string());
-        }
-        let advice = match error {
-            redb::Error::DatabaseAlreadyOpen => "stop the other process, or use another data directory",
-            redb::Error::DatabaseClosed => "the node has stopped or installed a snapshot, so try again",
-            redb::Error::TableDoesNotExist(_) | redb::Error::TableTypeMismatch(_) => {
-                "it is not a store of format 1, so start the program that has written it"
-            }
-            // The node adds advice on skipping the command, which a client may have seen succeed.
-            redb::Error::Io(_) | redb::Error::Corrupted(_) => {
-                "no command is the cause, so check the disk and its free space, and restart the node"
-            }
-            _ => "check the disk and its free space, and restart the node",
-        };
-        let message = format!("cannot use the database in {}: {error}; {advice}", self.directory.display());
-        self.fail_with(StoreError { message, io_kind })
-    }
-
-    pub(super) fn fail_with(&self, error: StoreError) -> StoreError {
-        self.failure.get_or_init(|| error).clone()
-    }
-}
 
 /// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a scan,
 /// a flush or a full cache needs its commit.
@@ -107,16 +34,89 @@ struct Pending {
 }
 
 pub(super) struct Database {
-    pending: Mutex<Option<Pending>>,
-    redb: redb::Database,
+    /// `None` if the database is closed, or was too damaged to open.
+    open: Mutex<Option<Open>>,
     pub(super) health: Arc<Health>,
+    handles: Option<Handles>,
+}
+
+struct Open {
+    pending: Option<Pending>,
+    redb: redb::Database,
+    /// Whether the disk may lack a batch.
+    has_changes: bool,
+}
+
+pub(super) struct Handles {
+    pub(super) file: Arc<StoreFile>,
     /// A descriptor of its own, so that an fsync does not consume an error that redb must see.
-    file: File,
+    pub(super) for_sync: Arc<dyn DiskFile>,
+    /// See `Disk::file_id`.
+    pub(super) id: Option<u128>,
+}
+
+impl Open {
+    fn transaction(&mut self) -> Result<Pending, redb::Error> {
+        if let Some(pending) = self.pending.take() {
+            return Ok(pending);
+        }
+        let mut write = self.redb.begin_write()?;
+        write.set_durability(Durability::None)?;
+        Ok(Pending { write, evictions_at_start: self.redb.cache_stats().evictions() })
+    }
+
+    fn commit(&mut self) -> Result<(), redb::Error> {
+        Ok(self.pending.take().map_or(Ok(()), |pending| pending.write.commit())?)
+    }
 }
 
 impl Database {
-    pub(super) fn new(redb: redb::Database, health: Arc<Health>, file: File) -> Database {
-        Database { pending: Mutex::new(None), redb, health, file }
+    pub(super) fn new(redb: redb::Database, health: Arc<Health>, handles: Handles) -> Database {
+        let open = Mutex::new(Some(Open { pending: None, redb, has_changes: false }));
+        Database { open, health, handles: Some(handles) }
+    }
+
+    /// Returns a database whose every access fails with this error.
+    pub(super) fn failed(health: Arc<Health>, error: StoreError) -> Database {
+        health.fail_with(error);
+        Database { open: Mutex::new(None), health, handles: None }
+    }
+
+    fn handles(&self) -> Result<&Handles, StoreError> {
+        self.health.guard(|| self.handles.as_ref().ok_or(redb::Error::DatabaseClosed))
+    }
+
+    /// Fails if the database has failed.
+    pub(super) fn file(&self) -> Result<&StoreFile, StoreError> {
+        Ok(&self.handles()?.file)
+    }
+
+    pub(super) fn file_id(&self) -> Option<u128> {
+        self.handles.as_ref()?.id
+    }
+
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.file().map_or(0, StoreFile::used_bytes)
+    }
+
+    pub(super) fn checked_build(&self) -> u64 {
+        self.file().map_or(0, |file| file.facts.build.load(Ordering::Relaxed))
+    }
+
+    /// Returns about the size of a snapshot.
+    pub(super) fn row_bytes(&self) -> u64 {
+        self.file().map_or(0, |file| file.facts.row_bytes.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn add_row_bytes(&self, change: i64) {
+        if let Ok(file) = self.file() {
+            file.facts.row_bytes.store(self.row_bytes().saturating_add_signed(change), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the size of a row in a snapshot.
+    pub(super) fn size_of_row(key: &[u8], value_bytes: usize) -> u64 {
+        (key.len() + value_bytes + 8) as u64
     }
 
     /// Adds a batch to the pending transaction. An error or a panic also undoes its earlier batches, so the
@@ -126,7 +126,7 @@ impl Database {
         batch: &mut dyn FnMut(&WriteTransaction) -> Result<Vec<RecordChange>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
         let mut slot = self.lock();
-        let pending = self.health.guard(|| slot.take().map_or_else(|| self.begin(), Ok))?;
+        let pending = self.access(&mut slot, Open::transaction)?;
         let records = match catch_unwind(AssertUnwindSafe(|| batch(&pending.write))) {
             Ok(Ok(records)) => records,
             failed => {
@@ -137,26 +137,25 @@ impl Database {
                 return failed.unwrap_or_else(|panic| resume_unwind(panic)).map(drop);
             }
         };
-        Ok(self.health.guard(|| {
+        Ok(self.access(&mut slot, |open| {
             store_records(&pending.write, records)?;
-            if self.redb.cache_stats().evictions() - pending.evictions_at_start > EVICTED_PAGES_MAX {
-                pending.write.commit()?;
-            } else {
-                *slot = Some(pending);
-            }
-            Ok(())
+            let evictions = open.redb.cache_stats().evictions() - pending.evictions_at_start;
+            (open.pending, open.has_changes) = (Some(pending), true);
+            if evictions > EVICTED_PAGES_MAX { open.commit() } else { Ok(()) }
         })?)
     }
 
-    /// Lock before you check the health: a concurrent flush that fails takes the pending batches with it.
-    fn lock(&self) -> MutexGuard<'_, Option<Pending>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<Open>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn begin(&self) -> Result<Pending, redb::Error> {
-        let mut write = self.redb.begin_write()?;
-        write.set_durability(Durability::None)?;
-        Ok(Pending { write, evictions_at_start: self.redb.cache_stats().evictions() })
+    /// The lock precedes the check of the health: a flush that fails takes the pending batches with it.
+    fn access<T>(
+        &self,
+        slot: &mut Option<Open>,
+        call: impl FnOnce(&mut Open) -> Result<T, redb::Error>,
+    ) -> Result<T, StoreError> {
+        self.health.guard(|| call(slot.as_mut().ok_or(redb::Error::DatabaseClosed)?))
     }
 
     /// Commits all batches, without an fsync, and opens a table for reading.
@@ -164,42 +163,53 @@ impl Database {
         &self,
         table: TableDefinition<Raw, Raw>,
     ) -> Result<ReadOnlyTable<Raw, Raw>, StoreError> {
-        let mut slot = self.lock();
-        self.health.guard(|| {
-            slot.take().map(|pending| pending.write.commit()).transpose()?;
-            Ok(self.redb.begin_read()?.open_table(table)?)
+        self.access(&mut self.lock(), |open| {
+            open.commit()?;
+            Ok(open.redb.begin_read()?.open_table(table)?)
         })
     }
 
     /// Reads the latest value of a row, without a commit.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let slot = self.lock();
-        self.health.guard(|| match &*slot {
+        self.access(&mut self.lock(), |open| match &open.pending {
             Some(pending) => verified_value(&pending.write.open_table(ROWS)?, key),
-            None => verified_value(&self.redb.begin_read()?.open_table(ROWS)?, key),
+            None => verified_value(&open.redb.begin_read()?.open_table(ROWS)?, key),
         })
     }
 
-    /// Drops the pending batches of a replaced file. Their commit could note damage that the new file lacks.
-    pub(super) fn discard(&self) {
-        self.lock().take();
-    }
-
-    /// Makes all batches durable.
+    /// Commits all batches with an fsync, unless the disk is full.
     pub(super) fn flush(&self) -> Result<(), StoreError> {
-        let mut slot = self.lock();
-        self.health.guard(|| {
-            let mut write = slot.take().map_or_else(|| self.begin(), Ok)?.write;
-            write.set_durability(Durability::Immediate)?;
-            // After a crash, redb would otherwise read the whole file before it opens it.
-            write.set_quick_repair(true);
-            Ok(write.commit()?)
+        let (mut slot, file) = (self.lock(), self.file()?);
+        self.access(&mut slot, |open| {
+            // Each attempt would add to the backlog.
+            if file.lack_of_space().is_none() {
+                let mut write = open.transaction()?.write;
+                write.set_durability(Durability::Immediate)?;
+                // After a crash, redb would otherwise read the whole file before it opens it.
+                write.set_quick_repair(true);
+                write.commit()?;
+                open.has_changes &= file.lack_of_space().is_some();
+            }
+            Ok(())
         })
+    }
+
+    /// Makes all batches durable. The error of a full disk has the kind `StorageFull`, and is not final.
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        let has_changes = || self.access(&mut self.lock(), |open| Ok(open.has_changes));
+        if has_changes()? {
+            self.flush()?;
+        }
+        match has_changes()? {
+            true => Err(StoreError::no_space(self.file()?.lack_of_space())),
+            false => Ok(()),
+        }
     }
 
     /// Flushes from another thread. Commands wait only for what the first fsync has left.
     pub(super) fn flush_concurrently(&self) -> Result<(), StoreError> {
-        self.health.guard(|| Ok(self.file.sync_data()?))?;
+        let file = &self.handles()?.for_sync;
+        self.health.guard(|| Ok(file.sync_data().map_err(io::Error::other)?))?;
         self.flush()
     }
 
@@ -207,12 +217,23 @@ impl Database {
         let records = self.read(RECORDS)?;
         self.health.guard(|| records.iter()?.map(verified_row).collect())
     }
+
+    /// Flushes and closes the file, even if a backup still reads it. After an error, the next start replays the
+    /// log.
+    pub(super) fn close(&self) {
+        let mut slot = self.lock();
+        let _ = self.access(&mut slot, Open::commit);
+        // redb flushes the commit when it closes.
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(slot.take())));
+        let _ = self.health.guard::<()>(|| Err(redb::Error::DatabaseClosed));
+    }
 }
 
 impl Drop for Database {
+    /// A database that nobody has closed was replaced or refused, so it gets no further write.
     fn drop(&mut self) {
-        // redb flushes the commit when it closes. After an error, the next start replays the log.
-        let _ = self.read(ROWS);
+        let _ = self.health.guard::<()>(|| Err(redb::Error::DatabaseClosed));
+        self.close();
     }
 }
 
@@ -227,7 +248,7 @@ pub(super) fn store_records(write: &WriteTransaction, changes: Vec<RecordChange>
     Ok(())
 }
 
-/// redb verifies its own checksums only in a repair. A damaged row would reach `apply`, and other nodes.
+/// This also finds damage in the cache, and in rows that release 0.1.3 has copied from a damaged page.
 fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
     digest.update(key);

@@ -1,128 +1,72 @@
-//! The directory `store`: opens its database, replaces it, and puts a damaged one aside.
+//! The files in the directory `store`: opens the database, replaces it, and measures its space.
 
 use std::{
-    fs::{self, File},
+    any::Any,
     io,
     ops::Bound,
     path::{Path, PathBuf},
-    process,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     thread,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use raft_actor::{
-    Encoding, StateMachineError, entry::SnapshotMeta, node::ReplicaContents, state_machine::Records,
-    storage::StorageError, types::HardState,
+    StateMachineError,
+    state_machine::{DatabaseFailure, Records},
+    storage::StorageError,
 };
-use raft_net_http::Settings;
-use raft_storage_file::{
-    disk::{Disk, Lock, RealDisk},
-    inspect::inspect,
-    layout::{Layout, is_foreign},
-};
+use raft_storage_file::disk::{self, Disk, DiskFile};
 
 use super::{
-    database::{DAMAGE_NOTE, Database, Health, ROWS, Row, is_damage, store_records, with_checksum},
-    error::StoreError,
-};
-use crate::{
-    into_send_sync,
-    storage::{self, NeedsLeader},
+    database::{Database, Handles, ROWS, Row, store_records, with_checksum},
+    error::{StoreError, is_no_space},
+    file::{Backend, StoreFile},
+    health::Health,
 };
 
-const CURRENT: &str = "state.redb";
-const UNFINISHED: &str = "state.part";
+/// The database and its checksums, and the same while they are being written.
+const CURRENT: [&str; 2] = ["state.redb", "checksums"];
+const UNFINISHED: [&str; 2] = ["state.part", "checksums.part"];
+
+/// Tells the next start about damage.
+const DAMAGE_NOTE: &str = "DAMAGED";
+const TEMPORARY: &str = "temporary";
 
 /// A stopped node in the same process may still be closing the file.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Damage that repeats sooner suggests a failing disk.
-const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) type Lock = Box<dyn Any + Send>;
 
+#[derive(Clone)]
 pub(super) struct Directory {
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
     pub(super) cache_bytes: usize,
+    /// Identifies the executable and the type of the store.
+    pub(super) build: u64,
 }
 
 impl Directory {
-    /// Opens or creates the database, and passes it to `load`. With `self_repair`, replaces an unusable one
-    /// with an empty one, which the log or the leader fills. Without `repairs`, it fails with
-    /// [`NeedsLeader`] instead.
-    pub(super) fn open<T>(
-        &self,
-        settings: &Settings,
-        repairs: Option<&mut Vec<String>>,
-        load: impl Fn(Database) -> Result<T, StoreError>,
-    ) -> Result<T, StateMachineError> {
-        storage::check_log(settings).map_err(into_send_sync)?;
-        // The node locks its log only later. A second process must fail before it touches the database.
-        let lock = Layout::of(&settings.data.join("raft")).lock();
-        if matches!(RealDisk.lock_read_only(&lock), Ok(Lock::InUse { by }) if by != process::id().to_string())
-        {
-            storage::open_log(settings).map_err(into_send_sync)?;
-        }
-        if settings.raft.self_repair {
-            self.check_volume(settings)?;
-        }
-        let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
-        if current.try_exists().map_err(failed("find", &current))? {
-            let damaged = |detail: String| NeedsLeader {
-                problem: format!("the database is damaged{detail}"),
-                contents: ReplicaContents::History,
-            };
-            let unusable = if note.exists() {
-                let cause = fs::read_to_string(&note).unwrap_or_else(|error| error.to_string());
-                damaged(format!(", according to {} ({cause})", note.display()))
-            } else {
-                // The next start finds this damage again, so it needs no note.
-                let health = Health::new(&self.path, false);
-                let opened = self.open_current(health.clone());
-                match opened.and_then(|it| Ok((mismatch(&it.records()?, settings), load(it)?))) {
-                    Ok((Some(mismatch), _)) => mismatch,
-                    Ok((None, loaded)) => {
-                        health.note_damage();
-                        RealDisk.set_mark(&self.path, 1);
-                        return Ok(loaded);
-                    }
-                    Err(error) if is_damage(error.io_kind) => damaged(format!(" ({error})")),
-                    // An unreadable file may be intact.
-                    Err(error) if error.io_kind.is_some() && settings.raft.self_repair => {
-                        return Err(StorageError::Waiting(error.to_string()).into());
-                    }
-                    Err(error) => return Err(error.into()),
-                }
-            };
-            if settings.raft.self_repair && repairs.is_none() {
-                return Err(unusable.into());
-            }
-            self.put_aside(&unusable, settings)?;
-            if let Some(repairs) = repairs {
-                repairs.push(format!("starts with an empty database, because {unusable}"));
-            }
-        }
-        RealDisk.create_folder(&self.path).map_err(failed("create", &self.path))?;
-        RealDisk.set_mark(&self.path, 1);
-        // After a crash, a remaining note would apply to the new database.
-        remove(&note).and_then(|()| RealDisk.sync_folder(&self.path)).map_err(failed("remove", &note))?;
-        Ok(load(self.replace(&Records::new(), &mut || Ok(None))?)?)
+    pub(super) fn database_path(&self) -> PathBuf {
+        self.path.join(CURRENT[0])
     }
 
-    /// Keeps the node from creating a database in a mount point. It would look healthy, so a rolling restart
-    /// would do the same to all nodes, and the volumes would then hide every current copy.
-    fn check_volume(&self, settings: &Settings) -> Result<(), StorageError> {
-        let has_log = Layout::of(&settings.data.join("raft")).meta().exists();
-        let is_new = has_log && RealDisk.mark(&self.path) == Some(0);
-        let problem = match RealDisk.list(&self.path) {
-            Ok(names) if is_new && names.iter().all(|it| is_foreign(it)) => "has no database".to_owned(),
-            Err(error) if self.path.symlink_metadata().is_ok() => format!("is unreadable: {error}"),
-            _ => return Ok(()),
-        };
-        Err(StorageError::Waiting(format!(
-            "{} {problem}; this node changes nothing, and waits for its files; check the volume and the \
-             permissions; if the database is lost, start once without `self_repair`",
-            self.path.display()
-        )))
+    /// Creates the directory, and locks it.
+    pub(super) fn lock(&self) -> Result<Lock, StorageError> {
+        self.disk.create_folder(&self.path).map_err(failed("create", &self.path))?;
+        let (path, began) = (self.path.join("LOCK"), Instant::now());
+        loop {
+            match self.disk.lock(&path).map_err(failed("lock", &path))? {
+                disk::Lock::Held(lock) => return Ok(lock),
+                disk::Lock::InUse { by } if began.elapsed() >= LOCK_TIMEOUT => {
+                    return Err(StorageError::Refused(format!(
+                        "{} is in use by process {by}; stop that process, or use another data directory",
+                        self.path.display()
+                    )));
+                }
+                disk::Lock::InUse { .. } => thread::sleep(Duration::from_millis(10)),
+            }
+        }
     }
 
     /// Converts a failure of the disk to a [`StorageError`], from which the process derives its exit code.
@@ -132,97 +76,100 @@ impl Directory {
         error: StateMachineError,
     ) -> StateMachineError {
         match error.downcast_ref::<StoreError>().and_then(|it| it.io_kind) {
-            Some(kind) => failed(operation, &self.path.join(CURRENT))(io::Error::new(kind, error)).into(),
+            Some(kind) => failed(operation, &self.database_path())(io::Error::new(kind, error)).into(),
             None => error,
         }
     }
 
-    fn open_current(&self, health: Arc<Health>) -> Result<Database, StoreError> {
-        let (path, began) = (self.path.join(CURRENT), Instant::now());
-        let (redb, file) = health.guard(|| {
-            loop {
-                match redb::Builder::new().set_cache_size(self.cache_bytes).open(&path) {
-                    Err(redb::DatabaseError::DatabaseAlreadyOpen) if began.elapsed() < LOCK_TIMEOUT => {
-                        thread::sleep(Duration::from_millis(10));
-                    }
-                    opened => return Ok((opened?, File::options().write(true).open(&path)?)),
-                }
+    /// Opens the database. redb verifies all of it unless the checksums fit, and `trusts` is set.
+    pub(super) fn open(&self, trusts: bool) -> Result<Database, StoreError> {
+        // A crash leaves these files, which only waste space.
+        let _ = self.remove(&[UNFINISHED[0], UNFINISHED[1], TEMPORARY]);
+        let (health, [path, checksums]) = (Health::new(&self.path), CURRENT.map(|it| self.path.join(it)));
+        let (redb, handles) = health.guard(|| {
+            let database = self.disk.open(&path)?;
+            if database.size()? == 0 {
+                return Err(redb::Error::Corrupted("the file is empty".to_owned()));
             }
+            let checksums = match self.disk.open(&checksums) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => self.disk.create(&checksums)?,
+                opened => opened?,
+            };
+            let file = StoreFile::open([database, checksums], trusts, health.clone())?;
+            // From now on, the rows may change in ways that the recorded build can't read.
+            if file.facts.build.load(Ordering::Relaxed) != self.build {
+                file.facts.build.store(0, Ordering::Relaxed);
+            }
+            self.attach(file, &path)
         })?;
-        // A crash during an install leaves this file, which only wastes space.
-        let _ = remove(&self.path.join(UNFINISHED));
-        Ok(Database::new(redb, health, file))
+        Ok(Database::new(redb, health, handles))
     }
 
-    fn put_aside(&self, problem: &NeedsLeader, settings: &Settings) -> Result<(), StateMachineError> {
-        // An unused backup says nothing about the health of the disk.
-        let counts = problem.contents != ReplicaContents::Backup;
-        let (current, note) = (self.path.join(CURRENT), self.path.join(DAMAGE_NOTE));
-        let refuse = |reason: &str| {
-            let mut message = format!(
-                "{problem}{reason}; if another node has the state, move the database away, and otherwise \
-                 restore a backup"
-            );
-            if note.exists() {
-                message += &format!("; if you have put an intact copy back, delete {}", note.display());
-            }
-            Err(failed("open", &current)(io::Error::new(io::ErrorKind::InvalidData, message)).into())
-        };
-        if !settings.raft.self_repair {
-            return refuse("");
+    fn attach(&self, file: Arc<StoreFile>, path: &Path) -> Result<(redb::Database, Handles), redb::Error> {
+        let (mut builder, verifies) = (redb::Builder::new(), file.needs_verification());
+        builder.set_cache_size(self.cache_bytes).set_check_integrity_on_open(verifies);
+        if verifies {
+            tracing::info!(?path, "reading the whole database, because it has no current checksums");
         }
-        let aside = |number: u32| current.with_added_extension(format!("damaged-{number}"));
-        let mut number = 1;
-        while let Ok(time) = fs::metadata(aside(number)).and_then(|file| file.modified()) {
-            if counts && time.elapsed().unwrap_or_else(|ahead| ahead.duration()) < REPAIR_INTERVAL_MIN {
-                return refuse(", less than a day after a self-repair; check the disk");
-            }
-            number += 1;
+        let redb = builder.create_with_backend(Backend(file.clone()))?;
+        if verifies {
+            file.save()?;
         }
-        let time = if counts { SystemTime::now() } else { SystemTime::UNIX_EPOCH };
-        let dated = File::options().write(true).open(&current).and_then(|it| it.set_modified(time));
-        dated.and_then(|()| fs::rename(&current, aside(number))).map_err(failed("rename", &current))?;
-        let (node, put_aside) = (settings.node_id, aside(number));
-        tracing::warn!(%node, ?put_aside, "self-repair: starts with an empty database, because {problem}");
-        Ok(())
+        Ok((redb, Handles { file, for_sync: self.disk.open(path)?, id: self.disk.file_id(path)? }))
     }
 
-    /// Writes a new database with these ascending rows, and renames it over the current one. After an error,
-    /// such as a full disk, the current one is unchanged and usable.
+    /// Writes a new database with these ascending rows of about `bytes`, and renames it over the current one.
+    /// After an error, such as a full disk, the current one is unchanged.
     pub(super) fn replace(
         &self,
         records: &Records,
+        (bytes, are_decodable): (u64, bool),
         next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
     ) -> Result<Database, StateMachineError> {
-        let unfinished = self.path.join(UNFINISHED);
-        let renamed = self.fill(&unfinished, records, next_row).and_then(|database| {
-            fs::rename(&unfinished, self.path.join(CURRENT)).map_err(failed("rename", &unfinished))?;
+        self.prepare(bytes)?;
+        let renamed = self.fill(records, are_decodable, next_row).and_then(|database| {
+            // The rename of the database decides. Checksums that don't fit it only cost a verification.
+            for (from, to) in UNFINISHED.into_iter().zip(CURRENT).rev() {
+                let from = self.path.join(from);
+                self.disk.rename(&from, &self.path.join(to)).map_err(failed("rename", &from))?;
+            }
             Ok(database)
         });
-        let mut database = renamed.inspect_err(|_| drop(remove(&unfinished)))?;
-        database.health = Health::new(&self.path, true);
+        let database = renamed.inspect_err(|_| drop(self.remove(&UNFINISHED)))?;
         // The old file is gone, so an error belongs to the new database, whose next access returns it.
         let _ = database.health.guard(|| {
-            remove(&self.path.join(DAMAGE_NOTE))?;
-            Ok(RealDisk.sync_folder(&self.path)?)
+            self.remove(&[DAMAGE_NOTE])?;
+            Ok(self.disk.sync_folder(&self.path).map_err(io::Error::other)?)
         });
         Ok(database)
     }
 
+    fn prepare(&self, bytes: u64) -> Result<(), StateMachineError> {
+        if self.disk.list(&self.path).is_err() {
+            self.disk.create_folder(&self.path).map_err(failed("create", &self.path))?;
+            self.disk.set_mark(&self.path, 1);
+        }
+        match self.free_bytes().filter(|free| *free < bytes) {
+            // The attempt would fill the disk, which the log may share.
+            Some(free) => Err(StoreError::no_space(Some(format!("{free} of {bytes} bytes are free"))).into()),
+            None => Ok(()),
+        }
+    }
+
     fn fill(
         &self,
-        path: &Path,
         records: &Records,
+        are_decodable: bool,
         next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
     ) -> Result<Database, StateMachineError> {
-        let health = Health::new(&self.path, false);
-        let (redb, file) = health.guard(|| {
-            remove(path)?;
-            // redb would make the file readable for other users.
-            RealDisk.create(path)?;
-            let redb = redb::Builder::new().set_cache_size(self.cache_bytes).create(path)?;
-            Ok((redb, File::options().write(true).open(path)?))
+        let (health, [path, checksums]) = (Health::new(&self.path), UNFINISHED.map(|it| self.path.join(it)));
+        let (redb, handles) = health.guard(|| {
+            self.remove(&UNFINISHED)?;
+            let files = [self.disk.create(&path)?, self.disk.create(&checksums)?];
+            self.attach(StoreFile::open(files, false, health.clone())?, &path)
         })?;
+        let facts = &handles.file.facts;
+        facts.build.store(if are_decodable { self.build } else { 0 }, Ordering::Relaxed);
         let mut next = next_row()?;
         loop {
             let mut write = health.guard(|| Ok(redb.begin_write()?))?;
@@ -231,8 +178,8 @@ impl Directory {
             let mut end = health.guard(|| Ok(rows.upper_bound_mut(Bound::<&[u8]>::Unbounded)?))?;
             let mut bytes = 0;
             // redb tracks the pages of a transaction in memory, so a large snapshot needs several.
-            while let Some((key, value)) = next.take_if(|_| bytes <= self.cache_bytes / 4) {
-                bytes += key.len() + value.len();
+            while let Some((key, value)) = next.take_if(|_| bytes <= self.cache_bytes as u64 / 4) {
+                bytes += Database::size_of_row(&key, value.len());
                 health.guard(|| Ok(end.insert_before(&*key, &*with_checksum(&key, value))?))?;
                 next = next_row()?;
             }
@@ -242,63 +189,96 @@ impl Directory {
                 let records = records.clone().into_iter().map(|(key, value)| (key, Some(value)));
                 health.guard(|| store_records(&write, records.collect()))?;
             }
+            facts.row_bytes.fetch_add(bytes, Ordering::Relaxed);
             health.guard(|| Ok(write.commit()?))?;
+            if let Some(error) = handles.file.lack_of_space() {
+                return Err(StoreError::no_space(Some(error)).into());
+            }
             if next.is_none() {
-                return Ok(Database::new(redb, health, file));
+                return Ok(Database::new(redb, health, handles));
             }
         }
     }
-}
 
-/// Returns why a database can't continue with the log, if `self_repair` handles that.
-fn mismatch(records: &Records, settings: &Settings) -> Option<NeedsLeader> {
-    let position = records.get(&b"position"[..]).filter(|_| settings.raft.self_repair)?;
-    let position: SnapshotMeta = Encoding::Postcard.decode(position).ok()?;
-    let is_backup = position.is_backup_before_skip();
-    // Only a snapshot has an id. The node completes an interrupted install when it starts.
-    let is_installed = position.id != 0 && !is_backup;
-    let shorter_log = || log_before(&position, settings);
-    let problem = if !Layout::of(&settings.data.join("raft")).meta().exists() {
-        "contains entries"
-    } else if is_installed && is_deleted(&position, settings) && shorter_log().is_some() {
-        "comes from a snapshot that is missing"
-    } else if !is_installed && shorter_log().is_some_and(|it| it.fence.is_some()) {
-        "contains entries that the repaired log has lost"
-    } else {
-        return None;
-    };
-    let contents = if is_backup { ReplicaContents::Backup } else { ReplicaContents::History };
-    Some(NeedsLeader { problem: format!("the database {problem}"), contents })
-}
+    /// Deletes a damaged database if its replacement has failed for lack of space.
+    pub(super) fn make_room(&self, database: &Database, error: &StateMachineError) {
+        if error.downcast_ref().is_some_and(StorageError::is_no_space)
+            && matches!(database.health.failure(), Some(DatabaseFailure::Damaged(_)))
+        {
+            database.close();
+            // An open file keeps its space. After an error, the next attempt comes here again.
+            let _ = self.disk.open(&self.database_path()).and_then(|file| file.set_size(0));
+        }
+    }
 
-/// Returns whether the node has stored a snapshot, and has lost its file since.
-fn is_deleted(snapshot: &SnapshotMeta, settings: &Settings) -> bool {
-    let folder = settings.data.join("snapshots");
-    let is_complete = |name: &String| name.ends_with(".snap") || name.starts_with("received-");
-    RealDisk.mark(&folder).is_none_or(|mark| mark >= snapshot.last.index.0)
-        && RealDisk.list(&folder).is_ok_and(|names| !names.iter().any(is_complete))
-}
+    /// Returns false if the file of this database was deleted or replaced.
+    pub(super) fn contains(&self, database: &Database) -> bool {
+        match self.disk.file_id(&self.database_path()) {
+            Ok(id) => id == database.file_id(),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
+    }
 
-/// Returns the hard state of the log if it ends before the database. The node can't start with both.
-fn log_before(position: &SnapshotMeta, settings: &Settings) -> Option<HardState> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let report = inspect(&disk, &settings.data.join("raft")).ok()?;
-    let mut logs = report.logs.iter().filter_map(|log| log.content);
-    logs.find(|log| log.last.index < position.last.index).map(|log| log.hard_state)
-}
+    /// Returns whether the directory exists, but has never had a database. It may be a mount point.
+    pub(super) fn is_unmarked(&self) -> bool {
+        self.disk.list(&self.path).is_ok() && self.disk.mark(&self.path) == Some(0)
+    }
 
-fn remove(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
+    pub(super) fn has_note(&self) -> bool {
+        self.disk.open_read_only(&self.path.join(DAMAGE_NOTE)).is_ok()
+    }
+
+    pub(super) fn write_note(&self, reason: &str) {
+        // Without the note, the scrub finds the damage again.
+        let _ =
+            self.disk.create(&self.path.join(DAMAGE_NOTE)).and_then(|it| it.write_at(0, reason.as_bytes()));
+    }
+
+    pub(super) fn remove_note(&self) {
+        // A remaining note costs only another check.
+        let _ = self.remove(&[DAMAGE_NOTE]);
+    }
+
+    /// Returns a file without a name.
+    pub(super) fn temporary_file(&self) -> io::Result<Arc<dyn DiskFile>> {
+        let file = self.disk.create(&self.path.join(TEMPORARY))?;
+        self.remove(&[TEMPORARY]).map(|()| file)
+    }
+
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes(&self.path)
+    }
+
+    /// Returns a warning if the node could not send or install a snapshot of this size.
+    pub(super) fn space_warning(&self, snapshot_bytes: u64) -> Option<String> {
+        let snapshots = self.path.with_file_name("snapshots");
+        // The upper half of an id is the device.
+        let device = |folder: &Path| self.disk.file_id(folder).ok().flatten().map(|id| id >> 64);
+        let is_shared = device(&self.path) == device(&snapshots);
+        let database_bytes = snapshot_bytes + snapshot_bytes / 2 + if is_shared { snapshot_bytes } else { 0 };
+        [(&self.path, database_bytes), (&snapshots, snapshot_bytes)].into_iter().find_map(|(folder, needed)| {
+            (self.disk.free_bytes(folder)? < needed).then(|| {
+                format!(
+                    "The disk of the directory `{}` has less than the {} MiB free that a copy of the database \
+                     needs, so the node could not send or install a snapshot. Free space or enlarge the volume.",
+                    folder.file_name().unwrap_or_default().display(),
+                    needed.div_ceil(1 << 20)
+                )
+            })
+        })
+    }
+
+    fn remove(&self, names: &[&str]) -> io::Result<()> {
+        names.iter().try_for_each(|name| match self.disk.remove(&self.path.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        })
     }
 }
 
-fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
-    move |source| match source.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            StorageError::no_space(operation, path, source)
-        }
-        _ => StorageError::Io { operation, path: path.to_owned(), source },
+pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
+    move |source| match is_no_space(source.kind()) {
+        true => StorageError::no_space(operation, path, source),
+        false => StorageError::Io { operation, path: path.to_owned(), source },
     }
 }

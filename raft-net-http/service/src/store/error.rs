@@ -1,6 +1,6 @@
 //! The error of an access to the tables.
 
-use std::{fmt, io};
+use std::{fmt, io, panic::resume_unwind};
 
 use raft_actor_client::ApiError;
 
@@ -21,11 +21,32 @@ impl StoreError {
         StoreError { message, io_kind: None }
     }
 
+    pub(super) fn no_space(cause: Option<String>) -> StoreError {
+        let message = cause.unwrap_or_else(|| "the disk is full".to_owned());
+        StoreError { message, io_kind: Some(io::ErrorKind::StorageFull) }
+    }
+
+    pub(super) fn is_damage(&self) -> bool {
+        matches!(self.io_kind, Some(io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof))
+    }
+
+    /// Panics. A failure of the database is no bug, and the node reports it itself, so that prints nothing.
+    pub(super) fn raise<T>(self) -> T {
+        match self.io_kind {
+            Some(_) => resume_unwind(Box::new(self.message)),
+            None => panic!("{self}"),
+        }
+    }
+
     pub(super) fn undecodable(table: &str, cause: impl fmt::Display) -> StoreError {
         StoreError::new(format!(
             "cannot decode a row of the table `{table}`: {cause}; run a build whose types match the data"
         ))
     }
+}
+
+pub(super) fn is_no_space(kind: io::ErrorKind) -> bool {
+    matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 impl fmt::Display for StoreError {

@@ -5,13 +5,66 @@ use raft_actor::ClusterTime;
 pub(super) use self::sealed::Encode;
 
 /// The key of a [`Table`](super::Table): an integer of a fixed size, `String`, `Vec<u8>`, `[u8; N]`,
-/// [`ClusterTime`], `()`, or a pair of keys. Rows have the order of [`Ord`].
+/// [`ClusterTime`], `()`, a pair or triple of keys, or a [`CustomKey`]. Rows have the order of [`Ord`].
 pub trait Key: Encode {}
 
 impl<K: Encode + ?Sized> Key for K {}
 
+/// A type of your own that is stored as another [`Key`], and has the order of that key. For a newtype, use
+/// [`newtype_key`](crate::store::newtype_key).
+pub trait CustomKey: Sized {
+    /// The stored key. It must never change, but a table can switch between it and this type.
+    type Stored: Key;
+
+    /// Converts this key. Different keys must have different results.
+    fn to_stored(&self) -> Self::Stored;
+
+    /// Reverses [`CustomKey::to_stored`]. `None` means that this build can't decode the row.
+    fn from_stored(stored: Self::Stored) -> Option<Self>;
+}
+
+/// Makes a newtype a [`Key`]. The inner type must be a key that implements [`Clone`].
+///
+/// ```
+/// use raft_service::store::{Table, newtype_key};
+///
+/// struct UserId(u64);
+/// newtype_key!(UserId(u64));
+///
+/// const NAMES: Table<UserId, String> = Table::new("names");
+/// ```
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __store_newtype_key {
+    ($name:ident($inner:ty)) => {
+        impl $crate::store::CustomKey for $name {
+            type Stored = $inner;
+
+            fn to_stored(&self) -> $inner {
+                ::core::clone::Clone::clone(&self.0)
+            }
+
+            fn from_stored(stored: $inner) -> ::core::option::Option<$name> {
+                ::core::option::Option::Some($name(stored))
+            }
+        }
+    };
+}
+
+/// The beginning of a key of the type `K`, for [`View::starting_with`](super::View::starting_with).
+pub trait Prefix<K>: Key {}
+
+impl<A: Key, B> Prefix<(A, B)> for A {}
+impl<A: Key, B, C> Prefix<(A, B, C)> for A {}
+impl<A: Key, B: Key, C> Prefix<(A, B, C)> for (A, B) {}
+impl<B> Prefix<(String, B)> for str {}
+impl<B, C> Prefix<(String, B, C)> for str {}
+
 mod sealed {
-    #[diagnostic::on_unimplemented(message = "`{Self}` is not a `store::Key`")]
+    #[diagnostic::on_unimplemented(
+        message = "`{Self}` is not a `store::Key`",
+        note = "for a type of your own, use `store::newtype_key!` or implement `store::CustomKey`"
+    )]
     pub trait Encode {
         fn append_to(&self, bytes: &mut Vec<u8>);
 
@@ -138,5 +191,28 @@ impl<A: Key, B: Key> Encode for (A, B) {
 
     fn take_from(bytes: &mut &[u8]) -> Option<Self> {
         Some((A::take_from(bytes)?, B::take_from(bytes)?))
+    }
+}
+
+impl<A: Key, B: Key, C: Key> Encode for (A, B, C) {
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        self.0.append_to(bytes);
+        self.1.append_to(bytes);
+        self.2.append_to(bytes);
+    }
+
+    fn take_from(bytes: &mut &[u8]) -> Option<Self> {
+        Some((A::take_from(bytes)?, B::take_from(bytes)?, C::take_from(bytes)?))
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<K: CustomKey> Encode for K {
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        self.to_stored().append_to(bytes);
+    }
+
+    fn take_from(bytes: &mut &[u8]) -> Option<Self> {
+        K::from_stored(K::Stored::take_from(bytes)?)
     }
 }

@@ -8,17 +8,20 @@ use std::{io, marker::PhantomData, sync::Arc};
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, SnapshotView,
     StateMachineError,
-    state_machine::{RecordChange, Records, outside_command},
+    state_machine::{RecordChange, Records, SharedMonitor, build_of, outside_command, position_in},
 };
-use raft_net_http::Settings;
 
 use super::{
     Store, StoreQueries,
-    database::Database,
-    directory::Directory,
+    database::{Database, Row},
+    directory::{Directory, Lock},
     error::StoreError,
+    export::Export,
     key::row_key,
+    monitor::Monitor,
+    opening::Place,
     queue::QueueReader,
+    scrub::Scrub,
     snapshot,
     table::{Kind, Schema},
     transaction::{Transaction, View},
@@ -31,8 +34,10 @@ const UNFLUSHED_BATCHES_MAX: u32 = 100_000;
 pub struct StoreMachine<S> {
     latest: Latest,
     directory: Directory,
+    monitor: Arc<Monitor>,
     unflushed_batches: u32,
     store: PhantomData<fn() -> S>,
+    _lock: Lock,
 }
 
 /// The state after the last batch. The node asks for these parts in methods that can't fail.
@@ -45,9 +50,13 @@ struct Latest {
 }
 
 impl Latest {
-    fn load<S: Store>(database: Database) -> Result<Latest, StoreError> {
-        let database = Arc::new(database);
-        Latest::of::<S>(&View::frozen(&database, Schema(S::TABLES))?, &database)
+    fn load<S: Store>(database: &Arc<Database>) -> Result<Latest, StoreError> {
+        Latest::of::<S>(&View::frozen(database, Schema(S::TABLES))?, database)
+    }
+
+    /// Returns the state of a database that has failed.
+    fn unusable(database: Arc<Database>, schema: Schema) -> Latest {
+        Latest { view: View::current(&database, schema), deadline: None, feed: None, outbox: None, database }
     }
 
     fn of<S: Store>(tables: &View<'_>, database: &Arc<Database>) -> Result<Latest, StoreError> {
@@ -60,11 +69,12 @@ impl Latest {
         })
     }
 
-    /// Decodes the first row of each table, so that a build with other types usually fails at its start.
+    /// Decodes the first row of each table, so that a build with entirely other types does not even start.
     fn check_types(self) -> Result<Latest, StoreError> {
-        for table in self.view.schema.0 {
-            let first = self.view.scan(&row_key(table.identity().0, &()), None)?.next().transpose()?;
-            first.map(|(key, value)| self.view.schema.hash_row(&key, &value)).transpose()?;
+        let view = View::frozen(&self.database, self.view.schema)?;
+        for table in view.schema.0 {
+            let first = view.scan(&row_key(table.identity().0, &()), None)?.next().transpose()?;
+            first.map(|(key, value)| view.schema.check_row(&key, &value)).transpose()?;
         }
         Ok(self)
     }
@@ -72,23 +82,83 @@ impl Latest {
 
 impl<S: Store> StoreMachine<S> {
     pub(super) fn open(
-        settings: &Settings,
+        place: &Place,
         repairs: Option<&mut Vec<String>>,
     ) -> Result<StoreMachine<S>, StateMachineError> {
-        Schema(S::TABLES).check()?;
-        let directory = Directory { path: settings.data.join("store"), cache_bytes: S::CACHE_BYTES };
-        let latest = directory.open(settings, repairs, |database| Latest::load::<S>(database)?.check_types());
-        let latest = latest.map_err(|error| directory.storage_error("open", error))?;
-        Ok(StoreMachine { latest, directory, unflushed_batches: 0, store: PhantomData })
+        let (schema, build) = (Schema(S::TABLES), build_of::<S>());
+        schema.check()?;
+        let directory = place.directory(S::CACHE_BYTES, build);
+        let load = |database: Arc<Database>| {
+            let mut scrub = Scrub::new(schema, build);
+            if database.health.failure().is_some() {
+                return Ok((Latest::unusable(database, schema), scrub));
+            }
+            let latest = Latest::load::<S>(&database)?.check_types()?;
+            // With a small store, this completes the check of a new build.
+            scrub.step(&database, 0)?;
+            Ok((latest, scrub))
+        };
+        let opened = place.open(&directory, repairs, load);
+        let (lock, (latest, scrub)) = opened.map_err(|error| directory.storage_error("open", error))?;
+        let monitor = Monitor::new(directory.clone(), latest.database.clone(), scrub);
+        Ok(StoreMachine { latest, directory, monitor, unflushed_batches: 0, store: PhantomData, _lock: lock })
     }
 
     pub(super) fn view(&self) -> &View<'static> {
         &self.latest.view
     }
 
+    /// Commits the batches, without an fsync.
+    #[cfg(feature = "simulator")]
+    pub(super) fn commit(&self) -> Result<(), StoreError> {
+        View::frozen(&self.latest.database, Schema(S::TABLES)).map(drop)
+    }
+
+    /// Returns a view that has no errors of earlier reads.
+    pub(super) fn new_view(&self) -> View<'static> {
+        View::current(&self.latest.database, Schema(S::TABLES))
+    }
+
+    pub(super) fn export(&self) -> Result<SnapshotView, StoreError> {
+        let database = &self.latest.database;
+        let export = Export::new(database, View::frozen(database, Schema(S::TABLES))?);
+        self.monitor.watch(&export);
+        Ok(Box::new(move |writer| export.write_to(writer)))
+    }
+
+    /// Without `flushes`, the caller may be in the middle of a batch.
+    pub(super) fn hash(&self, flushes: bool) -> Result<Digest, StoreError> {
+        let (view, database) =
+            (View::frozen(&self.latest.database, Schema(S::TABLES))?, self.latest.database.clone());
+        Ok(Digest::of_bytes(move |writer| {
+            if flushes {
+                database.flush_concurrently().map_err(io::Error::other)?;
+            }
+            snapshot::write_hashes(&view, writer)
+        }))
+    }
+
+    /// Switches to a new file with these rows. After an error, the current one is unchanged.
+    fn replace(
+        &mut self,
+        records: &Records,
+        (bytes, are_decodable): (u64, bool),
+        next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
+    ) -> Result<(), StateMachineError> {
+        let database = self.directory.replace(records, (bytes, are_decodable), next_row);
+        let database = Arc::new(database.map_err(|error| self.directory.storage_error("replace", error))?);
+        self.monitor.follow(database.clone(), Scrub::new(Schema(S::TABLES), self.directory.build));
+        // An error would promise that the old file is still there. Instead, the next access fails.
+        self.latest = Latest::load::<S>(&database).unwrap_or_else(|error| {
+            database.health.fail_with(error);
+            Latest::unusable(database, Schema(S::TABLES))
+        });
+        Ok(())
+    }
+
     /// Stores the changes together with the records that `change` returns. It needs no fsync, because the
     /// log has the commands.
-    fn write(
+    pub(super) fn write(
         &mut self,
         mut change: impl FnMut(&mut Transaction<'_>) -> Result<Vec<RecordChange>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
@@ -97,10 +167,22 @@ impl<S: Store> StoreMachine<S> {
             let mut tables = Transaction::new(write, &database, Schema(S::TABLES))?;
             let records = change(&mut tables)?;
             self.latest = Latest::of::<S>(&tables, &database)?;
+            database.add_row_bytes(tables.row_bytes);
             Ok(records)
         })?;
         self.unflushed_batches += 1;
-        if self.unflushed_batches > UNFLUSHED_BATCHES_MAX { self.sync() } else { Ok(()) }
+        if self.unflushed_batches > UNFLUSHED_BATCHES_MAX {
+            self.unflushed_batches = 0;
+            database.flush()?;
+        }
+        Ok(())
+    }
+}
+
+impl<S> Drop for StoreMachine<S> {
+    fn drop(&mut self) {
+        self.monitor.note_damage();
+        self.latest.database.close();
     }
 }
 
@@ -116,12 +198,12 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             while let Some((at, command)) = batch.next_entry()? {
                 if deadline.is_some_and(|deadline| deadline <= at.time) {
                     deadline = outside_command(|| {
-                        S::fire(tables, at)?;
+                        tables.in_version(at.version, |tables| S::fire(tables, at))?;
                         tables.confirm(S::next_deadline(tables))
                     })?;
                 }
                 if let Some(command) = command {
-                    let output = S::apply(tables, at, command)?;
+                    let output = tables.in_version(at.version, |tables| S::apply(tables, at, command))?;
                     // Before the reply, so that an error here fails the command that has caused it.
                     deadline = tables.confirm(S::next_deadline(tables))?;
                     batch.reply(output);
@@ -136,19 +218,41 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
-        Ok(Some(self.latest.database.records()?))
+        match self.latest.database.records() {
+            // The monitor tells the node why the database is empty.
+            Err(error) if error.is_damage() => Ok(Some(Records::new())),
+            records => Ok(Some(records?)),
+        }
     }
 
     fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
         // The failed batch has aborted the pending transaction.
-        let database = self.latest.database.clone();
-        self.latest = Latest::of::<S>(&View::frozen(&database, Schema(S::TABLES))?, &database)?;
-        self.load_records()
+        self.latest = Latest::load::<S>(&self.latest.database)?;
+        Ok(Some(self.latest.database.records()?))
+    }
+
+    fn database_monitor(&self) -> Option<SharedMonitor> {
+        Some(self.monitor.clone())
+    }
+
+    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
+        if !self.monitor.needs_rewrite() {
+            return Ok(());
+        }
+        if self.directory.is_unmarked() {
+            return Err("the directory has changed; mount its volume again".into());
+        }
+        let old = self.latest.database.clone();
+        let view = View::frozen(&old, Schema(S::TABLES))?;
+        let (mut rows, is_checked) = (view.scan(&[], None)?, old.checked_build() == self.directory.build);
+        self.replace(&old.records()?, (old.row_bytes(), is_checked), &mut || Ok(rows.next().transpose()?))?;
+        tracing::warn!("this node has replaced the damaged file of its database with a new one");
+        Ok(())
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
         self.unflushed_batches = 0;
-        self.latest.database.flush().map_err(|error| self.directory.storage_error("flush", error.into()))
+        self.latest.database.sync().map_err(|error| self.directory.storage_error("flush", error.into()))
     }
 
     fn version(&self) -> u32 {
@@ -161,21 +265,16 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
 
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         // The node has just flushed, but redb then frees pages in an unflushed commit of its own.
-        let view = View::frozen(&self.latest.database, Schema(S::TABLES))?;
-        self.sync()?;
-        Ok(Some(Box::new(move |writer| snapshot::write(&view, writer))))
+        let view = self.export()?;
+        self.latest.database.flush()?;
+        Ok(Some(view))
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        let mut reader = snapshot::Reader::new(reader, Schema(S::TABLES))?;
-        let database = self.directory.replace(records, &mut || reader.next_row());
-        let database = database.map_err(|error| self.directory.storage_error("replace", error))?;
-        match Latest::load::<S>(database) {
-            Ok(latest) => std::mem::replace(&mut self.latest, latest).database.discard(),
-            // An error would promise that the old file is still there. Instead, the node's `sync` fails next.
-            Err(error) => drop(self.latest.database.health.fail_with(error)),
-        }
-        Ok(())
+        let (mut reader, bytes) =
+            (snapshot::Reader::new(reader, Schema(S::TABLES))?, position_in(records)?.size_bytes);
+        self.replace(records, (bytes, true), &mut || reader.next_row())
+            .inspect_err(|error| self.directory.make_room(&self.latest.database, error))
     }
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
@@ -185,13 +284,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
-        let view = View::frozen(&self.latest.database, Schema(S::TABLES))?;
-        // The reader must not keep the file of a stopped node locked.
-        let database = Arc::downgrade(&self.latest.database);
-        Ok(Some(Digest::of_bytes(move |writer| {
-            database.upgrade().map_or(Ok(()), |it| it.flush_concurrently()).map_err(io::Error::other)?;
-            snapshot::write_hashes(&view, writer)
-        })))
+        Ok(Some(self.hash(true)?))
     }
 
     fn change_feed(&self) -> Option<FeedView<'_>> {
@@ -216,10 +309,8 @@ impl<S: StoreQueries> Queries for StoreMachine<S> {
     }
 
     fn answer_at(&self, now: ClusterTime, query: S::Query) -> S::Answer {
-        // A new view has no errors of earlier reads.
-        let view = View::current(&self.latest.database, Schema(S::TABLES));
-        let answer = view.confirm(S::answer(&view, now, query));
+        let view = self.new_view();
         // A query can fail only by a panic, which the node turns into an error for the client.
-        answer.unwrap_or_else(|error| panic!("{error}"))
+        view.confirm(S::answer(&view, now, query)).unwrap_or_else(StoreError::raise)
     }
 }

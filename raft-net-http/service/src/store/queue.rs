@@ -1,12 +1,15 @@
 //! The feed and the outbox, with one row per event.
 
-use std::{marker::PhantomData, ops::Bound, sync::Arc};
+use std::{
+    marker::PhantomData,
+    sync::{Arc, Once},
+};
 
-use raft_actor::{FeedView, OutboxFull, Position, StateMachineError};
+use raft_actor::{Encoding, FeedView, OutboxFull, Position, StateMachineError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    database::Database,
+    database::{Database, Row},
     error::StoreError,
     key::{after, row_key},
     table::{Declared, Kind, Queue, Table},
@@ -23,6 +26,17 @@ struct Head {
     /// How many events the queue has, and how many of them await their delivery.
     length: u64,
     pending: u64,
+}
+
+/// The table with the capacity of each queue. Release 0.1.3 keeps an unknown table, but refuses a new field.
+const CAPACITIES: &str = "\0";
+
+/// A capacity, and the last version of the application in which it holds whatever a build declares.
+type Capacity = (u64, u32);
+
+pub(super) fn is_capacity(key: &[u8]) -> bool {
+    // This is the encoding of the name.
+    key.starts_with(&[0, 1, 0, 0])
 }
 
 /// A [`Feed`](crate::Feed) on disk, which [`Service::follow`](crate::Service::follow) reads.
@@ -44,8 +58,8 @@ impl<E> Clone for FeedTable<E> {
 impl<E> FeedTable<E> {
     /// Declares a feed that keeps the latest `capacity` events, but at least one.
     ///
-    /// All nodes must use the same capacity for an entry. To change it in a release, declare a second
-    /// constant with the same name, and choose between the two by [`Position::version`].
+    /// The first event stores the capacity. To change it later, call [`Transaction::set_capacity`]. Until that
+    /// call, the first event in each new [version](Position::version) stores the declared capacity again.
     pub const fn new(name: &'static str, capacity: u64) -> FeedTable<E> {
         FeedTable { name, capacity: if capacity == 0 { 1 } else { capacity }, event: PhantomData }
     }
@@ -91,7 +105,49 @@ impl View<'_> {
 
     /// Returns how many more events fit into the outbox.
     pub fn room<E>(&self, outbox: OutboxTable<E>) -> Result<u64, StoreError> {
-        Ok(outbox.0.capacity.saturating_sub(self.head(outbox.0.name)?.pending))
+        Ok(self.capacity(outbox.0)?.0.saturating_sub(self.head(outbox.0.name)?.pending))
+    }
+
+    /// Returns the capacity, and whether it is the stored one.
+    fn capacity<E>(&self, queue: FeedTable<E>) -> Result<(u64, bool), StoreError> {
+        let stored = self.get_raw(&row_key(CAPACITIES, queue.name))?;
+        let stored = stored.map(|value| Encoding::decode_row_value::<Capacity>(&value)).transpose();
+        let stored = self.noted(stored.map_err(|cause| StoreError::undecodable(queue.name, cause)))?;
+        let Some((capacity, version)) = stored.filter(|(_, version)| self.version <= *version) else {
+            return Ok((queue.capacity, false));
+        };
+        if capacity != queue.capacity && version == self.version {
+            static WARNING: Once = Once::new();
+            let name = queue.name;
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    "the queue `{name}` keeps its stored capacity of {capacity}; call `set_capacity`"
+                );
+            });
+        }
+        Ok((capacity, true))
+    }
+
+    /// Returns the numbers of the events from `first` on. A build need not decode an event to remove it.
+    fn numbers(
+        &self,
+        queue: &str,
+        first: u64,
+    ) -> Result<impl Iterator<Item = Result<u64, StoreError>>, StoreError> {
+        Ok(self.events(queue, first)?.map(|event| Ok(event?.0)))
+    }
+
+    fn events(
+        &self,
+        queue: &str,
+        first: u64,
+    ) -> Result<impl Iterator<Item = Result<(u64, Vec<u8>), StoreError>>, StoreError> {
+        let numbered = move |(key, value): Row| match key.last_chunk() {
+            Some(number) => Ok((u64::from_be_bytes(*number), value)),
+            None => self.noted(Err(StoreError::undecodable(queue, "an event has no number"))),
+        };
+        let rows = self.scan(&row_key(queue, &first), Some(&after(row_key(queue, &()))))?;
+        Ok(rows.map(move |row| row.and_then(numbered)))
     }
 
     fn head(&self, queue: &'static str) -> Result<Head, StoreError> {
@@ -119,7 +175,7 @@ impl Transaction<'_> {
         event: &E,
     ) -> Result<Result<u64, OutboxFull>, StoreError> {
         let head = self.head(outbox.0.name)?;
-        if head.pending >= outbox.0.capacity {
+        if head.pending >= self.settle_capacity(outbox.0)? {
             return Ok(Err(OutboxFull::default()));
         }
         self.push(Head { pending: head.pending + 1, ..head }, outbox.0, at, event).map(Ok)
@@ -133,12 +189,39 @@ impl Transaction<'_> {
         number: u64,
     ) -> Result<(), StoreError> {
         let mut head = self.head(outbox.0.name)?;
-        for row in
-            self.range(outbox.0.events(), (Bound::Excluded(head.delivered), Bound::Included(number)))?
-        {
-            (head.delivered, head.pending) = (row?.0, head.pending.saturating_sub(1));
+        let delivered = head.delivered;
+        for event in self.numbers(outbox.0.name, delivered)? {
+            match event? {
+                event if event > number => break,
+                event if event > delivered => {
+                    (head.delivered, head.pending) = (event, head.pending.saturating_sub(1))
+                }
+                _ => {}
+            }
         }
         self.insert(head_of(outbox.0.name), &(), &head)
+    }
+
+    /// Sets the capacity of a [`FeedTable`] or an [`OutboxTable`], to at least one. The next event drops those
+    /// beyond it, but never an undelivered one.
+    pub fn set_capacity(&mut self, queue: impl Queue, capacity: u64) -> Result<(), StoreError> {
+        // This fails for a queue that is not in `TABLES`.
+        self.head(queue.identity().0)?;
+        self.store_capacity(queue.identity().0, (capacity.max(1), u32::MAX))
+    }
+
+    /// Returns the capacity. A build that declares another one must not decide differently about an entry.
+    fn settle_capacity<E>(&mut self, queue: FeedTable<E>) -> Result<u64, StoreError> {
+        let (capacity, is_stored) = self.capacity(queue)?;
+        if !is_stored {
+            self.store_capacity(queue.name, (capacity, self.version))?;
+        }
+        Ok(capacity)
+    }
+
+    fn store_capacity(&mut self, queue: &str, capacity: Capacity) -> Result<(), StoreError> {
+        let value = Encoding::encode_row_value(&capacity).map_err(|cause| StoreError::new(cause.to_string()));
+        self.set(&row_key(CAPACITIES, queue), Some(self.noted(value)?)).map(drop)
     }
 
     fn push<E: Serialize + DeserializeOwned>(
@@ -148,9 +231,10 @@ impl Transaction<'_> {
         at: Position,
         event: &E,
     ) -> Result<u64, StoreError> {
-        while head.length >= queue.capacity {
-            let Some(oldest) = self.range(queue.events(), 0..)?.next() else { break };
-            (head.dropped, head.length) = (oldest?.0, head.length - 1);
+        let capacity = self.settle_capacity(queue)?;
+        while head.length >= capacity {
+            let Some(oldest) = self.numbers(queue.name, 0)?.next() else { break };
+            (head.dropped, head.length) = (oldest?, head.length - 1);
             self.remove(queue.events(), &head.dropped)?;
         }
         (head.last, head.length) = (head.last.saturating_add(1).max(at.id.index.0), head.length + 1);
@@ -211,9 +295,8 @@ impl QueueReader {
         let (name, schema, database) = (queue.identity().0, view.schema, database.clone());
         let read: ReadEvents = Box::new(move |first, visit| {
             let view = View::frozen(&database, schema)?;
-            for row in view.scan(&row_key(name, &first), Some(&after(row_key(name, &()))))? {
-                let (key, value) = row?;
-                let number = u64::from_be_bytes(*key.last_chunk().ok_or("an event has no number")?);
+            for event in view.events(name, first)? {
+                let (number, value) = event?;
                 if !visit(number, queue.transcode(&value)?) {
                     break;
                 }

@@ -4,32 +4,26 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 
 use raft_actor::StateMachineError;
 
-use super::{database::Row, table::Schema, transaction::View};
+use super::{database::Row, queue::is_capacity, table::Schema, transaction::View};
 
 /// The last byte is the version of the format.
-const MARK: [u8; 8] = *b"\xC1store\xC1\x01";
-
-pub(super) fn write(view: &View<'_>, writer: &mut dyn Write) -> io::Result<()> {
-    writer.write_all(&MARK)?;
-    for row in view.scan(&[], None).map_err(io::Error::other)? {
-        let (key, value) = row.map_err(io::Error::other)?;
-        write_part(&key, writer)?;
-        write_part(&value, writer)?;
-    }
-    write_part(&[], writer)
-}
+pub(super) const MARK: [u8; 8] = *b"\xC1store\xC1\x01";
 
 /// Writes bytes that are equal for equal states.
 pub(super) fn write_hashes(view: &View<'_>, writer: &mut dyn Write) -> io::Result<()> {
     for row in view.scan(&[], None).map_err(io::Error::other)? {
         let (key, value) = row.map_err(io::Error::other)?;
+        // Replicas that were upgraded at different entries have stored the capacities at different entries.
+        if is_capacity(&key) {
+            continue;
+        }
         writer.write_all(&key)?;
         writer.write_all(&view.schema.hash_row(&key, &value).map_err(io::Error::other)?.to_le_bytes())?;
     }
     Ok(())
 }
 
-fn write_part(bytes: &[u8], writer: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write_part(bytes: &[u8], writer: &mut dyn Write) -> io::Result<()> {
     writer.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
     writer.write_all(bytes)
 }
@@ -71,7 +65,7 @@ impl<'a> Reader<'a> {
         }
         self.previous_key.clone_from(&key);
         let value = self.part()?;
-        self.schema.hash_row(&key, &value)?;
+        self.schema.check_row(&key, &value)?;
         Ok(Some((key, value)))
     }
 

@@ -1,6 +1,9 @@
 //! The declarations of tables.
 
-use std::marker::PhantomData;
+use std::{
+    marker::PhantomData,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use raft_actor::{Digest, Encoding, StateMachineError};
 use serde::{Serialize, de::DeserializeOwned};
@@ -113,6 +116,13 @@ impl Schema {
 
     pub(super) fn of_kind(self, kind: Kind) -> Option<&'static dyn AnyTable> {
         self.0.iter().copied().find(|table| table.identity().1 == kind)
+    }
+
+    /// Returns an error if this build can't decode a row. The application's decoder can also panic.
+    pub(super) fn check_row(self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        let checked = catch_unwind(AssertUnwindSafe(|| self.hash_row(key, value).map(drop)));
+        let name = || String::take_from(&mut &*key).unwrap_or_default();
+        checked.unwrap_or_else(|_| Err(StoreError::undecodable(&name(), "its type has panicked")))
     }
 
     /// Decodes a row of any table, and hashes its value. Returns 0 for a table that this build does not have.

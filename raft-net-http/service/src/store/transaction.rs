@@ -12,9 +12,10 @@ use redb::{ReadOnlyTable, ReadableTable, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    database::{Database, Health, ROWS, Raw, Row, verified_row, verified_value, with_checksum},
+    database::{Database, ROWS, Raw, Row, verified_row, verified_value, with_checksum},
     error::StoreError,
-    key::{Key, after, row_key},
+    health::Health,
+    key::{Key, Prefix, after, row_key},
     table::{Schema, Table, decode_row},
 };
 
@@ -23,6 +24,8 @@ pub struct View<'a> {
     source: Source<'a>,
     health: Arc<Health>,
     pub(super) schema: Schema,
+    /// The version of the entry that `apply` or `fire` works on, or else 0.
+    pub(super) version: u32,
     /// The first error that the application has received.
     error: OnceLock<StoreError>,
 }
@@ -76,8 +79,19 @@ impl<'a> View<'a> {
         Ok(Rows::new(table, self.scan(&start, Some(&after(start.clone())))?))
     }
 
+    /// Returns the rows whose key is a pair or a triple that begins with `prefix`, in ascending order. The prefix
+    /// is the first part, or the first two parts of a triple.
+    pub fn starting_with<K: Key, V, P: Prefix<K> + ?Sized>(
+        &self,
+        table: Table<K, V>,
+        prefix: &P,
+    ) -> Result<Rows<'_, K, V>, StoreError> {
+        let start = self.key_in(table.name, prefix)?;
+        Ok(Rows::new(table, self.scan(&start, Some(&after(start.clone())))?))
+    }
+
     fn new(source: Source<'a>, database: &Database, schema: Schema) -> View<'a> {
-        View { source, health: database.health.clone(), schema, error: OnceLock::new() }
+        View { source, health: database.health.clone(), schema, version: 0, error: OnceLock::new() }
     }
 
     /// Returns a view that later batches do not change.
@@ -109,7 +123,7 @@ impl<'a> View<'a> {
         Ok(Scan { range: Some(range), health: &self.health, error: &self.error })
     }
 
-    fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    pub(super) fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.noted(match &self.source {
             Source::Read(rows) => self.health.guard(|| verified_value(rows, key)),
             Source::Write(rows) => self.health.guard(|| verified_value(rows, key)),
@@ -123,14 +137,18 @@ impl<'a> View<'a> {
         self.noted(self.schema.named(table).map(|_| row_key(table, key)).ok_or_else(unknown))
     }
 
-    fn noted<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+    pub(super) fn noted<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         result.inspect_err(|error| drop(self.error.set(error.clone())))
     }
 }
 
 /// Changes the tables. It is also a [`View`] that includes these changes.
 #[derive(Debug)]
-pub struct Transaction<'a>(View<'a>);
+pub struct Transaction<'a> {
+    pub(super) view: View<'a>,
+    /// By how much the rows have grown.
+    pub(super) row_bytes: i64,
+}
 
 impl<'a> Transaction<'a> {
     /// Sets the value of a key. Fails if `V` can't decode the encoded value.
@@ -168,18 +186,35 @@ impl<'a> Transaction<'a> {
         schema: Schema,
     ) -> Result<Transaction<'a>, StoreError> {
         let rows = database.health.guard(|| Ok(write.open_table(ROWS)?))?;
-        Ok(Transaction(View::new(Source::Write(rows), database, schema)))
+        Ok(Transaction { view: View::new(Source::Write(rows), database, schema), row_bytes: 0 })
     }
 
-    fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
-        let Source::Write(rows) = &mut self.0.source else {
+    /// `next_deadline` gets no version, because the node calls it at other entries on each replica.
+    pub(super) fn in_version<T>(&mut self, version: u32, work: impl FnOnce(&mut Self) -> T) -> T {
+        self.view.version = version;
+        let result = work(self);
+        self.view.version = 0;
+        result
+    }
+
+    pub(super) fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
+        let Source::Write(rows) = &mut self.view.source else {
             unreachable!("`new` opens the rows for writing")
         };
-        let existed = self.0.health.guard(|| match value {
-            Some(value) => Ok(rows.insert(key, &*with_checksum(key, value))?.is_some()),
-            None => Ok(rows.remove(key)?.is_some()),
+        let stored = value.map(|value| with_checksum(key, value));
+        let previous = self.view.health.guard(|| {
+            let previous = match &stored {
+                Some(stored) => rows.insert(key, &**stored)?,
+                None => rows.remove(key)?,
+            };
+            Ok(previous.map(|it| it.value().len()))
         });
-        self.noted(existed)
+        let previous = self.noted(previous)?;
+        let size = |stored: Option<usize>| {
+            stored.map_or(0, |it| Database::size_of_row(key, it.saturating_sub(4)) as i64)
+        };
+        self.row_bytes += size(stored.map(|it| it.len())) - size(previous);
+        Ok(previous.is_some())
     }
 }
 
@@ -187,7 +222,7 @@ impl<'a> Deref for Transaction<'a> {
     type Target = View<'a>;
 
     fn deref(&self) -> &View<'a> {
-        &self.0
+        &self.view
     }
 }
 

@@ -1,19 +1,19 @@
-//! Power failures, damage, and the data of other programs.
+//! Power failures, missing volumes, and long readers.
 
-use std::{fs, path::Path, process::ExitCode};
+use std::{fs, os::unix::fs::MetadataExt, path::Path, process::ExitCode};
 
 use crc_fast::CrcAlgorithm;
 use raft_actor::{
-    Encoding,
+    ClusterId, Encoding,
     entry::{LogWrite, SnapshotMeta},
     storage::{LogStorage, SnapshotStorage},
 };
-use raft_service::{Consistency, Service, Settings, cannot_start, store::View};
+use raft_service::{Consistency, Settings, cannot_start, store::View};
 use raft_storage_file::disk::{Disk, RealDisk};
 use raft_storage_file::{FileLog, FileSnapshots, Identity};
 
-use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, count, start};
-use crate::support::{self, Counters, settings};
+use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, count, restored, start};
+use crate::support::{self, settings};
 
 /// Writes a new file, because the stopped node may still be closing the old one.
 fn replace_database(data: &Path, bytes: &[u8]) {
@@ -35,24 +35,6 @@ async fn a_power_failure_loses_only_commits_that_are_still_in_the_log() {
     }
 }
 
-/// Damages the row `pear` of a new node, and returns the intact database.
-async fn damage_a_row(data: &Path) -> Vec<u8> {
-    let raft = alone::<Shop>(data).await.unwrap();
-    raft.write(add("apple")).await.unwrap();
-    raft.write(Command::Tag("pear".into(), "juicy".into())).await.unwrap();
-    raft.node().shutdown().await;
-    // The file has the last commits once it is closed.
-    let closed = support::eventually(|| redb::ReadOnlyDatabase::open(data.join(DATABASE)).ok());
-    let mut bytes = fs::read(data.join(DATABASE)).unwrap();
-    drop(closed);
-    let intact = bytes.clone();
-    while let Some(at) = bytes.windows(5).position(|it| it == b"juicy") {
-        bytes[at] = b'J';
-    }
-    replace_database(data, &bytes);
-    intact
-}
-
 fn self_repairing(data: &Path) -> Settings {
     let mut settings = settings(data, &[("address", "127.0.0.1:7001")]);
     settings.raft.self_repair = true;
@@ -60,46 +42,19 @@ fn self_repairing(data: &Path) -> Settings {
 }
 
 #[tokio::test]
-async fn a_damaged_row_stops_the_node_although_the_application_ignores_the_error() {
+async fn self_repair_keeps_a_damaged_database_of_a_single_voter_or_of_an_unknown_membership() {
     let data = tempfile::tempdir().unwrap();
-    damage_a_row(data.path()).await;
-    let raft = alone::<Shop>(data.path()).await.unwrap();
-    raft.write(add("pear")).await.unwrap_err();
-    let reason = raft.node().stopped().await.unwrap();
-    assert!(reason.contains("wrong checksum"), "{reason}");
-    raft.node().shutdown().await;
-    let error = alone::<Shop>(data.path()).await.unwrap_err().to_string();
-    assert!(error.contains("is damaged") && error.contains("move the database away"), "{error}");
-
-    fs::remove_file(data.path().join(DATABASE)).unwrap();
-    let raft = alone::<Shop>(data.path()).await.unwrap();
-    assert_eq!(raft.write(add("pear")).await.unwrap(), 2, "the failed write is in the log");
-    assert!(!data.path().join("store/DAMAGED").exists());
-    raft.node().shutdown().await;
-}
-
-#[tokio::test]
-async fn self_repair_keeps_the_database_of_a_single_voter_or_of_an_unknown_membership() {
-    let data = tempfile::tempdir().unwrap();
-    damage_a_row(data.path()).await;
-    let raft = start::<Shop>(self_repairing(data.path())).await.unwrap();
-    raft.read(|tables| tables.get(ITEMS, "pear")).await.unwrap().unwrap_err();
-    // After a failed read, even a command for an intact row stops the node.
-    raft.write(add("apple")).await.unwrap_err();
-    assert!(raft.node().stopped().await.unwrap().contains("wrong checksum"));
-    raft.node().shutdown().await;
-    for has_log in [true, false] {
-        if !has_log {
-            fs::remove_dir_all(data.path().join("raft")).unwrap();
-        }
-        let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
-        let reason = if has_log { "waits for a current leader" } else { "has no log" };
-        assert!(error.to_string().contains(reason), "{error}");
-        assert_eq!(cannot_start(error), ExitCode::from(75));
-        assert_eq!(data.path().join("raft").exists(), has_log);
-        assert!(data.path().join(DATABASE).exists());
-        assert!(!data.path().join("store/state.redb.damaged-1").exists());
-    }
+    alone::<Shop>(data.path()).await.unwrap().node().shutdown().await;
+    replace_database(data.path(), &[7; 9000]);
+    let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
+    assert!(error.to_string().contains("no other node has the state"), "{error}");
+    assert_eq!(cannot_start(error), ExitCode::from(70));
+    fs::remove_dir_all(data.path().join("raft")).unwrap();
+    let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
+    assert!(error.to_string().contains("has no log"), "{error}");
+    assert_eq!(cannot_start(error), ExitCode::from(75));
+    assert!(!data.path().join("raft").exists());
+    assert_eq!(fs::read(data.path().join(DATABASE)).unwrap(), [7; 9000]);
 }
 
 #[tokio::test]
@@ -148,7 +103,7 @@ async fn self_repair_waits_for_an_unreadable_database() {
     fs::create_dir_all(data.path().join(DATABASE)).unwrap();
     let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
     assert_eq!(cannot_start(error), ExitCode::from(75));
-    assert_eq!(fs::read_dir(data.path().join("store")).unwrap().count(), 1);
+    assert!(data.path().join(DATABASE).is_dir());
 }
 
 #[tokio::test]
@@ -183,19 +138,55 @@ async fn self_repair_keeps_a_snapshot_that_a_fenced_node_installed_just_before_a
 }
 
 #[tokio::test]
-async fn the_note_about_damage_does_not_block_a_replacement() {
+async fn an_intact_database_ends_the_note_about_damage_and_needs_no_checksums() {
     let data = tempfile::tempdir().unwrap();
-    let (intact, note) = (damage_a_row(data.path()).await, data.path().join("store/DAMAGED"));
-    fs::write(&note, "a row has a wrong checksum").unwrap();
-    replace_database(data.path(), &intact);
-    let error = alone::<Shop>(data.path()).await.unwrap_err().to_string();
-    assert!(error.contains(&format!("delete {}", note.display())), "{error}");
+    let [note, checksums] = ["DAMAGED", "checksums"].map(|name| data.path().join("store").join(name));
+    for apples in 1..=4 {
+        let raft = alone::<Shop>(data.path()).await.unwrap();
+        assert_eq!(raft.write(add("apple")).await.unwrap(), apples);
+        compact(&raft).await;
+        support::eventually(|| (!note.exists()).then_some(()));
+        raft.node().shutdown().await;
+        let mut bytes = fs::read(&checksums).unwrap();
+        bytes[520] ^= 1;
+        match apples {
+            1 => fs::write(&note, "a row has a wrong checksum").unwrap(),
+            2 => fs::write(&checksums, bytes).unwrap(),
+            _ => fs::remove_file(&checksums).unwrap(),
+        }
+    }
+}
 
-    // The directory interrupts the start before the empty database exists.
-    fs::remove_file(data.path().join(DATABASE)).unwrap();
-    fs::create_dir(data.path().join("store/state.part")).unwrap();
-    assert_eq!(cannot_start(alone::<Shop>(data.path()).await.unwrap_err()), ExitCode::from(70));
-    assert!(!note.exists());
+/// Reads the checksums as `docs/src/reference/file-format.md` describes them, and returns how many there are.
+fn verify_checksums(database: &[u8], checksums: &[u8]) -> usize {
+    let crc = |bytes: &[u8]| crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32;
+    for (number, sector) in (0_u64..).zip(checksums.chunks(512)) {
+        assert_eq!(crc(&[&number.to_le_bytes(), &sector[..508]].concat()).to_le_bytes(), sector[508..]);
+    }
+    assert_eq!(checksums[..8], *b"FRPAGE\x01\0");
+    assert_eq!(
+        checksums[16..24],
+        crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &database[..4096]).to_le_bytes()
+    );
+    let stored = checksums[512..].chunks(512).flat_map(|sector| sector[..508].as_chunks().0);
+    let known = database.chunks(4096).zip(stored.map(|it| u32::from_le_bytes(*it))).filter(|it| it.1 != 0);
+    known.inspect(|(page, stored)| assert_eq!(crc(page).max(1), *stored)).count()
+}
+
+#[tokio::test]
+async fn checksums_of_format_1_stay_readable_and_are_still_written() {
+    let (data, fixtures) =
+        (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/store"));
+    let files = [DATABASE, "store/checksums"].map(|name| data.path().join(name));
+    fs::create_dir(data.path().join("store")).unwrap();
+    for (fixture, file) in ["format-1.redb", "format-1.checksums"].iter().zip(&files) {
+        fs::write(file, fs::read(fixtures.join(fixture)).unwrap()).unwrap();
+    }
+    assert!(verify_checksums(&fs::read(&files[0]).unwrap(), &fs::read(&files[1]).unwrap()) > 1);
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    assert_eq!(raft.write(add("apple")).await.unwrap(), 5);
+    raft.node().shutdown().await;
+    assert!(verify_checksums(&fs::read(&files[0]).unwrap(), &fs::read(&files[1]).unwrap()) > 1);
 }
 
 #[tokio::test]
@@ -205,20 +196,6 @@ async fn a_corrupt_meta_file_keeps_its_exit_code() {
     let meta = data.path().join("raft/META");
     fs::write(&meta, vec![7; fs::read(&meta).unwrap().len()]).unwrap();
     assert_eq!(cannot_start(alone::<Shop>(data.path()).await.unwrap_err()), ExitCode::from(70));
-}
-
-#[tokio::test]
-async fn the_data_of_a_service_in_memory_is_refused_and_stays_usable() {
-    let data = tempfile::tempdir().unwrap();
-    for total in [1, 2] {
-        let settings = settings(data.path(), &[("address", "127.0.0.1:7001"), ("trailing_entries", "0")]);
-        let raft = Service::builder(Counters::default()).settings(settings).start().await.unwrap();
-        assert_eq!(raft.write(support::add("a", 1)).await.unwrap(), total);
-        raft.node().snapshot().await.unwrap();
-        raft.node().shutdown().await;
-        let error = alone::<Shop>(data.path()).await.unwrap_err().to_string();
-        assert!(error.contains("not that of a store"), "{error}");
-    }
 }
 
 #[tokio::test]
@@ -245,5 +222,34 @@ async fn the_file_reuses_its_pages_while_a_long_reader_is_open() {
     }
     assert!(size() < 1 << 20, "{} bytes", size());
     drop(backup);
+    raft.node().shutdown().await;
+}
+
+#[tokio::test]
+async fn a_backup_that_nobody_reads_stops_the_growth_of_the_file_and_stays_complete() {
+    let data = tempfile::tempdir().unwrap();
+    let [node, copy, file] = ["node", "copy", "backup"].map(|name| data.path().join(name));
+    let raft = alone::<Shop>(&node).await.unwrap();
+    let round = async || {
+        for row in 0..10 {
+            raft.write(Command::Tag(row.to_string(), "x".repeat(100_000))).await.unwrap();
+            raft.write(add(&row.to_string())).await.unwrap();
+        }
+        raft.node().snapshot().await.unwrap();
+        fs::metadata(node.join(DATABASE)).unwrap().blocks() * 512
+    };
+    round().await;
+    let backup = raft.node().backup(Consistency::Linearizable).await.unwrap();
+    // With a reader, each round adds at least the megabyte of the rows.
+    let mut sizes = Vec::new();
+    while sizes.len() < 5 || sizes[sizes.len() - 1] > sizes[sizes.len() - 5] + (1 << 20) {
+        sizes.push(round().await);
+        assert!(sizes.len() < 100, "{sizes:?}");
+    }
+    backup.write_to(ClusterId(7), &mut fs::File::create(&file).unwrap()).unwrap();
+    raft.node().shutdown().await;
+    let raft = restored::<Shop>(&copy, &file).await.unwrap();
+    let counts = raft.read(|tables| Vec::from_iter((0..10).map(|row| count(tables, &row.to_string()))));
+    assert_eq!(counts.await.unwrap(), [1; 10]);
     raft.node().shutdown().await;
 }

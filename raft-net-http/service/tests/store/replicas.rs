@@ -83,7 +83,6 @@ async fn a_new_node_and_one_with_a_damaged_database_install_a_snapshot() {
     fs::remove_file(&file).unwrap();
     fs::write(&file, [7; 9000]).unwrap();
     cluster.restart(follower);
-    assert!(cluster.node(follower).settings().data.join("store/state.redb.damaged-1").exists());
 
     let data = tempfile::tempdir().unwrap();
     let mut joining = settings(data.path(), &[]);

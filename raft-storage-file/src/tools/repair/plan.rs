@@ -94,6 +94,20 @@ impl Directory {
         }
     }
 
+    /// A node with a database needs only the header of its snapshot. If that is damaged, the repair covers the
+    /// snapshots, as it does for any other node.
+    pub(super) fn with_needed_snapshots(&self) -> Directory {
+        let is_damaged = |path: &PathBuf| {
+            matches!(SnapshotFile::open(&*self.disk, path, None), Err(StorageError::Corrupt { .. }))
+        };
+        match self.path.parent() {
+            Some(data) if self.has_database && self.snapshot_files(&self.path).iter().any(is_damaged) => {
+                Directory { path: data.to_owned(), has_database: false, ..self.clone() }
+            }
+            _ => self.clone(),
+        }
+    }
+
     /// Returns the usual directory of the only log, or of that of the shard map.
     pub(super) fn main_log(&self) -> PathBuf {
         match self.is_sharded {

@@ -106,7 +106,7 @@ impl SelfRepair {
     /// [`StorageError::Waiting`] if no leader has responded within a few seconds, or if the repair needs
     /// space, or a file that is missing or unreadable. Don't open the storage, and try again later.
     pub async fn run(&self, survey: &Survey) -> Result<Option<String>, StorageError> {
-        match self.repair_with_leaders(survey).await {
+        match SelfRepair(self.0.with_needed_snapshots()).repair_with_leaders(survey).await {
             Err(error) if !matches!(error, StorageError::Waiting(_)) => {
                 self.give_up(&error);
                 Ok(None)

@@ -38,6 +38,8 @@ pub(crate) struct Digests {
     interval: Duration,
     /// The latest results, oldest first.
     pub(crate) recent: Vec<StateDigest>,
+    /// Why the latest digest has failed.
+    pub(crate) error: Option<String>,
     requests: Vec<Request>,
     /// The time of the last entry that the applier has received since the start.
     last_time: Option<ClusterTime>,
@@ -68,6 +70,7 @@ impl Digests {
         Digests {
             interval,
             recent: Vec::new(),
+            error: None,
             requests: Vec::new(),
             last_time: None,
             applied: (LogIndex(0), Time(0)),
@@ -186,15 +189,16 @@ impl Digests {
         self.in_progress -= 1;
         match result {
             Ok(digest) => {
+                self.error = None;
                 self.recent.retain(|other| other.last != digest.last);
                 self.recent.push(digest);
                 self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX));
             }
             Err(DigestError::Unsupported | DigestError::Stopped) => {}
-            Err(error) => tracing::error!(
-                target: LOG_TARGET,
-                %node, "{error}; this replica is not compared with the others"
-            ),
+            Err(error) => {
+                tracing::error!(target: LOG_TARGET, %node, "{error}; this replica is not compared with the others");
+                self.error = Some(error.to_string());
+            }
         }
     }
 }

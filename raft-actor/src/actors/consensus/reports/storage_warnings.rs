@@ -24,6 +24,7 @@ enum Topic {
     LogFull,
     Unreadable,
     Scrub(Scrubbed),
+    Database,
     NextSnapshot,
 }
 
@@ -69,6 +70,10 @@ impl StorageWarnings {
             )
         };
         self.set(node, Topic::Unreadable, error.map(describe));
+    }
+
+    pub(crate) fn set_database(&mut self, node: NodeId, warning: Option<String>) {
+        self.set(node, Topic::Database, warning);
     }
 
     pub(crate) fn log_full(&self) -> Option<&String> {

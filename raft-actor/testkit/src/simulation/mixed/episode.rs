@@ -9,7 +9,7 @@ use super::{
     cluster::{Cluster, Phase},
     during,
     faults::{DISABLING, SHORT},
-    ingredients::{FAULTS, Ingredient},
+    ingredients::{FAULTS, Ingredient, STORE_FAULTS},
 };
 use crate::simulation::{ANSWERS, CONVERGES, Chance, coverage, engine::Process};
 use raft_actor::{GroupId, NodeId, runtime::timeout};
@@ -26,7 +26,7 @@ impl Cluster<'_> {
         // The operator may have demoted the witness in an earlier episode.
         let learners = self.view().await.0.values().flat_map(|it| it.membership.learners()).collect();
         self.phase.set(Phase::Faults);
-        let drawn = self.recipe.among(FAULTS);
+        let drawn = self.recipe.among(&[FAULTS, STORE_FAULTS].concat());
         let count = if drawn.is_empty() { 0 } else { 2 + chance.below(9) };
         let plan = Vec::from_iter((0..count).map(|_| (*chance.pick(&drawn), chance.number())));
         let short_faults = Cell::new(plan.iter().filter(|(fault, _)| SHORT.contains(fault)).count());

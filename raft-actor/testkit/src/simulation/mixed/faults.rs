@@ -15,7 +15,7 @@ use super::{
     counters::{KEYS, Query},
     ingredients::Ingredient::{
         self, Backup, BadNetwork, BitFlip, Crash, DamageAtStart, DeadMachine, Delay, Divergence, FullDisks,
-        LostDisk, MissingVolume, Operator, SmallDisk, Twin,
+        LostDisk, MissingVolume, Operator, SmallDisk, StoreDamage, Twin,
     },
     server::Server,
 };
@@ -32,8 +32,8 @@ const TWINS: &str = "replaced machines that continued";
 pub(super) const SHORT: [Ingredient; 6] = [Crash, BadNetwork, Delay, Operator, Backup, MissingVolume];
 
 /// After these faults, a node may lack its data or its vote.
-pub(super) const DISABLING: [Ingredient; 7] =
-    [LostDisk, SmallDisk, DeadMachine, Twin, DamageAtStart, Operator, MissingVolume];
+pub(super) const DISABLING: [Ingredient; 8] =
+    [LostDisk, SmallDisk, DeadMachine, Twin, DamageAtStart, Operator, MissingVolume, StoreDamage];
 
 impl Cluster<'_> {
     pub(super) async fn cause(&self, fault: Ingredient, mut chance: Chance) -> Option<()> {
@@ -58,6 +58,7 @@ impl Cluster<'_> {
             FullDisks => self.on_some(chance, async |id, space| self.fill_disk(id, space).await).await,
             BitFlip => self.on_some(chance, async |id, bit| self.damage_running(id, bit).await).await,
             DamageAtStart => self.damage_and_restart(self.victim(chance)?, chance.number()).await,
+            StoreDamage => self.damage_store(self.victim(chance)?, chance).await,
             Divergence => self.diverge(chance.number()).await,
             _ => unreachable!("{fault:?} is no fault"),
         }
@@ -254,6 +255,17 @@ impl Cluster<'_> {
         self.stop(id, 0)?;
         let _fault = self.begin(DamageAtStart, id);
         self.heals(id).await;
+        Some(())
+    }
+
+    async fn damage_store(&self, id: NodeId, chance: &mut Chance) -> Option<()> {
+        (!self.recipe.is_witness(id)).then_some(())?;
+        self.machine(self.ids()[&id]).disk.damage_database(chance.number());
+        let _fault = self.begin(StoreDamage, id);
+        if chance.once_in(3) {
+            self.stop(id, chance.number());
+        }
+        self.until(Phase::Attended).await;
         Some(())
     }
 

@@ -9,6 +9,7 @@ use std::{
 
 use tempfile::NamedTempFile;
 
+use super::server::StartStore;
 use crate::simulation::{Chance, engine::Setup, storage::NewDisk};
 use raft_actor::{Config, NodeId};
 
@@ -65,6 +66,14 @@ ingredients! {
         DamageAtStart: 35,
         Divergence: 25,
     }
+    STORE_FEATURES {
+        /// The state is in the store. See [`FIRST_SEED_WITH_STORE`].
+        Store: 0,
+    }
+    STORE_FAULTS {
+        /// Bits flip in the database of a running node, which may restart before it notices.
+        StoreDamage: 70,
+    }
     BUGS {
         /// `apply` panics on some commands. See [`FIRST_SEED_WITH_PANICS`].
         Panics: 0,
@@ -81,6 +90,9 @@ ingredients! {
 /// only copy of a node's state.
 pub const FIRST_SEED_WITH_PANICS: u64 = 1_000_000;
 
+/// The seeds from this one on keep their state in a store, and every fourth of them has panics.
+pub const FIRST_SEED_WITH_STORE: u64 = 2_000_000;
+
 /// A sharded node supports none of these.
 const WITHOUT_SHARDS: [Ingredient; 4] =
     [Ingredient::Witness, Ingredient::Priorities, Ingredient::PriorityZero, Ingredient::Databases];
@@ -91,19 +103,27 @@ pub(super) struct Recipe {
     pub(super) seed: u64,
     drawn: BTreeSet<Ingredient>,
     pub(super) setup: Setup,
+    pub(super) store: Option<StartStore>,
     pub(super) backup: Option<Arc<NamedTempFile>>,
 }
 
 impl Recipe {
-    pub(super) fn draw(seed: u64, disks: NewDisk) -> Recipe {
+    pub(super) fn draw(seed: u64, disks: NewDisk, store: Option<StartStore>) -> Recipe {
         let mut chance = Chance::stream(seed, "recipe", 0);
         let all = FEATURES.iter().chain(FAULTS);
         let mut drawn = BTreeSet::from_iter(all.filter(|it| chance.below(100) < it.1).map(|it| it.0));
-        if seed.is_multiple_of(5) {
+        let store = store.filter(|_| seed >= FIRST_SEED_WITH_STORE);
+        if store.is_some() {
+            // A read can't change a store. Without the scrub, its damage would add up over the episodes.
+            drawn.retain(|it| ![Ingredient::Divergence, Ingredient::Databases].contains(it));
+            drawn.insert(Ingredient::Store);
+            let faults = STORE_FAULTS.iter().filter(|it| chance.below(100) < it.1);
+            drawn.extend(faults.flat_map(|it| [it.0, Ingredient::Scrub]));
+        } else if seed.is_multiple_of(5) {
             drawn.insert(Ingredient::Shards);
             drawn.retain(|it| !WITHOUT_SHARDS.contains(it));
         }
-        if seed >= FIRST_SEED_WITH_PANICS {
+        if seed >= FIRST_SEED_WITH_PANICS && (store.is_none() || seed.is_multiple_of(4)) {
             drawn.insert(Ingredient::Panics);
             drawn.retain(|it| ![Ingredient::BitFlip, Ingredient::DamageAtStart].contains(it));
         }
@@ -113,7 +133,7 @@ impl Recipe {
         let nodes = *chance.pick(&[3, 3, 3, 5]);
         let config = config(&drawn, nodes, &mut chance);
         let setup = Setup { nodes, config, disk_time: chance.millis(0, 4), disks, is_upgraded: true };
-        Recipe { seed, drawn, setup, backup: None }
+        Recipe { seed, drawn, setup, store, backup: None }
     }
 
     pub(super) fn for_one_node(&self) -> Recipe {
@@ -172,7 +192,12 @@ fn config(drawn: &BTreeSet<Ingredient>, nodes: u64, chance: &mut Chance) -> Conf
 
 impl fmt::Display for Recipe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} voters with {:?}", self.setup.nodes, self.among(FEATURES))
+        write!(
+            f,
+            "{} voters with {:?}",
+            self.setup.nodes,
+            [FEATURES, STORE_FEATURES].map(|it| self.among(it)).concat()
+        )
     }
 }
 
@@ -188,7 +213,12 @@ impl Pairs {
 
     /// Returns the name and the count of every pair, the rarest first.
     pub fn counts(&self) -> Vec<(String, u64)> {
-        let all = || FEATURES.iter().chain(FAULTS).chain(BUGS).chain(ACTIONS).map(|it| it.0);
+        let all = || {
+            [FEATURES, FAULTS, STORE_FEATURES, STORE_FAULTS, BUGS, ACTIONS]
+                .into_iter()
+                .flatten()
+                .map(|it| it.0)
+        };
         let pairs = all().flat_map(|one| all().filter(move |it| one < *it).map(move |other| (one, other)));
         let count = |pair| self.0.get(&pair).copied().unwrap_or(0);
         let mut counts = Vec::from_iter(pairs.map(|it| (format!("{:?} + {:?}", it.0, it.1), count(it))));

@@ -69,7 +69,7 @@ fn poison_in(bytes: &[u8]) -> Option<Poison> {
 }
 
 /// Called by `apply` after it has changed the state.
-pub(super) fn check(padding: &[u8]) {
+pub fn check(padding: &[u8]) {
     let Some(poison) = poison_in(padding) else { return };
     if BUGS.get() & poison[0] != 0 {
         // Unlike `panic!`, this prints nothing.

@@ -11,6 +11,7 @@ use super::{
     ingredients::{Ingredient, Recipe},
     journal::Journal,
     panics,
+    store::{CountingStore, StoredNode},
 };
 use crate::{
     database::DurableMachine,
@@ -31,7 +32,7 @@ use raft_actor::{
         joining::{Admission, admit, ask_to_join},
     },
     observer::{Observer, Step},
-    runtime::{Affinity, SharedRuntime, sleep, timeout},
+    runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
     shards::{MAP_GROUP, MapChange, shard_of},
     transport::{Inbox, Transport},
     types::Time,
@@ -52,8 +53,9 @@ pub(super) struct Server {
 }
 
 #[derive(Clone)]
-enum Application {
+pub(super) enum Application {
     Plain(Node<DurableMachine<SerdeMachine<Counters>>>),
+    Stored(Arc<dyn StoredNode>),
     Witness,
     Sharded(Groups, ShardedNode<SerdeMachine<Counters>>),
 }
@@ -66,19 +68,41 @@ pub(super) struct Start {
     pub(super) index: usize,
 }
 
+type Started = (Arc<dyn Inbox>, Arc<dyn AnyNode>, Application);
+pub(super) type StartStore = fn(&Start, Startup) -> BoxFuture<'_, Result<Started, StartError>>;
+
+pub(super) fn start_store<M: CountingStore>(
+    start: &Start,
+    startup: Startup,
+) -> BoxFuture<'_, Result<Started, StartError>> {
+    Box::pin(async move {
+        let (store, repairs) = M::open(&startup).await?;
+        repairs.iter().for_each(|action| start.note_repair(action));
+        let node = start.plain(Node::builder(startup.node, store))?.start().await?;
+        Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(node))))
+    })
+}
+
 impl Start {
+    fn note_repair(&self, action: &str) {
+        let text = format!("node {} {action}", self.engine.context(self.index).node);
+        self.journal.action(Ingredient::StartupRepair, self.engine.runtime.now(), text);
+    }
+
     pub(super) async fn run(self) -> Result<Server, StartError> {
         let (machine, id) = (self.engine.machine(self.index), self.engine.context(self.index).node);
         let has_database = self.recipe.has(Ingredient::Databases);
         let (has_shards, config) = (self.recipe.has(Ingredient::Shards), &self.engine.config);
         let runtime: SharedRuntime = Arc::new(machine.sim_node);
         let survey = Survey::new(id, self.members(), self.transport(), runtime.clone(), config);
-        let startup = Startup { node: id, survey, has_shards, has_database };
+        let (has_store, disk) =
+            (self.recipe.store.is_some() && !self.recipe.is_witness(id), machine.disk.clone());
+        let self_repair = config.self_repair;
+        let startup = Startup { node: id, survey, has_shards, has_database, has_store, self_repair, disk };
         if config.self_repair
-            && let Some(action) = machine.disk.self_repair(startup).await?
+            && let Some(action) = machine.disk.self_repair(startup.clone()).await?
         {
-            let now = self.engine.runtime.now();
-            self.journal.action(Ingredient::StartupRepair, now, format!("node {id} {action}"));
+            self.note_repair(&action);
         }
         let (inbox, main, application) = if has_shards {
             let (groups, node) = self.sharded().await?;
@@ -86,6 +110,8 @@ impl Start {
         } else if self.recipe.is_witness(id) {
             let node = self.plain(Node::witness(id))?.start().await?;
             (node.inbox(), (&node).into(), Application::Witness)
+        } else if let Some(start_store) = self.recipe.store {
+            start_store(&self, startup).await?
         } else {
             let state =
                 DurableMachine::new(SerdeMachine::default(), has_database.then_some(machine.database));
@@ -295,6 +321,7 @@ impl Server {
     pub(super) async fn write(&self, command: (u8, Bytes)) -> Result<i64, WriteError> {
         let write = async move |application| match application {
             Application::Plain(node) => node.write(command).await,
+            Application::Stored(node) => node.increment(command).await,
             Application::Witness => Err(WriteError::Stopped),
             Application::Sharded(_, node) => node.write(command).await,
         };
@@ -308,6 +335,7 @@ impl Server {
                 Application::Plain(node) => {
                     node.read_with(level, move |it| it.machine().answer(query)).await.ok()
                 }
+                Application::Stored(node) => node.count(level, query.key).await,
                 Application::Witness => None,
                 Application::Sharded(_, node) => node.query_in(shard, level, query).await.ok(),
             }
@@ -316,11 +344,12 @@ impl Server {
     }
 
     pub(super) async fn backup(&self) -> Option<Vec<u8>> {
-        let backup = async |application| {
+        let main = self.main.clone();
+        let backup = async move |application| {
             let (mut file, level) = (Vec::new(), Consistency::Linearizable);
             match application {
-                Application::Plain(node) => {
-                    node.backup(level).await.ok()?.write_to(ClusterId(1), &mut file).ok()?
+                Application::Plain(_) | Application::Stored(_) => {
+                    main.backup(level).await.ok()?.write_to(ClusterId(1), &mut file).ok()?
                 }
                 Application::Witness => return None,
                 Application::Sharded(_, node) => {

@@ -19,6 +19,7 @@ const DELAY_MAX_MS: u64 = 3000;
 pub(super) struct WithDeadline<M> {
     machine: M,
     pending: Option<Deadline>,
+    sets_deadlines: bool,
     context: NodeContext,
 }
 
@@ -42,8 +43,12 @@ struct Deadline {
 }
 
 impl<M: StateMachine> WithDeadline<M> {
-    pub(super) fn new(machine: M, context: NodeContext) -> WithDeadline<M> {
-        WithDeadline { machine, pending: None, context }
+    pub(super) fn new(machine: M, sets_deadlines: bool, context: NodeContext) -> WithDeadline<M> {
+        WithDeadline { machine, pending: None, sets_deadlines, context }
+    }
+
+    pub(super) fn machine_mut(&mut self) -> &mut M {
+        &mut self.machine
     }
 
     /// Returns the state machine of the workload.
@@ -77,7 +82,9 @@ impl<M: StateMachine> StateMachine for WithDeadline<M> {
             monitor.fail(DEADLINES, what);
         }
         let delay = Duration::from_millis(at.id.index.0 * 37 % DELAY_MAX_MS);
-        self.pending.get_or_insert(Deadline { set_at: at.id.index, due: at.time.after(delay) });
+        if self.sets_deadlines {
+            self.pending.get_or_insert(Deadline { set_at: at.id.index, due: at.time.after(delay) });
+        }
         let output = self.machine.apply(at, command);
         if is_compared(at.id.index) {
             monitor.compare_state(*node, at.id.index, &self.machine);

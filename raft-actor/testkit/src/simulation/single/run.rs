@@ -215,12 +215,16 @@ async fn start<W: Workload>(
     let Machine { disk, database, is_upgraded, joins, .. } = engine.machine(index);
     let context = engine.context(index);
     let (id, runtime) = (context.node, context.runtime.clone());
-    let storages = context.watch(disk.open(id, &runtime)?);
     let previous = simulation.workload.previous_machine().filter(|_| !is_upgraded);
-    let machine = previous.unwrap_or_else(|| simulation.workload.machine());
+    let mut machine = previous.unwrap_or_else(|| simulation.workload.machine());
+    simulation.own_database.map_or(Ok(()), |find| find(&mut machine).open(id, &*disk))?;
+    let storages = context.watch(disk.open(id, &runtime)?);
     engine.monitor.build_started(id, StateMachine::version(&machine));
     let database = simulation.has_databases.then_some(database);
-    let builder = Node::builder(id, MonitoredStateMachine::<W>::new(machine, database, context));
+    let builder = Node::builder(
+        id,
+        MonitoredStateMachine::<W>::new(machine, database, simulation.own_database, context),
+    );
     let members = (1..=nodes).map(|number| (NodeId(number), Network::address(NodeId(number))));
     let joins = id.0 > nodes || (joins && engine.config.self_repair);
     let builder = if joins { builder.join() } else { builder.members(members) };

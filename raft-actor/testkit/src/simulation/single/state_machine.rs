@@ -8,13 +8,14 @@ use fnv::FnvHasher;
 use super::deadlines::WithDeadline;
 use crate::{
     database::{DurableMachine, MemoryDatabase},
-    simulation::{Command, Output, Workload, storage::NodeContext},
+    simulation::{Command, FindDatabase, Output, Workload, storage::NodeContext},
 };
 use raft_actor::{
     entry::{Payload, SnapshotView},
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, RecordChange, Records, StateMachineError,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, RecordChange, Records, SharedMonitor,
+        StateMachineError,
     },
     types::{ClusterTime, LogId, LogIndex},
 };
@@ -28,13 +29,21 @@ pub(super) struct MonitoredStateMachine<W: Workload> {
 }
 
 impl<W: Workload> MonitoredStateMachine<W> {
-    /// If `database` is `None`, the state lives only in memory.
+    /// Without either database, the state lives only in memory.
     pub(super) fn new(
         machine: W::Machine,
         database: Option<MemoryDatabase>,
+        own_database: Option<FindDatabase<W::Machine>>,
         context: NodeContext,
     ) -> MonitoredStateMachine<W> {
-        let machine = DurableMachine::new(WithDeadline::new(machine, context.clone()), database);
+        // The state machine's own database would not store the added deadline.
+        let machine = WithDeadline::new(machine, own_database.is_none(), context.clone());
+        let machine = match own_database {
+            Some(find) => {
+                DurableMachine::with_own_database(machine, Box::new(move |it| find(it.machine_mut())))
+            }
+            None => DurableMachine::new(machine, database),
+        };
         MonitoredStateMachine { sessions: Sessions::new(machine), context, applied: LogIndex(0) }
     }
 
@@ -80,6 +89,14 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
             self.applied = LogIndex(postcard::from_bytes(applied)?);
         }
         Ok(Some(records))
+    }
+
+    fn database_monitor(&self) -> Option<SharedMonitor> {
+        self.sessions.database_monitor()
+    }
+
+    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
+        self.sessions.rewrite_database()
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {

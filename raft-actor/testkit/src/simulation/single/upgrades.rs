@@ -36,6 +36,9 @@ impl<W: Workload> Run<W> {
         self.crash(reserved.index, 0);
         self.monitor.state_was_lost(id?);
         self.on_machine(reserved.index, |machine| machine.database = database);
+        if self.simulation.own_database.is_some() {
+            self.machine(reserved.index).disk.delete_database();
+        }
         // While the node waits for its state, the members can change, but no other disk is lost.
         drop(guard);
         self.sleep(down).await;

@@ -1,10 +1,12 @@
 //! Runs the mixed simulation on the file storage. Prints each failure, the counts, and the rarest pairs.
 
-use std::{process::ExitCode, sync::Arc};
+#[path = "../tests/store/counters.rs"]
+mod counters;
+
+use std::process::ExitCode;
 
 use clap::Parser;
 use raft_actor_testkit::simulation::{Coverage, mixed};
-use raft_storage_file::simulation::SimulatedStorage;
 
 #[derive(Parser)]
 struct Arguments {
@@ -20,7 +22,7 @@ fn main() -> ExitCode {
     let Arguments { first, seeds } = Arguments::parse();
     let (mut coverage, mut pairs, mut failed) = (Coverage::default(), mixed::Pairs::default(), Vec::new());
     for seed in first..first.saturating_add(seeds) {
-        match mixed::run(seed, |seed| Arc::new(SimulatedStorage::new(seed))) {
+        match counters::run(seed) {
             Ok((report, met)) => {
                 coverage.add(&report.coverage);
                 pairs.add(&met);

@@ -1,0 +1,75 @@
+//! A database that has failed while the node runs.
+//!
+//! Damage is local to one replica, so it never counts as the failure of a command. The applier drops its work,
+//! and the core asks the leader for a snapshot, as it does for a lost state. The damaged database stays until
+//! that snapshot replaces it.
+
+use super::{Applier, Machine, Stop};
+use crate::{
+    actors::messages::{DAMAGED_DATABASE, ToApplier, ToConsensus},
+    error::{ReadError, SnapshotError, WriteError},
+    runtime::actor::Context,
+    state_machine::{DatabaseFailure, SharedMonitor, StateMachineError},
+    storage::StorageError,
+};
+
+/// Returns the error that replaces the result of a read. The application may have ignored that of its access.
+pub(super) fn read_error(database: Option<&SharedMonitor>) -> Option<ReadError> {
+    database?.failure().map(|_| ReadError::Unreachable { reason: DAMAGED_DATABASE.to_owned() })
+}
+
+pub(super) fn as_no_space(error: StateMachineError) -> Result<StorageError, StateMachineError> {
+    let error = error.downcast::<StorageError>()?;
+    if error.is_no_space() { Ok(*error) } else { Err(error) }
+}
+
+impl Applier {
+    /// Returns whether the database is damaged. If so, drops the pending work, and tells the core once.
+    pub(super) fn check_database(&mut self) -> Result<bool, Stop> {
+        let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
+        let reason = match machine.database.as_ref().and_then(|it| it.failure()) {
+            None => return Ok(false),
+            Some(DatabaseFailure::Broken(reason)) => return Err(Stop::Failed(reason)),
+            Some(DatabaseFailure::Damaged(reason)) => reason,
+        };
+        machine.drop_work();
+        self.watchdog.waiters.drain(..).flatten().for_each(|it| it.waiter.answer(Err(WriteError::Unknown)));
+        if !std::mem::replace(&mut machine.is_damaged, true) {
+            self.consensus.send(ToConsensus::DatabaseDamaged { reason });
+        }
+        Ok(true)
+    }
+
+    pub(super) async fn rewrite_database(&mut self, context: &Context<ToApplier>) -> Result<(), Stop> {
+        // The database keeps its warning after an error, and asks again.
+        if let Err(error) = self.on_worker(context, |it| it.state_machine.rewrite_database()).await? {
+            tracing::error!("cannot write a new copy of the database: {error}");
+        }
+        Ok(())
+    }
+}
+
+impl Machine {
+    fn drop_work(&mut self) {
+        self.batches.clear();
+        self.allowances.clear();
+        self.errors.clear();
+        self.state_machine.clear_outputs();
+        self.failure = None;
+        self.conditions.extend(self.new_conditions.drain(..));
+        let error = ReadError::Unreachable { reason: DAMAGED_DATABASE.to_owned() };
+        self.reads.drain(..).for_each(|read| read.answer(Err(error.clone())));
+    }
+
+    /// Flushes the state before a snapshot. The node survives the inner error.
+    pub(super) fn sync(&mut self) -> Result<Result<(), SnapshotError>, StateMachineError> {
+        let Err(error) = self.state_machine.sync() else { return Ok(Ok(())) };
+        match self.database.as_ref().map(|database| database.failure()) {
+            Some(Some(DatabaseFailure::Damaged(_))) => {
+                Ok(Err(SnapshotError::Outdated { reason: DAMAGED_DATABASE.to_owned() }))
+            }
+            Some(None) => Ok(Err(SnapshotError::NoSpace { reason: as_no_space(error)?.to_string() })),
+            Some(Some(DatabaseFailure::Broken(_))) | None => Err(error),
+        }
+    }
+}

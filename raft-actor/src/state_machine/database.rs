@@ -1,0 +1,48 @@
+//! How a node watches the database of its state machine. This is public only for the store of `raft-service`.
+
+#![allow(missing_docs, reason = "the module is no part of the stable API")]
+
+use std::sync::Arc;
+
+pub type SharedMonitor = Arc<dyn DatabaseMonitor>;
+
+/// Describes the current database of a state machine, on any thread.
+pub trait DatabaseMonitor: Send + Sync + 'static {
+    /// Returns why the database is unusable. Any access that has failed for this reason has set it before it
+    /// returned, and only a restore clears it.
+    fn failure(&self) -> Option<DatabaseFailure>;
+
+    /// Returns the error of a full disk, while the database holds changes in memory because of it.
+    fn lack_of_space(&self) -> Option<String>;
+
+    /// Returns a problem that needs attention, although the database works.
+    fn warning(&self) -> Option<String>;
+
+    /// Returns a warning if a routine step would not fit on the disk.
+    fn space_warning(&self) -> Option<String>;
+
+    /// Does a part of the background work, and scrubs about `scrub_bytes`. Only this method may block.
+    fn work(&self, scrub_bytes: u64) -> DatabaseWork;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DatabaseFailure {
+    /// The data is wrong or unreadable, so the node replaces it with the leader's.
+    Damaged(String),
+    /// The disk can't store data, so the node stops.
+    Broken(String),
+}
+
+/// The result of [`DatabaseMonitor::work`].
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct DatabaseWork {
+    pub scrubbed_bytes: u64,
+    /// Whether the scrub has reached the end of the data.
+    pub is_pass_complete: bool,
+    /// Whether the next call should follow at once.
+    pub has_more: bool,
+    /// Whether the node should call `BatchStateMachine::rewrite_database`.
+    pub needs_rewrite: bool,
+}

@@ -1,0 +1,143 @@
+//! A snapshot or backup in progress.
+//!
+//! redb reuses no page that a reader can see, so the file grows for as long as a slow destination keeps one.
+//! Once that growth matters, the rest of the rows moves to a temporary file, and the reader ends.
+
+use std::{
+    collections::VecDeque,
+    io::{self, Write},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use crc_fast::{CrcAlgorithm, checksum};
+use raft_storage_file::disk::DiskFile;
+
+use super::{database::Database, directory::Directory, snapshot, transaction::View};
+
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Less growth never matters.
+const GROWTH_BYTES_MIN: u64 = 1 << 20;
+
+/// How many chunks one call of [`Export::limit_growth`] moves.
+const CHUNKS_PER_STEP: usize = 16;
+
+pub(super) struct Export {
+    /// Keeps the file open, even if a snapshot from the leader replaces it.
+    database: Arc<Database>,
+    used_bytes_at_start: u64,
+    rest: Mutex<Rest>,
+}
+
+/// What the destination has not received yet: first the spool, and then the rows from `next_key` on.
+struct Rest {
+    spool: Option<Spool>,
+    rows: Option<View<'static>>,
+    next_key: Vec<u8>,
+    error: Option<io::Error>,
+}
+
+struct Spool {
+    file: Arc<dyn DiskFile>,
+    size: u64,
+    /// The offset, the length and the checksum of each unread chunk.
+    chunks: VecDeque<(u64, usize, u64)>,
+}
+
+impl Export {
+    pub(super) fn new(database: &Arc<Database>, rows: View<'static>) -> Arc<Export> {
+        let rest = Mutex::new(Rest { spool: None, rows: Some(rows), next_key: Vec::new(), error: None });
+        Arc::new(Export { database: database.clone(), used_bytes_at_start: database.used_bytes(), rest })
+    }
+
+    pub(super) fn write_to(&self, writer: &mut dyn Write) -> io::Result<()> {
+        writer.write_all(&snapshot::MARK)?;
+        loop {
+            // The writer can block for any time, so it must not have the lock.
+            let Some(chunk) = self.rest().next_chunk()? else { return Ok(()) };
+            writer.write_all(&chunk)?;
+        }
+    }
+
+    /// Moves some rows to the spool if that is due, and returns whether more remain.
+    pub(super) fn limit_growth(&self, directory: &Directory) -> bool {
+        let growth = self.database.used_bytes().saturating_sub(self.used_bytes_at_start);
+        let (row_bytes, mut rest) = (self.database.row_bytes(), self.rest());
+        if rest.rows.is_none() || (rest.spool.is_none() && growth < GROWTH_BYTES_MIN.max(row_bytes / 2)) {
+            return false;
+        }
+        let free = directory.free_bytes().unwrap_or(u64::MAX);
+        let spooled = match rest.spool.is_some() || free > row_bytes.saturating_add(growth) {
+            true => rest.spool_some(directory),
+            false if free > growth => return false,
+            false => Err(io::ErrorKind::StorageFull.into()),
+        };
+        if let Err(error) = spooled {
+            let message = format!(
+                "the database has grown by {growth} bytes while the destination was reading, and the rest of \
+                 the rows can't move to a temporary file ({error}); free space, or use a faster destination"
+            );
+            (rest.spool, rest.rows, rest.error) = (None, None, Some(io::Error::other(message)));
+        }
+        rest.rows.is_some()
+    }
+
+    fn rest(&self) -> MutexGuard<'_, Rest> {
+        self.rest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Rest {
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.error.take().map_or(Ok(()), Err)?;
+        match self.spool.as_mut().map(Spool::pop).transpose()?.flatten() {
+            None => self.read_rows(),
+            spooled => Ok(spooled),
+        }
+    }
+
+    fn read_rows(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Some(rows) = &self.rows else { return Ok(None) };
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        for row in rows.scan(&self.next_key, None).map_err(io::Error::other)? {
+            let (key, value) = row.map_err(io::Error::other)?;
+            if chunk.len() >= CHUNK_BYTES {
+                self.next_key = key;
+                return Ok(Some(chunk));
+            }
+            snapshot::write_part(&key, &mut chunk)?;
+            snapshot::write_part(&value, &mut chunk)?;
+        }
+        self.rows = None;
+        snapshot::write_part(&[], &mut chunk).map(|()| Some(chunk))
+    }
+
+    fn spool_some(&mut self, directory: &Directory) -> io::Result<()> {
+        let new = || directory.temporary_file().map(|file| Spool { file, size: 0, chunks: VecDeque::new() });
+        let mut spool = self.spool.take().map_or_else(new, Ok)?;
+        for _ in 0..CHUNKS_PER_STEP {
+            self.read_rows()?.map_or(Ok(()), |chunk| spool.push(&chunk))?;
+        }
+        self.spool = Some(spool);
+        Ok(())
+    }
+}
+
+impl Spool {
+    fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.file.write_at(self.size, chunk)?;
+        self.chunks.push_back((self.size, chunk.len(), checksum(CrcAlgorithm::Crc32Iscsi, chunk)));
+        self.size += chunk.len() as u64;
+        Ok(())
+    }
+
+    fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Some((offset, length, expected)) = self.chunks.pop_front() else { return Ok(None) };
+        let mut chunk = vec![0; length];
+        self.file.read_at(offset, &mut chunk)?;
+        match checksum(CrcAlgorithm::Crc32Iscsi, &chunk) == expected {
+            true => Ok(Some(chunk)),
+            false => Err(io::Error::other("the disk has damaged a temporary file; check the disk")),
+        }
+    }
+}

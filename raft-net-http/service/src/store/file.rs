@@ -1,0 +1,198 @@
+//! The storage under redb. It verifies each page that redb reads, and hides a full disk from it.
+
+mod backlog;
+mod checksums;
+mod pages;
+
+use std::{
+    io,
+    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+};
+
+use raft_storage_file::disk::DiskFile;
+use redb::{BackendError, StorageBackend};
+
+pub(super) use self::checksums::Facts;
+use self::{
+    backlog::Backlog,
+    checksums::PAGE_BYTES,
+    pages::{Pages, page_at},
+};
+use super::{error::is_no_space, health::Health};
+
+#[derive(Debug)]
+pub(super) struct StoreFile {
+    content: RwLock<Content>,
+    /// The error of the full disk, while there is a backlog. The actors read it, so it has its own lock.
+    lack_of_space: Mutex<Option<String>>,
+    pub(super) facts: Facts,
+    health: Arc<Health>,
+}
+
+#[derive(Debug)]
+struct Content {
+    disk: Pages,
+    backlog: Backlog,
+}
+
+impl StoreFile {
+    /// Without `trusts`, redb must verify the file even if the checksums seem to fit it.
+    pub(super) fn open(
+        [database, checksums]: [Arc<dyn DiskFile>; 2],
+        trusts: bool,
+        health: Arc<Health>,
+    ) -> io::Result<Arc<StoreFile>> {
+        let (disk, facts) = Pages::open(database, checksums, trusts)?;
+        let content = RwLock::new(Content { disk, backlog: Backlog::default() });
+        Ok(Arc::new(StoreFile { content, lack_of_space: Mutex::new(None), facts, health }))
+    }
+
+    /// Returns whether redb must verify the whole file when it opens it. [`StoreFile::save`] must follow.
+    pub(super) fn needs_verification(&self) -> bool {
+        self.shared().disk.is_learning()
+    }
+
+    /// Saves the checksums and the facts.
+    pub(super) fn save(&self) -> io::Result<()> {
+        self.exclusive().disk.end_learning();
+        self.change(|disk| disk.sync(&self.facts), Backlog::sync)
+    }
+
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.shared().disk.used_bytes()
+    }
+
+    pub(super) fn lack_of_space(&self) -> Option<String> {
+        self.lack_of_space.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Writes as much of the backlog as fits.
+    pub(super) fn retry(&self) -> io::Result<()> {
+        if self.lack_of_space().is_none() {
+            return Ok(());
+        }
+        self.health.io(|| {
+            let Content { disk, backlog } = &mut *self.exclusive();
+            match backlog.drain_to(disk, &self.facts) {
+                Err(error) if is_no_space(error.kind()) => Ok(()),
+                drained => drained.map(|()| self.set_lack_of_space(None)),
+            }
+        })
+    }
+
+    /// Verifies the pages on disk from `offset` on, and advances it, at the end to 0. Returns the bytes that it
+    /// has read. An error is no failure of the database: the page may be free, or intact in the cache.
+    pub(super) fn scrub(&self, offset: &mut u64, bytes_max: u64) -> io::Result<u64> {
+        let mut bytes = 0;
+        while bytes < bytes_max {
+            let disk = &self.shared().disk;
+            bytes += u64::from(disk.scrub(page_at(*offset))?) * PAGE_BYTES as u64;
+            *offset += PAGE_BYTES as u64;
+            if *offset >= disk.used_bytes() {
+                *offset = 0;
+                break;
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let Content { disk, backlog } = &*self.shared();
+        if offset == 0 && bytes.len() <= PAGE_BYTES {
+            bytes.copy_from_slice(&backlog.page(0).unwrap_or(disk.header())[..bytes.len()]);
+            return Ok(());
+        }
+        check_alignment(offset, bytes)?;
+        if backlog.is_empty() {
+            return disk.read(offset, bytes);
+        }
+        for (number, page) in (page_at(offset)..).zip(bytes.chunks_mut(PAGE_BYTES)) {
+            match backlog.page(number) {
+                Some(waiting) => page.copy_from_slice(waiting),
+                None => disk.read((number * PAGE_BYTES) as u64, page)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut header = Vec::new();
+        if offset == 0 && bytes.len() <= PAGE_BYTES {
+            // The header is shorter than its page. The padding repairs any damage in the rest.
+            header = [bytes, &[0; PAGE_BYTES][bytes.len()..]].concat();
+        } else {
+            self.health.io(|| check_alignment(offset, bytes))?;
+        }
+        let pages = if offset == 0 { &header } else { bytes };
+        self.change(|disk| disk.write(offset, pages), |backlog| backlog.write(offset, pages))
+    }
+
+    /// Makes a change on disk, or else adds it to the backlog.
+    fn change(
+        &self,
+        on_disk: impl FnOnce(&mut Pages) -> io::Result<()>,
+        in_backlog: impl FnOnce(&mut Backlog),
+    ) -> io::Result<()> {
+        self.health.io(|| {
+            let Content { disk, backlog } = &mut *self.exclusive();
+            if backlog.is_empty() {
+                match on_disk(disk) {
+                    Err(error) if is_no_space(error.kind()) => {
+                        self.set_lack_of_space(Some(format!("{}: {error}", self.health.directory.display())));
+                    }
+                    done => return done,
+                }
+            }
+            in_backlog(backlog);
+            Ok(())
+        })
+    }
+
+    fn set_lack_of_space(&self, error: Option<String>) {
+        *self.lack_of_space.lock().unwrap_or_else(PoisonError::into_inner) = error;
+    }
+
+    fn shared(&self) -> RwLockReadGuard<'_, Content> {
+        self.content.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn exclusive(&self) -> RwLockWriteGuard<'_, Content> {
+        self.content.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn check_alignment(offset: u64, bytes: &[u8]) -> io::Result<()> {
+    match offset > 0 && offset.is_multiple_of(PAGE_BYTES as u64) && bytes.len().is_multiple_of(PAGE_BYTES) {
+        true => Ok(()),
+        false => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, format!("no page begins at offset {offset}")))
+        }
+    }
+}
+
+/// The file as redb sees it. It needs no locks, because the node locks the directory.
+#[derive(Debug)]
+pub(super) struct Backend(pub(super) Arc<StoreFile>);
+
+impl StorageBackend for Backend {
+    fn len(&self) -> Result<u64, BackendError> {
+        let Content { disk, backlog } = &*self.0.shared();
+        Ok(self.0.health.io(|| backlog.size().map_or_else(|| disk.size(), Ok))?)
+    }
+
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.health.io(|| self.0.read(offset, bytes))?)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write(offset, bytes)?)
+    }
+
+    fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
+        Ok(self.0.change(|disk| disk.set_size(bytes), |backlog| backlog.set_size(bytes))?)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.change(|disk| disk.sync(&self.0.facts), Backlog::sync)?)
+    }
+}

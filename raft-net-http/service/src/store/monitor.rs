@@ -1,0 +1,143 @@
+//! The background work of a store, and what the node knows about its database.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use raft_actor::state_machine::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
+
+use super::{database::Database, directory::Directory, error::StoreError, export::Export, scrub::Scrub};
+
+pub(super) struct Monitor {
+    directory: Directory,
+    /// The actors read this, so nobody keeps the lock during I/O.
+    current: Mutex<Current>,
+    exports: Mutex<Vec<Weak<Export>>>,
+}
+
+#[derive(Clone)]
+struct Current {
+    database: Arc<Database>,
+    scrub: Arc<Mutex<Scrub>>,
+    findings: Findings,
+}
+
+#[derive(Clone, Default)]
+struct Findings {
+    warning: Option<String>,
+    space_warning: Option<String>,
+    needs_rewrite: bool,
+    /// Whether the directory has the note that tells the next start about damage.
+    has_note: bool,
+}
+
+impl Current {
+    fn new(database: Arc<Database>, scrub: Scrub, directory: &Directory) -> Current {
+        let warning = warning_of(&scrub, &database, directory);
+        let findings = Findings { warning, has_note: directory.has_note(), ..Findings::default() };
+        Current { database, scrub: Arc::new(Mutex::new(scrub)), findings }
+    }
+}
+
+impl Monitor {
+    pub(super) fn new(directory: Directory, database: Arc<Database>, scrub: Scrub) -> Arc<Monitor> {
+        let current = Mutex::new(Current::new(database, scrub, &directory));
+        Arc::new(Monitor { directory, current, exports: Mutex::default() })
+    }
+
+    pub(super) fn follow(&self, database: Arc<Database>, scrub: Scrub) {
+        let current = Current::new(database, scrub, &self.directory);
+        // The old file closes after the lock has ended.
+        let _old = std::mem::replace(&mut *lock(&self.current), current);
+    }
+
+    pub(super) fn watch(&self, export: &Arc<Export>) {
+        lock(&self.exports).push(Arc::downgrade(export));
+    }
+
+    pub(super) fn needs_rewrite(&self) -> bool {
+        lock(&self.current).findings.needs_rewrite
+    }
+
+    /// Leaves a note if the database is damaged, so that a restart does not hide that.
+    pub(super) fn note_damage(&self) {
+        if let Some(DatabaseFailure::Damaged(reason)) = self.failure()
+            && !std::mem::replace(&mut lock(&self.current).findings.has_note, true)
+        {
+            self.directory.write_note(&reason);
+        }
+    }
+
+    fn work_on(&self, current: &mut Current, scrub_bytes: u64) -> Result<DatabaseWork, StoreError> {
+        let (Current { database, scrub, findings }, directory) = (current, &self.directory);
+        let file = database.file()?;
+        database.health.guard(|| Ok(file.retry()?))?;
+        let mut scrub = lock(scrub);
+        let mut work = scrub.step(database, scrub_bytes)?;
+        if scrub.damage.is_none() && !directory.contains(database) {
+            scrub.damage = Some("the file was deleted or replaced".to_owned());
+        }
+        if !scrub.is_checking(database) && std::mem::take(&mut findings.has_note) {
+            directory.remove_note();
+        }
+        lock(&self.exports).retain(|export| export.strong_count() > 0);
+        let exports = lock(&self.exports).clone();
+        for export in exports.iter().filter_map(Weak::upgrade) {
+            work.has_more |= export.limit_growth(directory);
+        }
+        (work.needs_rewrite, findings.needs_rewrite) = (scrub.damage.is_some(), scrub.damage.is_some());
+        findings.warning = warning_of(&scrub, database, directory);
+        findings.space_warning = directory.space_warning(database.row_bytes());
+        Ok(work)
+    }
+}
+
+impl DatabaseMonitor for Monitor {
+    fn failure(&self) -> Option<DatabaseFailure> {
+        lock(&self.current).database.health.failure()
+    }
+
+    fn lack_of_space(&self) -> Option<String> {
+        lock(&self.current).database.file().ok()?.lack_of_space()
+    }
+
+    fn warning(&self) -> Option<String> {
+        let current = lock(&self.current);
+        current.database.file().ok().and(current.findings.warning.clone())
+    }
+
+    fn space_warning(&self) -> Option<String> {
+        lock(&self.current).findings.space_warning.clone()
+    }
+
+    fn work(&self, scrub_bytes: u64) -> DatabaseWork {
+        let mut worked_on = lock(&self.current).clone();
+        // The database remembers its error.
+        let work = self.work_on(&mut worked_on, scrub_bytes).unwrap_or_default();
+        let mut current = lock(&self.current);
+        if Arc::ptr_eq(&current.database, &worked_on.database) {
+            current.findings = worked_on.findings;
+        }
+        drop(current);
+        self.note_damage();
+        work
+    }
+}
+
+fn warning_of(scrub: &Scrub, database: &Database, directory: &Directory) -> Option<String> {
+    let path = directory.path.display();
+    if let Some(error) = &scrub.undecodable {
+        return Some(format!("{error}; upgrade no other node"));
+    }
+    if let Some(damage) = &scrub.damage {
+        return Some(format!(
+            "the file of the database in {path} is damaged ({damage}); the node writes a new one by itself, \
+             so act only if this warning stays"
+        ));
+    }
+    scrub.is_checking(database).then(|| {
+        format!("the node checks that its build can read all rows in {path}; wait until it has finished")
+    })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,215 @@
+//! The start of a store: waits for its volume, opens or creates its database, and puts one aside that does not
+//! belong to the log.
+
+use std::{
+    io,
+    path::PathBuf,
+    process,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use raft_actor::{
+    NodeId, StateMachineError,
+    entry::SnapshotMeta,
+    node::ReplicaContents,
+    state_machine::{Records, position_in},
+    storage::StorageError,
+    types::HardState,
+};
+use raft_net_http::Settings;
+use raft_storage_file::{
+    disk::{self, Disk, RealDisk},
+    inspect::inspect,
+    layout::{Layout, is_foreign},
+};
+
+use super::{
+    database::Database,
+    directory::{Directory, Lock, failed},
+    error::StoreError,
+    health::Health,
+};
+use crate::{
+    into_send_sync,
+    storage::{self, NeedsLeader},
+};
+
+/// A log that loses entries again sooner suggests a failing disk.
+const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The data directory of a node that starts.
+pub(super) struct Place {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) data: PathBuf,
+    pub(super) node: NodeId,
+    pub(super) self_repair: bool,
+}
+
+impl Place {
+    /// Fails if the directory belongs to another node or to a running process.
+    pub(super) fn of(settings: &Settings) -> Result<Place, StateMachineError> {
+        storage::check_log(settings).map_err(into_send_sync)?;
+        // The node locks its log only later, and release 0.1.3 does not lock the directory of its store.
+        let lock = RealDisk.lock_read_only(&Layout::of(&settings.data.join("raft")).lock());
+        if matches!(lock, Ok(disk::Lock::InUse { by }) if by != process::id().to_string()) {
+            storage::open_log(settings).map_err(into_send_sync)?;
+        }
+        let (data, self_repair) = (settings.data.clone(), settings.raft.self_repair);
+        Ok(Place { disk: Arc::new(RealDisk), data, node: settings.node_id, self_repair })
+    }
+
+    pub(super) fn directory(&self, cache_bytes: usize, build: u64) -> Directory {
+        Directory { disk: self.disk.clone(), path: self.data.join("store"), cache_bytes, build }
+    }
+
+    /// Opens or creates the database, and passes it to `load`, even if it is damaged. With `self_repair`,
+    /// replaces one that can't continue with the log. Without `repairs`, it fails with [`NeedsLeader`] instead.
+    pub(super) fn open<T>(
+        &self,
+        directory: &Directory,
+        repairs: Option<&mut Vec<String>>,
+        load: impl Fn(Arc<Database>) -> Result<T, StoreError>,
+    ) -> Result<(Lock, T), StateMachineError> {
+        if self.self_repair {
+            self.check_volume(directory)?;
+        }
+        let (lock, path) = (directory.lock()?, directory.database_path());
+        if !self.disk.file_id(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            let unusable = match self.open_existing(directory, &load)? {
+                Ok(loaded) => {
+                    self.disk.set_mark(&directory.path, 1);
+                    return Ok((lock, loaded));
+                }
+                Err(unusable) => unusable,
+            };
+            if self.self_repair && repairs.is_none() {
+                return Err(unusable.into());
+            }
+            self.put_aside(directory, &unusable)?;
+            if let Some(repairs) = repairs {
+                repairs.push(format!("starts with an empty database, because {unusable}"));
+            }
+        }
+        self.disk.set_mark(&directory.path, 1);
+        Ok((lock, load(Arc::new(directory.replace(&Records::new(), (0, true), &mut || Ok(None))?))?))
+    }
+
+    fn open_existing<T>(
+        &self,
+        directory: &Directory,
+        load: &impl Fn(Arc<Database>) -> Result<T, StoreError>,
+    ) -> Result<Result<T, NeedsLeader>, StateMachineError> {
+        let open = |trusts: bool| -> Result<Result<T, NeedsLeader>, StoreError> {
+            let database = Arc::new(directory.open(trusts)?);
+            let mismatch = self.mismatch(&database.records()?);
+            mismatch.map_or_else(|| load(database).map(Ok), |mismatch| Ok(Err(mismatch)))
+        };
+        // Only redb can tell whether a wrong checksum matters: a crash may have torn the page, or it is unused.
+        let trusts = !directory.has_note();
+        match open(trusts).or_else(|error| if trusts && error.is_damage() { open(false) } else { Err(error) })
+        {
+            // Without its log, the node would pass for a new one.
+            Err(error) if error.is_damage() && !self.has_log() => {
+                let problem = format!("the database is damaged ({error})");
+                Ok(Err(NeedsLeader { problem, contents: ReplicaContents::History }))
+            }
+            Err(error) if error.is_damage() => {
+                Ok(Ok(load(Arc::new(Database::failed(Health::new(&directory.path), error)))?))
+            }
+            // A file that does not open may be intact.
+            Err(error) if error.io_kind.is_some() && self.self_repair => {
+                Err(StorageError::Waiting(error.to_string()).into())
+            }
+            opened => Ok(opened?),
+        }
+    }
+
+    fn has_log(&self) -> bool {
+        self.disk.file_id(&Layout::of(&self.data.join("raft")).meta()).is_ok()
+    }
+
+    /// Keeps the node from creating a database in a mount point. It would look healthy, so a rolling restart
+    /// would do the same to all nodes, and the volumes would then hide every current copy.
+    fn check_volume(&self, directory: &Directory) -> Result<(), StorageError> {
+        let is_new = self.has_log() && directory.is_unmarked();
+        let is_listed = || self.disk.list(&self.data).is_ok_and(|names| names.iter().any(|it| it == "store"));
+        let problem = match self.disk.list(&directory.path) {
+            Ok(names) if is_new && names.iter().all(|it| is_foreign(it)) => "has no database".to_owned(),
+            Err(error) if is_listed() => format!("is unreadable: {error}"),
+            _ => return Ok(()),
+        };
+        Err(StorageError::Waiting(format!(
+            "{} {problem}; this node changes nothing, and waits for its files; check the volume and the \
+             permissions; if the database is lost, start once without `self_repair`",
+            directory.path.display()
+        )))
+    }
+
+    fn put_aside(&self, directory: &Directory, problem: &NeedsLeader) -> Result<(), StateMachineError> {
+        // An unused backup says nothing about the health of the disk.
+        let counts = problem.contents != ReplicaContents::Backup;
+        let (current, now) = (directory.database_path(), UNIX_EPOCH.elapsed().unwrap_or_default());
+        let refuse = |reason: &str| {
+            let message = format!(
+                "{problem}{reason}; if another node has the state, move the database away, and otherwise \
+                 restore a backup"
+            );
+            Err(failed("open", &current)(io::Error::new(io::ErrorKind::InvalidData, message)).into())
+        };
+        if !self.self_repair {
+            return refuse("");
+        }
+        let aside = |number: u32| current.with_added_extension(format!("damaged-{number}"));
+        let mut number = 1;
+        while self.disk.file_id(&aside(number)).is_ok() {
+            let age = self.disk.modified(&aside(number)).map(|time| time.abs_diff(now));
+            if counts && age.is_some_and(|age| age < REPAIR_INTERVAL_MIN) {
+                return refuse(", less than a day after a self-repair; check the disk");
+            }
+            number += 1;
+        }
+        let dated = self.disk.set_modified(&current, if counts { now } else { Duration::ZERO });
+        dated
+            .and_then(|()| self.disk.rename(&current, &aside(number)))
+            .map_err(failed("rename", &current))?;
+        let (node, put_aside) = (self.node, aside(number));
+        tracing::warn!(%node, ?put_aside, "self-repair: starts with an empty database, because {problem}");
+        Ok(())
+    }
+
+    /// Returns why a database can't continue with the log, if `self_repair` handles that.
+    fn mismatch(&self, records: &Records) -> Option<NeedsLeader> {
+        let position = position_in(records).ok().filter(|it| self.self_repair && it.last.index.0 > 0)?;
+        let is_backup = position.is_backup_before_skip();
+        // Only a snapshot has an id. The node completes an interrupted install when it starts.
+        let is_installed = position.id != 0 && !is_backup;
+        let shorter_log = || self.log_before(&position);
+        let problem = if !self.has_log() {
+            "contains entries"
+        } else if is_installed && self.is_deleted(&position) && shorter_log().is_some() {
+            "comes from a snapshot that is missing"
+        } else if !is_installed && shorter_log().is_some_and(|it| it.fence.is_some()) {
+            "contains entries that the repaired log has lost"
+        } else {
+            return None;
+        };
+        let contents = if is_backup { ReplicaContents::Backup } else { ReplicaContents::History };
+        Some(NeedsLeader { problem: format!("the database {problem}"), contents })
+    }
+
+    /// Returns whether the node has stored a snapshot, and has lost its file since.
+    fn is_deleted(&self, snapshot: &SnapshotMeta) -> bool {
+        let folder = self.data.join("snapshots");
+        let is_complete = |name: &String| name.ends_with(".snap") || name.starts_with("received-");
+        self.disk.mark(&folder).is_none_or(|mark| mark >= snapshot.last.index.0)
+            && self.disk.list(&folder).is_ok_and(|names| !names.iter().any(is_complete))
+    }
+
+    /// Returns the hard state of the log if it ends before the database. The node can't start with both.
+    fn log_before(&self, position: &SnapshotMeta) -> Option<HardState> {
+        let report = inspect(&self.disk, &self.data.join("raft")).ok()?;
+        let mut logs = report.logs.iter().filter_map(|log| log.content);
+        logs.find(|log| log.last.index < position.last.index).map(|log| log.hard_state)
+    }
+}

@@ -1,0 +1,94 @@
+//! Runs a store on the disks of simulated nodes.
+
+use std::sync::Arc;
+
+use raft_actor::{
+    BatchStateMachine, ClusterId, NodeId, StartError, StateMachineError,
+    runtime::BoxFuture,
+    state_machine::{RecordChange, Records, SharedMonitor},
+};
+use raft_actor_testkit::{
+    simulation::{Disk, Simulation, Workload, mixed::Startup},
+    stored::{OwnDatabase, SimulatedStore, StoredMachine},
+};
+use raft_storage_file::{
+    Identity, repair::SelfRepair, simulated_disk::SimulatedDisk, simulation::SimulatedStorage,
+};
+
+use super::{Standalone, Store, StoreMachine, opening::Place};
+use crate::storage::NeedsLeader;
+
+/// Returns a simulation in which each node keeps its log and its store in files on a simulated disk. Needs the
+/// feature `simulator`.
+///
+/// The machine of the workload is a [`Standalone`], or a [`Release`](raft_actor_testkit::Release) of two.
+pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulation<W> {
+    Simulation::new(workload).disks(|seed| Arc::new(SimulatedStorage::new(seed))).with_own_databases()
+}
+
+impl Place {
+    pub(super) fn simulated(disk: Arc<SimulatedDisk>, node: NodeId, self_repair: bool) -> Place {
+        Place { disk, data: "/node".into(), node, self_repair }
+    }
+}
+
+fn files_of(disk: &dyn Disk) -> Result<Arc<SimulatedDisk>, StartError> {
+    let files = disk.files().and_then(|files| files.downcast().ok());
+    files
+        .ok_or_else(|| StartError::Load("the disks have no files for a store; use `SimulatedStorage`".into()))
+}
+
+impl<S: Store> StoredMachine for Standalone<S> {
+    fn database(&mut self) -> &mut dyn OwnDatabase {
+        self
+    }
+}
+
+impl<S: Store> OwnDatabase for Standalone<S> {
+    fn open(&mut self, node: NodeId, disk: &dyn Disk) -> Result<(), StartError> {
+        let place = Place::simulated(files_of(disk)?, node, false);
+        self.machine = StoreMachine::open(&place, None).map_err(StartError::Load)?;
+        Ok(())
+    }
+
+    fn monitor(&self) -> Option<SharedMonitor> {
+        self.machine.database_monitor()
+    }
+
+    fn records(&mut self) -> Result<Option<Records>, StateMachineError> {
+        self.machine.load_records()
+    }
+
+    fn commit(&mut self, mut changes: Vec<RecordChange>) -> Result<(), StateMachineError> {
+        self.machine.write(|_| Ok(std::mem::take(&mut changes)))
+    }
+
+    fn sync(&mut self) -> Result<(), StateMachineError> {
+        self.machine.sync()
+    }
+
+    fn rewrite(&mut self) -> Result<(), StateMachineError> {
+        self.machine.rewrite_database()
+    }
+
+    fn prepare_restore(&mut self, records: Records) {
+        self.records = records;
+    }
+}
+
+impl<S: Store> SimulatedStore for StoreMachine<S> {
+    fn open(start: &Startup) -> BoxFuture<'_, Result<(Self, Vec<String>), StartError>> {
+        Box::pin(async move {
+            let (place, mut repairs) =
+                (Place::simulated(files_of(&*start.disk)?, start.node, start.self_repair), Vec::new());
+            let NeedsLeader { problem, contents } = match StoreMachine::open(&place, None) {
+                Ok(machine) => return Ok((machine, repairs)),
+                Err(error) => *error.downcast().map_err(StartError::Load)?,
+            };
+            let identity = Identity { cluster_id: ClusterId(1), node_id: start.node };
+            let repair = SelfRepair::new(place.data.join("raft"), identity).with_disk(place.disk.clone());
+            repair.await_leader(&start.survey, contents, &problem).await?;
+            Ok((StoreMachine::open(&place, Some(&mut repairs)).map_err(StartError::Load)?, repairs))
+        })
+    }
+}

@@ -1,0 +1,47 @@
+//! The application of the mixed simulation, as a store.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_actor_testkit::simulation::{Report, mixed};
+use raft_service::{
+    ClusterTime, Position,
+    store::{AnyTable, Store, StoreMachine, StoreQueries, StoreResult, Table, Transaction, View},
+};
+use raft_storage_file::simulation::SimulatedStorage;
+
+const COUNTS: Table<u8, i64> = Table::new("counts");
+/// These rows make the tree larger than the cache.
+const RECENT: Table<(u8, i64), String> = Table::new("recent");
+
+struct Counters;
+
+impl Store for Counters {
+    type Command = (u8, Bytes);
+    type Output = i64;
+    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &RECENT];
+    const CACHE_BYTES: usize = 32 << 10;
+
+    fn apply(tables: &mut Transaction, _: Position, (key, padding): (u8, Bytes)) -> StoreResult<i64> {
+        let count = tables.get(COUNTS, &key)?.unwrap_or(0) + 1;
+        tables.insert(COUNTS, &key, &count)?;
+        tables.insert(RECENT, &(key, count), &"x".repeat(300))?;
+        tables.remove(RECENT, &(key, count - 20))?;
+        mixed::panic_on_poison(&padding);
+        Ok(count)
+    }
+}
+
+impl StoreQueries for Counters {
+    type Query = u8;
+    type Answer = i64;
+
+    fn answer(tables: &View, _: ClusterTime, key: u8) -> StoreResult<i64> {
+        // Ignores errors on purpose.
+        Ok(tables.get(COUNTS, &key).ok().flatten().unwrap_or(0))
+    }
+}
+
+pub(crate) fn run(seed: u64) -> Result<(Report, mixed::Pairs), String> {
+    mixed::run_with_store::<StoreMachine<Counters>>(seed, |seed| Arc::new(SimulatedStorage::new(seed)))
+}

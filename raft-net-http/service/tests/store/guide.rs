@@ -1,0 +1,226 @@
+//! The samples of the guide: own keys, a secondary index, a unit test and the simulator.
+
+use std::time::Duration;
+
+use raft_actor_testkit::{Chance, FaultKind, Faults, Operation, Release, Workload, simulation::coverage};
+use raft_service::{
+    ClusterTime, Position,
+    store::{
+        self, AnyTable, CustomKey, Standalone, Store, StoreResult, Table, Transaction, View, newtype_key,
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Command, ITEMS, Shop, add, count};
+
+// ANCHOR: index
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct OrderId(u64);
+newtype_key!(OrderId(u64));
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Order {
+    customer: String,
+    day: u32,
+}
+
+const ORDERS: Table<OrderId, Order> = Table::new("orders");
+const BY_CUSTOMER: Table<(String, u32, OrderId), ()> = Table::new("by_customer");
+
+/// Sets or removes an order. No other function changes these two tables.
+fn put_order(tables: &mut Transaction, id: OrderId, order: Option<Order>) -> StoreResult<()> {
+    if let Some(old) = tables.get(ORDERS, &id)? {
+        tables.remove(BY_CUSTOMER, &(old.customer, old.day, id))?;
+    }
+    let Some(order) = order else { return tables.remove(ORDERS, &id).map(drop) };
+    tables.insert(ORDERS, &id, &order)?;
+    tables.insert(BY_CUSTOMER, &(order.customer, order.day, id), &())
+}
+
+/// Returns a customer's orders, the newest first.
+fn orders_of(tables: &View, customer: &str) -> StoreResult<Vec<OrderId>> {
+    tables.starting_with(BY_CUSTOMER, customer)?.rev().map(|row| Ok(row?.0.2)).collect()
+}
+// ANCHOR_END: index
+
+struct Orders<const VERSION: u32 = 1>;
+
+impl<const VERSION: u32> Store for Orders<VERSION> {
+    type Command = (OrderId, Option<Order>);
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = &[&ORDERS, &BY_CUSTOMER];
+    const VERSION: u32 = VERSION;
+
+    fn apply(tables: &mut Transaction, _: Position, (id, order): Self::Command) -> StoreResult<()> {
+        put_order(tables, id, order)
+    }
+}
+
+fn random_order(chance: &mut Chance) -> (OrderId, Option<Order>) {
+    let order =
+        Order { customer: chance.pick(&["ann", "anna", "bob"]).to_string(), day: chance.below(5) as u32 };
+    (OrderId(chance.below(30)), (!chance.once_in(4)).then_some(order))
+}
+
+#[test]
+fn the_index_follows_changed_and_removed_orders() {
+    let mut store = Standalone::<Orders>::new();
+    let order = |customer: &str, day| Some(Order { customer: customer.into(), day });
+    let commands = [(1, order("ann", 9)), (2, order("ann", 3)), (3, order("anna", 3)), (4, order("bob", 1))];
+    for (id, order) in commands.into_iter().chain([(4, order("ann", 3)), (5, order("ann", 1)), (5, None)]) {
+        store.apply_at(ClusterTime(0), (OrderId(id), order)).unwrap();
+    }
+    let tables = store.view();
+    assert_eq!(orders_of(&tables, "ann").unwrap(), [1, 4, 2].map(OrderId));
+    assert_eq!(orders_of(&tables, "bob").unwrap(), []);
+    assert_eq!(tables.starting_with(BY_CUSTOMER, &("ann".to_owned(), 3)).unwrap().count(), 2);
+    assert_eq!(tables.starting_with(BY_CUSTOMER, &"anna".to_owned()).unwrap().count(), 1);
+    // A triple has the bytes of nested pairs, and a newtype those of its content.
+    let nested = Table::<(String, (u32, u64)), ()>::new("by_customer");
+    assert_eq!(tables.get(nested, &("ann".to_owned(), (9, 1))).unwrap(), Some(()));
+}
+
+#[test]
+fn a_custom_key_can_refuse_a_stored_one() {
+    #[derive(Debug)]
+    struct Even(u64);
+    impl CustomKey for Even {
+        type Stored = u64;
+        fn to_stored(&self) -> u64 {
+            self.0
+        }
+        fn from_stored(number: u64) -> Option<Even> {
+            number.is_multiple_of(2).then_some(Even(number))
+        }
+    }
+    let mut store = Standalone::<Orders>::new();
+    store.apply_at(ClusterTime(0), (OrderId(1), Some(Order { customer: "ann".into(), day: 1 }))).unwrap();
+    let error =
+        store.view().range(Table::<Even, Order>::new("orders"), ..).unwrap().next().unwrap().unwrap_err();
+    assert!(error.to_string().contains("its key has another type"), "{error}");
+}
+
+// ANCHOR: unit
+#[test]
+fn an_item_expires_at_its_deadline() -> StoreResult<()> {
+    let mut shop = Standalone::<Shop>::new();
+    shop.apply_at(ClusterTime(1000), add("pear"))?;
+    shop.apply_at(ClusterTime(1000), Command::Expire("pear".into(), 500))?;
+    shop.advance_to(ClusterTime(1499))?;
+    assert!(shop.view().get(ITEMS, "pear")?.is_some());
+    shop.advance_to(ClusterTime(1500))?;
+    assert!(shop.view().get(ITEMS, "pear")?.is_none());
+    Ok(())
+}
+// ANCHOR_END: unit
+
+#[test]
+fn an_error_undoes_only_its_own_command() {
+    struct Careless;
+    impl Store for Careless {
+        type Command = bool;
+        type Output = ();
+        const TABLES: &[&dyn AnyTable] = &[&ITEMS];
+        fn apply(tables: &mut Transaction, at: Position, fails: bool) -> StoreResult<()> {
+            tables.insert(ITEMS, "apple", &super::Item { count: at.id.index.0, ..Default::default() })?;
+            let _ignored = fails.then(|| tables.get(ORDERS, &OrderId(1)));
+            Ok(())
+        }
+    }
+    let mut store = Standalone::<Careless>::new();
+    store.apply_at(ClusterTime(0), false).unwrap();
+    assert!(store.apply_at(ClusterTime(0), true).unwrap_err().to_string().contains("`orders` is unknown"));
+    assert_eq!(count(&store.view(), "apple"), 1);
+}
+
+// ANCHOR: simulation
+struct Customers;
+
+impl Workload for Customers {
+    type Machine = Standalone<Orders>;
+    type Query = &'static str;
+    type Answer = Vec<OrderId>;
+
+    fn machine(&self) -> Standalone<Orders> {
+        Standalone::new()
+    }
+
+    fn next(&self, _: u64, _: u64, chance: &mut Chance) -> Operation<(OrderId, Option<Order>), &'static str> {
+        if chance.once_in(2) { Operation::Read("ann") } else { Operation::Write(random_order(chance)) }
+    }
+
+    fn read(store: &Standalone<Orders>, customer: &&str) -> Vec<OrderId> {
+        orders_of(&store.view(), customer).unwrap()
+    }
+}
+
+#[test]
+fn the_orders_survive_faults() {
+    store::simulation(Customers).check(1..=3);
+}
+// ANCHOR_END: simulation
+
+#[test]
+fn a_simulated_store_survives_the_faults_of_its_disk() {
+    let kinds = [FaultKind::CrashMany, FaultKind::BrokenDisk, FaultKind::BitFlip, FaultKind::LostDatabase];
+    let faults =
+        kinds.into_iter().fold(Faults::none(), |faults, kind| faults.with(kind, 1)).with_full_disks(1);
+    let simulation = store::simulation(Customers).faults(faults).duration(Duration::from_secs(15));
+    let total = simulation.check(1..=raft_actor_testkit::seeds(4));
+    let minimum =
+        [(coverage::ACKNOWLEDGED, 100), (coverage::ALL_DISKS_FULL, 1), (FaultKind::CrashMany.name(), 1)];
+    assert_eq!(total.below(&minimum), Vec::<String>::new());
+    assert_eq!(simulation.run(1), simulation.run(1));
+}
+
+/// With `FORGETS`, the new release stores no order.
+struct Upgrade<const FORGETS: bool>;
+
+struct Version2<const FORGETS: bool>;
+
+impl<const FORGETS: bool> Store for Version2<FORGETS> {
+    type Command = (OrderId, Option<Order>);
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = Orders::<2>::TABLES;
+    const VERSION: u32 = 2;
+
+    fn apply(tables: &mut Transaction, _: Position, (id, order): Self::Command) -> StoreResult<()> {
+        put_order(tables, id, order.filter(|_| !FORGETS))
+    }
+}
+
+impl<const FORGETS: bool> Workload for Upgrade<FORGETS> {
+    type Machine = Release<Standalone<Orders>, Standalone<Version2<FORGETS>>>;
+    type Query = &'static str;
+    type Answer = Vec<OrderId>;
+
+    fn previous_machine(&self) -> Option<Self::Machine> {
+        Some(Release::Previous(Standalone::new()))
+    }
+
+    fn machine(&self) -> Self::Machine {
+        Release::Current(Standalone::new())
+    }
+
+    fn next(
+        &self,
+        client: u64,
+        number: u64,
+        chance: &mut Chance,
+    ) -> Operation<(OrderId, Option<Order>), &'static str> {
+        Customers.next(client, number, chance)
+    }
+
+    fn read(store: &Self::Machine, customer: &&str) -> Vec<OrderId> {
+        match store {
+            Release::Previous(store) => orders_of(&store.view(), customer).unwrap(),
+            Release::Current(store) => orders_of(&store.view(), customer).unwrap(),
+        }
+    }
+}
+
+#[test]
+fn the_simulator_tells_a_right_upgrade_of_a_store_from_a_wrong_one() {
+    store::simulation(Upgrade::<false>).check(1..=2);
+    store::simulation(Upgrade::<true>).run(1).unwrap_err();
+}

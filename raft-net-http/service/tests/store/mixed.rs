@@ -1,0 +1,19 @@
+//! A few seeds of the mixed simulation with the store. The example `mixed` runs a thousand.
+
+use raft_actor_testkit::simulation::{Coverage, mixed::FIRST_SEED_WITH_STORE};
+
+use super::counters::run;
+
+#[test]
+fn automation_does_no_harm_where_the_store_and_faults_meet() {
+    let mut coverage = Coverage::default();
+    for seed in 6..12 {
+        coverage.add(&run(FIRST_SEED_WITH_STORE + seed).unwrap_or_else(|it| panic!("{it}")).0.coverage);
+    }
+    assert_eq!(coverage.below(&[("databases found damaged", 1)]), Vec::<String>::new());
+}
+
+#[test]
+fn a_mixed_run_with_the_store_depends_only_on_its_seed() {
+    assert_eq!(run(FIRST_SEED_WITH_STORE + 1), run(FIRST_SEED_WITH_STORE + 1));
+}

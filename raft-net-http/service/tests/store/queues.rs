@@ -1,0 +1,127 @@
+//! The queues of a store follow the rules of those in memory.
+
+use raft_service::{
+    Feed, Outbox, Position, StateMachine,
+    raft_actor::{
+        LogId,
+        types::{LogIndex, Term},
+    },
+    store::{AnyTable, FeedTable, OutboxTable, Standalone, Store, StoreResult, Table, Transaction},
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Command {
+    Push,
+    Acknowledge(u64),
+    SetCapacity(u64),
+}
+
+struct Queues<const CAPACITY: u64>;
+
+impl<const CAPACITY: u64> Queues<CAPACITY> {
+    const FEED: FeedTable<u64> = FeedTable::new("feed", CAPACITY);
+    const OUTBOX: OutboxTable<u64> = OutboxTable::new("outbox", CAPACITY);
+}
+
+impl<const CAPACITY: u64> Store for Queues<CAPACITY> {
+    type Command = Command;
+    /// The number in the outbox, and the room afterwards.
+    type Output = (Option<u64>, u64);
+    const TABLES: &[&dyn AnyTable] = &[&Self::FEED, &Self::OUTBOX];
+
+    fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Self::Output> {
+        let mut number = None;
+        match command {
+            Command::Push => {
+                tables.publish(Self::FEED, at, &0)?;
+                number = tables.enqueue(Self::OUTBOX, at, &0)?.ok();
+            }
+            Command::Acknowledge(number) => tables.acknowledge(Self::OUTBOX, number)?,
+            Command::SetCapacity(capacity) => {
+                tables.set_capacity(Self::FEED, capacity)?;
+                tables.set_capacity(Self::OUTBOX, capacity)?;
+            }
+        }
+        Ok((number, tables.room(Self::OUTBOX)?))
+    }
+}
+
+fn at(index: u64, version: u32) -> Position {
+    Position::new(LogId::new(Term(1), LogIndex(index))).with_version(version)
+}
+
+fn upgrade<Old: Store, New: Store>(old: &Standalone<Old>) -> Standalone<New> {
+    let (mut new, mut snapshot) = (Standalone::<New>::new(), Vec::new());
+    old.snapshot().unwrap()(&mut snapshot).unwrap();
+    new.restore(&mut &snapshot[..]).unwrap();
+    new
+}
+
+#[test]
+fn random_commands_have_the_same_results_as_in_memory() {
+    for seed in 0..10 {
+        let (mut random, mut store) = (fastrand::Rng::with_seed(seed), Standalone::<Queues<4>>::new());
+        let (mut feed, mut outbox) = (Feed::new(4), Outbox::new(4));
+        for index in (1..400).step_by(3) {
+            let (at, mut number) = (at(index, 1 + index as u32 / 100), None);
+            let command = match random.u8(..10) {
+                0 => Command::SetCapacity(random.u64(..8)),
+                1..4 => Command::Acknowledge(random.u64(index.saturating_sub(30)..index + 10)),
+                _ => Command::Push,
+            };
+            match command {
+                Command::Push => (_, number) = (feed.push(at, 0), outbox.push(at, 0).ok()),
+                Command::Acknowledge(number) => outbox.acknowledge(number),
+                Command::SetCapacity(it) => {
+                    _ = (feed.set_capacity(it as usize), outbox.set_capacity(it as usize))
+                }
+            }
+            assert_eq!(store.apply(at, command), (number, outbox.room() as u64), "seed {seed}");
+            // The text has the numbers of the last dropped event and of the latest one.
+            assert_eq!(format!("{:?}", store.change_feed().unwrap()), format!("{:?}", feed.view()));
+            assert_eq!(format!("{:?}", store.outbox_view().unwrap()), format!("{:?}", outbox.view()));
+        }
+    }
+}
+
+#[test]
+fn another_declared_capacity_counts_only_from_the_next_version_on() {
+    let mut old = Standalone::<Queues<2>>::new();
+    assert_eq!(old.apply(at(1, 1), Command::Push), (Some(1), 1));
+    let mut new = upgrade::<_, Queues<50>>(&old);
+    for (index, expected) in [(2, (Some(2), 0)), (3, (None, 0))] {
+        assert_eq!(
+            [old.apply(at(index, 1), Command::Push), new.apply(at(index, 1), Command::Push)],
+            [expected; 2]
+        );
+    }
+    assert_eq!(new.apply(at(4, 2), Command::Push), (Some(4), 47));
+    new.apply(at(5, 2), Command::SetCapacity(10));
+    assert_eq!(upgrade::<_, Queues<70>>(&new).apply(at(6, 3), Command::Push), (Some(6), 6));
+}
+
+/// Overwrites its last event with a value of another type, as an earlier release could have stored it.
+struct Texts;
+
+impl Store for Texts {
+    type Command = ();
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = &[&OutboxTable::<String>::new("outbox", 1)];
+
+    fn apply(tables: &mut Transaction, at: Position, (): ()) -> StoreResult<()> {
+        let outbox = OutboxTable::<String>::new("outbox", 1);
+        if let number @ 1.. = tables.last_event_number(outbox)? {
+            tables.insert(Table::<u64, bool>::new("outbox"), &number, &true)?;
+        }
+        tables.acknowledge(outbox, u64::MAX)?;
+        tables.enqueue(outbox, at, &String::new()).map(|number| _ = number.unwrap())
+    }
+}
+
+#[test]
+fn a_queue_drops_and_acknowledges_events_that_it_cannot_decode() {
+    let mut store = Standalone::<Texts>::new();
+    (1..5).for_each(|index| store.apply(at(index, 1), ()));
+    assert_eq!(format!("{:?}", store.outbox_view().unwrap()), "FeedView(3 to 4)");
+}
