@@ -258,13 +258,15 @@ pub const METRICS: &[Metric] = &[
     .combined(Combined::Shared),
     Metric::gauge(
         "raft_disk_free_bytes",
-        "The free space on the file system of the data directory",
+        "The free space on the fullest file system of the data directory",
         |node| node.levels.disk_bytes.map(|(free, _)| one(free as f64)).unwrap_or_default(),
     )
     .combined(Combined::Shared),
-    Metric::gauge("raft_disk_size_bytes", "The size of the file system of the data directory", |node| {
-        node.levels.disk_bytes.map(|(_, size)| one(size as f64)).unwrap_or_default()
-    })
+    Metric::gauge(
+        "raft_disk_size_bytes",
+        "The size of the fullest file system of the data directory",
+        |node| node.levels.disk_bytes.map(|(_, size)| one(size as f64)).unwrap_or_default(),
+    )
     .combined(Combined::Shared),
     Metric::counter("raft_leader_changes_total", "How often the node has learned of a new leader", |node| {
         one(node.meters.leader_changes)

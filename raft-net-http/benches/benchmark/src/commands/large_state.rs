@@ -23,7 +23,7 @@ use crate::{
 
 #[derive(Args)]
 pub struct LargeState {
-    /// `plain`, `cloned`, `stored`, or the path of another build of the plain map
+    /// `plain`, `cloned`, `stored`, or the path of another build of a map
     #[arg(required = true, value_parser = parse_form)]
     forms: Vec<Program>,
     /// Numbers of entries in the map
@@ -38,7 +38,7 @@ pub struct LargeState {
     /// Limit the heap of each node to this many MiB. Needs prlimit
     #[arg(long)]
     memory_max: Option<u64>,
-    /// Measure only the writes per second to random keys, with 64 connections
+    /// Measure only the writes and reads per second of random keys, with 64 connections
     #[arg(long)]
     writes: bool,
 }
@@ -77,7 +77,12 @@ impl LargeState {
         restart(&mut cluster)?;
         self.fill(&cluster, entries)?;
         if self.writes {
-            return Ok(vec![("Writes per second".into(), self.overwrite(&cluster, entries, 15)?)]);
+            let writes = self.overwrite(&cluster, entries, 15)?;
+            let requests = format!(
+                "function request() return wrk.format('GET', '/get/'..math.random(0, {entries} - 1)) end"
+            );
+            let reads = wrk::run(&cluster.http(cluster.leader()?).url("/"), &requests, 10)?.per_second;
+            return Ok(vec![("Writes per second".into(), writes), ("Reads per second".into(), reads)]);
         }
         let began = Instant::now();
         restart(&mut cluster)?;
