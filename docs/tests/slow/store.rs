@@ -3,13 +3,13 @@
 mod as_root {
     use std::{error::Error, fs::File, path::Path, process::ExitCode, time::Duration};
 
-    use raft_actor::{ClusterId, ClusterTime, Status, error::SnapshotError};
+    use raft_actor::{ClusterId, ClusterTime, NodeId, Status, error::SnapshotError};
     use raft_harness::small_disk::SmallDisk;
     use raft_net_http::settings::{DEFINITIONS, Sources};
     use raft_service::{
         Consistency, Position, Settings, cannot_start,
         raft_actor_client::Operator,
-        store::{self, AnyTable, Store, StoreResult, StoreService, Table, Transaction},
+        store::{self, AnyTable, Store, StoreResult, StoreService, Table, Transaction, View},
     };
 
     const TEXTS: Table<u64, String> = Table::new("texts");
@@ -41,18 +41,20 @@ mod as_root {
     }
 
     async fn start(data: &Path, backup: Option<&Path>) -> Result<StoreService<List>, Box<dyn Error>> {
-        start_at("127.0.0.1:7001", data, backup).await
+        start_at(1, &["127.0.0.1:7001".to_owned()], data, backup).await
     }
 
     async fn start_at(
-        address: &str,
+        node: usize,
+        addresses: &[String],
         data: &Path,
         backup: Option<&Path>,
     ) -> Result<StoreService<List>, Box<dyn Error>> {
-        let members = format!("1={address}");
+        let members = Vec::from_iter((1..).zip(addresses).map(|(id, address)| format!("{id}={address}")));
+        let (id, members) = (node.to_string(), members.join(","));
         let flags = [
-            ("node_id", "1"),
-            ("address", address),
+            ("node_id", &*id),
+            ("address", &addresses[node - 1]),
             ("members", &members),
             ("trailing_entries", "0"),
             ("request_timeout_ms", "15000"),
@@ -84,7 +86,7 @@ mod as_root {
             assert!(rows >= 20);
             // The second round follows a restart without space.
             for round in 0..2 {
-                let count = raft.read(|tables| tables.range(TEXTS, ..).unwrap().map(Result::unwrap).count());
+                let count = raft.read(count);
                 assert!(count.await.unwrap() as u64 >= rows);
                 raft.node().digest(ClusterTime(0)).await.unwrap();
                 let backup = raft.node().backup(Consistency::Linearizable).await.unwrap();
@@ -116,7 +118,7 @@ mod as_root {
         let directory = tempfile::tempdir().unwrap();
         let disk = SmallDisk::new(directory.path().join("store"), 16).unwrap();
         let address = raft_harness::ports::reserve().to_string();
-        let raft = start_at(&address, directory.path(), None).await.unwrap();
+        let raft = start_at(1, std::slice::from_ref(&address), directory.path(), None).await.unwrap();
         tokio::spawn(raft.clone().serve(|_| {}));
         let await_alarm = async |name: &'static str| {
             let operator = Operator::new([address.clone()], TIMEOUT);
@@ -126,11 +128,120 @@ mod as_root {
                 .unwrap();
         };
         for _ in 0..60 {
-            raft.write("x".repeat(120_000)).await.unwrap();
+            // Each row takes 128 KiB.
+            raft.write("x".repeat(66_000)).await.unwrap();
         }
         await_alarm("that a copy of the database needs").await;
         disk.fill();
         await_alarm("The disk of the directory `store` has only 0 MiB free").await;
+        raft.node().shutdown().await;
+    }
+
+    /// Three nodes, each with a small disk for one of its directories. The last one is down, and needs a
+    /// snapshot. The first one leads.
+    struct Trio {
+        running: Vec<StoreService<List>>,
+        disks: Vec<SmallDisk>,
+        addresses: Vec<String>,
+        directory: tempfile::TempDir,
+    }
+
+    impl Trio {
+        async fn new(volume: &str) -> Trio {
+            let directory = tempfile::tempdir().unwrap();
+            let disk = |node| SmallDisk::new(directory.path().join(format!("{node}/{volume}")), 32).unwrap();
+            let addresses = Vec::from_iter((0..3).map(|_| raft_harness::ports::reserve().to_string()));
+            let mut trio =
+                Trio { running: Vec::new(), disks: (1..=3).map(disk).collect(), addresses, directory };
+            for _ in 0..3 {
+                trio.start_next().await;
+            }
+            let leader = trio.running[0].clone();
+            leader.write(String::new()).await.unwrap();
+            while leader.node().status().await.leader != Some(NodeId(1)) {
+                for raft in &trio.running {
+                    let _ = raft.node().transfer_leadership(Some(NodeId(1))).await;
+                }
+            }
+            let behind = trio.running.pop().unwrap();
+            behind.read(|_| ()).await.unwrap();
+            let last = behind.node().status().await.applied_index;
+            behind.node().shutdown().await;
+            // The leader keeps entries for a peer that has just responded.
+            while leader.node().status().await.first_index <= last.next() {
+                leader.write("x".repeat(1000)).await.unwrap();
+                leader.node().snapshot().await.unwrap();
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            trio
+        }
+
+        async fn start_next(&mut self) -> StoreService<List> {
+            let node = self.running.len() + 1;
+            let data = self.directory.path().join(node.to_string());
+            let raft = start_at(node, &self.addresses, &data, None).await.unwrap();
+            tokio::spawn(raft.clone().serve(|_| {}));
+            self.running.push(raft.clone());
+            raft
+        }
+
+        async fn stop(self) {
+            for raft in &self.running {
+                raft.node().shutdown().await;
+            }
+        }
+    }
+
+    fn count(tables: &View) -> usize {
+        tables.range(TEXTS, ..).unwrap().map(Result::unwrap).count()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    async fn a_node_serves_its_old_rows_while_a_snapshot_waits_for_space() {
+        for (volume, full_node) in [("store", 2), ("snapshots", 0)] {
+            let mut trio = Trio::new(volume).await;
+            trio.disks[full_node].fill();
+            let behind = trio.start_next().await;
+            until(&trio.running[full_node], |it| format!("{it:?}").to_lowercase().contains("no space")).await;
+            assert_eq!(behind.read_with(Consistency::Local, count).await.unwrap(), 1);
+            behind.node().backup(Consistency::Local).await.unwrap();
+            trio.disks[full_node].clear();
+            let applied = trio.running[0].node().status().await.applied_index;
+            until(&behind, |it| it.applied_index >= applied).await;
+            trio.stop().await;
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    async fn a_full_leader_hands_over_if_a_voter_needs_its_snapshot() {
+        let mut trio = Trio::new("store").await;
+        trio.disks[0].fill();
+        while trio.running[0].write("x".repeat(30_000)).await.is_ok() {}
+        trio.start_next().await;
+        until(&trio.running[1], |it| it.leader == Some(NodeId(2)) || it.leader == Some(NodeId(3))).await;
+        trio.running[1].write(String::new()).await.unwrap();
+        trio.stop().await;
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    async fn a_backup_that_nobody_reads_fails_before_it_fills_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let _disk = SmallDisk::new(directory.path().join("store"), 24).unwrap();
+        let raft = start(directory.path(), None).await.unwrap();
+        for _ in 0..15 {
+            raft.write("x".repeat(1_000_000)).await.unwrap();
+        }
+        let backup = raft.node().backup(Consistency::Linearizable).await.unwrap();
+        // Each commit copies the pages that it changes, and the reader keeps all of them.
+        for _ in 0..600 {
+            raft.write(String::new()).await.unwrap();
+            raft.node().snapshot().await.unwrap();
+        }
+        let error = backup.write_to(ClusterId(7), &mut Vec::new()).unwrap_err();
+        assert!(error.to_string().contains("faster destination"), "{error}");
         raft.node().shutdown().await;
     }
 

@@ -6,7 +6,7 @@
 //! [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
 
 mod any_machine;
-mod damage;
+mod database;
 mod digests;
 mod housekeeping;
 mod read_back;
@@ -29,7 +29,7 @@ pub(crate) use self::{
     rebuild::{Rebuilder, initial_state},
 };
 use self::{
-    damage::{as_no_space, read_error},
+    database::{as_no_space, read_error},
     housekeeping::{Sizes, View},
     read_back::with_read_back,
     skips::Skips,
@@ -354,7 +354,10 @@ impl Applier {
                 Err(_) if in_one_pass => in_one_pass = false,
                 // A database needs space of its own. Another transfer would not help.
                 Err(Ok(error)) => {
-                    self.wait_for_space(error, Some(Box::new(snapshot.clone())), &mut pause, context).await?;
+                    let (received, reason) = (Some(Box::new(snapshot.clone())), error.to_string());
+                    self.consensus.send(ToConsensus::NoSpaceForSnapshot { received, reason });
+                    Box::pin(self.serve_old_state(pause, context)).await?;
+                    pause = RETRY_MAX.min(pause * 2);
                 }
                 Err(Err(error)) => break Err(error.to_string()),
             }

@@ -69,6 +69,10 @@ impl Raft {
         self
     }
 
+    pub(crate) fn has_database(&self) -> bool {
+        self.space.has_database
+    }
+
     /// Returns whether a follower declines leadership, as it does while its log is full.
     pub(crate) fn is_blocked(&self, peer: NodeId) -> bool {
         let peer = self.leadership().and_then(|leadership| leadership.peers.get(&peer));

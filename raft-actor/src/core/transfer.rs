@@ -172,11 +172,23 @@ impl Raft {
         since.is_some_and(|since| self.now.since(since) >= self.config.election_timeout_max)
     }
 
+    /// Returns whether a voter waits for a snapshot that this leader does not have.
+    fn owes_snapshot(&self) -> bool {
+        let mut peers = self.leadership().into_iter().flat_map(|leadership| &leadership.peers);
+        peers.any(|(node, peer)| {
+            peer.needs_snapshot
+                && peer.snapshot.is_none()
+                && self.membership().is_voter(*node)
+                && self.responds(*node)
+        })
+    }
+
     /// Transfers leadership if a quorum has been ahead of the leader's disk for too long. The transfer needs
     /// no write on that disk. If no other node can lead, the leader stays.
     pub(super) fn replace_slow_leader(&mut self) {
         // If only a purge has found no space, no quorum ever gets ahead, because the leader accepts nothing.
-        let is_stuck = self.log.is_idle() && self.stays_full(self.now);
+        // Neither does one that needs a voter for which this leader can't write a snapshot.
+        let is_stuck = (self.log.is_idle() || self.owes_snapshot()) && self.stays_full(self.now);
         if (self.disk_is_behind_quorum() || is_stuck) && self.best_successor().is_some() {
             self.start_transfer(None);
         }

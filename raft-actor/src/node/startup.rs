@@ -236,11 +236,10 @@ fn refuse_damaged_alone(
     if has_other_voter(state, newest) {
         return Ok(true);
     }
-    let advice = match state.purged().index {
-        LogIndex(0) => "move the database away, and the node rebuilds it from its log",
-        _ => "put an intact copy back, or restore a backup",
-    };
-    let detail = format!("it is damaged ({reason}), and no other node has the state; {advice}");
+    let detail = format!(
+        "it is damaged ({reason}), and no other node has the state; put an intact copy back, or restore \
+         a backup"
+    );
     let source = io::Error::new(io::ErrorKind::InvalidData, detail);
     Err(StorageError::Io { operation: "open", path: "the database".into(), source })
 }

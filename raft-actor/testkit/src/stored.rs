@@ -1,5 +1,5 @@
-//! How a simulation runs a state machine that keeps its database on the simulated disk. This is public only for
-//! the store of `raft-service`.
+//! How a simulation runs a state machine that keeps its database on the simulated disk. This is public only
+//! for the store of `raft-service`.
 
 use raft_actor::{
     BatchStateMachine, NodeId, StartError, StateMachine, StateMachineError,

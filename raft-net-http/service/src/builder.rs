@@ -19,7 +19,6 @@ use raft_net_http::{
     run::{EXIT_FAILED, EXIT_PORT_BUSY, EXIT_REFUSED, EarlyExit, exit_on_early_signal},
     settings::{Definition, SettingsError, Values},
 };
-use raft_storage_file::FileLog;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -241,7 +240,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         let has_store = matches!(self.machine, Machine::OnDisk(_));
         if has_store || !self.has_storage {
             storage::check_log(&settings)?;
-            form::check(&settings.data, has_store)?;
+            form::check(&settings, has_store)?;
         }
         let mut repairs = Vec::new();
         if !self.has_storage {
@@ -258,9 +257,6 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         };
         let machine = machine.map_err(|error| error as Box<dyn Error>)?;
         let database = machine.database_monitor();
-        if has_store && FileLog::is_new(settings.data.join("raft")) {
-            form::record_store(&settings.data);
-        }
         let mut builder = settings
             .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
             .transport(settings.transport().with_sharding(false));

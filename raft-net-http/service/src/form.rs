@@ -3,8 +3,9 @@
 //! Both have the same log, and a node can lose its database. So the file `HAS-STORE` records that the data
 //! directory is that of a store. For one of release 0.1.3, its other files decide.
 
-use std::{error::Error, fs, path::Path, sync::Arc};
+use std::{error::Error, path::Path, sync::Arc};
 
+use raft_net_http::Settings;
 use raft_storage_file::{
     FileLog,
     disk::{Disk, RealDisk},
@@ -15,27 +16,27 @@ use raft_storage_file::{
 const MARKER: &str = "HAS-STORE";
 
 /// Refuses the data directory of the other form. Changes nothing.
-pub(crate) fn check(data: &Path, has_store: bool) -> Result<(), Box<dyn Error>> {
-    let (is_marked, path) = (data.join(MARKER).exists(), data.display());
-    if has_store && !is_marked && !FileLog::is_new(data.join("raft")) && !had_store(data) {
-        return Err(format!(
-            "the data in {path} is not that of a store; start the program that has written it, or use an \
-             empty data directory"
-        )
-        .into());
+pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), Box<dyn Error>> {
+    const ADVICE: &str = "start the program that has written it, or use an empty data directory";
+    let (data, path) = (&settings.data, settings.data.display());
+    let (marker, database) = (data.join(MARKER), data.join("store/state.redb"));
+    // After an attempt to restore a backup, only its snapshot shows the form.
+    let is_open = || settings.restore.is_some() || FileLog::is_new(data.join("raft"));
+    if has_store && !marker.exists() && !is_open() && !had_store(data) {
+        let remedy = format!("if this node has lost its store, create the empty file {}", marker.display());
+        return Err(format!("the data in {path} is not that of a store; {ADVICE}; {remedy}").into());
     }
-    // Release 0.1.3 left an empty database behind when it refused a snapshot.
-    if !has_store && (is_marked || (data.join("store/state.redb").exists() && !has_full_snapshot(data))) {
-        return Err(format!(
-            "the data in {path} is that of a store, but this program has none; start the program that has \
-             written it, or use an empty data directory"
-        )
-        .into());
+    // A store that refuses a snapshot can leave an empty database behind.
+    let has_database = || database.exists() && !has_full_snapshot(data);
+    if !has_store && (marker.exists() || has_database()) {
+        let file = if marker.exists() { marker } else { database };
+        let problem = format!("the data in {path} is that of a store, according to {}", file.display());
+        return Err(format!("{problem}, but this program has none; {ADVICE}").into());
     }
     Ok(())
 }
 
-/// Called before a store creates its log, and after it has started with an existing one.
+/// Called after a store has started in this directory.
 pub(crate) fn record_store(data: &Path) {
     // Without the file, the database itself shows the form, and the next start tries again.
     if !data.join(MARKER).exists() && RealDisk.create(&data.join(MARKER)).is_ok() {
@@ -46,9 +47,7 @@ pub(crate) fn record_store(data: &Path) {
 fn had_store(data: &Path) -> bool {
     let store = data.join("store");
     let has_files = RealDisk.list(&store).is_ok_and(|names| !names.iter().all(|it| is_foreign(it)));
-    // The volume of a store may not be mounted.
-    let may_have_volume = || fs::symlink_metadata(&store).is_ok() && snapshot_sizes(data).contains(&0);
-    has_files || RealDisk.mark(&store) == Some(1) || may_have_volume()
+    has_files || RealDisk.mark(&store) == Some(1) || snapshot_sizes(data).contains(&0)
 }
 
 fn has_full_snapshot(data: &Path) -> bool {

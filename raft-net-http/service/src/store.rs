@@ -3,6 +3,7 @@
 //! Implement [`Store`], and start the service with [`builder`]. The book's guide *Keep the state in a
 //! database* has a complete program.
 
+mod capacities;
 mod database;
 mod directory;
 mod error;
@@ -17,6 +18,7 @@ mod queue;
 mod scrub;
 #[cfg(feature = "simulator")]
 mod simulated;
+mod size;
 mod snapshot;
 #[cfg(feature = "simulator")]
 mod standalone;
@@ -78,8 +80,8 @@ pub trait Store: 'static {
     ///
     /// # Errors
     ///
-    /// After damage, the node replaces its database. Any other error of the transaction fails the command. This
-    /// holds even if this function ignores the error.
+    /// After damage, the node replaces its database. Any other error of the transaction fails the command.
+    /// This holds even if this function ignores the error.
     fn apply(tables: &mut Transaction<'_>, at: Position, command: Self::Command)
     -> StoreResult<Self::Output>;
 

@@ -65,8 +65,8 @@ impl Resources {
     }
 }
 
-/// Returns the directory in `data` whose file system has the least room above its reserve, with the free bytes
-/// and the size. Each of the node's directories can be a volume.
+/// Returns the directory in `data` whose file system has the least room above its reserve, with the free
+/// bytes and the size. Each of the node's directories can be a volume.
 fn fullest_disk(data: &Path) -> Option<(String, (u64, u64))> {
     let names =
         fs::read_dir(data).into_iter().flatten().filter_map(|it| it.ok()?.file_name().into_string().ok());
@@ -89,8 +89,8 @@ fn disk_alarm(volume: &str, (free, size): (u64, u64)) -> Option<Alarm> {
     let place = if volume.is_empty() { String::new() } else { format!(" of the directory `{volume}`") };
     (free < disk_reserve(size)).then(|| {
         let message = format!(
-            "The disk{place} has only {} MiB free, and the node stores no writes when it is full. Free space or \
-             enlarge the volume.",
+            "The disk{place} has only {} MiB free, and the node stores no writes when it is full. Free \
+             space or enlarge the volume.",
             free >> 20
         );
         Alarm::new(Impact::Warning, "disk_almost_full", message)

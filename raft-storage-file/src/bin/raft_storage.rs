@@ -258,7 +258,7 @@ fn print_verdict(verdict: &Verdict, out: &mut dyn Write) -> io::Result<()> {
 
 fn verify(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed> {
     let report: Report = inspect(disk, folder(flags))?;
-    let database = check_database(disk, folder(flags));
+    let database = check_database(disk, folder(flags), &report);
     let verdicts = database.iter().map(|(_, verdict)| verdict.clone()).chain([report.verdict()]);
     let worst = verdicts.max_by_key(Verdict::exit_code).unwrap_or(Verdict::Valid);
     if flags.get_flag("json") {
@@ -337,9 +337,10 @@ fn print_record(record: &Record, command: Option<&[u8]>, out: &mut dyn Write) ->
 
 fn repair_one(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed> {
     let (folder, really) = (folder(flags), flags.get_flag("yes"));
-    if let Some((path, Verdict::Damaged { detail, .. })) = check_database(disk, folder) {
+    let report: Report = inspect(disk, folder)?;
+    if let Some((path, Verdict::Damaged { detail, .. })) = check_database(disk, folder, &report) {
         let problem = format!("{} is damaged, and this command can't repair it: {detail}", path.display());
-        if !matches!(inspect(disk, folder)?.verdict(), Verdict::Damaged { .. }) {
+        if !matches!(report.verdict(), Verdict::Damaged { .. }) {
             return Err(problem.into());
         }
         writeln!(out, "{problem}")?;

@@ -8,22 +8,33 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use raft_actor::{
+    LogId,
+    state_machine::{Records, position_in},
+};
 use redb::{BackendError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
-use super::{inspect::Verdict, read_only_disk::ReadOnlyDisk};
+use super::{
+    inspect::{Report, Verdict},
+    read_only_disk::ReadOnlyDisk,
+};
 use crate::{
     disk::{Disk, DiskFile, Lock},
-    layout::BLOCK_BYTES,
+    layout::{BLOCK_BYTES, is_foreign},
 };
 
 const CACHE_BYTES: usize = 16 << 20;
 
-const ADVICE: &str = "start the node, and it gets a new copy from the leader; if no other node has the state, \
-                      restore a backup";
+const ADVICE: &str = "start the node, and it rebuilds the database from its own files or from the leader; if \
+                      neither has the state, restore a backup";
 
 /// Returns the path of the database and its verdict, unless the data directory has no store. This function is
 /// public only for `raft-storage`.
-pub fn check_database(disk: &Arc<dyn Disk>, data: &Path) -> Option<(PathBuf, Verdict)> {
+pub fn check_database(disk: &Arc<dyn Disk>, data: &Path, report: &Report) -> Option<(PathBuf, Verdict)> {
+    let may_have_store = disk.mark(&data.join("store")) == Some(1)
+        || disk.list(&data.join("store")).is_ok_and(|names| names.iter().all(|it| is_foreign(it)));
+    let has_full_snapshot = report.snapshots.iter().any(|it| it.size_bytes > 0);
+    let purged = report.logs.iter().find_map(|log| log.content).map(|log| log.purged).unwrap_or_default();
     let (disk, path) = (ReadOnlyDisk::new(disk), data.join("store/state.redb"));
     let damaged = |problem: &str| Verdict::Damaged {
         file: path.clone(),
@@ -34,7 +45,7 @@ pub fn check_database(disk: &Arc<dyn Disk>, data: &Path) -> Option<(PathBuf, Ver
         (Err(error), _)
             if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) =>
         {
-            disk.open(&data.join("HAS-STORE")).ok()?;
+            (may_have_store || disk.open(&data.join("HAS-STORE")).is_ok()).then_some(())?;
             damaged("the file is missing; if its volume is mounted")
         }
         (Err(error), _) | (_, Err(error)) => Verdict::Unknown { detail: error.to_string() },
@@ -43,7 +54,10 @@ pub fn check_database(disk: &Arc<dyn Disk>, data: &Path) -> Option<(PathBuf, Ver
         }
         // redb can panic on a damaged header.
         (Ok(file), Ok(Lock::Held(_lock))) => match catch_unwind(AssertUnwindSafe(|| verify(file))) {
-            Ok(Ok(())) => Verdict::Valid,
+            Ok(Ok(last)) if last.index < purged.index && !has_full_snapshot => {
+                damaged(&format!("it ends at entry {last}, but the log begins after {purged}"))
+            }
+            Ok(Ok(_)) => Verdict::Valid,
             Ok(Err(error @ (redb::Error::TableDoesNotExist(_) | redb::Error::TableTypeMismatch(_)))) => {
                 Verdict::Unknown { detail: format!("it is not a store of format 1: {error}") }
             }
@@ -54,8 +68,8 @@ pub fn check_database(disk: &Arc<dyn Disk>, data: &Path) -> Option<(PathBuf, Ver
     Some((path, verdict))
 }
 
-/// Lets redb verify each page, and then verifies each row and the way to it.
-fn verify(file: Arc<dyn DiskFile>) -> Result<(), redb::Error> {
+/// Lets redb verify each page, and then verifies each row and the way to it. Returns the last applied entry.
+fn verify(file: Arc<dyn DiskFile>) -> Result<LogId, redb::Error> {
     let (size, corrupted) = (file.size()?, |what: &str| Err(redb::Error::Corrupted(what.to_owned())));
     if size == 0 {
         return corrupted("the file is empty");
@@ -64,6 +78,7 @@ fn verify(file: Arc<dyn DiskFile>) -> Result<(), redb::Error> {
     let mut builder = redb::Builder::new();
     let database =
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(overlay)?;
+    let mut records = Records::new();
     for name in ["records-1", "rows-1"] {
         let table = database.begin_read()?.open_table(TableDefinition::<&[u8], &[u8]>::new(name))?;
         for row in table.iter()? {
@@ -79,9 +94,12 @@ fn verify(file: Arc<dyn DiskFile>) -> Result<(), redb::Error> {
             if table.get(key.value())?.is_none() {
                 return corrupted("the keys are out of order");
             }
+            if name == "records-1" {
+                records.insert(key.value().to_vec(), value.value()[..value.value().len() - 4].to_vec());
+            }
         }
     }
-    Ok(())
+    position_in(&records).map(|it| it.last).or_else(|error| corrupted(&error.to_string()))
 }
 
 /// The file with its changes in memory. redb must write to open a database after a crash.

@@ -116,13 +116,18 @@ impl Watchdog {
     /// Waits for another reason than the state machine. Returns false as soon as the applier must stop.
     pub(super) async fn pause(&mut self, until: Time, context: &Context<ToApplier>) -> bool {
         while context.now() < until {
-            sleep(&**context.runtime(), self.interval).await;
-            self.expire(context);
-            if self.backlog.iter().any(|message| matches!(message, ToApplier::Stop)) {
+            if !self.pause_once(context).await {
                 return false;
             }
         }
         true
+    }
+
+    /// Like [`Watchdog::pause`], for one heartbeat interval.
+    pub(super) async fn pause_once(&mut self, context: &Context<ToApplier>) -> bool {
+        sleep(&**context.runtime(), self.interval).await;
+        self.expire(context);
+        !self.backlog.iter().any(|message| matches!(message, ToApplier::Stop))
     }
 
     /// Times out the clients whose entries wait for a decision, now and after each interval.

@@ -57,8 +57,9 @@ impl Consensus {
     pub(super) fn database_damaged(&mut self, reason: &str) {
         let node = self.raft.id();
         let damage = format!(
-            "node {node} has a damaged database ({reason}), so it serves no clients, but still votes; it gets a \
-             new copy from the leader by itself; if no other node has an intact copy, restore a backup"
+            "node {node} has a damaged database ({reason}), so it serves no clients, but still votes; it \
+             gets a new copy from the leader by itself; if no other node has an intact copy, restart this \
+             one, and restore a backup only if that does not help"
         );
         tracing::error!(target: LOG_TARGET, %node, "{damage}");
         self.database.damage = Some(damage);

@@ -238,7 +238,8 @@ impl<W: Workload> Simulation<W> {
         self
     }
 
-    /// Runs the state machine's own database on the disks. This is public only for the store of `raft-service`.
+    /// Runs the state machine's own database on the disks. This is public only for the store of
+    /// `raft-service`.
     #[doc(hidden)]
     pub fn with_own_databases(mut self) -> Simulation<W>
     where

@@ -3,7 +3,10 @@
 use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use crc_fast::{CrcAlgorithm, Digest};
@@ -14,7 +17,13 @@ use redb::{
     WriteTransaction,
 };
 
-use super::{error::StoreError, file::StoreFile, health::Health};
+use super::{
+    capacities::{CAPACITIES_KEY, Capacities},
+    error::StoreError,
+    file::StoreFile,
+    health::Health,
+    size::{Change, Size},
+};
 
 pub(super) type Raw = &'static [u8];
 pub(super) type Row = (Vec<u8>, Vec<u8>);
@@ -22,6 +31,7 @@ pub(super) type Row = (Vec<u8>, Vec<u8>);
 /// The number in the names is the version of the format.
 pub(super) const ROWS: TableDefinition<Raw, Raw> = TableDefinition::new("rows-1");
 const RECORDS: TableDefinition<Raw, Raw> = TableDefinition::new("records-1");
+const CAPACITIES: TableDefinition<Raw, Raw> = TableDefinition::new("capacities-1");
 
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
@@ -38,6 +48,10 @@ pub(super) struct Database {
     open: Mutex<Option<Open>>,
     pub(super) health: Arc<Health>,
     handles: Option<Handles>,
+    /// Their value after the last batch.
+    capacities: Mutex<Arc<Capacities>>,
+    /// The sum of [`Change::copied_bytes`] since the start.
+    copied_bytes: AtomicU64,
 }
 
 struct Open {
@@ -73,13 +87,25 @@ impl Open {
 impl Database {
     pub(super) fn new(redb: redb::Database, health: Arc<Health>, handles: Handles) -> Database {
         let open = Mutex::new(Some(Open { pending: None, redb, has_changes: false }));
-        Database { open, health, handles: Some(handles) }
+        Database {
+            open,
+            health,
+            handles: Some(handles),
+            capacities: Mutex::default(),
+            copied_bytes: 0.into(),
+        }
     }
 
     /// Returns a database whose every access fails with this error.
     pub(super) fn failed(health: Arc<Health>, error: StoreError) -> Database {
         health.fail_with(error);
-        Database { open: Mutex::new(None), health, handles: None }
+        Database {
+            open: Mutex::new(None),
+            health,
+            handles: None,
+            capacities: Mutex::default(),
+            copied_bytes: 0.into(),
+        }
     }
 
     fn handles(&self) -> Result<&Handles, StoreError> {
@@ -103,20 +129,51 @@ impl Database {
         self.file().map_or(0, |file| file.facts.build.load(Ordering::Relaxed))
     }
 
-    /// Returns about the size of a snapshot.
-    pub(super) fn row_bytes(&self) -> u64 {
-        self.file().map_or(0, |file| file.facts.row_bytes.load(Ordering::Relaxed))
+    pub(super) fn size(&self) -> Size {
+        self.file().map(|file| file.facts.size()).unwrap_or_default()
     }
 
-    pub(super) fn add_row_bytes(&self, change: i64) {
-        if let Ok(file) = self.file() {
-            file.facts.row_bytes.store(self.row_bytes().saturating_add_signed(change), Ordering::Relaxed);
+    pub(super) fn copied_bytes(&self) -> u64 {
+        self.copied_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn capacities(&self) -> Arc<Capacities> {
+        self.capacities.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Reads the capacities of the last commit.
+    pub(super) fn load_capacities(&self, has_entries: bool) -> Result<(), StoreError> {
+        let stored = self.access(&mut self.lock(), |open| {
+            open.commit()?;
+            match open.redb.begin_read()?.open_table(CAPACITIES) {
+                Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
+                table => verified_value(&table?, CAPACITIES_KEY),
+            }
+        })?;
+        let capacities = match stored {
+            Some(bytes) => Capacities::decode(&bytes)?,
+            None if has_entries => Capacities::default().inherited(),
+            None => Capacities::default(),
+        };
+        *self.capacities.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(capacities);
+        Ok(())
+    }
+
+    /// Called at the end of a batch, in its transaction.
+    pub(super) fn end_batch(
+        &self,
+        write: &WriteTransaction,
+        change: Change,
+        capacities: &Arc<Capacities>,
+    ) -> Result<(), StoreError> {
+        self.file()?.facts.set_size(change.applied_to(self.size()));
+        self.copied_bytes.fetch_add(change.copied_bytes, Ordering::Relaxed);
+        if !Arc::ptr_eq(capacities, &self.capacities()) {
+            let encoded = capacities.encode()?;
+            self.health.guard(|| store_capacities(write, encoded))?;
+            *self.capacities.lock().unwrap_or_else(PoisonError::into_inner) = capacities.clone();
         }
-    }
-
-    /// Returns the size of a row in a snapshot.
-    pub(super) fn size_of_row(key: &[u8], value_bytes: usize) -> u64 {
-        (key.len() + value_bytes + 8) as u64
+        Ok(())
     }
 
     /// Adds a batch to the pending transaction. An error or a panic also undoes its earlier batches, so the
@@ -218,8 +275,8 @@ impl Database {
         self.health.guard(|| records.iter()?.map(verified_row).collect())
     }
 
-    /// Flushes and closes the file, even if a backup still reads it. After an error, the next start replays the
-    /// log.
+    /// Flushes and closes the file, even if a backup still reads it. After an error, the next start replays
+    /// the log.
     pub(super) fn close(&self) {
         let mut slot = self.lock();
         let _ = self.access(&mut slot, Open::commit);
@@ -235,6 +292,21 @@ impl Drop for Database {
         let _ = self.health.guard::<()>(|| Err(redb::Error::DatabaseClosed));
         self.close();
     }
+}
+
+pub(super) fn store_capacities(write: &WriteTransaction, encoded: Vec<u8>) -> Result<(), redb::Error> {
+    write.open_table(CAPACITIES)?.insert(CAPACITIES_KEY, &*with_checksum(CAPACITIES_KEY, encoded))?;
+    Ok(())
+}
+
+/// Checks each row, and that a lookup finds it. Release 0.1.3 copied a damaged page like any other, and gave
+/// the copy a valid checksum.
+pub(super) fn verify_rows(redb: &redb::Database) -> Result<(), redb::Error> {
+    let rows = redb.begin_read()?.open_table(ROWS)?;
+    rows.iter()?.try_for_each(|row| match rows.get(&*verified_row(row)?.0)? {
+        Some(_) => Ok(()),
+        None => Err(redb::Error::Corrupted("the keys are out of order".to_owned())),
+    })
 }
 
 pub(super) fn store_records(write: &WriteTransaction, changes: Vec<RecordChange>) -> Result<(), redb::Error> {

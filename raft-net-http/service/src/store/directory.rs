@@ -18,10 +18,12 @@ use raft_actor::{
 use raft_storage_file::disk::{self, Disk, DiskFile};
 
 use super::{
-    database::{Database, Handles, ROWS, Row, store_records, with_checksum},
+    capacities::CAPACITIES_KEY,
+    database::{Database, Handles, ROWS, Row, store_capacities, store_records, verify_rows, with_checksum},
     error::{StoreError, is_no_space},
     file::{Backend, StoreFile},
     health::Health,
+    size::Size,
 };
 
 /// The database and its checksums, and the same while they are being written.
@@ -113,13 +115,14 @@ impl Directory {
         }
         let redb = builder.create_with_backend(Backend(file.clone()))?;
         if verifies {
+            verify_rows(&redb)?;
             file.save()?;
         }
         Ok((redb, Handles { file, for_sync: self.disk.open(path)?, id: self.disk.file_id(path)? }))
     }
 
-    /// Writes a new database with these ascending rows of about `bytes`, and renames it over the current one.
-    /// After an error, such as a full disk, the current one is unchanged.
+    /// Writes a new database with these ascending rows of at least `bytes`, and renames it over the current
+    /// one. After an error, such as a full disk, the current one is unchanged.
     pub(super) fn replace(
         &self,
         records: &Records,
@@ -142,6 +145,10 @@ impl Directory {
             Ok(self.disk.sync_folder(&self.path).map_err(io::Error::other)?)
         });
         Ok(database)
+    }
+
+    pub(super) fn create(&self) -> Result<Arc<Database>, StateMachineError> {
+        self.replace(&Records::new(), (0, true), &mut || Ok(None)).map(Arc::new)
     }
 
     fn prepare(&self, bytes: u64) -> Result<(), StateMachineError> {
@@ -170,7 +177,7 @@ impl Directory {
         })?;
         let facts = &handles.file.facts;
         facts.build.store(if are_decodable { self.build } else { 0 }, Ordering::Relaxed);
-        let mut next = next_row()?;
+        let (mut next, mut size) = (next_row()?, Size::default());
         loop {
             let mut write = health.guard(|| Ok(redb.begin_write()?))?;
             write.set_quick_repair(true);
@@ -179,8 +186,12 @@ impl Directory {
             let mut bytes = 0;
             // redb tracks the pages of a transaction in memory, so a large snapshot needs several.
             while let Some((key, value)) = next.take_if(|_| bytes <= self.cache_bytes as u64 / 4) {
-                bytes += Database::size_of_row(&key, value.len());
-                health.guard(|| Ok(end.insert_before(&*key, &*with_checksum(&key, value))?))?;
+                bytes += (key.len() + value.len()) as u64;
+                size += Size::of_row(&key, value.len());
+                health.guard(|| match key == CAPACITIES_KEY {
+                    true => store_capacities(&write, value),
+                    false => Ok(end.insert_before(&*key, &*with_checksum(&key, value))?),
+                })?;
                 next = next_row()?;
             }
             health.guard(|| Ok(end.close()?))?;
@@ -189,7 +200,7 @@ impl Directory {
                 let records = records.clone().into_iter().map(|(key, value)| (key, Some(value)));
                 health.guard(|| store_records(&write, records.collect()))?;
             }
-            facts.row_bytes.fetch_add(bytes, Ordering::Relaxed);
+            facts.set_size(size);
             health.guard(|| Ok(write.commit()?))?;
             if let Some(error) = handles.file.lack_of_space() {
                 return Err(StoreError::no_space(Some(error)).into());
@@ -202,8 +213,7 @@ impl Directory {
 
     /// Deletes a damaged database if its replacement has failed for lack of space.
     pub(super) fn make_room(&self, database: &Database, error: &StateMachineError) {
-        if error.downcast_ref().is_some_and(StorageError::is_no_space)
-            && matches!(database.health.failure(), Some(DatabaseFailure::Damaged(_)))
+        if is_no_space_error(error) && matches!(database.health.failure(), Some(DatabaseFailure::Damaged(_)))
         {
             database.close();
             // An open file keeps its space. After an error, the next attempt comes here again.
@@ -250,22 +260,25 @@ impl Directory {
     }
 
     /// Returns a warning if the node could not send or install a snapshot of this size.
-    pub(super) fn space_warning(&self, snapshot_bytes: u64) -> Option<String> {
-        let snapshots = self.path.with_file_name("snapshots");
+    pub(super) fn space_warning(&self, size: Size) -> Option<String> {
+        let (snapshots, snapshot_bytes) = (self.path.with_file_name("snapshots"), size.in_snapshot);
         // The upper half of an id is the device.
         let device = |folder: &Path| self.disk.file_id(folder).ok().flatten().map(|id| id >> 64);
         let is_shared = device(&self.path) == device(&snapshots);
-        let database_bytes = snapshot_bytes + snapshot_bytes / 2 + if is_shared { snapshot_bytes } else { 0 };
-        [(&self.path, database_bytes), (&snapshots, snapshot_bytes)].into_iter().find_map(|(folder, needed)| {
-            (self.disk.free_bytes(folder)? < needed).then(|| {
-                format!(
-                    "The disk of the directory `{}` has less than the {} MiB free that a copy of the database \
-                     needs, so the node could not send or install a snapshot. Free space or enlarge the volume.",
-                    folder.file_name().unwrap_or_default().display(),
-                    needed.div_ceil(1 << 20)
-                )
-            })
-        })
+        let database_bytes = size.of_database() + if is_shared { snapshot_bytes } else { 0 };
+        [(&self.path, database_bytes), (&snapshots, snapshot_bytes)].into_iter().find_map(
+            |(folder, needed)| {
+                (self.disk.free_bytes(folder)? < needed).then(|| {
+                    format!(
+                        "The disk of the directory `{}` has less than the {} MiB free that a copy of the \
+                     database needs, so the node could not send or install a snapshot. Free space or \
+                     enlarge the volume.",
+                        folder.file_name().unwrap_or_default().display(),
+                        needed.div_ceil(1 << 20)
+                    )
+                })
+            },
+        )
     }
 
     fn remove(&self, names: &[&str]) -> io::Result<()> {
@@ -274,6 +287,10 @@ impl Directory {
             removed => removed,
         })
     }
+}
+
+pub(super) fn is_no_space_error(error: &StateMachineError) -> bool {
+    error.downcast_ref().is_some_and(StorageError::is_no_space)
 }
 
 pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {

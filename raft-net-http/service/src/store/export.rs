@@ -12,7 +12,9 @@ use std::{
 use crc_fast::{CrcAlgorithm, checksum};
 use raft_storage_file::disk::DiskFile;
 
-use super::{database::Database, directory::Directory, snapshot, transaction::View};
+use super::{
+    capacities::CAPACITIES_KEY, database::Database, directory::Directory, snapshot, transaction::View,
+};
 
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -25,7 +27,8 @@ const CHUNKS_PER_STEP: usize = 16;
 pub(super) struct Export {
     /// Keeps the file open, even if a snapshot from the leader replaces it.
     database: Arc<Database>,
-    used_bytes_at_start: u64,
+    /// The used and the copied bytes of the database at the start.
+    start: (u64, u64),
     rest: Mutex<Rest>,
 }
 
@@ -34,6 +37,7 @@ struct Rest {
     spool: Option<Spool>,
     rows: Option<View<'static>>,
     next_key: Vec<u8>,
+    read_bytes: u64,
     error: Option<io::Error>,
 }
 
@@ -46,8 +50,18 @@ struct Spool {
 
 impl Export {
     pub(super) fn new(database: &Arc<Database>, rows: View<'static>) -> Arc<Export> {
-        let rest = Mutex::new(Rest { spool: None, rows: Some(rows), next_key: Vec::new(), error: None });
-        Arc::new(Export { database: database.clone(), used_bytes_at_start: database.used_bytes(), rest })
+        let rest = Mutex::new(Rest {
+            spool: None,
+            rows: Some(rows),
+            next_key: Vec::new(),
+            read_bytes: 0,
+            error: None,
+        });
+        Arc::new(Export {
+            database: database.clone(),
+            start: (database.used_bytes(), database.copied_bytes()),
+            rest,
+        })
     }
 
     pub(super) fn write_to(&self, writer: &mut dyn Write) -> io::Result<()> {
@@ -60,17 +74,28 @@ impl Export {
     }
 
     /// Moves some rows to the spool if that is due, and returns whether more remain.
-    pub(super) fn limit_growth(&self, directory: &Directory) -> bool {
-        let growth = self.database.used_bytes().saturating_sub(self.used_bytes_at_start);
-        let (row_bytes, mut rest) = (self.database.row_bytes(), self.rest());
-        if rest.rows.is_none() || (rest.spool.is_none() && growth < GROWTH_BYTES_MIN.max(row_bytes / 2)) {
+    pub(super) fn limit_growth(&self, directory: &Directory, only_if_urgent: bool) -> bool {
+        let copied = self.database.copied_bytes() - self.start.1;
+        // Half of the cache can hold pages that are not in the file yet.
+        let unwritten = copied.min(directory.cache_bytes as u64 / 2);
+        let growth = (self.database.used_bytes().saturating_sub(self.start.0) + unwritten).min(copied * 2);
+        let (all, free) = (self.database.size().in_snapshot, directory.free_bytes().unwrap_or(u64::MAX));
+        let is_urgent = growth >= free / 2;
+        if copied == 0 || (only_if_urgent && !is_urgent) {
             return false;
         }
-        let free = directory.free_bytes().unwrap_or(u64::MAX);
-        let spooled = match rest.spool.is_some() || free > row_bytes.saturating_add(growth) {
-            true => rest.spool_some(directory),
-            false if free > growth => return false,
-            false => Err(io::ErrorKind::StorageFull.into()),
+        let mut rest = self.rest();
+        if rest.rows.is_none() {
+            return false;
+        }
+        let room = free.saturating_sub(all.saturating_sub(rest.read_bytes));
+        let is_due = growth >= GROWTH_BYTES_MIN.max(all / 2).min(room / 4);
+        let spooled = if rest.spool.is_some() || (is_due && room > unwritten) {
+            rest.spool_some(directory)
+        } else if is_urgent {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            return false;
         };
         if let Err(error) = spooled {
             let message = format!(
@@ -102,11 +127,17 @@ impl Rest {
         for row in rows.scan(&self.next_key, None).map_err(io::Error::other)? {
             let (key, value) = row.map_err(io::Error::other)?;
             if chunk.len() >= CHUNK_BYTES {
-                self.next_key = key;
+                (self.next_key, self.read_bytes) = (key, self.read_bytes + chunk.len() as u64);
                 return Ok(Some(chunk));
             }
-            snapshot::write_part(&key, &mut chunk)?;
-            snapshot::write_part(&value, &mut chunk)?;
+            if key != CAPACITIES_KEY {
+                snapshot::write_part(&key, &mut chunk)?;
+                snapshot::write_part(&value, &mut chunk)?;
+            }
+        }
+        if rows.capacities.are_in_snapshots(rows.schema) {
+            snapshot::write_part(CAPACITIES_KEY, &mut chunk)?;
+            snapshot::write_part(&rows.capacities.encode().map_err(io::Error::other)?, &mut chunk)?;
         }
         self.rows = None;
         snapshot::write_part(&[], &mut chunk).map(|()| Some(chunk))

@@ -80,8 +80,8 @@ impl StoreFile {
         })
     }
 
-    /// Verifies the pages on disk from `offset` on, and advances it, at the end to 0. Returns the bytes that it
-    /// has read. An error is no failure of the database: the page may be free, or intact in the cache.
+    /// Verifies the pages on disk from `offset` on, and advances it, at the end to 0. Returns the bytes that
+    /// it has read. An error is no failure of the database: the page may be free, or intact in the cache.
     pub(super) fn scrub(&self, offset: &mut u64, bytes_max: u64) -> io::Result<u64> {
         let mut bytes = 0;
         while bytes < bytes_max {

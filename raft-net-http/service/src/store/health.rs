@@ -37,8 +37,8 @@ impl Health {
         catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(panicked).map_err(|error| self.fail(&error))
     }
 
-    /// Runs an access to the file. redb tells other threads only that an earlier access has failed, so the cause
-    /// must be known before redb sees it.
+    /// Runs an access to the file. redb tells other threads only that an earlier access has failed, so the
+    /// cause must be known before redb sees it.
     pub(super) fn io<T>(&self, access: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         if self.failure.get().is_some() {
             return Err(io::Error::other("the database has failed"));

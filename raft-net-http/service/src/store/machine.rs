@@ -13,8 +13,9 @@ use raft_actor::{
 
 use super::{
     Store, StoreQueries,
+    capacities::{CAPACITIES_KEY, Capacities},
     database::{Database, Row},
-    directory::{Directory, Lock},
+    directory::{Directory, Lock, is_no_space_error},
     error::StoreError,
     export::Export,
     key::row_key,
@@ -36,6 +37,8 @@ pub struct StoreMachine<S> {
     directory: Directory,
     monitor: Arc<Monitor>,
     unflushed_batches: u32,
+    /// The free bytes with which the last new database did not fit.
+    too_little_space: u64,
     store: PhantomData<fn() -> S>,
     _lock: Lock,
 }
@@ -51,6 +54,7 @@ struct Latest {
 
 impl Latest {
     fn load<S: Store>(database: &Arc<Database>) -> Result<Latest, StoreError> {
+        database.load_capacities(!database.records()?.is_empty())?;
         Latest::of::<S>(&View::frozen(database, Schema(S::TABLES))?, database)
     }
 
@@ -101,7 +105,36 @@ impl<S: Store> StoreMachine<S> {
         let opened = place.open(&directory, repairs, load);
         let (lock, (latest, scrub)) = opened.map_err(|error| directory.storage_error("open", error))?;
         let monitor = Monitor::new(directory.clone(), latest.database.clone(), scrub);
-        Ok(StoreMachine { latest, directory, monitor, unflushed_batches: 0, store: PhantomData, _lock: lock })
+        let (unflushed_batches, too_little_space, store) = (0, 0, PhantomData);
+        let mut machine = StoreMachine {
+            latest,
+            directory,
+            monitor,
+            unflushed_batches,
+            too_little_space,
+            store,
+            _lock: lock,
+        };
+        match machine.store_capacities() {
+            Err(error) if error.downcast_ref::<StoreError>().is_none_or(|it| !it.is_damage()) => {
+                Err(machine.directory.storage_error("open", error))
+            }
+            _ => Ok(machine),
+        }
+    }
+
+    /// Stores the capacity of each new queue before a later build can declare another one.
+    fn store_capacities(&mut self) -> Result<(), StateMachineError> {
+        let database = self.latest.database.clone();
+        let version = position_in(&database.records()?)?.membership.version();
+        if database.capacities().in_version(version, Schema(S::TABLES)).is_some() {
+            self.write(|tables| {
+                tables.enter_version(version);
+                Ok(Vec::new())
+            })?;
+            database.flush()?;
+        }
+        Ok(())
     }
 
     pub(super) fn view(&self) -> &View<'static> {
@@ -138,15 +171,34 @@ impl<S: Store> StoreMachine<S> {
         }))
     }
 
-    /// Switches to a new file with these rows. After an error, the current one is unchanged.
+    /// Switches to a new file with these rows, and with `capacities` unless the rows have some. After an
+    /// error, the current file is unchanged.
     fn replace(
         &mut self,
         records: &Records,
         (bytes, are_decodable): (u64, bool),
+        capacities: &Capacities,
         next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
-        let database = self.directory.replace(records, (bytes, are_decodable), next_row);
-        let database = Arc::new(database.map_err(|error| self.directory.storage_error("replace", error))?);
+        let (free, mut capacities) = (self.directory.free_bytes(), Some(capacities.encode()?));
+        let mut given = std::iter::from_fn(|| next_row().transpose()).fuse();
+        let mut rows = || match given.next().transpose()? {
+            Some(row) if row.0 == CAPACITIES_KEY => Ok(capacities.take().and(Some(row))),
+            None => Ok(capacities.take().map(|own| (CAPACITIES_KEY.to_vec(), own))),
+            row => Ok(row),
+        };
+        let _guard = self.monitor.replacing.lock();
+        let needed = bytes.max(self.too_little_space + self.too_little_space / 16);
+        let database = self.directory.replace(records, (needed, are_decodable), &mut rows);
+        let database = database.map_err(|error| self.directory.storage_error("replace", error));
+        self.too_little_space = match &database {
+            // Each attempt fills the disk, which the log may share.
+            Err(error) if is_no_space_error(error) => {
+                free.filter(|free| *free >= needed).unwrap_or(self.too_little_space)
+            }
+            _ => 0,
+        };
+        let database = Arc::new(database?);
         self.monitor.follow(database.clone(), Scrub::new(Schema(S::TABLES), self.directory.build));
         // An error would promise that the old file is still there. Instead, the next access fails.
         self.latest = Latest::load::<S>(&database).unwrap_or_else(|error| {
@@ -166,10 +218,12 @@ impl<S: Store> StoreMachine<S> {
         database.write(&mut |write| {
             let mut tables = Transaction::new(write, &database, Schema(S::TABLES))?;
             let records = change(&mut tables)?;
+            database.end_batch(write, tables.change, &tables.capacities)?;
             self.latest = Latest::of::<S>(&tables, &database)?;
-            database.add_row_bytes(tables.row_bytes);
             Ok(records)
         })?;
+        // Writes can fill the disk between two steps of the background work.
+        self.monitor.limit_growth(true);
         self.unflushed_batches += 1;
         if self.unflushed_batches > UNFLUSHED_BATCHES_MAX {
             self.unflushed_batches = 0;
@@ -196,14 +250,18 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         let mut deadline = self.latest.deadline;
         self.write(|tables| {
             while let Some((at, command)) = batch.next_entry()? {
+                if tables.enter_version(at.version) {
+                    // The deadline can depend on the room in the outbox.
+                    deadline = outside_command(|| tables.confirm(S::next_deadline(tables)))?;
+                }
                 if deadline.is_some_and(|deadline| deadline <= at.time) {
                     deadline = outside_command(|| {
-                        tables.in_version(at.version, |tables| S::fire(tables, at))?;
+                        S::fire(tables, at)?;
                         tables.confirm(S::next_deadline(tables))
                     })?;
                 }
                 if let Some(command) = command {
-                    let output = tables.in_version(at.version, |tables| S::apply(tables, at, command))?;
+                    let output = S::apply(tables, at, command)?;
                     // Before the reply, so that an error here fails the command that has caused it.
                     deadline = tables.confirm(S::next_deadline(tables))?;
                     batch.reply(output);
@@ -245,7 +303,9 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         let old = self.latest.database.clone();
         let view = View::frozen(&old, Schema(S::TABLES))?;
         let (mut rows, is_checked) = (view.scan(&[], None)?, old.checked_build() == self.directory.build);
-        self.replace(&old.records()?, (old.row_bytes(), is_checked), &mut || Ok(rows.next().transpose()?))?;
+        let mut next_row =
+            || Ok(rows.find(|row| !row.as_ref().is_ok_and(|it| it.0 == CAPACITIES_KEY)).transpose()?);
+        self.replace(&old.records()?, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;
         tracing::warn!("this node has replaced the damaged file of its database with a new one");
         Ok(())
     }
@@ -273,8 +333,10 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         let (mut reader, bytes) =
             (snapshot::Reader::new(reader, Schema(S::TABLES))?, position_in(records)?.size_bytes);
-        self.replace(records, (bytes, true), &mut || reader.next_row())
-            .inspect_err(|error| self.directory.make_room(&self.latest.database, error))
+        self.replace(records, (bytes, true), &self.latest.database.capacities().inherited(), &mut || {
+            reader.next_row()
+        })
+        .inspect_err(|error| self.directory.make_room(&self.latest.database, error))
     }
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {

@@ -11,6 +11,8 @@ pub(super) struct Monitor {
     /// The actors read this, so nobody keeps the lock during I/O.
     current: Mutex<Current>,
     exports: Mutex<Vec<Weak<Export>>>,
+    /// Locked while the node itself replaces the file.
+    pub(super) replacing: Mutex<()>,
 }
 
 #[derive(Clone)]
@@ -40,7 +42,7 @@ impl Current {
 impl Monitor {
     pub(super) fn new(directory: Directory, database: Arc<Database>, scrub: Scrub) -> Arc<Monitor> {
         let current = Mutex::new(Current::new(database, scrub, &directory));
-        Arc::new(Monitor { directory, current, exports: Mutex::default() })
+        Arc::new(Monitor { directory, current, exports: Mutex::default(), replacing: Mutex::default() })
     }
 
     pub(super) fn follow(&self, database: Arc<Database>, scrub: Scrub) {
@@ -51,6 +53,13 @@ impl Monitor {
 
     pub(super) fn watch(&self, export: &Arc<Export>) {
         lock(&self.exports).push(Arc::downgrade(export));
+    }
+
+    /// Keeps slow exports from filling the disk. Returns whether work remains.
+    pub(super) fn limit_growth(&self, only_if_urgent: bool) -> bool {
+        lock(&self.exports).retain(|export| export.strong_count() > 0);
+        let exports = Vec::from_iter(lock(&self.exports).iter().filter_map(Weak::upgrade));
+        exports.iter().filter(|export| export.limit_growth(&self.directory, only_if_urgent)).count() > 0
     }
 
     pub(super) fn needs_rewrite(&self) -> bool {
@@ -72,20 +81,17 @@ impl Monitor {
         database.health.guard(|| Ok(file.retry()?))?;
         let mut scrub = lock(scrub);
         let mut work = scrub.step(database, scrub_bytes)?;
-        if scrub.damage.is_none() && !directory.contains(database) {
+        let is_gone = self.replacing.try_lock().is_ok_and(|_guard| !directory.contains(database));
+        if scrub.damage.is_none() && is_gone {
             scrub.damage = Some("the file was deleted or replaced".to_owned());
         }
         if !scrub.is_checking(database) && std::mem::take(&mut findings.has_note) {
             directory.remove_note();
         }
-        lock(&self.exports).retain(|export| export.strong_count() > 0);
-        let exports = lock(&self.exports).clone();
-        for export in exports.iter().filter_map(Weak::upgrade) {
-            work.has_more |= export.limit_growth(directory);
-        }
+        work.has_more |= self.limit_growth(false);
         (work.needs_rewrite, findings.needs_rewrite) = (scrub.damage.is_some(), scrub.damage.is_some());
         findings.warning = warning_of(&scrub, database, directory);
-        findings.space_warning = directory.space_warning(database.row_bytes());
+        findings.space_warning = directory.space_warning(database.size());
         Ok(work)
     }
 }

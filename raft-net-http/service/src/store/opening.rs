@@ -1,5 +1,5 @@
-//! The start of a store: waits for its volume, opens or creates its database, and puts one aside that does not
-//! belong to the log.
+//! The start of a store: waits for its volume, opens or creates its database, and puts one aside that does
+//! not belong to the log.
 
 use std::{
     io,
@@ -20,7 +20,7 @@ use raft_actor::{
 use raft_net_http::Settings;
 use raft_storage_file::{
     disk::{self, Disk, RealDisk},
-    inspect::inspect,
+    inspect::{LogContent, inspect},
     layout::{Layout, is_foreign},
 };
 
@@ -64,7 +64,8 @@ impl Place {
     }
 
     /// Opens or creates the database, and passes it to `load`, even if it is damaged. With `self_repair`,
-    /// replaces one that can't continue with the log. Without `repairs`, it fails with [`NeedsLeader`] instead.
+    /// replaces one that can't continue with the log. Without `repairs`, it fails with [`NeedsLeader`]
+    /// instead.
     pub(super) fn open<T>(
         &self,
         directory: &Directory,
@@ -92,7 +93,7 @@ impl Place {
             }
         }
         self.disk.set_mark(&directory.path, 1);
-        Ok((lock, load(Arc::new(directory.replace(&Records::new(), (0, true), &mut || Ok(None))?))?))
+        Ok((lock, load(directory.create()?)?))
     }
 
     fn open_existing<T>(
@@ -105,7 +106,8 @@ impl Place {
             let mismatch = self.mismatch(&database.records()?);
             mismatch.map_or_else(|| load(database).map(Ok), |mismatch| Ok(Err(mismatch)))
         };
-        // Only redb can tell whether a wrong checksum matters: a crash may have torn the page, or it is unused.
+        // Only redb can tell whether a wrong checksum matters: a crash may have torn the page, or it is
+        // unused.
         let trusts = !directory.has_note();
         match open(trusts).or_else(|error| if trusts && error.is_damage() { open(false) } else { Err(error) })
         {
@@ -113,6 +115,11 @@ impl Place {
             Err(error) if error.is_damage() && !self.has_log() => {
                 let problem = format!("the database is damaged ({error})");
                 Ok(Err(NeedsLeader { problem, contents: ReplicaContents::History }))
+            }
+            Err(error) if error.is_damage() && self.has_whole_log() => {
+                let put_aside = self.rename_aside(directory, Duration::ZERO)?;
+                tracing::warn!(node = %self.node, ?put_aside, "rebuilds its database from the log: {error}");
+                Ok(Ok(load(directory.create()?)?))
             }
             Err(error) if error.is_damage() => {
                 Ok(Ok(load(Arc::new(Database::failed(Health::new(&directory.path), error)))?))
@@ -127,6 +134,15 @@ impl Place {
 
     fn has_log(&self) -> bool {
         self.disk.file_id(&Layout::of(&self.data.join("raft")).meta()).is_ok()
+    }
+
+    /// Returns whether the log has every entry that the database can have.
+    fn has_whole_log(&self) -> bool {
+        self.log().is_some_and(|log| log.purged.index.0 == 0 && log.hard_state.fence.is_none())
+    }
+
+    fn log(&self) -> Option<LogContent> {
+        inspect(&self.disk, &self.data.join("raft")).ok()?.logs.first()?.content
     }
 
     /// Keeps the node from creating a database in a mount point. It would look healthy, so a rolling restart
@@ -160,22 +176,24 @@ impl Place {
         if !self.self_repair {
             return refuse("");
         }
-        let aside = |number: u32| current.with_added_extension(format!("damaged-{number}"));
-        let mut number = 1;
-        while self.disk.file_id(&aside(number)).is_ok() {
-            let age = self.disk.modified(&aside(number)).map(|time| time.abs_diff(now));
-            if counts && age.is_some_and(|age| age < REPAIR_INTERVAL_MIN) {
-                return refuse(", less than a day after a self-repair; check the disk");
-            }
-            number += 1;
+        let earlier = names_aside(directory).take_while(|path| self.disk.file_id(path).is_ok());
+        let mut ages = earlier.filter_map(|path| Some(self.disk.modified(&path)?.abs_diff(now)));
+        if counts && ages.any(|age| age < REPAIR_INTERVAL_MIN) {
+            return refuse(", less than a day after a self-repair; check the disk");
         }
-        let dated = self.disk.set_modified(&current, if counts { now } else { Duration::ZERO });
-        dated
-            .and_then(|()| self.disk.rename(&current, &aside(number)))
-            .map_err(failed("rename", &current))?;
-        let (node, put_aside) = (self.node, aside(number));
+        let (node, put_aside) =
+            (self.node, self.rename_aside(directory, if counts { now } else { Duration::ZERO })?);
         tracing::warn!(%node, ?put_aside, "self-repair: starts with an empty database, because {problem}");
         Ok(())
+    }
+
+    /// Returns the new name. The time of the file limits how often a node repairs itself.
+    fn rename_aside(&self, directory: &Directory, unix_time: Duration) -> Result<PathBuf, StorageError> {
+        let current = directory.database_path();
+        let aside = names_aside(directory).find(|path| self.disk.file_id(path).is_err()).unwrap_or_default();
+        let dated = self.disk.set_modified(&current, unix_time);
+        dated.and_then(|()| self.disk.rename(&current, &aside)).map_err(failed("rename", &current))?;
+        Ok(aside)
     }
 
     /// Returns why a database can't continue with the log, if `self_repair` handles that.
@@ -208,8 +226,11 @@ impl Place {
 
     /// Returns the hard state of the log if it ends before the database. The node can't start with both.
     fn log_before(&self, position: &SnapshotMeta) -> Option<HardState> {
-        let report = inspect(&self.disk, &self.data.join("raft")).ok()?;
-        let mut logs = report.logs.iter().filter_map(|log| log.content);
-        logs.find(|log| log.last.index < position.last.index).map(|log| log.hard_state)
+        self.log().filter(|log| log.last.index < position.last.index).map(|log| log.hard_state)
     }
+}
+
+/// Returns the names for databases that are put aside.
+fn names_aside(directory: &Directory) -> impl Iterator<Item = PathBuf> {
+    (1..).map(|number: u32| directory.database_path().with_added_extension(format!("damaged-{number}")))
 }

@@ -1,11 +1,8 @@
 //! The feed and the outbox, with one row per event.
 
-use std::{
-    marker::PhantomData,
-    sync::{Arc, Once},
-};
+use std::{marker::PhantomData, sync::Arc};
 
-use raft_actor::{Encoding, FeedView, OutboxFull, Position, StateMachineError};
+use raft_actor::{FeedView, OutboxFull, Position, StateMachineError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
@@ -28,17 +25,6 @@ struct Head {
     pending: u64,
 }
 
-/// The table with the capacity of each queue. Release 0.1.3 keeps an unknown table, but refuses a new field.
-const CAPACITIES: &str = "\0";
-
-/// A capacity, and the last version of the application in which it holds whatever a build declares.
-type Capacity = (u64, u32);
-
-pub(super) fn is_capacity(key: &[u8]) -> bool {
-    // This is the encoding of the name.
-    key.starts_with(&[0, 1, 0, 0])
-}
-
 /// A [`Feed`](crate::Feed) on disk, which [`Service::follow`](crate::Service::follow) reads.
 #[derive(Debug)]
 pub struct FeedTable<E> {
@@ -58,8 +44,8 @@ impl<E> Clone for FeedTable<E> {
 impl<E> FeedTable<E> {
     /// Declares a feed that keeps the latest `capacity` events, but at least one.
     ///
-    /// The first event stores the capacity. To change it later, call [`Transaction::set_capacity`]. Until that
-    /// call, the first event in each new [version](Position::version) stores the declared capacity again.
+    /// The store keeps the capacity that it has first seen. To change it, call [`Transaction::set_capacity`].
+    /// Until that call, each new [version](Position::version) stores the declared capacity again.
     pub const fn new(name: &'static str, capacity: u64) -> FeedTable<E> {
         FeedTable { name, capacity: if capacity == 0 { 1 } else { capacity }, event: PhantomData }
     }
@@ -105,27 +91,11 @@ impl View<'_> {
 
     /// Returns how many more events fit into the outbox.
     pub fn room<E>(&self, outbox: OutboxTable<E>) -> Result<u64, StoreError> {
-        Ok(self.capacity(outbox.0)?.0.saturating_sub(self.head(outbox.0.name)?.pending))
+        Ok(self.capacity(outbox.0).saturating_sub(self.head(outbox.0.name)?.pending))
     }
 
-    /// Returns the capacity, and whether it is the stored one.
-    fn capacity<E>(&self, queue: FeedTable<E>) -> Result<(u64, bool), StoreError> {
-        let stored = self.get_raw(&row_key(CAPACITIES, queue.name))?;
-        let stored = stored.map(|value| Encoding::decode_row_value::<Capacity>(&value)).transpose();
-        let stored = self.noted(stored.map_err(|cause| StoreError::undecodable(queue.name, cause)))?;
-        let Some((capacity, version)) = stored.filter(|(_, version)| self.version <= *version) else {
-            return Ok((queue.capacity, false));
-        };
-        if capacity != queue.capacity && version == self.version {
-            static WARNING: Once = Once::new();
-            let name = queue.name;
-            WARNING.call_once(|| {
-                tracing::warn!(
-                    "the queue `{name}` keeps its stored capacity of {capacity}; call `set_capacity`"
-                );
-            });
-        }
-        Ok((capacity, true))
+    fn capacity<E>(&self, queue: FeedTable<E>) -> u64 {
+        self.capacities.of(queue.name, queue.capacity, self.schema)
     }
 
     /// Returns the numbers of the events from `first` on. A build need not decode an event to remove it.
@@ -175,7 +145,7 @@ impl Transaction<'_> {
         event: &E,
     ) -> Result<Result<u64, OutboxFull>, StoreError> {
         let head = self.head(outbox.0.name)?;
-        if head.pending >= self.settle_capacity(outbox.0)? {
+        if head.pending >= self.settle_capacity(outbox.0) {
             return Ok(Err(OutboxFull::default()));
         }
         self.push(Head { pending: head.pending + 1, ..head }, outbox.0, at, event).map(Ok)
@@ -202,26 +172,21 @@ impl Transaction<'_> {
         self.insert(head_of(outbox.0.name), &(), &head)
     }
 
-    /// Sets the capacity of a [`FeedTable`] or an [`OutboxTable`], to at least one. The next event drops those
-    /// beyond it, but never an undelivered one.
+    /// Sets the capacity of a [`FeedTable`] or an [`OutboxTable`], to at least one. The next event drops
+    /// those beyond it, but never an undelivered one.
     pub fn set_capacity(&mut self, queue: impl Queue, capacity: u64) -> Result<(), StoreError> {
         // This fails for a queue that is not in `TABLES`.
         self.head(queue.identity().0)?;
-        self.store_capacity(queue.identity().0, (capacity.max(1), u32::MAX))
+        self.view.capacities = Arc::new(self.capacities.with(queue.identity().0, capacity.max(1)));
+        Ok(())
     }
 
-    /// Returns the capacity. A build that declares another one must not decide differently about an entry.
-    fn settle_capacity<E>(&mut self, queue: FeedTable<E>) -> Result<u64, StoreError> {
-        let (capacity, is_stored) = self.capacity(queue)?;
-        if !is_stored {
-            self.store_capacity(queue.name, (capacity, self.version))?;
+    /// Returns the capacity for a new event.
+    fn settle_capacity<E>(&mut self, queue: FeedTable<E>) -> u64 {
+        if let Some(changed) = self.capacities.after_event(queue.name, queue.capacity, self.schema) {
+            self.view.capacities = Arc::new(changed);
         }
-        Ok(capacity)
-    }
-
-    fn store_capacity(&mut self, queue: &str, capacity: Capacity) -> Result<(), StoreError> {
-        let value = Encoding::encode_row_value(&capacity).map_err(|cause| StoreError::new(cause.to_string()));
-        self.set(&row_key(CAPACITIES, queue), Some(self.noted(value)?)).map(drop)
+        self.capacity(queue)
     }
 
     fn push<E: Serialize + DeserializeOwned>(
@@ -231,7 +196,7 @@ impl Transaction<'_> {
         at: Position,
         event: &E,
     ) -> Result<u64, StoreError> {
-        let capacity = self.settle_capacity(queue)?;
+        let capacity = self.settle_capacity(queue);
         while head.length >= capacity {
             let Some(oldest) = self.numbers(queue.name, 0)?.next() else { break };
             (head.dropped, head.length) = (oldest?, head.length - 1);
@@ -249,6 +214,10 @@ impl<E: Serialize + DeserializeOwned> Declared for FeedTable<E> {
         (self.name, Kind::Feed)
     }
 
+    fn capacity(&self) -> Option<u64> {
+        Some(self.capacity)
+    }
+
     fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError> {
         match key {
             [] => head_of(self.name).hash_row(key, value),
@@ -264,6 +233,10 @@ impl<E: Serialize + DeserializeOwned> Declared for FeedTable<E> {
 impl<E: Serialize + DeserializeOwned> Declared for OutboxTable<E> {
     fn identity(&self) -> (&'static str, Kind) {
         (self.0.name, Kind::Outbox)
+    }
+
+    fn capacity(&self) -> Option<u64> {
+        self.0.capacity()
     }
 
     fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError> {

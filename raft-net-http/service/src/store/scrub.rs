@@ -1,13 +1,13 @@
 //! Reads the whole database in the background, to find problems before a command does.
 //!
-//! A pass first decodes all rows, which also verifies the pages that are not in the cache. It then verifies the
-//! file itself, because the cache hides damage. A new build reads the rows at full speed.
+//! A pass first decodes all rows, which also verifies the pages that are not in the cache. It then verifies
+//! the file itself, because the cache hides damage. A new build reads the rows at full speed.
 
 use std::sync::atomic::Ordering;
 
 use raft_actor::state_machine::DatabaseWork;
 
-use super::{database::Database, error::StoreError, table::Schema, transaction::View};
+use super::{database::Database, error::StoreError, size::Size, table::Schema, transaction::View};
 
 /// How much one step of a new build reads. Each step has its own reader, so that redb can reuse pages.
 const CHECK_STEP_BYTES: u64 = 4 << 20;
@@ -23,11 +23,12 @@ pub(super) struct Scrub {
 }
 
 enum Place {
-    Rows { key: Vec<u8>, bytes: u64, are_decodable: bool },
+    Rows { key: Vec<u8>, size: Size, are_decodable: bool },
     Pages { offset: u64 },
 }
 
-const START: Place = Place::Rows { key: Vec::new(), bytes: 0, are_decodable: true };
+const START: Place =
+    Place::Rows { key: Vec::new(), size: Size { in_snapshot: 0, in_pages: 0 }, are_decodable: true };
 
 impl Scrub {
     pub(super) fn new(schema: Schema, build: u64) -> Scrub {
@@ -45,7 +46,7 @@ impl Scrub {
         let bytes_max = if is_checking { CHECK_STEP_BYTES } else { bytes_max };
         match &mut self.next {
             _ if bytes_max == 0 => {}
-            Place::Rows { .. } => work.scrubbed_bytes = self.read_rows(database, bytes_max, is_checking)?,
+            Place::Rows { .. } => work.scrubbed_bytes = self.read_rows(database, bytes_max)?,
             Place::Pages { offset } => {
                 match database.file()?.scrub(offset, bytes_max) {
                     Ok(bytes) => work.scrubbed_bytes = bytes,
@@ -60,30 +61,25 @@ impl Scrub {
         Ok(work)
     }
 
-    fn read_rows(&mut self, database: &Database, bytes_max: u64, looks_up: bool) -> Result<u64, StoreError> {
-        let Place::Rows { key: next, bytes, are_decodable } = &mut self.next else { return Ok(0) };
-        let (view, before) = (View::frozen(database, self.schema)?, *bytes);
+    fn read_rows(&mut self, database: &Database, bytes_max: u64) -> Result<u64, StoreError> {
+        let Place::Rows { key: next, size, are_decodable } = &mut self.next else { return Ok(0) };
+        let (view, before) = (View::frozen(database, self.schema)?, size.in_snapshot);
         for row in view.scan(next, None)? {
             let (key, value) = row?;
-            // Release 0.1.3 copied a damaged inner page like any other, and gave the copy a valid checksum.
-            if key < *next || (looks_up && view.get_raw(&key)?.is_none()) {
-                let disordered = || Err(redb::Error::Corrupted("the keys are out of order".to_owned()));
-                return database.health.guard(disordered);
-            }
             if let Err(error) = self.schema.check_row(&key, &value)
                 && std::mem::take(are_decodable)
             {
                 self.undecodable = Some(error);
             }
-            *bytes += Database::size_of_row(&key, value.len());
+            *size += Size::of_row(&key, value.len());
             *next = key;
             next.push(0);
-            if *bytes - before >= bytes_max {
-                return Ok(*bytes - before);
+            if size.in_snapshot - before >= bytes_max {
+                return Ok(size.in_snapshot - before);
             }
         }
-        let (file, read) = (database.file()?, *bytes - before);
-        file.facts.row_bytes.store(*bytes, Ordering::Relaxed);
+        let (file, read) = (database.file()?, size.in_snapshot - before);
+        file.facts.set_size(*size);
         self.undecodable.take_if(|_| *are_decodable);
         let build = if *are_decodable { self.build } else { 0 };
         self.next = Place::Pages { offset: 0 };

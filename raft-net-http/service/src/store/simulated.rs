@@ -18,8 +18,8 @@ use raft_storage_file::{
 use super::{Standalone, Store, StoreMachine, opening::Place};
 use crate::storage::NeedsLeader;
 
-/// Returns a simulation in which each node keeps its log and its store in files on a simulated disk. Needs the
-/// feature `simulator`.
+/// Returns a simulation in which each node keeps its log and its store in files on a simulated disk. Needs
+/// the feature `simulator`.
 ///
 /// The machine of the workload is a [`Standalone`], or a [`Release`](raft_actor_testkit::Release) of two.
 pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulation<W> {

@@ -4,7 +4,12 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 
 use raft_actor::StateMachineError;
 
-use super::{database::Row, queue::is_capacity, table::Schema, transaction::View};
+use super::{
+    capacities::{CAPACITIES_KEY, Capacities},
+    database::Row,
+    table::Schema,
+    transaction::View,
+};
 
 /// The last byte is the version of the format.
 pub(super) const MARK: [u8; 8] = *b"\xC1store\xC1\x01";
@@ -13,14 +18,15 @@ pub(super) const MARK: [u8; 8] = *b"\xC1store\xC1\x01";
 pub(super) fn write_hashes(view: &View<'_>, writer: &mut dyn Write) -> io::Result<()> {
     for row in view.scan(&[], None).map_err(io::Error::other)? {
         let (key, value) = row.map_err(io::Error::other)?;
-        // Replicas that were upgraded at different entries have stored the capacities at different entries.
-        if is_capacity(&key) {
+        // Release 0.1.3 stores the capacities of a snapshot as a row.
+        if key == CAPACITIES_KEY {
             continue;
         }
         writer.write_all(&key)?;
         writer.write_all(&view.schema.hash_row(&key, &value).map_err(io::Error::other)?.to_le_bytes())?;
     }
-    Ok(())
+    let mut capacities = view.schema.queues().map(|(name, listed)| view.capacities.compared(name, listed));
+    capacities.try_for_each(|capacity| writer.write_all(&capacity.to_le_bytes()))
 }
 
 pub(super) fn write_part(bytes: &[u8], writer: &mut dyn Write) -> io::Result<()> {
@@ -65,7 +71,10 @@ impl<'a> Reader<'a> {
         }
         self.previous_key.clone_from(&key);
         let value = self.part()?;
-        self.schema.check_row(&key, &value)?;
+        match key == CAPACITIES_KEY {
+            true => drop(Capacities::decode(&value)?),
+            false => self.schema.check_row(&key, &value)?,
+        }
         Ok(Some((key, value)))
     }
 

@@ -72,8 +72,8 @@ impl<S: Store> Standalone<S> {
     ) -> StoreResult<T> {
         let (mut change, mut output) = (Some(change), None);
         let written = self.machine.write(|tables| {
-            output =
-                change.take().map(|change| tables.in_version(at.version, |it| change(it, at))).transpose()?;
+            tables.enter_version(at.version);
+            output = change.take().map(|change| change(tables, at)).transpose()?;
             Ok(Vec::new())
         });
         written

@@ -60,6 +60,11 @@ mod sealed {
     pub trait Declared: Sync {
         fn identity(&self) -> (&'static str, Kind);
 
+        /// Returns the declared capacity of a queue.
+        fn capacity(&self) -> Option<u64> {
+            None
+        }
+
         /// Decodes a row, and hashes its value. The bytes of equal values can differ, because of a hash map,
         /// or because another build has written them.
         fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError>;
@@ -112,6 +117,11 @@ impl Schema {
 
     pub(super) fn named(self, name: &str) -> Option<&'static dyn AnyTable> {
         self.0.iter().copied().find(|table| table.identity().0 == name)
+    }
+
+    /// Returns the name and the declared capacity of each queue.
+    pub(super) fn queues(self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.0.iter().filter_map(|table| table.capacity().map(|capacity| (table.identity().0, capacity)))
     }
 
     pub(super) fn of_kind(self, kind: Kind) -> Option<&'static dyn AnyTable> {

@@ -12,10 +12,12 @@ use redb::{ReadOnlyTable, ReadableTable, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
+    capacities::Capacities,
     database::{Database, ROWS, Raw, Row, verified_row, verified_value, with_checksum},
     error::StoreError,
     health::Health,
     key::{Key, Prefix, after, row_key},
+    size::{Change, Size},
     table::{Schema, Table, decode_row},
 };
 
@@ -24,8 +26,7 @@ pub struct View<'a> {
     source: Source<'a>,
     health: Arc<Health>,
     pub(super) schema: Schema,
-    /// The version of the entry that `apply` or `fire` works on, or else 0.
-    pub(super) version: u32,
+    pub(super) capacities: Arc<Capacities>,
     /// The first error that the application has received.
     error: OnceLock<StoreError>,
 }
@@ -79,8 +80,8 @@ impl<'a> View<'a> {
         Ok(Rows::new(table, self.scan(&start, Some(&after(start.clone())))?))
     }
 
-    /// Returns the rows whose key is a pair or a triple that begins with `prefix`, in ascending order. The prefix
-    /// is the first part, or the first two parts of a triple.
+    /// Returns the rows whose key is a pair or a triple that begins with `prefix`, in ascending order. The
+    /// prefix is the first part, or the first two parts of a triple.
     pub fn starting_with<K: Key, V, P: Prefix<K> + ?Sized>(
         &self,
         table: Table<K, V>,
@@ -91,7 +92,13 @@ impl<'a> View<'a> {
     }
 
     fn new(source: Source<'a>, database: &Database, schema: Schema) -> View<'a> {
-        View { source, health: database.health.clone(), schema, version: 0, error: OnceLock::new() }
+        View {
+            source,
+            health: database.health.clone(),
+            schema,
+            capacities: database.capacities(),
+            error: OnceLock::new(),
+        }
     }
 
     /// Returns a view that later batches do not change.
@@ -123,7 +130,7 @@ impl<'a> View<'a> {
         Ok(Scan { range: Some(range), health: &self.health, error: &self.error })
     }
 
-    pub(super) fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.noted(match &self.source {
             Source::Read(rows) => self.health.guard(|| verified_value(rows, key)),
             Source::Write(rows) => self.health.guard(|| verified_value(rows, key)),
@@ -146,8 +153,7 @@ impl<'a> View<'a> {
 #[derive(Debug)]
 pub struct Transaction<'a> {
     pub(super) view: View<'a>,
-    /// By how much the rows have grown.
-    pub(super) row_bytes: i64,
+    pub(super) change: Change,
 }
 
 impl<'a> Transaction<'a> {
@@ -186,18 +192,16 @@ impl<'a> Transaction<'a> {
         schema: Schema,
     ) -> Result<Transaction<'a>, StoreError> {
         let rows = database.health.guard(|| Ok(write.open_table(ROWS)?))?;
-        Ok(Transaction { view: View::new(Source::Write(rows), database, schema), row_bytes: 0 })
+        Ok(Transaction { view: View::new(Source::Write(rows), database, schema), change: Change::default() })
     }
 
-    /// `next_deadline` gets no version, because the node calls it at other entries on each replica.
-    pub(super) fn in_version<T>(&mut self, version: u32, work: impl FnOnce(&mut Self) -> T) -> T {
-        self.view.version = version;
-        let result = work(self);
-        self.view.version = 0;
-        result
+    /// Called before each entry. Returns whether the capacities have changed.
+    pub(super) fn enter_version(&mut self, version: u32) -> bool {
+        let changed = self.capacities.in_version(version, self.schema);
+        changed.map(|changed| self.view.capacities = Arc::new(changed)).is_some()
     }
 
-    pub(super) fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
+    fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
         let Source::Write(rows) = &mut self.view.source else {
             unreachable!("`new` opens the rows for writing")
         };
@@ -211,9 +215,9 @@ impl<'a> Transaction<'a> {
         });
         let previous = self.noted(previous)?;
         let size = |stored: Option<usize>| {
-            stored.map_or(0, |it| Database::size_of_row(key, it.saturating_sub(4)) as i64)
+            stored.map(|it| Size::of_row(key, it.saturating_sub(4))).unwrap_or_default()
         };
-        self.row_bytes += size(stored.map(|it| it.len())) - size(previous);
+        self.change.add(size(previous), size(stored.map(|it| it.len())));
         Ok(previous.is_some())
     }
 }

@@ -7,13 +7,16 @@ use std::{
 };
 
 use raft_service::{
-    ClusterTime, Position, Service,
-    raft_actor::status::{Evidence, Health},
+    ClusterTime, Consistency, Position, Service,
+    raft_actor::{
+        ClusterId,
+        status::{Evidence, Health},
+    },
     store::{AnyTable, Store, StoreResult, StoreService, Table, Transaction},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Shop, add, alone};
+use super::{Shop, add, alone, restored};
 use crate::{
     sharded,
     support::{self, Counters, settings},
@@ -142,4 +145,28 @@ async fn the_data_of_a_store_is_refused_in_memory_even_without_its_database() {
         assert!(files(data.path()) == before);
     }
     assert_eq!(alone::<Shop>(data.path()).await.unwrap().write(add("apple")).await.unwrap(), 3);
+}
+
+#[tokio::test]
+async fn the_right_program_restores_a_backup_after_the_wrong_one_has_failed() {
+    let data = tempfile::tempdir().unwrap();
+    let [shop, counters, of_shop, of_counters] = ["1", "2", "3", "4"].map(|name| data.path().join(name));
+    let raft = alone::<Shop>(&shop).await.unwrap();
+    raft.write(add("apple")).await.unwrap();
+    super::back_up(&raft, &of_shop).await;
+    let raft = in_memory(&counters).await.unwrap();
+    raft.write(support::add("a", 1)).await.unwrap();
+    let backup = raft.node().backup(Consistency::Linearizable).await.unwrap();
+    backup.write_to(ClusterId(7), &mut fs::File::create(&of_counters).unwrap()).unwrap();
+    let restore_in_memory = async |data: &Path, file: &Path| {
+        let settings = settings(data, &[("address", "127.0.0.1:7001"), ("restore", file.to_str().unwrap())]);
+        Service::builder(Counters::default()).settings(settings).start().await
+    };
+
+    let [first, second] = ["first", "second"].map(|name| data.path().join(name));
+    restore_in_memory(&first, &of_shop).await.unwrap_err();
+    assert_eq!(restored::<Shop>(&first, &of_shop).await.unwrap().write(add("apple")).await.unwrap(), 2);
+    restored::<Shop>(&second, &of_counters).await.unwrap_err();
+    let raft = restore_in_memory(&second, &of_counters).await.unwrap();
+    assert_eq!(raft.write(support::add("a", 1)).await.unwrap(), 2);
 }

@@ -16,7 +16,7 @@ use raft_service::{
 use raft_storage_file::{
     check_database,
     disk::{Disk, RealDisk},
-    inspect::Verdict,
+    inspect::{Verdict, inspect},
 };
 
 use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, count, serve, until};
@@ -82,7 +82,8 @@ fn flip_text(file: &Path, text: &str) {
 }
 
 fn verdict(data: &Path) -> Verdict {
-    check_database(&(Arc::new(RealDisk) as Arc<dyn Disk>), data).unwrap().1
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    check_database(&disk, data, &inspect(&disk, data).unwrap()).unwrap().1
 }
 
 async fn assert_equal_replicas(cluster: &Cluster<StoreService<Shop>>) {
@@ -187,7 +188,7 @@ async fn a_leader_that_meets_damage_turns_clients_away_and_heals_while_it_runs()
 }
 
 #[tokio::test]
-async fn damage_fails_no_command_and_outlasts_a_restart() {
+async fn damage_fails_no_command_and_a_restart_rebuilds_the_database_from_a_whole_log() {
     let data = tempfile::tempdir().unwrap();
     let mut settings = crate::support::settings(data.path(), &[("address", "127.0.0.1:7001")]);
     settings.raft.scrub_bytes_per_second = 0;
@@ -205,10 +206,6 @@ async fn damage_fails_no_command_and_outlasts_a_restart() {
     assert_eq!((status.failure, status.recent_apply_failure), (None, None));
     assert!(is_unavailable(&raft.write(add("apple")).await.unwrap_err()));
     raft.node().shutdown().await;
-    let error = alone::<Shop>(data.path()).await.unwrap_err().to_string();
-    assert!(error.contains("is damaged") && error.contains("move the database away"), "{error}");
-
-    fs::remove_file(data.path().join(DATABASE)).unwrap();
     assert!(matches!(verdict(data.path()), Verdict::Damaged { .. }));
     let raft = alone::<Shop>(data.path()).await.unwrap();
     assert_eq!(raft.write(add(&name(50))).await.unwrap(), 3, "the failed write is in the log");
@@ -275,4 +272,45 @@ async fn self_repair_replaces_a_damaged_snapshot_of_a_store() {
         assert_equal_replicas(&cluster).await;
         sharded::until(async || cluster.node(follower).node().status().await.fence.is_none()).await;
     }
+}
+
+#[tokio::test]
+async fn the_tool_accepts_no_database_that_is_too_old_or_missing() {
+    let data = tempfile::tempdir().unwrap();
+    let (file, raft) = (data.path().join(DATABASE), alone::<Shop>(data.path()).await.unwrap());
+    let old = fs::read(&file).unwrap();
+    raft.write(add("apple")).await.unwrap();
+    compact(&raft).await;
+    raft.node().shutdown().await;
+    assert_eq!(verdict(data.path()), Verdict::Valid);
+    fs::write(&file, old).unwrap();
+    assert!(format!("{:?}", verdict(data.path())).contains("but the log begins after"));
+    // Release 0.1.3 has no file `HAS-STORE`.
+    fs::remove_file(data.path().join("HAS-STORE")).unwrap();
+    fs::remove_dir_all(file.parent().unwrap()).and_then(|()| fs::create_dir(file.parent().unwrap())).unwrap();
+    assert!(format!("{:?}", verdict(data.path())).contains("is missing"));
+}
+
+#[tokio::test]
+async fn a_damaged_inner_page_with_a_valid_checksum_is_found_before_the_first_read() {
+    let data = tempfile::tempdir().unwrap();
+    let (file, raft) = (data.path().join(DATABASE), alone::<Shop>(data.path()).await.unwrap());
+    fill(&raft, 300).await;
+    compact(&raft).await;
+    raft.node().shutdown().await;
+    let mut bytes = fs::read(&file).unwrap();
+    for page in bytes.chunks_mut(PAGE_BYTES).filter(|page| page[0] == 2) {
+        let keys = Vec::from_iter((0..PAGE_BYTES).filter(|at| page[*at..].starts_with(b"row 0")));
+        keys.into_iter().skip(1).take(1).for_each(|at| page[at + 4] = b'1');
+    }
+    fs::write(&file, bytes).unwrap();
+    // Release 0.1.3 would do the same with any command.
+    let database = redb::Database::open(&file).unwrap();
+    let (write, rows) =
+        (database.begin_write().unwrap(), redb::TableDefinition::<&[u8], &[u8]>::new("rows-1"));
+    assert!(write.open_table(rows).unwrap().pop_last().unwrap().is_some());
+    write.commit().unwrap();
+    drop(database);
+    let error = alone::<Shop>(data.path()).await.unwrap_err().to_string();
+    assert!(error.contains("out of order"), "{error}");
 }

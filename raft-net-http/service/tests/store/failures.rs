@@ -44,12 +44,14 @@ fn self_repairing(data: &Path) -> Settings {
 #[tokio::test]
 async fn self_repair_keeps_a_damaged_database_of_a_single_voter_or_of_an_unknown_membership() {
     let data = tempfile::tempdir().unwrap();
-    alone::<Shop>(data.path()).await.unwrap().node().shutdown().await;
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    compact(&raft).await;
+    raft.node().shutdown().await;
     replace_database(data.path(), &[7; 9000]);
     let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
     assert!(error.to_string().contains("no other node has the state"), "{error}");
     assert_eq!(cannot_start(error), ExitCode::from(70));
-    fs::remove_dir_all(data.path().join("raft")).unwrap();
+    ["raft", "snapshots"].iter().for_each(|name| fs::remove_dir_all(data.path().join(name)).unwrap());
     let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
     assert!(error.to_string().contains("has no log"), "{error}");
     assert_eq!(cannot_start(error), ExitCode::from(75));

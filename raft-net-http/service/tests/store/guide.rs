@@ -43,13 +43,12 @@ fn orders_of(tables: &View, customer: &str) -> StoreResult<Vec<OrderId>> {
 }
 // ANCHOR_END: index
 
-struct Orders<const VERSION: u32 = 1>;
+struct Orders;
 
-impl<const VERSION: u32> Store for Orders<VERSION> {
+impl Store for Orders {
     type Command = (OrderId, Option<Order>);
     type Output = ();
     const TABLES: &[&dyn AnyTable] = &[&ORDERS, &BY_CUSTOMER];
-    const VERSION: u32 = VERSION;
 
     fn apply(tables: &mut Transaction, _: Position, (id, order): Self::Command) -> StoreResult<()> {
         put_order(tables, id, order)
@@ -173,26 +172,35 @@ fn a_simulated_store_survives_the_faults_of_its_disk() {
     assert_eq!(simulation.run(1), simulation.run(1));
 }
 
-/// With `FORGETS`, the new release stores no order.
-struct Upgrade<const FORGETS: bool>;
+/// Adds the index in a rolling upgrade. Without `WAITS`, it writes the index too early.
+struct Upgrade<const WAITS: bool>;
 
-struct Version2<const FORGETS: bool>;
+struct Build<const VERSION: u32, const WAITS: bool>;
 
-impl<const FORGETS: bool> Store for Version2<FORGETS> {
+impl<const VERSION: u32, const WAITS: bool> Store for Build<VERSION, WAITS> {
     type Command = (OrderId, Option<Order>);
     type Output = ();
-    const TABLES: &[&dyn AnyTable] = Orders::<2>::TABLES;
-    const VERSION: u32 = 2;
+    const TABLES: &[&dyn AnyTable] = if VERSION == 1 { &[&ORDERS] } else { Orders::TABLES };
+    const VERSION: u32 = VERSION;
 
-    fn apply(tables: &mut Transaction, _: Position, (id, order): Self::Command) -> StoreResult<()> {
-        put_order(tables, id, order.filter(|_| !FORGETS))
+    fn apply(tables: &mut Transaction, at: Position, (id, order): Self::Command) -> StoreResult<()> {
+        if VERSION == 2 && !WAITS {
+            return put_order(tables, id, order);
+        }
+        // ANCHOR: add_index
+        match order {
+            order if at.version >= 2 => put_order(tables, id, order),
+            Some(order) => tables.insert(ORDERS, &id, &order),
+            None => tables.remove(ORDERS, &id).map(drop),
+        }
+        // ANCHOR_END: add_index
     }
 }
 
-impl<const FORGETS: bool> Workload for Upgrade<FORGETS> {
-    type Machine = Release<Standalone<Orders>, Standalone<Version2<FORGETS>>>;
+impl<const WAITS: bool> Workload for Upgrade<WAITS> {
+    type Machine = Release<Standalone<Build<1, WAITS>>, Standalone<Build<2, WAITS>>>;
     type Query = &'static str;
-    type Answer = Vec<OrderId>;
+    type Answer = usize;
 
     fn previous_machine(&self) -> Option<Self::Machine> {
         Some(Release::Previous(Standalone::new()))
@@ -211,16 +219,17 @@ impl<const FORGETS: bool> Workload for Upgrade<FORGETS> {
         Customers.next(client, number, chance)
     }
 
-    fn read(store: &Self::Machine, customer: &&str) -> Vec<OrderId> {
+    fn read(store: &Self::Machine, _: &&str) -> usize {
         match store {
-            Release::Previous(store) => orders_of(&store.view(), customer).unwrap(),
-            Release::Current(store) => orders_of(&store.view(), customer).unwrap(),
+            Release::Previous(store) => store.view().range(ORDERS, ..).unwrap().count(),
+            Release::Current(store) => store.view().range(ORDERS, ..).unwrap().count(),
         }
     }
 }
 
 #[test]
 fn the_simulator_tells_a_right_upgrade_of_a_store_from_a_wrong_one() {
-    store::simulation(Upgrade::<false>).check(1..=2);
-    store::simulation(Upgrade::<true>).run(1).unwrap_err();
+    store::simulation(Upgrade::<true>).check(1..=2);
+    let failure = store::simulation(Upgrade::<false>).run(1).unwrap_err();
+    assert_eq!(failure.violation.invariant, raft_actor_testkit::simulation::SAME_STATE);
 }

@@ -125,3 +125,61 @@ fn a_queue_drops_and_acknowledges_events_that_it_cannot_decode() {
     (1..5).for_each(|index| store.apply(at(index, 1), ()));
     assert_eq!(format!("{:?}", store.outbox_view().unwrap()), "FeedView(3 to 4)");
 }
+
+#[tokio::test]
+async fn a_queue_keeps_its_capacity_before_its_first_event() {
+    let data = tempfile::tempdir().unwrap();
+    super::alone::<Queues<2>>(data.path()).await.unwrap().node().shutdown().await;
+    let raft = super::alone::<Queues<50>>(data.path()).await.unwrap();
+    assert_eq!(raft.write(Command::Push).await.unwrap().1, 1);
+    raft.node().shutdown().await;
+    let mut joined = upgrade::<_, Queues<50>>(&Standalone::<Queues<2>>::new());
+    assert_eq!(joined.apply(at(1, 1), Command::Push).1, 1);
+}
+
+#[test]
+fn replicas_with_different_capacities_have_different_digests() {
+    let hash = |store: &Standalone<Queues<50>>| store.digest().unwrap().compute().unwrap().hash;
+    assert_ne!(hash(&Standalone::new()), hash(&upgrade(&Standalone::<Queues<2>>::new())));
+}
+
+#[test]
+fn a_second_constant_still_changes_the_capacity_in_a_new_version() {
+    struct Chooses;
+    impl Store for Chooses {
+        type Command = ();
+        type Output = u64;
+        const TABLES: &[&dyn AnyTable] = Queues::<2>::TABLES;
+        fn apply(tables: &mut Transaction, at: Position, (): ()) -> StoreResult<u64> {
+            let outbox = if at.version >= 2 { Queues::<9>::OUTBOX } else { Queues::<2>::OUTBOX };
+            let room = tables.room(outbox)?;
+            tables.enqueue(outbox, at, &0).map(|_| room)
+        }
+    }
+    let mut store = Standalone::<Chooses>::new();
+    assert_eq!(
+        [(1, 1), (2, 2), (3, 2), (4, 3)].map(|(index, version)| store.apply(at(index, version), ())),
+        [2, 8, 7, 6]
+    );
+}
+
+/// The digest of release 0.1.3 would cover the row with the capacities.
+#[test]
+fn a_store_of_an_earlier_release_sends_its_capacities_only_once_a_build_declares_others() {
+    fn has_capacities<S: Store>(store: &Standalone<S>) -> bool {
+        let mut snapshot = Vec::new();
+        store.snapshot().unwrap()(&mut snapshot).unwrap();
+        String::from_utf8_lossy(&snapshot).contains('\u{10FFFF}')
+    }
+    let empty = b"\xC1store\xC1\x01\0\0\0\0";
+    let mut old = Standalone::<Queues<2>>::new();
+    assert!(has_capacities(&old));
+    old.restore(&mut &empty[..]).unwrap();
+    old.apply(at(1, 1), Command::Push);
+    assert!(!has_capacities(&old));
+
+    // A node of the next build keeps what it has stored, and passes it on.
+    let mut new = upgrade::<_, Queues<50>>(&Standalone::<Queues<2>>::new());
+    new.restore(&mut &empty[..]).unwrap();
+    assert_eq!(upgrade::<_, Queues<50>>(&new).apply(at(1, 1), Command::Push).1, 1);
+}

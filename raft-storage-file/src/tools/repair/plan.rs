@@ -94,8 +94,8 @@ impl Directory {
         }
     }
 
-    /// A node with a database needs only the header of its snapshot. If that is damaged, the repair covers the
-    /// snapshots, as it does for any other node.
+    /// A node with a database needs only the header of its snapshot. If that is damaged, the repair covers
+    /// the snapshots, as it does for any other node.
     pub(super) fn with_needed_snapshots(&self) -> Directory {
         let is_damaged = |path: &PathBuf| {
             matches!(SnapshotFile::open(&*self.disk, path, None), Err(StorageError::Corrupt { .. }))

@@ -196,7 +196,7 @@ impl Digests {
             }
             Err(DigestError::Unsupported | DigestError::Stopped) => {}
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, %node, "{error}; this replica is not compared with the others");
+                tracing::error!(target: LOG_TARGET, %node, "{error}; this replica is not compared");
                 self.error = Some(error.to_string());
             }
         }

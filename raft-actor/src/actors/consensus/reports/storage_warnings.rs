@@ -17,7 +17,11 @@ const NEXT_SNAPSHOT: &str = "the disk is almost full: the next snapshot may not 
 
 /// The current problems of the storage.
 #[derive(Default)]
-pub(crate) struct StorageWarnings(BTreeMap<Topic, String>);
+pub(crate) struct StorageWarnings {
+    texts: BTreeMap<Topic, String>,
+    /// The last report of the snapshot storage, which can have a volume of its own.
+    snapshot_space: Option<u64>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
@@ -46,6 +50,12 @@ impl StorageWarnings {
         if let (Scrubbed::Snapshots, Some(needed)) = (storage, raft.next_snapshot_bytes()) {
             self.set(raft.id(), Topic::NextSnapshot, (free_bytes < needed).then(|| NEXT_SNAPSHOT.to_owned()));
         }
+        if storage == Scrubbed::Snapshots {
+            self.snapshot_space = findings.free_bytes;
+        }
+        // A copy of a database waits for space on that volume. Two reports of the same disk differ little.
+        let other = self.snapshot_space.filter(|it| raft.has_database() && *it < free_bytes / 2);
+        let free_bytes = other.unwrap_or(free_bytes);
         let is_needed = storage == Scrubbed::Log && raft.needs_space_report(free_bytes, log_bytes);
         damage.into_iter().chain(is_needed.then_some(Input::FreeSpace { free_bytes, log_bytes }))
     }
@@ -77,16 +87,16 @@ impl StorageWarnings {
     }
 
     pub(crate) fn log_full(&self) -> Option<&String> {
-        self.0.get(&Topic::LogFull)
+        self.texts.get(&Topic::LogFull)
     }
 
     fn set(&mut self, node: NodeId, topic: Topic, warning: Option<String>) {
         match warning {
-            Some(warning) if self.0.get(&topic) != Some(&warning) => {
+            Some(warning) if self.texts.get(&topic) != Some(&warning) => {
                 tracing::warn!(target: LOG_TARGET, %node, "{warning}");
-                self.0.insert(topic, warning);
+                self.texts.insert(topic, warning);
             }
-            None if self.0.remove(&topic).is_some() && self.0.is_empty() => {
+            None if self.texts.remove(&topic).is_some() && self.texts.is_empty() => {
                 tracing::warn!(target: LOG_TARGET, %node, "the problem with the storage is resolved");
             }
             _ => {}
@@ -94,7 +104,7 @@ impl StorageWarnings {
     }
 
     pub(crate) fn text(&self) -> Option<String> {
-        join(self.0.values())
+        join(self.texts.values())
     }
 }
 

@@ -16,6 +16,8 @@ use std::{
 use crc_fast::{CrcAlgorithm, Digest, checksum};
 use raft_storage_file::disk::DiskFile;
 
+use crate::store::size::Size;
+
 pub(super) const PAGE_BYTES: usize = 4096;
 
 /// A disk writes a sector atomically. Each one ends with a checksum of its own.
@@ -33,8 +35,19 @@ const UNKNOWN: u32 = 0;
 pub(in crate::store) struct Facts {
     /// The build that can decode all rows, or 0.
     pub(in crate::store) build: AtomicU64,
-    /// About the size of a snapshot.
-    pub(in crate::store) row_bytes: AtomicU64,
+    size: [AtomicU64; 2],
+}
+
+impl Facts {
+    pub(in crate::store) fn size(&self) -> Size {
+        let [in_snapshot, in_pages] = self.size.each_ref().map(|bytes| bytes.load(Relaxed));
+        Size { in_snapshot, in_pages }
+    }
+
+    pub(in crate::store) fn set_size(&self, size: Size) {
+        self.size[0].store(size.in_snapshot, Relaxed);
+        self.size[1].store(size.in_pages, Relaxed);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -70,7 +83,7 @@ impl Checksums {
             (sector_checksum(number, content) == *expected).then_some(content)
         });
         let first = sectors.next()??.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
-        let [mark, old_header, new_header, pages, build, row_bytes] = first;
+        let [mark, old_header, new_header, pages, build, in_snapshot, in_pages] = first;
         if mark != MARK || ![old_header, new_header].contains(&header_checksum(header)) {
             return None;
         }
@@ -81,7 +94,7 @@ impl Checksums {
         }
         pages.truncate(count);
         let saved_sectors = count.div_ceil(PAGES_PER_SECTOR);
-        let facts = Facts { build: build.into(), row_bytes: row_bytes.into() };
+        let facts = Facts { build: build.into(), size: [in_snapshot.into(), in_pages.into()] };
         Some((Checksums { file, pages, saved_sectors, changed_sectors: BTreeSet::new() }, facts))
     }
 
@@ -99,8 +112,8 @@ impl Checksums {
         self.saved_sectors = sectors;
         self.changed_sectors.clear();
         let [old_header, new_header] = [old_header, new_header].map(header_checksum);
-        let [build, row_bytes] = [&facts.build, &facts.row_bytes].map(|it| it.load(Relaxed));
-        let first = [MARK, old_header, new_header, self.pages.len() as u64, build, row_bytes];
+        let (build, Size { in_snapshot, in_pages }) = (facts.build.load(Relaxed), facts.size());
+        let first = [MARK, old_header, new_header, self.pages.len() as u64, build, in_snapshot, in_pages];
         self.write(0, first.into_iter().flat_map(u64::to_le_bytes).collect())
     }
 

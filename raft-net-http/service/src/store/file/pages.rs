@@ -1,5 +1,5 @@
-//! The database on disk, with a checksum for each page. redb verifies its own checksums only in a repair, so a
-//! flipped bit in an inner page would hide rows.
+//! The database on disk, with a checksum for each page. redb verifies its own checksums only in a repair, so
+//! a flipped bit in an inner page would hide rows.
 
 use std::{io, sync::Arc};
 

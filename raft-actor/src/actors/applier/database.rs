@@ -1,12 +1,14 @@
-//! A database that has failed while the node runs.
+//! A database that has failed while the node runs, or that lacks space.
 //!
-//! Damage is local to one replica, so it never counts as the failure of a command. The applier drops its work,
-//! and the core asks the leader for a snapshot, as it does for a lost state. The damaged database stays until
-//! that snapshot replaces it.
+//! Damage is local to one replica, so it never counts as the failure of a command. The applier drops its
+//! work, and the core asks the leader for a snapshot, as it does for a lost state. The damaged database stays
+//! until that snapshot replaces it.
+
+use std::time::Duration;
 
 use super::{Applier, Machine, Stop};
 use crate::{
-    actors::messages::{DAMAGED_DATABASE, ToApplier, ToConsensus},
+    actors::messages::{DAMAGED_DATABASE, Job, ToApplier, ToConsensus},
     error::{ReadError, SnapshotError, WriteError},
     runtime::actor::Context,
     state_machine::{DatabaseFailure, SharedMonitor, StateMachineError},
@@ -38,6 +40,31 @@ impl Applier {
             self.consensus.send(ToConsensus::DatabaseDamaged { reason });
         }
         Ok(true)
+    }
+
+    /// Answers reads and backups while the leader's snapshot waits for space. The core sends no entries.
+    pub(super) async fn serve_old_state(
+        &mut self,
+        pause: Duration,
+        context: &Context<ToApplier>,
+    ) -> Result<(), Stop> {
+        let until = context.now().after(pause);
+        while context.now() < until {
+            self.watchdog.pause_once(context).await.then_some(()).ok_or(Stop::Shutdown)?;
+            for message in std::mem::take(&mut self.watchdog.backlog) {
+                match message {
+                    ToApplier::Read(reads) => {
+                        self.machine.as_mut().ok_or(Stop::Shutdown)?.reads.extend(reads)
+                    }
+                    ToApplier::Housekeeping(job @ Job::Backup(..), if_large) => {
+                        self.do_job(job, if_large, context).await?;
+                    }
+                    message => self.watchdog.backlog.push_back(message),
+                }
+            }
+            self.run(context).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn rewrite_database(&mut self, context: &Context<ToApplier>) -> Result<(), Stop> {
