@@ -305,6 +305,15 @@ impl Parts {
         (writes.add(self.group), reads.add(self.group))
     }
 
+    fn consensus_mailbox(&self) -> Addr<ToConsensus> {
+        let clients_max = self.config.pending_writes_max.saturating_add(self.config.pending_reads_max);
+        // A group can use its share on top of the limits.
+        let clients_max: u64 =
+            clients_max.saturating_add(self.groups.as_ref().map_or(0, |_| clients_max / 2));
+        let clients_max = usize::try_from(clients_max).unwrap_or(usize::MAX);
+        Addr::new(clients_max.saturating_add(TO_CONSENSUS_MAX))
+    }
+
     fn start_actors(
         self,
         runtime: &SharedRuntime,
@@ -313,15 +322,9 @@ impl Parts {
         raft: Raft,
         State { state_machine, contained, is_durable, lacks_restore, initial_state }: State,
     ) -> Node<Untyped> {
-        let (write_permits, read_permits) = self.permits();
+        let ((write_permits, read_permits), consensus) = (self.permits(), self.consensus_mailbox());
         let Parts { id, group, config, .. } = self;
         let machine_type = state_machine.machine_type();
-        let clients_max = config.pending_writes_max.saturating_add(config.pending_reads_max);
-        // A group can use its share on top of the limits.
-        let clients_max: u64 =
-            clients_max.saturating_add(self.groups.as_ref().map_or(0, |_| clients_max / 2));
-        let clients_max = usize::try_from(clients_max).unwrap_or(usize::MAX);
-        let consensus = Addr::new(clients_max.saturating_add(TO_CONSENSUS_MAX));
         // These actors hold resources of the application, so a shutdown waits for them.
         let shutdown = Arc::new(ShutdownState::new(["consensus", "log store", "applier"]));
         let starter = Arc::new(ActorStarter {

@@ -54,9 +54,9 @@ pub(super) async fn recover(
     let mut skips_backup = false;
     if let Some(restoration) = restoration {
         let snapshots = snapshots.ok_or(StartError::Missing { part: "snapshot storage" })?;
-        let (state, newest, applied) = (&mut state, &mut newest, contained.last);
-        skips_backup =
-            restoration.restore(Stored { log, state, snapshots, newest, applied }, runtime).await?;
+        let (state, newest) = (&mut state, &mut newest);
+        let stored = Stored { log, state, snapshots, newest, applied: contained.last };
+        skips_backup = restoration.restore(stored, runtime).await?;
     }
     let newest_index = newest.as_ref().map_or(LogIndex(0), |snapshot| snapshot.last.index);
     if let Some(snapshots) = snapshots
@@ -109,11 +109,10 @@ pub(super) async fn recover(
     has_lost_state |= refuse_damaged_alone(&*state_machine, &state, newest.as_ref())?;
     exclude_older_releases(log, &state, newest.as_ref()).await?;
     let applied: LogId = last_applied(log, &mut state).await?;
-    let (log, snapshot) = (state, newest);
     Ok(Recovered {
         state_machine,
-        log,
-        snapshot,
+        log: state,
+        snapshot: newest,
         contained,
         applied,
         is_durable,
