@@ -142,8 +142,11 @@ async fn after_a_stop_from_code_only_a_second_signal_ends_the_wait_for_requests(
 async fn a_start_error_can_leave_a_task_and_keeps_its_exit_code() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "not a directory").unwrap();
-    for (flags, is_of_storage) in [(&[][..], true), (&[("trace", "/")], false)] {
-        let builder = || Service::builder(Counters::default()).settings(settings(file.path(), flags));
+    let folder = tempfile::tempdir().unwrap();
+    for (data, flags, is_of_storage) in
+        [(file.path(), &[][..], true), (folder.path(), &[("trace", "/")], false)]
+    {
+        let builder = || Service::builder(Counters::default()).settings(settings(data, flags));
         let in_task = builder();
         let task = tokio::spawn(async {
             let raft = in_task.start().await.map_err(into_send_sync)?;
