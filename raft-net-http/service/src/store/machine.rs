@@ -23,6 +23,7 @@ use super::{
     opening::Place,
     queue::QueueReader,
     scrub::Scrub,
+    size::Size,
     snapshot,
     table::{Kind, Schema},
     transaction::{Transaction, View},
@@ -37,8 +38,8 @@ pub struct StoreMachine<S> {
     directory: Directory,
     monitor: Arc<Monitor>,
     unflushed_batches: u32,
-    /// The free bytes with which the last new database did not fit.
-    too_little_space: u64,
+    /// The free space that the next new database waits for, because the last one did not fit.
+    needed_bytes: u64,
     store: PhantomData<fn() -> S>,
     _lock: Lock,
 }
@@ -105,16 +106,9 @@ impl<S: Store> StoreMachine<S> {
         let opened = place.open(&directory, repairs, load);
         let (lock, (latest, scrub)) = opened.map_err(|error| directory.storage_error("open", error))?;
         let monitor = Monitor::new(directory.clone(), latest.database.clone(), scrub);
-        let (unflushed_batches, too_little_space, store) = (0, 0, PhantomData);
-        let mut machine = StoreMachine {
-            latest,
-            directory,
-            monitor,
-            unflushed_batches,
-            too_little_space,
-            store,
-            _lock: lock,
-        };
+        let (unflushed_batches, needed_bytes, store) = (0, 0, PhantomData);
+        let mut machine =
+            StoreMachine { latest, directory, monitor, unflushed_batches, needed_bytes, store, _lock: lock };
         match machine.store_capacities() {
             Err(error) if error.downcast_ref::<StoreError>().is_none_or(|it| !it.is_damage()) => {
                 Err(machine.directory.storage_error("open", error))
@@ -181,22 +175,28 @@ impl<S: Store> StoreMachine<S> {
         next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
         let (free, mut capacities) = (self.directory.free_bytes(), Some(capacities.encode()?));
-        let mut given = std::iter::from_fn(|| next_row().transpose()).fuse();
+        let mut size = Size::default();
+        let mut given = std::iter::from_fn(|| next_row().transpose())
+            .fuse()
+            .inspect(|row| row.iter().for_each(|(key, value)| size += Size::of_row(key, value.len())));
         let mut rows = || match given.next().transpose()? {
             Some(row) if row.0 == CAPACITIES_KEY => Ok(capacities.take().and(Some(row))),
             None => Ok(capacities.take().map(|own| (CAPACITIES_KEY.to_vec(), own))),
             row => Ok(row),
         };
         let _guard = self.monitor.replacing.lock();
-        let needed = bytes.max(self.too_little_space + self.too_little_space / 16);
+        let needed = bytes.max(self.needed_bytes);
         let database = self.directory.replace(records, (needed, are_decodable), &mut rows);
         let database = database.map_err(|error| self.directory.storage_error("replace", error));
-        self.too_little_space = match &database {
-            // Each attempt fills the disk, which the log may share.
-            Err(error) if is_no_space_error(error) => {
-                free.filter(|free| *free >= needed).unwrap_or(self.too_little_space)
+        self.needed_bytes = match (database.as_ref().is_err_and(is_no_space_error), free) {
+            (false, _) => 0,
+            // Each attempt fills the disk, which the log may share. But another program may have taken the
+            // space, so the next attempt never waits for more than the rows need.
+            (true, Some(free)) if free >= needed => {
+                given.take_while(Result::is_ok).for_each(drop);
+                size.of_database().min(free + free / 16)
             }
-            _ => 0,
+            (true, _) => self.needed_bytes,
         };
         let database = Arc::new(database?);
         self.monitor.follow(database.clone(), Scrub::new(Schema(S::TABLES), self.directory.build));

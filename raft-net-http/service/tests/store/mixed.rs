@@ -7,7 +7,8 @@ use super::counters::run;
 #[test]
 fn automation_does_no_harm_where_the_store_and_faults_meet() {
     let mut coverage = Coverage::default();
-    for seed in 6..12 {
+    // In seed 112, the volume of the snapshots is the last to report that it has space again.
+    for seed in (6..12).chain([112]) {
         coverage.add(&run(FIRST_SEED_WITH_STORE + seed).unwrap_or_else(|it| panic!("{it}")).0.coverage);
     }
     assert_eq!(coverage.below(&[("databases found damaged", 1)]), Vec::<String>::new());

@@ -19,6 +19,8 @@ const NEXT_SNAPSHOT: &str = "the disk is almost full: the next snapshot may not 
 #[derive(Default)]
 pub(crate) struct StorageWarnings {
     texts: BTreeMap<Topic, String>,
+    /// The free bytes and the size in the last report of the log.
+    log_space: Option<(u64, u64)>,
     /// The last report of the snapshot storage, which can have a volume of its own.
     snapshot_space: Option<u64>,
 }
@@ -50,13 +52,16 @@ impl StorageWarnings {
         if let (Scrubbed::Snapshots, Some(needed)) = (storage, raft.next_snapshot_bytes()) {
             self.set(raft.id(), Topic::NextSnapshot, (free_bytes < needed).then(|| NEXT_SNAPSHOT.to_owned()));
         }
-        if storage == Scrubbed::Snapshots {
-            self.snapshot_space = findings.free_bytes;
+        match storage {
+            Scrubbed::Log => self.log_space = Some((free_bytes, log_bytes)),
+            Scrubbed::Snapshots => self.snapshot_space = findings.free_bytes,
         }
+        let (free_bytes, log_bytes) = self.log_space.unwrap_or((u64::MAX, 0));
         // A copy of a database waits for space on that volume. Two reports of the same disk differ little.
         let other = self.snapshot_space.filter(|it| raft.has_database() && *it < free_bytes / 2);
         let free_bytes = other.unwrap_or(free_bytes);
-        let is_needed = storage == Scrubbed::Log && raft.needs_space_report(free_bytes, log_bytes);
+        let is_news = storage == Scrubbed::Log || raft.has_database();
+        let is_needed = is_news && raft.needs_space_report(free_bytes, log_bytes);
         damage.into_iter().chain(is_needed.then_some(Input::FreeSpace { free_bytes, log_bytes }))
     }
 
