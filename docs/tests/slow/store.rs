@@ -206,6 +206,7 @@ mod as_root {
             until(&trio.running[full_node], |it| format!("{it:?}").to_lowercase().contains("no space")).await;
             assert_eq!(behind.read_with(Consistency::Local, count).await.unwrap(), 1);
             behind.node().backup(Consistency::Local).await.unwrap();
+            behind.node().digest(ClusterTime(0)).await.unwrap();
             trio.disks[full_node].clear();
             let applied = trio.running[0].node().status().await.applied_index;
             until(&behind, |it| it.applied_index >= applied).await;

@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use super::{
-    interface::Effect,
+    interface::{Effect, Input},
     state::{Raft, Snapshots},
 };
 use crate::{
@@ -128,11 +128,23 @@ impl Raft {
         log_bytes > 0 && free_bytes < needed.saturating_add(margin)
     }
 
-    /// Returns whether a report can have any effect. Others would only fill the traces.
-    pub(crate) fn needs_space_report(&self, free_bytes: u64, log_bytes: u64) -> bool {
-        self.space.is_short
-            || self.awaits_space()
-            || self.next_snapshot_bytes().is_some_and(|needed| Raft::is_short(needed, free_bytes, log_bytes))
+    /// Returns the input for the space on the disks, if it can have any effect. Others would only fill the
+    /// traces.
+    pub(crate) fn space_report(
+        &self,
+        log_disk: (u64, u64),
+        free_for_snapshots: Option<u64>,
+    ) -> Option<Input> {
+        let (free_bytes, log_bytes) = log_disk;
+        let is_short =
+            self.next_snapshot_bytes().is_some_and(|needed| Raft::is_short(needed, free_bytes, log_bytes));
+        // A copy of a database waits for the volume of the snapshots. Two reports of one disk differ little.
+        let other =
+            free_for_snapshots.filter(|it| self.space.has_database && !is_short && *it < free_bytes / 2);
+        // A purge would free nothing there.
+        let (free_bytes, log_bytes) = other.map_or(log_disk, |free_bytes| (free_bytes, 0));
+        (is_short || self.space.is_short || self.awaits_space())
+            .then_some(Input::FreeSpace { free_bytes, log_bytes })
     }
 
     pub(super) fn space_reported(&mut self, free_bytes: u64, log_bytes: u64) {

@@ -235,10 +235,11 @@ fn refuse_damaged_alone(
     if has_other_voter(state, newest) {
         return Ok(true);
     }
-    let detail = format!(
-        "it is damaged ({reason}), and no other node has the state; put an intact copy back, or restore \
-         a backup"
-    );
+    let advice = match state.purged().index {
+        LogIndex(0) => "start the node again, so that it rebuilds the database from its log",
+        _ => "put an intact copy back, or restore a backup",
+    };
+    let detail = format!("it is damaged ({reason}), and no other node has the state; {advice}");
     let source = io::Error::new(io::ErrorKind::InvalidData, detail);
     Err(StorageError::Io { operation: "open", path: "the database".into(), source })
 }

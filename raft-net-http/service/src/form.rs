@@ -21,7 +21,7 @@ pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), Box<dyn 
     let (data, path) = (&settings.data, settings.data.display());
     let (marker, database) = (data.join(MARKER), data.join("store/state.redb"));
     // After an attempt to restore a backup, only its snapshot shows the form.
-    let is_open = || settings.restore.is_some() || FileLog::is_new(data.join("raft"));
+    let is_open = || FileLog::is_new(data.join("raft")) || (settings.restore.is_some() && !has_entries(data));
     if has_store && !marker.exists() && !is_open() && !had_store(data) {
         let remedy = format!("if this node has lost its store, create the empty file {}", marker.display());
         return Err(format!("the data in {path} is not that of a store; {ADVICE}; {remedy}").into());
@@ -48,6 +48,12 @@ fn had_store(data: &Path) -> bool {
     let store = data.join("store");
     let has_files = RealDisk.list(&store).is_ok_and(|names| !names.iter().all(|it| is_foreign(it)));
     has_files || RealDisk.mark(&store) == Some(1) || snapshot_sizes(data).contains(&0)
+}
+
+fn has_entries(data: &Path) -> bool {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let logs = inspect(&disk, &data.join("raft")).unwrap_or_default().logs;
+    logs.iter().any(|log| log.content.is_none_or(|it| it.last.index > it.purged.index))
 }
 
 fn has_full_snapshot(data: &Path) -> bool {

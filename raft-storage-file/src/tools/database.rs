@@ -46,7 +46,7 @@ pub fn check_database(disk: &Arc<dyn Disk>, data: &Path, report: &Report) -> Opt
             if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) =>
         {
             (may_have_store || disk.open(&data.join("HAS-STORE")).is_ok()).then_some(())?;
-            damaged("the file is missing; if its volume is mounted")
+            damaged("the file is missing; make sure that its volume is mounted")
         }
         (Err(error), _) | (_, Err(error)) => Verdict::Unknown { detail: error.to_string() },
         (_, Ok(Lock::InUse { by })) => {

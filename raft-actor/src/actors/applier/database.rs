@@ -42,7 +42,8 @@ impl Applier {
         Ok(true)
     }
 
-    /// Answers reads and backups while the leader's snapshot waits for space. The core sends no entries.
+    /// Answers reads, backups and digests while the leader's snapshot waits for space. The core sends no
+    /// entries.
     pub(super) async fn serve_old_state(
         &mut self,
         pause: Duration,
@@ -56,7 +57,7 @@ impl Applier {
                     ToApplier::Read(reads) => {
                         self.machine.as_mut().ok_or(Stop::Shutdown)?.reads.extend(reads)
                     }
-                    ToApplier::Housekeeping(job @ Job::Backup(..), if_large) => {
+                    ToApplier::Housekeeping(job @ (Job::Backup(..) | Job::Digest(_)), if_large) => {
                         self.do_job(job, if_large, context).await?;
                     }
                     message => self.watchdog.backlog.push_back(message),

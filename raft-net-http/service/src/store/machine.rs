@@ -247,10 +247,13 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     const ENCODING: Encoding = Encoding::MessagePack;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
-        let mut deadline = self.latest.deadline;
+        let (mut deadline, mut has_new_version) = (self.latest.deadline, false);
         self.write(|tables| {
+            let mut may_end_with_members = false;
             while let Some((at, command)) = batch.next_entry()? {
+                may_end_with_members = command.is_none();
                 if tables.enter_version(at.version) {
+                    has_new_version = true;
                     // The deadline can depend on the room in the outbox.
                     deadline = outside_command(|| tables.confirm(S::next_deadline(tables)))?;
                 }
@@ -267,8 +270,19 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
                     batch.reply(output);
                 }
             }
-            Ok(batch.records().collect())
-        })
+            let records = Vec::from_iter(batch.records());
+            // The entry that raises the version has the old one, and the next entry may meet another build.
+            if may_end_with_members {
+                let stored = records.iter().cloned().filter_map(|(key, value)| Some((key, value?)));
+                has_new_version |= tables.enter_version(position_in(&stored.collect())?.membership.version());
+            }
+            Ok(records)
+        })?;
+        // After a crash, another build might otherwise store its capacities for this version.
+        if has_new_version {
+            self.latest.database.flush()?;
+        }
+        Ok(())
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {

@@ -116,9 +116,12 @@ impl Place {
                 let problem = format!("the database is damaged ({error})");
                 Ok(Err(NeedsLeader { problem, contents: ReplicaContents::History }))
             }
-            Err(error) if error.is_damage() && self.has_whole_log() => {
-                let put_aside = self.rename_aside(directory, Duration::ZERO)?;
-                tracing::warn!(node = %self.node, ?put_aside, "rebuilds its database from the log: {error}");
+            // The log lacks the capacities of the queues, so the first choice is a copy from the leader. The
+            // note shows that the last run got none.
+            Err(error) if error.is_damage() && !trusts && self.has_whole_log() => {
+                tracing::warn!(node = %self.node, "rebuilds its database from the log: {error}");
+                let path = directory.database_path();
+                self.disk.remove(&path).map_err(failed("remove", &path))?;
                 Ok(Ok(load(directory.create()?)?))
             }
             Err(error) if error.is_damage() => {
@@ -181,19 +184,12 @@ impl Place {
         if counts && ages.any(|age| age < REPAIR_INTERVAL_MIN) {
             return refuse(", less than a day after a self-repair; check the disk");
         }
-        let (node, put_aside) =
-            (self.node, self.rename_aside(directory, if counts { now } else { Duration::ZERO })?);
+        let unused = names_aside(directory).find(|path| self.disk.file_id(path).is_err());
+        let (node, put_aside) = (self.node, unused.unwrap_or_default());
+        let dated = self.disk.set_modified(&current, if counts { now } else { Duration::ZERO });
+        dated.and_then(|()| self.disk.rename(&current, &put_aside)).map_err(failed("rename", &current))?;
         tracing::warn!(%node, ?put_aside, "self-repair: starts with an empty database, because {problem}");
         Ok(())
-    }
-
-    /// Returns the new name. The time of the file limits how often a node repairs itself.
-    fn rename_aside(&self, directory: &Directory, unix_time: Duration) -> Result<PathBuf, StorageError> {
-        let current = directory.database_path();
-        let aside = names_aside(directory).find(|path| self.disk.file_id(path).is_err()).unwrap_or_default();
-        let dated = self.disk.set_modified(&current, unix_time);
-        dated.and_then(|()| self.disk.rename(&current, &aside)).map_err(failed("rename", &current))?;
-        Ok(aside)
     }
 
     /// Returns why a database can't continue with the log, if `self_repair` handles that.

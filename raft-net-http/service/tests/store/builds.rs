@@ -108,6 +108,11 @@ async fn the_data_of_a_service_in_memory_is_refused_and_stays_unchanged() {
         let before = files(data.path());
         let error = alone::<Shop>(data.path()).await.unwrap_err().to_string();
         assert!(error.contains("not that of a store"), "{error}");
+        if !has_snapshot {
+            let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/store/format-1.backup");
+            let error = restored::<Shop>(data.path(), &backup).await.unwrap_err().to_string();
+            assert!(error.contains("not that of a store"), "{error}");
+        }
         assert!(files(data.path()) == before);
     }
 }

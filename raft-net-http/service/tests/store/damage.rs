@@ -209,6 +209,7 @@ async fn damage_fails_no_command_and_a_restart_rebuilds_the_database_from_a_whol
     assert!(matches!(verdict(data.path()), Verdict::Damaged { .. }));
     let raft = alone::<Shop>(data.path()).await.unwrap();
     assert_eq!(raft.write(add(&name(50))).await.unwrap(), 3, "the failed write is in the log");
+    assert!(!data.path().join("store/state.redb.damaged-1").exists());
     assert!(!data.path().join("store/DAMAGED").exists());
     raft.node().shutdown().await;
 }

@@ -1,12 +1,15 @@
 //! The queues of a store follow the rules of those in memory.
 
+use std::fs;
+
 use raft_service::{
-    Feed, Outbox, Position, StateMachine,
+    Feed, Outbox, Position, Settings, StateMachine,
     raft_actor::{
         LogId,
         types::{LogIndex, Term},
     },
     store::{AnyTable, FeedTable, OutboxTable, Standalone, Store, StoreResult, Table, Transaction},
+    testing::Cluster,
 };
 use serde::{Deserialize, Serialize};
 
@@ -182,4 +185,63 @@ fn a_store_of_an_earlier_release_sends_its_capacities_only_once_a_build_declares
     let mut new = upgrade::<_, Queues<50>>(&Standalone::<Queues<2>>::new());
     new.restore(&mut &empty[..]).unwrap();
     assert_eq!(upgrade::<_, Queues<50>>(&new).apply(at(1, 1), Command::Push).1, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_finds_damage_at_its_start_gets_the_capacities_of_the_leader() {
+    let mut cluster = Cluster::start(async |settings: Settings| {
+        let file = settings.data.join(super::DATABASE);
+        if file.exists() {
+            fs::remove_file(&file).and_then(|()| fs::write(&file, [7; 9000]))?;
+        } else {
+            super::start::<Queues<2>>(settings.clone()).await?.node().shutdown().await;
+        }
+        let raft = super::start::<Queues<50>>(settings).await?;
+        tokio::spawn(raft.clone().serve(|_| {}));
+        Ok(raft)
+    });
+    let follower = cluster.leader().await % 3 + 1;
+    assert_eq!(cluster.node(follower).write(Command::Push).await.unwrap().1, 1);
+    cluster.restart(follower);
+    let room = || cluster.node(follower).read(|tables| tables.room(Queues::<50>::OUTBOX).ok());
+    crate::sharded::until(async || room().await.is_ok()).await;
+    assert_eq!(room().await.unwrap(), Some(1));
+}
+
+#[tokio::test]
+async fn a_version_stores_its_capacities_before_its_first_command() {
+    struct Second<const CAPACITY: u64>;
+    impl<const CAPACITY: u64> Store for Second<CAPACITY> {
+        type Command = Command;
+        type Output = (Option<u64>, u64);
+        const TABLES: &[&dyn AnyTable] = Queues::<CAPACITY>::TABLES;
+        const VERSION: u32 = 2;
+        fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Self::Output> {
+            Queues::<CAPACITY>::apply(tables, at, command)
+        }
+    }
+    let data = tempfile::tempdir().unwrap();
+    let raft = super::alone::<Queues<2>>(data.path()).await.unwrap();
+    raft.write(Command::Acknowledge(0)).await.unwrap();
+    raft.node().shutdown().await;
+    let raft = super::alone::<Second<7>>(data.path()).await.unwrap();
+    let room = || raft.read(|tables| tables.room(Queues::<7>::OUTBOX).unwrap());
+    let raised = async { while room().await.unwrap() != 7 {} };
+    tokio::time::timeout(crate::support::TIMEOUT, raised).await.unwrap();
+    // These are the files after a crash.
+    let names = [super::DATABASE, "store/checksums"].map(|name| data.path().join(name));
+    let files = loop {
+        let files = names.each_ref().map(|name| fs::read(name).unwrap());
+        room().await.unwrap();
+        if files == names.each_ref().map(|name| fs::read(name).unwrap()) {
+            break files;
+        }
+    };
+    raft.node().shutdown().await;
+    for (name, bytes) in names.iter().zip(files) {
+        fs::remove_file(name).and_then(|()| fs::write(name, bytes)).unwrap();
+    }
+    let raft = super::alone::<Second<50>>(data.path()).await.unwrap();
+    assert_eq!(raft.write(Command::Push).await.unwrap().1, 6);
+    raft.node().shutdown().await;
 }

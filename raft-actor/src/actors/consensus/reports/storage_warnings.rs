@@ -56,13 +56,9 @@ impl StorageWarnings {
             Scrubbed::Log => self.log_space = Some((free_bytes, log_bytes)),
             Scrubbed::Snapshots => self.snapshot_space = findings.free_bytes,
         }
-        let (free_bytes, log_bytes) = self.log_space.unwrap_or((u64::MAX, 0));
-        // A copy of a database waits for space on that volume. Two reports of the same disk differ little.
-        let other = self.snapshot_space.filter(|it| raft.has_database() && *it < free_bytes / 2);
-        let free_bytes = other.unwrap_or(free_bytes);
         let is_news = storage == Scrubbed::Log || raft.has_database();
-        let is_needed = is_news && raft.needs_space_report(free_bytes, log_bytes);
-        damage.into_iter().chain(is_needed.then_some(Input::FreeSpace { free_bytes, log_bytes }))
+        let report = raft.space_report(self.log_space.unwrap_or((u64::MAX, 0)), self.snapshot_space);
+        damage.into_iter().chain(report.filter(|_| is_news))
     }
 
     /// Records the error of a log that has no space, or its end.
