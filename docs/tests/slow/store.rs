@@ -217,7 +217,7 @@ mod as_root {
     #[tokio::test]
     #[ignore = "needs root, to mount a tmpfs"]
     async fn a_full_leader_hands_over_if_a_voter_needs_its_snapshot() {
-        let mut trio = Trio::new("store").await;
+        let mut trio = Trio::new("").await;
         trio.disks[0].fill();
         while trio.running[0].write("x".repeat(30_000)).await.is_ok() {}
         trio.start_next().await;
