@@ -299,7 +299,10 @@ impl Consensus {
             Input::SnapshotTaken { snapshot } => self.snapshot_ended(&Ok(snapshot.clone()), now),
             Input::SnapshotNotTaken => self.snapshot_ended(&Err(SnapshotError::Unsupported), now),
             Input::SnapshotFailed { .. } if self.database.has_failed() => return self.abandon_snapshot(now),
-            Input::SnapshotRestored { .. } => self.database_replaced(now),
+            Input::SnapshotRestored { .. } => {
+                self.unusable.snapshot_restored();
+                self.database_replaced(now);
+            }
             Input::SnapshotFailed { reason } => {
                 let error = SnapshotError::Failed { reason: reason.clone() };
                 tracing::error!(node = %self.raft.id(), "{error}; the node keeps its log, and retries later");

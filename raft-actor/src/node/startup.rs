@@ -236,7 +236,9 @@ fn refuse_damaged_alone(
         return Ok(true);
     }
     let advice = match state.purged().index {
-        LogIndex(0) => "start the node again, so that it rebuilds the database from its log",
+        LogIndex(0) if state.hard_state.fence.is_none() => {
+            "start the node again, so that it rebuilds the database from its log"
+        }
         _ => "put an intact copy back, or restore a backup",
     };
     let detail = format!("it is damaged ({reason}), and no other node has the state; {advice}");

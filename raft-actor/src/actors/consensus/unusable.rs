@@ -158,6 +158,13 @@ impl UnusableData {
         self.error = Some((raft.commit_index().next(), error));
     }
 
+    /// A node with a damaged database has the whole log, so a snapshot does not advance its commit index.
+    pub(crate) fn snapshot_restored(&mut self) {
+        if self.gap.is_none() {
+            self.error = None;
+        }
+    }
+
     pub(crate) fn watch_impairment(&mut self, watch: ImpairmentWatch) -> Option<Input> {
         self.impairment = Some(watch);
         self.follow_impairment()

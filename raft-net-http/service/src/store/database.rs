@@ -226,6 +226,11 @@ impl Database {
         })
     }
 
+    /// Opens the rows of the last commit for reading.
+    pub(super) fn read_committed(&self) -> Result<ReadOnlyTable<Raw, Raw>, StoreError> {
+        self.access(&mut self.lock(), |open| Ok(open.redb.begin_read()?.open_table(ROWS)?))
+    }
+
     /// Reads the latest value of a row, without a commit.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.access(&mut self.lock(), |open| match &open.pending {

@@ -120,7 +120,7 @@ impl<S: Store> StoreMachine<S> {
     /// Stores the capacity of each new queue before a later build can declare another one.
     fn store_capacities(&mut self) -> Result<(), StateMachineError> {
         let database = self.latest.database.clone();
-        let version = position_in(&database.records()?)?.membership.version();
+        let version = known_version::<S>(&database.records()?)?;
         if database.capacities().in_version(version, Schema(S::TABLES)).is_some() {
             self.write(|tables| {
                 tables.enter_version(version);
@@ -233,6 +233,12 @@ impl<S: Store> StoreMachine<S> {
     }
 }
 
+/// Returns the version in force, as far as this build knows it. An older build also applies the entry that
+/// raises the version.
+fn known_version<S: Store>(records: &Records) -> Result<u32, StateMachineError> {
+    Ok(position_in(records)?.membership.version().min(S::VERSION))
+}
+
 impl<S> Drop for StoreMachine<S> {
     fn drop(&mut self) {
         self.monitor.note_damage();
@@ -274,7 +280,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             // The entry that raises the version has the old one, and the next entry may meet another build.
             if may_end_with_members {
                 let stored = records.iter().cloned().filter_map(|(key, value)| Some((key, value?)));
-                has_new_version |= tables.enter_version(position_in(&stored.collect())?.membership.version());
+                has_new_version |= tables.enter_version(known_version::<S>(&stored.collect())?);
             }
             Ok(records)
         })?;

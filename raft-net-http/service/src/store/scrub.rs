@@ -63,7 +63,10 @@ impl Scrub {
 
     fn read_rows(&mut self, database: &Database, bytes_max: u64) -> Result<u64, StoreError> {
         let Place::Rows { key: next, size, are_decodable } = &mut self.next else { return Ok(0) };
-        let (view, before) = (View::frozen(database, self.schema)?, size.in_snapshot);
+        // After a commit, the writes copy their pages again, so a pass forces only one. The later batches
+        // come from this build.
+        let open = if next.is_empty() { View::frozen } else { View::committed };
+        let (view, before) = (open(database, self.schema)?, size.in_snapshot);
         for row in view.scan(next, None)? {
             let (key, value) = row?;
             if let Err(error) = self.schema.check_row(&key, &value)

@@ -106,6 +106,11 @@ impl<'a> View<'a> {
         Ok(View::new(Source::Read(database.read(ROWS)?), database, schema))
     }
 
+    /// Returns a view without the batches of the pending transaction.
+    pub(super) fn committed(database: &Database, schema: Schema) -> Result<View<'a>, StoreError> {
+        Ok(View::new(Source::Read(database.read_committed()?), database, schema))
+    }
+
     /// Returns a view that is valid until the next batch.
     pub(super) fn current(database: &Arc<Database>, schema: Schema) -> View<'a> {
         View::new(Source::Current(database.clone(), OnceLock::new()), database, schema)

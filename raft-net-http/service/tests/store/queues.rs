@@ -208,18 +208,19 @@ async fn a_node_that_finds_damage_at_its_start_gets_the_capacities_of_the_leader
     assert_eq!(room().await.unwrap(), Some(1));
 }
 
+struct Second<const CAPACITY: u64>;
+impl<const CAPACITY: u64> Store for Second<CAPACITY> {
+    type Command = Command;
+    type Output = (Option<u64>, u64);
+    const TABLES: &[&dyn AnyTable] = Queues::<CAPACITY>::TABLES;
+    const VERSION: u32 = 2;
+    fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Self::Output> {
+        Queues::<CAPACITY>::apply(tables, at, command)
+    }
+}
+
 #[tokio::test]
 async fn a_version_stores_its_capacities_before_its_first_command() {
-    struct Second<const CAPACITY: u64>;
-    impl<const CAPACITY: u64> Store for Second<CAPACITY> {
-        type Command = Command;
-        type Output = (Option<u64>, u64);
-        const TABLES: &[&dyn AnyTable] = Queues::<CAPACITY>::TABLES;
-        const VERSION: u32 = 2;
-        fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Self::Output> {
-            Queues::<CAPACITY>::apply(tables, at, command)
-        }
-    }
     let data = tempfile::tempdir().unwrap();
     let raft = super::alone::<Queues<2>>(data.path()).await.unwrap();
     raft.write(Command::Acknowledge(0)).await.unwrap();
@@ -242,6 +243,31 @@ async fn a_version_stores_its_capacities_before_its_first_command() {
         fs::remove_file(name).and_then(|()| fs::write(name, bytes)).unwrap();
     }
     let raft = super::alone::<Second<50>>(data.path()).await.unwrap();
+    assert_eq!(raft.write(Command::Push).await.unwrap().1, 6);
+    raft.node().shutdown().await;
+}
+
+#[tokio::test]
+async fn an_older_build_stores_no_capacity_for_a_version_that_it_does_not_know() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = super::alone::<Queues<2>>(data.path()).await.unwrap();
+    raft.write(Command::Acknowledge(0)).await.unwrap();
+    raft.node().shutdown().await;
+    let file = data.path().join(super::DATABASE);
+    let before = fs::read(&file).unwrap();
+    let raft = super::alone::<Second<7>>(data.path()).await.unwrap();
+    crate::sharded::until(async || raft.read(|it| it.room(Queues::<7>::OUTBOX).unwrap()).await.unwrap() == 7)
+        .await;
+    let raised = raft.node().status().await.applied_index;
+    raft.node().shutdown().await;
+    // The old build now applies the entry that raises the version.
+    fs::remove_file(&file).and_then(|()| fs::write(&file, before)).unwrap();
+    for _ in 0..2 {
+        let raft = super::alone::<Queues<2>>(data.path()).await.unwrap();
+        crate::sharded::until(async || raft.node().status().await.applied_index >= raised).await;
+        raft.node().shutdown().await;
+    }
+    let raft = super::alone::<Second<7>>(data.path()).await.unwrap();
     assert_eq!(raft.write(Command::Push).await.unwrap().1, 6);
     raft.node().shutdown().await;
 }
