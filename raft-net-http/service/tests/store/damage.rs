@@ -45,7 +45,7 @@ fn count_rows(tables: &View) -> [usize; 2] {
 async fn reads_right(raft: &StoreService<Shop>) -> bool {
     match raft.read_with(Consistency::Local, count_rows).await {
         Ok(counts) => assert_eq!(counts, [ROWS; 2]),
-        Err(error) => return is_unavailable(&error).then_some(false).unwrap_or_else(|| panic!("{error}")),
+        Err(error) => return if is_unavailable(&error) { false } else { panic!("{error}") },
     }
     true
 }
