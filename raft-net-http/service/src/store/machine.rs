@@ -99,7 +99,7 @@ impl<S: Store> StoreMachine<S> {
                 return Ok((Latest::unusable(database, schema), scrub));
             }
             let latest = Latest::load::<S>(&database)?.check_types()?;
-            // With a small store, this completes the check of a new build.
+            // A new build must decode all rows. In a small store, this one step reads them all.
             scrub.step(&database, 0)?;
             Ok((latest, scrub))
         };

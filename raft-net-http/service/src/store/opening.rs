@@ -148,8 +148,8 @@ impl Place {
         inspect(&self.disk, &self.data.join("raft")).ok()?.logs.first()?.content
     }
 
-    /// Keeps the node from creating a database in a mount point. It would look healthy, so a rolling restart
-    /// would do the same to all nodes, and the volumes would then hide every current copy.
+    /// Keeps the node from creating a database in a mount point whose volume is missing. The node would look
+    /// healthy, so a rolling restart would go on. Mounting the volumes would then hide every current copy.
     fn check_volume(&self, directory: &Directory) -> Result<(), StorageError> {
         let is_new = self.has_log() && directory.is_unmarked();
         let is_listed = || self.disk.list(&self.data).is_ok_and(|names| names.iter().any(|it| it == "store"));
