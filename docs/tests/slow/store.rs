@@ -1,7 +1,14 @@
 //! The store on a file system that is really full.
 
 mod as_root {
-    use std::{error::Error, fs::File, path::Path, process::ExitCode, time::Duration};
+    use std::{
+        error::Error,
+        fs::{self, File},
+        path::{Path, PathBuf},
+        process::ExitCode,
+        sync::{Arc, Mutex},
+        time::Duration,
+    };
 
     use raft_actor::{ClusterId, ClusterTime, NodeId, Status, error::SnapshotError};
     use raft_harness::small_disk::SmallDisk;
@@ -11,8 +18,26 @@ mod as_root {
         raft_actor_client::Operator,
         store::{self, AnyTable, Store, StoreResult, StoreService, Table, Transaction, View},
     };
+    use serde::{Deserialize, Serialize};
+    use tokio::task::JoinHandle;
 
-    const TEXTS: Table<u64, String> = Table::new("texts");
+    const TEXTS: Table<u64, Text> = Table::new("texts");
+
+    /// This disk fills up when a row is decoded while this file exists.
+    static TRAP: Mutex<Option<(Arc<SmallDisk>, PathBuf)>> = Mutex::new(None);
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(from = "String")]
+    struct Text(String);
+
+    impl From<String> for Text {
+        fn from(text: String) -> Text {
+            if let Some((disk, _)) = TRAP.lock().unwrap().take_if(|(_, file)| file.exists()) {
+                disk.fill();
+            }
+            Text(text)
+        }
+    }
 
     /// Appends a text, and returns the number of rows.
     struct List;
@@ -25,7 +50,7 @@ mod as_root {
 
         fn apply(tables: &mut Transaction, _: Position, text: String) -> StoreResult<u64> {
             let last = tables.range(TEXTS, ..)?.next_back().transpose()?.map_or(0, |row| row.0);
-            tables.insert(TEXTS, &(last + 1), &text).map(|()| last + 1)
+            tables.insert(TEXTS, &(last + 1), &Text(text)).map(|()| last + 1)
         }
     }
 
@@ -141,7 +166,8 @@ mod as_root {
     /// snapshot. The first one leads.
     struct Trio {
         running: Vec<StoreService<List>>,
-        disks: Vec<SmallDisk>,
+        servers: Vec<JoinHandle<ExitCode>>,
+        disks: Vec<Arc<SmallDisk>>,
         addresses: Vec<String>,
         directory: tempfile::TempDir,
     }
@@ -151,8 +177,13 @@ mod as_root {
             let directory = tempfile::tempdir().unwrap();
             let disk = |node| SmallDisk::new(directory.path().join(format!("{node}/{volume}")), 32).unwrap();
             let addresses = Vec::from_iter((0..3).map(|_| raft_harness::ports::reserve().to_string()));
-            let mut trio =
-                Trio { running: Vec::new(), disks: (1..=3).map(disk).collect(), addresses, directory };
+            let mut trio = Trio {
+                running: Vec::new(),
+                servers: Vec::new(),
+                disks: (1..=3).map(disk).map(Arc::new).collect(),
+                addresses,
+                directory,
+            };
             for _ in 0..3 {
                 trio.start_next().await;
             }
@@ -163,10 +194,10 @@ mod as_root {
                     let _ = raft.node().transfer_leadership(Some(NodeId(1))).await;
                 }
             }
-            let behind = trio.running.pop().unwrap();
+            let behind = trio.running[2].clone();
             behind.read(|_| ()).await.unwrap();
             let last = behind.node().status().await.applied_index;
-            behind.node().shutdown().await;
+            trio.stop_last().await;
             // The leader keeps entries for a peer that has just responded.
             while leader.node().status().await.first_index <= last.next() {
                 leader.write("x".repeat(1000)).await.unwrap();
@@ -180,9 +211,15 @@ mod as_root {
             let node = self.running.len() + 1;
             let data = self.directory.path().join(node.to_string());
             let raft = start_at(node, &self.addresses, &data, None).await.unwrap();
-            tokio::spawn(raft.clone().serve(|_| {}));
+            self.servers.push(tokio::spawn(raft.clone().serve(|_| {})));
             self.running.push(raft.clone());
             raft
+        }
+
+        /// Returns when the port is free.
+        async fn stop_last(&mut self) {
+            self.running.pop().unwrap().node().shutdown().await;
+            self.servers.pop().unwrap().await.unwrap();
         }
 
         async fn stop(self) {
@@ -212,6 +249,60 @@ mod as_root {
             until(&behind, |it| it.applied_index >= applied).await;
             trio.stop().await;
         }
+    }
+
+    fn lacks_space(status: &Status) -> bool {
+        status.replication_error.as_ref().is_some_and(|error| error.contains("no space"))
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    async fn an_install_continues_after_another_program_has_filled_the_disk_in_its_middle() {
+        let mut trio = Trio::new("store").await;
+        let unfinished = trio.directory.path().join("3/store/state.part");
+        *TRAP.lock().unwrap() = Some((trio.disks[2].clone(), unfinished));
+        let behind = trio.start_next().await;
+        until(&behind, lacks_space).await;
+        trio.disks[2].clear();
+        let applied = trio.running[0].node().status().await.applied_index;
+        until(&behind, |it| it.applied_index >= applied).await;
+        trio.stop().await;
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    async fn a_replaced_database_ends_the_error_about_space_without_a_write() {
+        let mut trio = Trio::new("snapshots").await;
+        let last = trio.start_next().await;
+        last.read(count).await.unwrap();
+        // The node would otherwise restore the snapshot that it has received.
+        let rows = last.write(String::new()).await.unwrap() as usize;
+        last.node().snapshot().await.unwrap();
+        trio.stop_last().await;
+        let file = trio.directory.path().join("3/store/state.redb");
+        fs::remove_file(&file).and_then(|()| fs::write(&file, [7; 9000])).unwrap();
+        trio.disks[2].fill();
+        let damaged = trio.start_next().await;
+        until(&damaged, lacks_space).await;
+        trio.disks[2].clear();
+        until(&damaged, |it| it.replication_error.is_none()).await;
+        assert_eq!(damaged.read(count).await.unwrap(), rows);
+        trio.stop().await;
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    async fn a_small_volume_for_snapshots_does_not_shorten_the_log() {
+        let directory = tempfile::tempdir().unwrap();
+        let _disk = SmallDisk::new(directory.path().join("snapshots"), 1).unwrap();
+        let raft = start(directory.path(), None).await.unwrap();
+        // The disks report their space every second.
+        for _ in 0..20 {
+            raft.write("x".repeat(300_000)).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        assert_eq!(raft.node().status().await.first_index.0, 1);
+        raft.node().shutdown().await;
     }
 
     #[tokio::test]

@@ -125,6 +125,8 @@ impl Place {
                 Ok(Ok(load(directory.create()?)?))
             }
             Err(error) if error.is_damage() => {
+                // The node may replace it from a snapshot of its own, and then has nothing more to report.
+                tracing::warn!(node = %self.node, "starts with a damaged database: {error}");
                 Ok(Ok(load(Arc::new(Database::failed(Health::new(&directory.path), error)))?))
             }
             // A file that does not open may be intact.

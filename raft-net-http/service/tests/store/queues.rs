@@ -1,6 +1,6 @@
 //! The queues of a store follow the rules of those in memory.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use raft_service::{
     Feed, Outbox, Position, Settings, StateMachine,
@@ -270,4 +270,23 @@ async fn an_older_build_stores_no_capacity_for_a_version_that_it_does_not_know()
     let raft = super::alone::<Second<7>>(data.path()).await.unwrap();
     assert_eq!(raft.write(Command::Push).await.unwrap().1, 6);
     raft.node().shutdown().await;
+}
+
+/// The fixtures are from `Queues<2>`, and have all four sources of a capacity. The database has no records,
+/// so it fits a new log.
+#[tokio::test]
+async fn capacities_of_format_1_stay_readable() {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/store");
+    let data = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    fs::create_dir(data[0].path().join("store")).unwrap();
+    let database = fs::read(fixtures.join("capacities-1.redb")).unwrap();
+    fs::write(data[0].path().join(super::DATABASE), database).unwrap();
+    for (raft, expected) in [
+        (super::alone::<Queues<50>>(data[0].path()).await.unwrap(), 4),
+        (super::restored(data[1].path(), &fixtures.join("capacities-1.backup")).await.unwrap(), 7),
+    ] {
+        let room = raft.read(|tables| tables.room(Queues::<50>::OUTBOX).unwrap());
+        assert_eq!(room.await.unwrap(), expected);
+        raft.node().shutdown().await;
+    }
 }
