@@ -56,7 +56,7 @@ fn last_file(directory: &Path, extension: &str) -> PathBuf {
 }
 
 fn used_blocks(file: &Path) -> usize {
-    fs::read(file).unwrap().iter().rposition(|byte| *byte != 0).unwrap_or(0) / 4096
+    fs::read(file).unwrap().chunks(4096).rposition(|block| block != &[0; 4096][..block.len()]).unwrap_or(0)
 }
 
 /// Kills a node, and flips bits in its log, between entries that `write` adds. The memberships come before
@@ -130,7 +130,9 @@ fn await_repair_event(cluster: &Cluster, node: usize, group: Option<GroupId>) {
 }
 
 fn assert_needs_an_operator(cluster: &mut Cluster, node: usize, code: i32, reason: &str) {
-    let (file, damaged) = damage_log(cluster, node, "raft", |cluster| drop(cluster.put(1, "key", "value")));
+    // With small values, the log would need hundreds of polls to grow.
+    let write = |cluster: &Cluster| drop(cluster.put(1, "key", &"x".repeat(2000)));
+    let (file, damaged) = damage_log(cluster, node, "raft", write);
     cluster.start(node);
     assert_eq!(cluster.wait_for_end(node, TIMEOUT), Ok(Some(code)));
     assert!(cluster.log(node).contains(reason), "{}", cluster.log(node));
