@@ -205,10 +205,9 @@ impl Torture {
 
     fn flip_bit(&mut self, node: usize) -> Result {
         let data = self.cluster.processes.data(node);
-        // A node repairs itself only once a day.
-        if data.join(".self-repair").exists() {
-            fs::remove_file(data.join(".self-repair"))?;
-        }
+        // A node repairs itself only once a day. A store has further records of that.
+        let records = [".self-repair", "raft/.self-repair", "store/state.redb.damaged-1"];
+        records.iter().map(|it| data.join(it)).filter(|it| it.exists()).try_for_each(fs::remove_file)?;
         // The node can delete a file at any time.
         self.wait("a file to damage", |it| {
             let path = it.random.choice(data_files(&data)).ok_or("there is none")?;
