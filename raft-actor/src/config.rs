@@ -97,8 +97,8 @@ pub struct Config {
     /// last snapshot is large, the node waits longer, as with `snapshot_entries`. Default: 256 MiB.
     pub snapshot_bytes: u64,
     /// Number of entries that stay in the log although a snapshot covers them. The leader sends them to
-    /// followers that are slightly behind. Fewer stay if they are larger than both `snapshot_bytes` and the
-    /// snapshot, or if the disk is short of space. Default: 10,000.
+    /// followers that are slightly behind. Fewer stay if they are larger than `snapshot_bytes`, or if the
+    /// disk is short of space. Default: 10,000.
     pub trailing_entries: u64,
     /// Maximum size of the snapshot data in one message, in bytes. At least 1. Default: 1 MiB.
     pub snapshot_chunk_bytes: u64,

@@ -421,18 +421,20 @@ fn a_log_that_fills_the_disk_between_two_checks_leaves_space_for_a_small_snapsho
 }
 
 #[test]
-fn the_trailing_entries_are_limited_in_bytes() {
-    simulate(|runtime| async move {
-        let mut config = Config::default();
-        config.snapshot_bytes = 200_000;
-        let cluster = Cluster::start(&runtime, 1, config).await;
-        for _ in 0..60 {
-            cluster.nodes[0].write(put(1, 20_000)).await.unwrap();
-        }
-        let snapshot = cluster.nodes[0].snapshot().await.unwrap();
-        cluster.wait(1).await;
-        assert_eq!(snapshot.last.index.0 + 1 - cluster.nodes[0].status().await.first_index.0, 10);
-    });
+fn the_trailing_entries_are_limited_in_bytes_however_large_the_state_is() {
+    for keys in [1, 60] {
+        simulate(move |runtime| async move {
+            let mut config = Config::default();
+            config.snapshot_bytes = 200_000;
+            let cluster = Cluster::start(&runtime, 1, config).await;
+            for number in 0..60 {
+                cluster.nodes[0].write(put(number % keys, 20_000)).await.unwrap();
+            }
+            let snapshot = cluster.nodes[0].snapshot().await.unwrap();
+            cluster.wait(1).await;
+            assert_eq!(snapshot.last.index.0 + 1 - cluster.nodes[0].status().await.first_index.0, 10);
+        });
+    }
 }
 
 struct Overwrites;

@@ -34,11 +34,10 @@ impl Raft {
         }
     }
 
-    /// Called after a snapshot. Entries that are smaller than the snapshot are always cheaper to send.
+    /// Called after a snapshot. A large one takes long, which gives the followers time to pass its last
+    /// entry.
     pub(super) fn limit_trailing_bytes(&mut self) {
-        let latest_bytes = self.snapshots.latest.as_ref().map_or(0, |latest| latest.size_bytes);
-        let limit = self.config.snapshot_bytes.max(latest_bytes);
-        let Some(excess) = self.snapshots.taken_bytes.checked_sub(limit) else { return };
+        let Some(excess) = self.snapshots.taken_bytes.checked_sub(self.config.snapshot_bytes) else { return };
         while let Some((index, _)) = self.trailing.marks.pop_front_if(|(_, bytes)| *bytes <= excess) {
             self.trailing.excess_through = index;
         }
