@@ -184,7 +184,11 @@ impl Disk for RealDisk {
 
     #[cfg(target_os = "linux")]
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        match OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path) {
+        match OpenOptions::new()
+            .write(true)
+            .custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed())
+            .open(path)
+        {
             Ok(file) => Ok(Some(Arc::new(RealFile(file)))),
             // The file system does not support direct I/O.
             Err(error)

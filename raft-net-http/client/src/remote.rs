@@ -32,7 +32,7 @@ use hyper::{
 use hyper_rustls::HttpsConnector;
 use hyper_util::{
     client::legacy::{self, connect::HttpConnector},
-    rt::TokioExecutor,
+    rt::{TokioExecutor, TokioTimer},
 };
 use raft_actor::{
     BatchStateMachine, Client, ClientConfig, Consistency, Encoding, Producer, ShardClient, Sharded,
@@ -220,7 +220,9 @@ impl ConnectOptions {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let builder = legacy::Client::builder(TokioExecutor::new());
+        let mut builder = legacy::Client::builder(TokioExecutor::new());
+        // Without a timer, only the next request would close the idle connections.
+        builder.pool_timer(TokioTimer::new());
         #[cfg(feature = "tls")]
         let http = match self.tls {
             Some(tls) => {

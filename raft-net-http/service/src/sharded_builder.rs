@@ -28,6 +28,9 @@ const INITIAL_GROUPS: u32 = 4;
 
 const SHARDS: u32 = 256;
 
+/// A container without a CPU limit sees all cores of its host.
+const THREADS_MAX: usize = 8;
+
 impl<S: 'static> ShardedService<S>
 where
     SerdeMachine<S>: Sharded,
@@ -155,7 +158,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         self
     }
 
-    /// Sets the runtime of the actors. Default: one actix arbiter per core.
+    /// Sets the runtime of the actors. Default: one actix arbiter per core, and at most eight.
     pub fn runtime(mut self, runtime: impl Runtime) -> ShardedServiceBuilder<S, M> {
         self.runtime = Some(Arc::new(runtime));
         self
@@ -180,7 +183,10 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         logging::start();
         let runtime: SharedRuntime = match self.runtime {
             Some(runtime) => runtime,
-            None => Arc::new(ActixRuntime::new(thread::available_parallelism().map_or(1, NonZero::get))?),
+            None => {
+                let cores: usize = thread::available_parallelism().map_or(1, NonZero::get);
+                Arc::new(ActixRuntime::new(cores.min(THREADS_MAX))?)
+            }
         };
         let groups: Groups = match self.transport {
             Some(with_transport) => with_transport(&settings, runtime),
