@@ -76,16 +76,15 @@ impl Drop for Clients {
     }
 }
 
-/// Starts haproxy with the file of the book, but with more frequent checks and without retries. A check can
-/// take long, so that a busy machine takes no node out of service.
-fn start_proxy(cluster: &Cluster, address: &str) -> Process {
-    let mut config = include_str!("../../../docs/deploy/haproxy.cfg").replace("check 2s", "check 1m");
-    config = config.replace("inter 1s fall 2", "inter 150ms fall 4");
+/// Starts haproxy with the file of the book, after `adapt` has changed it. A check can take long, so that a
+/// busy machine takes no node out of service.
+fn start_proxy(cluster: &Cluster, address: &str, adapt: fn(String) -> String) -> Process {
+    let mut config = adapt(include_str!("../../../docs/deploy/haproxy.cfg").replace("check 2s", "check 1m"));
     for node in cluster.nodes() {
         config = config.replace(&format!("127.0.0.1:700{node}\n"), &format!("{}\n", cluster.address(node)));
     }
     let file = cluster.path("haproxy.cfg");
-    fs::write(&file, config.replace("127.0.0.1:7000", address) + "    retries 0\n").unwrap();
+    fs::write(&file, config.replace("127.0.0.1:7000", address)).unwrap();
     let path = format!("{}:/usr/sbin", env::var("PATH").unwrap_or_default());
     let proxy = Process::spawn(Command::new("haproxy").env("PATH", path).arg("-f").arg(file)).unwrap();
     wait_until(TIMEOUT, "haproxy to listen", || TcpStream::connect(address).is_ok());
@@ -102,7 +101,9 @@ fn restart_under_load(mut cluster: Cluster, requests: Requests) {
     cluster.nodes().for_each(|node| cluster.start(node));
     cluster.nodes().for_each(|node| wait_until_ready(&cluster, node));
     let address = ports::reserve().to_string();
-    let _proxy = start_proxy(&cluster, &address);
+    let without_retries =
+        |it: String| it.replace("inter 1s fall 2", "inter 150ms fall 4") + "    retries 0\n";
+    let _proxy = start_proxy(&cluster, &address, without_retries);
     let through_proxy = Clients::start(&address, requests);
     let restarts = env::var("RESTARTS").map_or(3, |count| count.parse().expect("RESTARTS is a number"));
     for node in cluster.nodes().cycle().take(restarts) {
@@ -133,4 +134,19 @@ fn a_rolling_restart_with_shards_fails_no_request() {
     cluster.flags = ["--groups=2", "--shards=8"].map(str::to_owned).into();
     let write = ("/raft/v1/write", r#"{"put":{"key":"a","value":"b"}}"#);
     restart_under_load(cluster, [write, ("/raft/v1/query", r#"{"get":{"key":"a"}}"#)]);
+}
+
+#[test]
+#[ignore = "needs haproxy"]
+fn a_request_that_begins_after_a_crash_reaches_another_node() {
+    let (mut cluster, address) = (Cluster::started(PROGRAM, 3), ports::reserve().to_string());
+    cluster.nodes().for_each(|node| wait_until_ready(&cluster, node));
+    // With this, the checks never notice the crash.
+    let _proxy = start_proxy(&cluster, &address, |it| it.replace("fall 2", "fall 1000"));
+    let follower = cluster.wait_for_leader(TIMEOUT) % 3 + 1;
+    cluster.kill(follower);
+    for _ in 0..6 {
+        let request = agent(TIMEOUT).post(format!("http://{address}/v3/kv/put"));
+        assert_eq!(request.send(r#"{"key":"YQ==","value":"Yg=="}"#).unwrap().status(), 200);
+    }
 }
