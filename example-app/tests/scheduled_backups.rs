@@ -1,6 +1,7 @@
 //! Scheduled backups with real processes, in a directory and in a bucket.
 
 mod bucket;
+mod links;
 
 use std::{
     fs,
@@ -180,9 +181,12 @@ fn only_the_old_backups_of_this_cluster_are_deleted(place: &Place) {
     let after = place.names("cluster");
     assert!(before.iter().all(|name| after.contains(name)), "{before:?} {after:?}");
     foreign.iter().for_each(|name| assert_eq!(fs::read(place.files.join(name)).unwrap(), b"foreign"));
+    cluster.kill(1);
+    let advice = place.check(&place.to).unwrap_err();
+    assert!(advice.contains("2 clusters have had the id 1"), "{advice}");
 }
 
-fn in_directory(test: fn(&Place)) {
+fn in_directory(test: impl FnOnce(&Place)) {
     test(&Place::directory(tempfile::tempdir().unwrap().path().join("backups")));
 }
 
@@ -212,6 +216,41 @@ fn an_unusable_directory_raises_an_alarm_until_it_works() {
         fs::remove_file(&place.files).unwrap();
         wait_for_no_alarm(&cluster);
     });
+}
+
+const ON_DATA_DISK: &str = "are on the same file system as the data";
+
+#[test]
+fn the_log_and_the_status_name_backups_on_the_disk_of_the_data() {
+    in_directory(|place| {
+        let cluster = place.start("serve", 1, &[]);
+        wait_for_new_backup(&cluster);
+        assert_eq!(cluster.log(1).matches(ON_DATA_DISK).count(), 1);
+        for command in ["status", "health"] {
+            assert!(repeat(&cluster, command).contains(ON_DATA_DISK), "{command}");
+        }
+    });
+}
+
+/// Each call can block for as long as a share is down.
+#[test]
+#[ignore = "needs strace"]
+fn only_the_thread_of_the_schedule_touches_the_destination() {
+    for subcommand in ["serve", "serve-sharded"] {
+        in_directory(|place| {
+            let mut cluster = place.cluster(subcommand, 1, &[]);
+            let file = cluster.path("calls").display().to_string();
+            let strace = ["strace", "-D", "-f", "-Y", "-s", "500", "-e", "trace=%file", "-o", &file];
+            cluster.under.insert(1, strace.map(str::to_owned).into());
+            cluster.start(1);
+            wait_for_new_backup(&cluster);
+            repeat(&cluster, "health --ignore-warnings");
+            let calls = fs::read_to_string(file).unwrap();
+            let calls = calls.lines().filter(|call| call.contains(&place.to) && !call.contains("execve"));
+            let (own, others): (Vec<_>, Vec<_>) = calls.partition(|call| call.contains("<raft-schedule>"));
+            assert!(!own.is_empty() && others.is_empty(), "{others:#?}");
+        });
+    }
 }
 
 #[test]
@@ -245,6 +284,7 @@ mod as_root {
             let _disk = SmallDisk::new(place.files.clone(), 10).unwrap();
             let cluster = place.start("serve", 1, &["--backup-keep=2"]);
             wait_for_new_backup(&cluster);
+            assert!(!cluster.log(1).contains(ON_DATA_DISK));
             // This leaves less than a tenth free.
             fs::write(place.files.join("ballast"), vec![7; 9 << 20]).unwrap();
             wait_for_alarm(&cluster, "1 MiB of it must stay free");

@@ -6,9 +6,11 @@
 mod attempt;
 #[cfg(feature = "s3")]
 mod bucket;
+#[cfg(feature = "s3")]
+mod bucket_variables;
 pub(crate) mod destination;
 pub(crate) mod directory;
-mod lineage;
+pub(crate) mod lineage;
 pub(crate) mod location;
 pub(crate) mod name;
 pub(crate) mod progress;

@@ -19,6 +19,9 @@ pub(crate) fn refusal_for_rust_client(error: SessionError) -> ApiError {
 /// `CredentialError` and `SettingsError` are released with text only, and can't gain a kind or a source.
 pub(crate) const NOT_VALID_YET: &str = "the certificate is not valid yet";
 
-pub(crate) fn is_not_valid_yet(reason: &str) -> bool {
-    reason.contains(NOT_VALID_YET)
+/// The end of any other error that a restart can heal.
+pub(crate) const MAY_SUCCEED_LATER: &str = "; a later attempt may succeed";
+
+pub(crate) fn is_temporary(reason: &str) -> bool {
+    reason.contains(NOT_VALID_YET) || reason.contains(MAY_SUCCEED_LATER)
 }

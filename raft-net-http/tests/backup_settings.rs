@@ -1,5 +1,6 @@
 //! The settings of scheduled backups. Nothing here opens a bucket.
 
+use raft_actor::{ClusterId, LogId, NodeId, backup::Header, entry::SnapshotMeta, membership::Membership};
 use raft_net_http::settings::{DEFINITIONS, Sources};
 
 use crate::settings::{SMALLEST, load};
@@ -11,12 +12,30 @@ fn an_invalid_value_is_refused_with_its_cause() {
         ("backup_to", "s3:/bucket", "must begin with s3://"),
         ("backup_to", "s3://", "s3://bucket/path"),
         ("restore", "s3://bucket/../file", "s3://bucket/path"),
+        ("backup_to", "s3://bucket/a /b", "inner spaces"),
+        ("backup_to", "s3://büçket", "s3://bucket/path"),
+        ("backup_to", "nas:/export/orders", "mount a share"),
+        ("backup_to", "backup@nas:orders", "mount a share"),
+        ("backup_to", r"\\nas\orders", "mount a share"),
+        ("backup_to", r"D:\backups", "mount a share"),
+        ("backup_to", "arn:aws:s3:::orders", "s3://bucket/path"),
+        ("backup_to", "s3//orders", "s3://bucket/path"),
+        ("backup_to", "“s3://orders”", "typographic"),
+        ("backup_to", "/mnt/a,s3://orders", "one directory"),
+        ("backup_to", "/mnt/a,/mnt/b", "one directory"),
+        ("backup_to", "/mnt/a # nightly", "comment"),
+        ("backup_to", "/mnt/$HOSTNAME", "variable"),
+        ("backup_to", "true", "a directory or a URL"),
+        ("backup_interval", "1M", "months"),
+        ("voter_timeout", "1 M", "months"),
+        ("voters", "101,102,103", "at most"),
         ("backup_interval", "0s", "at least one"),
         ("backup_interval", "1500ms", "whole number of seconds"),
         ("backup_interval", "60", "unit"),
         ("backup_keep", "0", "at least 1"),
     ] {
-        let problems = load(SMALLEST, &[], &[(name, value)]).expect_err(value).problems;
+        let problems =
+            load(SMALLEST, &[], &[(name, value), ("self_repair", "on")]).expect_err(value).problems;
         assert!(
             problems.len() == 1 && problems[0].contains(name) && problems[0].contains(cause),
             "{problems:?}"
@@ -29,16 +48,54 @@ fn an_invalid_value_is_refused_with_its_cause() {
 }
 
 #[test]
-fn the_advice_skips_future_dates_and_names_an_older_backup_with_more_entries() {
-    let directory = tempfile::tempdir().unwrap();
-    for (year, index) in [(2020, 900), (2021, 3), (2999, 4)] {
-        let name = format!("cluster1-{year}0101T000000Z-index{index}-node1.backup");
-        std::fs::write(directory.path().join(name), "").unwrap();
+fn values_are_understood_as_people_type_them() {
+    let read = |name, value| load(SMALLEST, &[], &[(name, value)]).expect(value).raft;
+    for (value, meant) in [
+        ("off", None),
+        ("None", None),
+        ("./off", Some("./off")),
+        ("./a:b", Some("./a:b")),
+        ("/mnt/c$/my backups\r", Some("/mnt/c$/my backups")),
+        ("S3://bucket/zürich a+b", Some("s3://bucket/zürich a+b")),
+    ] {
+        assert_eq!(read("backup_to", value).backup_to.as_deref(), meant);
     }
-    let settings = load(SMALLEST, &[], &[("restore", directory.path().to_str().unwrap())]).unwrap();
-    let advice = settings.check().unwrap_err().to_string();
-    assert!(advice.contains("index900-node1.backup has more log entries"), "{advice}");
-    assert!(advice.trim_end().ends_with("20210101T000000Z-index3-node1.backup"), "{advice}");
+    for (value, seconds) in [("daily", 86_400), ("@Weekly", 604_800), ("1m", 60), ("1H30M", 5400)] {
+        assert_eq!(read("backup_interval", value).backup_interval.as_secs(), seconds);
+    }
+    assert_eq!(read("backup_keep", "30.0").backup_keep, 30);
+}
+
+#[test]
+fn the_advice_names_the_newest_backup_of_each_lineage_with_its_size() {
+    let directory = tempfile::tempdir().unwrap();
+    let name = |year| format!("cluster1-{year}0101T000000Z-index7-node1.backup");
+    let mut sizes = Vec::new();
+    for (year, incarnation, bytes) in [(2019, 5, 0), (2020, 5, 900), (2021, 6, 0), (2999, 6, 0)] {
+        let members = Membership::new([(NodeId(1), "a:1".to_owned())]).unwrap();
+        let snapshot = SnapshotMeta {
+            id: 1,
+            last: LogId::ZERO,
+            time: Default::default(),
+            membership: Box::new(members.with_incarnation(NodeId(1), incarnation)),
+            membership_log_id: LogId::ZERO,
+            size_bytes: 0,
+            without_state: false,
+        };
+        let header = Header { cluster_id: ClusterId(1), node_id: NodeId(1), snapshot }.encode().unwrap();
+        sizes.push(header.len() + bytes);
+        std::fs::write(directory.path().join(name(year)), [header, vec![0; bytes]].concat()).unwrap();
+    }
+    std::fs::write(directory.path().join(name(2022)), "damaged").unwrap();
+    let place = directory.path().to_str().unwrap();
+    let advice = load(SMALLEST, &[], &[("restore", place)]).unwrap().check().unwrap_err().to_string();
+    for part in [
+        format!("{} has {} bytes, and {} has {} bytes", name(2021), sizes[2], name(2020), sizes[1]),
+        format!("{} is damaged", name(2022)),
+        format!("is: {place}/{} {place}/{}", name(2021), name(2020)),
+    ] {
+        assert!(advice.contains(&part), "{advice}");
+    }
 }
 
 #[test]

@@ -289,3 +289,9 @@ fn the_described_settings_can_be_read_again() {
         assert_eq!(load(&file, &[], &[]).expect(data).data, PathBuf::from(data));
     }
 }
+
+#[test]
+fn a_template_can_add_the_own_entry_to_members_that_may_have_it() {
+    let members = |list| load(SMALLEST, &[], &[("members", list)]).unwrap().members;
+    assert_eq!(members("1=a:1,2=b:1,1=a:1"), members("1=a:1,2=b:1"));
+}

@@ -10,7 +10,7 @@ const KEY_ID: &str = "IDOFTHETESTKEY";
 const SECRET_KEY: &str = "secret-of-the-test-key";
 
 /// With static keys, the client never looks for credentials. It contacts only `address`, without a proxy.
-fn bucket_at(address: &str, root: &Path) -> Place {
+pub(super) fn bucket_at(address: &str, root: &Path) -> Place {
     let variables = [
         ("AWS_ACCESS_KEY_ID", KEY_ID),
         ("AWS_SECRET_ACCESS_KEY", SECRET_KEY),
@@ -25,14 +25,18 @@ fn bucket_at(address: &str, root: &Path) -> Place {
 }
 
 fn in_bucket(test: impl FnOnce(&Place, &Process)) {
+    with_server(&[], |address, root, server| test(&bucket_at(address, root), server));
+}
+
+pub(super) fn with_server(options: &[String], test: impl FnOnce(&str, &Path, &Process)) {
     let (root, address) = (tempfile::tempdir().unwrap(), ports::reserve().to_string());
     fs::create_dir(root.path().join("bucket")).unwrap();
     let mut rclone = Command::new(env::var_os("RCLONE").unwrap_or("rclone".into()));
     rclone.args(["serve", "s3", "--config=/dev/null", "--dir-cache-time=0", "--addr", &address]);
     rclone.arg(format!("--auth-key={KEY_ID},{SECRET_KEY}")).arg(root.path()).stderr(Stdio::null());
-    let server = Process::spawn(&mut rclone).unwrap();
+    let server = Process::spawn(rclone.args(options)).unwrap();
     wait_until(TIMEOUT, "rclone to listen", || TcpStream::connect(&address).is_ok());
-    test(&bucket_at(&address, root.path()), &server);
+    test(&address, root.path(), &server);
 }
 
 #[test]
@@ -50,7 +54,26 @@ fn a_deleted_sharded_cluster_returns_from_a_bucket() {
 #[test]
 #[ignore = "needs rclone"]
 fn a_bucket_loses_only_the_old_backups_of_this_cluster() {
-    in_bucket(|place, _| only_the_old_backups_of_this_cluster_are_deleted(place));
+    with_server(&[], |address, root, _| {
+        let (to, files) = ("s3://bucket/zürich a+b".to_owned(), root.join("bucket/zürich a+b"));
+        only_the_old_backups_of_this_cluster_are_deleted(&Place { to, files, ..bucket_at(address, root) });
+    });
+}
+
+#[test]
+#[ignore = "needs rclone"]
+fn a_bucket_can_have_a_private_ca() {
+    let certs = tempfile::tempdir().unwrap();
+    let file = |name: &str| certs.path().join(name).display().to_string();
+    let new = ["raftctl", "certs", "new", "--cluster=1", "--node=1=127.0.0.1", &file("")];
+    raftctl::commands::run(new.map(Into::into), &mut Vec::new()).unwrap();
+    let options = ["cert", "key"].map(|name| format!("--{name}={}", file(&format!("node-1/{name}.pem"))));
+    with_server(&options, |address, root, _| {
+        let mut place = bucket_at(address, root);
+        place.variables.push(("AWS_ENDPOINT_URL_S3", format!("https://{address}")));
+        place.variables.push(("AWS_CA_BUNDLE", file("node-1/ca.pem")));
+        place.start("serve", 1, &[]).wait_for_log(1, SAVED);
+    });
 }
 
 #[test]

@@ -17,6 +17,10 @@ pub struct Evidence {
     pub layout: Option<ShardLayout>,
     /// Problems outside of Raft.
     pub alarms: Vec<Alarm>,
+    /// Risks that an operator may have chosen, so the cluster stays healthy. Each has a name and a message,
+    /// as an [`Alarm`] has.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub notices: BTreeMap<String, String>,
     /// The [`FRAMEWORK_VERSION`](crate::FRAMEWORK_VERSION) of the process. The routes for operators set it
     /// since 0.1.3.
     #[serde(default)]

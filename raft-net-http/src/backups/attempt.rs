@@ -1,4 +1,4 @@
-//! Saves a backup, verifies it, and only then deletes old ones.
+//! Saves a backup and verifies it, and deletes old ones.
 
 use std::{collections::BTreeSet, io, iter};
 
@@ -11,7 +11,7 @@ use raft_actor::{
 use super::{
     LOG_TARGET,
     destination::{Destination, Pieces},
-    lineage::Lineage,
+    lineage::{Lineage, Selection},
     name::Name,
 };
 
@@ -38,7 +38,7 @@ impl Attempt<'_> {
         self.discard_unverified()?;
         let mut names: Vec<Name> = self.list()?;
         names.retain(|name| self.interval_of(name.seconds) == self.interval_of(self.now));
-        for name in Lineage::of(members).select(self.destination, names)? {
+        for name in Lineage::of(members).select(self.destination, names)?.own {
             match self.verify(&name) {
                 Ok(_) => return Ok(Some(name)),
                 Err(error) => tracing::warn!(target: LOG_TARGET, to = self.to, %error, "ignoring a backup"),
@@ -58,8 +58,8 @@ impl Attempt<'_> {
     pub(super) fn save(&mut self, header: &Header, pieces: Pieces<'_>) -> io::Result<Name> {
         let (cluster, index) = (self.cluster, header.snapshot.last.index);
         let name = Name { cluster, seconds: self.now, index, node: header.node_id };
-        let (file, mut names) = (name.to_string(), self.list()?);
-        if names.contains(&name) {
+        let file: String = name.to_string();
+        if self.list()?.contains(&name) {
             return Err(io::Error::other(format!("{file} exists")));
         }
         // An upload can succeed although its last response is lost.
@@ -76,10 +76,6 @@ impl Attempt<'_> {
         let reason = "the destination had no backup of the current backup_interval";
         tracing::info!(target: LOG_TARGET, to = self.to, file, bytes, reason, "saved and verified a backup");
         (self.report)(format!("saves the backup {file}, because {reason}"));
-        names.push(name);
-        if let Err(error) = self.delete_old(&header.snapshot.membership, names) {
-            tracing::warn!(target: LOG_TARGET, to = self.to, %error, "cannot delete old backups");
-        }
         Ok(name)
     }
 
@@ -91,21 +87,38 @@ impl Attempt<'_> {
         Ok(names.filter(|name| name.cluster == self.cluster && has_begun(name)).collect())
     }
 
-    fn interval_of(&self, seconds: u64) -> u64 {
+    pub(super) fn interval_of(&self, seconds: u64) -> u64 {
         seconds / self.interval_seconds
     }
 
-    /// Counts intervals instead of files, so nodes that save at the same time don't shorten the history.
-    fn delete_old(&self, members: &Membership, names: Vec<Name>) -> io::Result<()> {
-        let mut intervals: BTreeSet<u64> = BTreeSet::new();
-        let is_kept = |name: &Name| {
-            intervals.insert(self.interval_of(name.seconds));
-            intervals.len() as u64 <= self.keep
-        };
-        let own: Vec<Name> = Lineage::of(members).select(self.destination, names)?;
-        let old: Vec<Name> = own.into_iter().skip_while(is_kept).collect();
+    /// Call this only when the current interval has a verified backup. Fails if an old one stays.
+    pub(super) fn delete_old(&self, members: &Membership) -> io::Result<()> {
+        let Selection { own, forbidden } = Lineage::of(members).select(self.destination, self.list()?)?;
         // Oldest first, because a newer backup may be the only link between an older one and this cluster.
-        old.iter().rev().try_for_each(|name| self.delete(name, "backup_keep newer intervals have a backup"))
+        for name in self.older_than(self.keep, own.clone()).iter().rev() {
+            let failed = |error| io::Error::other(format!("cannot delete {name}: {error}"));
+            self.delete(name, "backup_keep newer intervals have a backup").map_err(failed)?;
+        }
+        // A node of another user deletes its own files later in this interval.
+        let mut overdue = self.older_than(self.keep.saturating_add(1), [&own[..], &forbidden].concat());
+        overdue.retain(|name| forbidden.contains(name));
+        overdue.last().map_or(Ok(()), |oldest| {
+            Err(io::Error::other(format!(
+                "cannot tell whether {oldest} is of this cluster, because the node may not read it"
+            )))
+        })
+    }
+
+    /// Returns the backups before the newest intervals, newest first. It counts intervals instead of files,
+    /// so nodes that save at the same time don't shorten the history.
+    fn older_than(&self, intervals: u64, mut names: Vec<Name>) -> Vec<Name> {
+        names.sort_by(|one, other| other.cmp(one));
+        let mut seen: BTreeSet<u64> = BTreeSet::new();
+        let is_kept = |name: &Name| {
+            seen.insert(self.interval_of(name.seconds));
+            seen.len() as u64 <= intervals
+        };
+        names.into_iter().skip_while(is_kept).collect()
     }
 
     /// Deletes that backup only if it is damaged, because other nodes may have verified it in the meantime.

@@ -1,37 +1,54 @@
-//! Backups in an S3 bucket. Only this file knows the crate `object_store`.
+//! Backups in an S3 bucket. Only this file and `bucket_variables` know the crate `object_store`.
 
 use std::{
-    env,
+    error::Error,
     io::{self, ErrorKind, Read},
+    iter,
     time::Duration,
 };
 
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream::BoxStream};
 use object_store::{
-    ClientConfigKey, ClientOptions, MultipartUpload, ObjectStoreExt, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey},
+    BackoffConfig, ClientOptions, GetOptions, GetRange, GetResult, MultipartUpload, ObjectStore,
+    ObjectStoreExt, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder, Checksum},
+    client::HttpError,
     list::{PaginatedListOptions, PaginatedListStore},
     path::Path,
 };
 use tokio::runtime::{Builder, Runtime};
 
 use super::{
-    destination::{Destination, Pieces},
+    bucket_variables::{configure, variables},
+    destination::{Destination, Pieces, UNAVAILABLE},
     name::PREFIX,
-    secrets::without_secrets,
+    secrets::{status_in, without_secrets},
 };
 
 /// The size of every part but the last, and so the memory that an upload needs. S3 allows 10,000 parts.
 const PART_BYTES: usize = 16 << 20;
 
-/// The timeout for a response, including the upload of a part, and for each piece of a download.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for one attempt to upload a part. It suffices for 0.25 Mbit/s.
+const PART_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Retries of one request. The schedule repeats the whole backup.
-const RETRIES_MAX: usize = 3;
+/// The timeout for any other request with its retries, and for each piece of a download.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The ten retries of a request outlast an outage of at least ten seconds. The schedule repeats the whole
+/// backup.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_secs(1),
+        max_backoff: Duration::from_secs(5),
+        base: 2.0,
+    },
+    max_retries: 10,
+    retry_timeout: PART_TIMEOUT.saturating_mul(3),
+};
 
 pub(super) struct Bucket {
+    builder: AmazonS3Builder,
     store: AmazonS3,
     /// Empty, or ends with a slash.
     prefix: String,
@@ -41,49 +58,61 @@ pub(super) struct Bucket {
 impl Bucket {
     /// Takes the credentials, the region and the endpoint from the variables `AWS_*`.
     pub(super) fn new(bucket: &str, path: &str) -> io::Result<Bucket> {
-        let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(TIMEOUT);
-        let mut builder = AmazonS3Builder::new()
-            .with_client_options(options)
-            .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
-            // Every S3-compatible server deletes single objects.
-            .with_disable_bulk_delete(true);
-        for (name, value) in variables() {
-            let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() else { continue };
-            // The library would panic.
-            if value.contains(char::is_control) {
-                return Err(io::Error::other(format!("{name} contains a line break or a control character")));
-            }
-            builder = builder.with_config(key, value);
-        }
-        check_endpoint(&builder).map_err(io::Error::other)?;
+        let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(PART_TIMEOUT);
+        let builder = configure(options, variables()).map_err(io::Error::other)?;
+        // Every S3-compatible server deletes single objects.
+        let builder = builder.with_retry(RETRY).with_disable_bulk_delete(true).with_bucket_name(bucket);
         Ok(Bucket {
-            store: builder.with_bucket_name(bucket).build().map_err(failure)?,
+            store: builder.clone().build().map_err(failure)?,
+            builder,
             prefix: if path.is_empty() { String::new() } else { format!("{path}/") },
             runtime: Builder::new_current_thread().enable_all().build()?,
         })
     }
 
-    fn path(&self, name: &str) -> Path {
-        Path::from(format!("{}{name}", self.prefix))
+    /// `Path::from` would escape letters outside of ASCII in the key itself.
+    fn path(&self, name: &str) -> io::Result<Path> {
+        Path::parse(format!("{}{name}", self.prefix)).map_err(io::Error::other)
     }
 
     fn wait<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
+        let response = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, request).await });
+        let is_late =
+            |_| io::Error::new(UNAVAILABLE, format!("the server has not responded for {TIMEOUT:?}"));
+        response.map_err(is_late)?.map_err(failure)
+    }
+
+    fn wait_long<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
         self.runtime.block_on(request).map_err(failure)
     }
 
-    fn upload(&self, upload: &mut dyn MultipartUpload, pieces: Pieces<'_>) -> io::Result<()> {
-        let mut part: Vec<u8> = Vec::new();
-        for piece in pieces {
-            part.extend_from_slice(&piece?);
-            // Some servers require parts of the same size.
-            while part.len() > PART_BYTES {
-                let rest: Vec<u8> = part.split_off(PART_BYTES);
-                self.wait(upload.put_part(std::mem::replace(&mut part, rest).into()))?;
-            }
-        }
-        self.wait(upload.put_part(part.into()))?;
-        self.wait(upload.complete()).map(drop)
+    /// Begins an upload with its first part.
+    fn begin(&self, store: &AmazonS3, name: &str, part: &Bytes) -> io::Result<Box<dyn MultipartUpload>> {
+        let mut upload = self.wait(store.put_multipart(&self.path(name)?))?;
+        let sent = self.wait_long(upload.put_part(part.clone().into()));
+        sent.inspect_err(|_| _ = self.wait(upload.abort())).map(|()| upload)
     }
+
+    fn get(&self, name: &str, options: GetOptions) -> io::Result<GetResult> {
+        self.wait(self.store.get_opts(&self.path(name)?, options))
+    }
+}
+
+/// Returns the parts of a file. Some servers require parts of the same size.
+fn parts(pieces: Pieces<'_>) -> impl Iterator<Item = io::Result<Bytes>> {
+    let (mut pieces, mut rest) = (pieces.fuse(), Bytes::new());
+    let next = move || {
+        let mut part: Vec<u8> = Vec::new();
+        while part.len() < PART_BYTES {
+            if rest.is_empty() {
+                let Some(piece) = pieces.next() else { break };
+                rest = piece?;
+            }
+            part.extend_from_slice(&rest.split_to(rest.len().min(PART_BYTES - part.len())));
+        }
+        Ok((!part.is_empty()).then(|| Bytes::from(part)))
+    };
+    iter::repeat_with(next).map_while(Result::transpose)
 }
 
 impl Destination for Bucket {
@@ -103,12 +132,18 @@ impl Destination for Bucket {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
-        let body = self.wait(self.store.get(&self.path(name)))?.into_stream();
-        Ok(Box::new(Download { bucket: self, body, piece: Bytes::new() }))
+        let response: GetResult = self.get(name, GetOptions::new())?;
+        let (name, e_tag, size) = (name.to_owned(), response.meta.e_tag.clone(), response.meta.size);
+        let (body, piece) = (response.into_stream(), Bytes::new());
+        Ok(Box::new(Download { bucket: self, name, e_tag, size, received: 0, body_start: 0, body, piece }))
+    }
+
+    fn size(&self, name: &str) -> io::Result<u64> {
+        Ok(self.get(name, GetOptions::new())?.meta.size)
     }
 
     fn check_writable(&self, name: &str) -> io::Result<()> {
-        let mut upload = self.wait(self.store.put_multipart(&self.path(name)))?;
+        let mut upload = self.wait(self.store.put_multipart(&self.path(name)?))?;
         // A backup needs no permission to abort, and an upload without parts takes no space.
         let _ = self.wait(upload.abort());
         Ok(())
@@ -116,30 +151,57 @@ impl Destination for Bucket {
 
     /// A multipart upload can't be conditional in this library, so the caller checks that the name is new.
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
-        let mut upload = self.wait(self.store.put_multipart(&self.path(name)))?;
-        self.upload(&mut *upload, pieces).inspect_err(|_| _ = self.wait(upload.abort()))
+        let mut parts = parts(pieces);
+        let first: Bytes = parts.next().transpose()?.unwrap_or_default();
+        let mut upload = match self.begin(&self.store, name, &first) {
+            // Object Lock demands a checksum for each part, which some other servers refuse.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                let store = self.builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
+                self.begin(&store.map_err(failure)?, name, &first)?
+            }
+            upload => upload?,
+        };
+        drop(first);
+        let sent = parts.try_for_each(|part| self.wait_long(upload.put_part(part?.into())));
+        let completed = sent.and_then(|()| self.wait_long(upload.complete()).map(drop));
+        completed.inspect_err(|_| _ = self.wait(upload.abort()))
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
-        match self.wait(self.store.delete(&self.path(name))) {
+        match self.wait(self.store.delete(&self.path(name)?)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             deleted => deleted,
         }
     }
 }
 
+/// Continues after any number of breaks, as long as each connection brings data. The library does that only
+/// within the retries of one request.
 struct Download<'a> {
     bucket: &'a Bucket,
+    name: String,
+    e_tag: Option<String>,
+    size: u64,
+    received: u64,
+    /// The offset at which `body` has begun.
+    body_start: u64,
     body: BoxStream<'static, object_store::Result<Bytes>>,
     piece: Bytes,
 }
 
 impl Read for Download<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
-            match self.bucket.runtime.block_on(self.body.next()) {
-                Some(piece) => self.piece = piece.map_err(failure)?,
-                None => return Ok(0),
+        while self.piece.is_empty() && self.received < self.size {
+            match self.bucket.wait(async { self.body.next().await.transpose() }) {
+                Ok(Some(piece)) => (self.received, self.piece) = (self.received + piece.len() as u64, piece),
+                Ok(None) => break,
+                Err(_) if self.received > self.body_start => {
+                    let range = Some(GetRange::Offset(self.received));
+                    let options = GetOptions::new().with_range(range).with_if_match(self.e_tag.clone());
+                    self.body = self.bucket.get(&self.name, options)?.into_stream();
+                    self.body_start = self.received;
+                }
+                Err(error) => return Err(error),
             }
         }
         let count: usize = buffer.len().min(self.piece.len());
@@ -148,55 +210,21 @@ impl Read for Download<'_> {
     }
 }
 
-/// An empty variable counts as not set, as in the settings.
-fn variables() -> impl Iterator<Item = (String, String)> {
-    let all =
-        env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    all.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
-}
-
-fn check_endpoint(builder: &AmazonS3Builder) -> Result<(), &'static str> {
-    let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
-    let Some(endpoint) = keys.iter().find_map(|key| builder.get_config_value(key)) else { return Ok(()) };
-    let allows_http = builder.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
-    let sources = [
-        AmazonS3ConfigKey::AccessKeyId,
-        AmazonS3ConfigKey::WebIdentityTokenFile,
-        AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
-        AmazonS3ConfigKey::ContainerCredentialsFullUri,
-        AmazonS3ConfigKey::MetadataEndpoint,
-    ];
-    let has_credentials: bool = sources.iter().any(|key| builder.get_config_value(key).is_some());
-    match endpoint.split_once("://") {
-        _ if endpoint.contains(['@', '?', '#']) => Err("the endpoint in AWS_ENDPOINT_URL must not contain \
-             `@`, `?` or `#`; pass credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
-        Some(("http", _)) if allows_http.is_none_or(|it| it == "false") => {
-            Err("the endpoint in AWS_ENDPOINT_URL has no TLS; use https://, or set AWS_ALLOW_HTTP=true")
-        }
-        // The library would send the credentials of this machine's role to that server.
-        Some(("http" | "https", _)) if !has_credentials => {
-            Err("AWS_ENDPOINT_URL is set without credentials; \
-             set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_METADATA_ENDPOINT for the role of this \
-             machine")
-        }
-        Some(("http" | "https", _)) => Ok(()),
-        _ => Err("the endpoint in AWS_ENDPOINT_URL must begin with https:// or http://"),
-    }
-}
-
 /// Every error of the library passes through here, and loses its source, which could print a secret.
 fn failure(error: object_store::Error) -> io::Error {
-    let kind: ErrorKind = match &error {
-        object_store::Error::NotFound { .. } => ErrorKind::NotFound,
-        object_store::Error::PermissionDenied { .. } => ErrorKind::PermissionDenied,
+    let causes = || iter::successors(Some(&error as &dyn Error), |&cause| cause.source());
+    let mut text: String = error.to_string();
+    // The library has no variant for most statuses.
+    let kind: ErrorKind = match (&error, status_in(&text)) {
+        (object_store::Error::NotFound { .. }, _) => ErrorKind::NotFound,
+        (object_store::Error::PermissionDenied { .. }, _) => ErrorKind::PermissionDenied,
+        (_, Some(400)) => ErrorKind::InvalidInput,
+        (_, Some(408 | 429 | 500..)) => UNAVAILABLE,
+        _ if causes().any(|cause| cause.is::<HttpError>()) => UNAVAILABLE,
         _ => ErrorKind::Other,
     };
-    let (mut text, mut cause): (String, &dyn std::error::Error) = (error.to_string(), &error);
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
     // The library omits causes such as a refused connection.
-    if !text.contains(&cause.to_string()) {
+    if let Some(cause) = causes().last().map(ToString::to_string).filter(|cause| !text.contains(cause)) {
         text = format!("{text}: {cause}");
     }
     io::Error::new(kind, without_secrets(&text, variables()))

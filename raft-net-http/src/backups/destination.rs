@@ -1,8 +1,15 @@
 //! What scheduled backups need from a directory or a bucket.
 
-use std::io::{self, Read};
+use std::{
+    io::{self, Read},
+    path::Path,
+};
 
 use bytes::Bytes;
+
+/// The kind of an error of the network or the server.
+#[cfg(any(feature = "s3", feature = "settings"))]
+pub(crate) const UNAVAILABLE: io::ErrorKind = io::ErrorKind::NotConnected;
 
 /// The pieces of a file. An error means that the file is incomplete.
 pub(crate) type Pieces<'a> = &'a mut dyn Iterator<Item = io::Result<Bytes>>;
@@ -13,6 +20,17 @@ pub(crate) trait Destination {
     fn list(&self) -> io::Result<Vec<String>>;
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>>;
+
+    #[cfg_attr(
+        not(feature = "settings"),
+        expect(dead_code, reason = "only the advice for a restore uses it")
+    )]
+    fn size(&self, name: &str) -> io::Result<u64>;
+
+    /// Returns whether the files are on the file system of this directory.
+    fn shares_disk_with(&self, _: &Path) -> bool {
+        false
+    }
 
     /// Checks that a file with this name can be created, and leaves none.
     fn check_writable(&self, name: &str) -> io::Result<()>;

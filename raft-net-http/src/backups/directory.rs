@@ -3,7 +3,7 @@
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, ErrorKind, Read, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
@@ -69,7 +69,23 @@ impl Destination for Directory {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
-        Ok(Box::new(File::open(self.path.join(name))?))
+        let file = File::open(self.path.join(name))?;
+        // A verification must read what the disk has stored. Not every file system takes this advice.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+        Ok(Box::new(file))
+    }
+
+    fn size(&self, name: &str) -> io::Result<u64> {
+        Ok(fs::metadata(self.path.join(name))?.len())
+    }
+
+    fn shares_disk_with(&self, other: &Path) -> bool {
+        // A missing directory will be created in its closest ancestor.
+        let device = |path: &Path| {
+            std::path::absolute(path).ok()?.ancestors().find_map(|it| Some(fs::metadata(it).ok()?.dev()))
+        };
+        device(&self.path).is_some_and(|own| Some(own) == device(other))
     }
 
     fn check_writable(&self, _: &str) -> io::Result<()> {
@@ -113,8 +129,12 @@ fn create(path: &Path) -> io::Result<()> {
     path.ancestors().skip(1).take(missing).try_for_each(sync)
 }
 
+/// Some shares refuse the fsync of a directory, and offer nothing in its place.
 fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory.join("."))?.sync_all()
+    match File::open(directory.join("."))?.sync_all() {
+        Err(error) if [ErrorKind::InvalidInput, ErrorKind::Unsupported].contains(&error.kind()) => Ok(()),
+        synced => synced,
+    }
 }
 
 fn remove(file: &Path) -> io::Result<()> {

@@ -25,36 +25,70 @@ impl Lineage {
         Lineage { genesis: members.genesis(), incarnations }
     }
 
-    /// Returns the backups of this cluster, newest first. A backup belongs to it if it shares a data
-    /// directory with the cluster or with a newer backup, so all machines can be replaced over time.
+    /// Returns `None` if the file is no backup, or has just been deleted.
+    fn read(destination: &dyn Destination, name: &Name) -> io::Result<Option<Lineage>> {
+        match destination.open(&name.to_string()).and_then(BackupReader::new) {
+            Ok(backup) => Ok(Some(Lineage::of(&backup.header().snapshot.membership))),
+            Err(error) if [ErrorKind::InvalidData, ErrorKind::NotFound].contains(&error.kind()) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// An older backup belongs to a cluster if it shares a data directory with it or with a newer backup, so
+    /// all machines can be replaced over time.
+    fn admit(&mut self, older: &Lineage) -> bool {
+        let (ours, theirs) = (&self.incarnations, &older.incarnations);
+        let belongs = self.genesis == older.genesis && (ours == theirs || !ours.is_disjoint(theirs));
+        if belongs {
+            self.incarnations.extend(theirs);
+        }
+        belongs
+    }
+
     pub(super) fn select(
         mut self,
         destination: &dyn Destination,
         mut names: Vec<Name>,
-    ) -> io::Result<Vec<Name>> {
+    ) -> io::Result<Selection> {
         names.sort_by(|one, other| other.cmp(one));
-        let mut own: Vec<Name> = Vec::new();
+        let mut selection = Selection::default();
         for name in names {
-            let other: Lineage = match destination.open(&name.to_string()).and_then(BackupReader::new) {
-                Ok(backup) => Lineage::of(&backup.header().snapshot.membership),
-                Err(error) if is_foreign(&error) => continue,
+            match Lineage::read(destination, &name) {
+                Ok(Some(older)) if self.admit(&older) => selection.own.push(name),
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => selection.forbidden.push(name),
                 Err(error) => return Err(error),
-            };
-            let (ours, theirs) = (&self.incarnations, &other.incarnations);
-            if self.genesis == other.genesis && (ours == theirs || !ours.is_disjoint(theirs)) {
-                self.incarnations.extend(other.incarnations);
-                own.push(name);
             }
         }
-        Ok(own)
+        Ok(selection)
     }
+}
+
+/// Some of the backups with one cluster id, newest first.
+#[derive(Default)]
+pub(super) struct Selection {
+    pub(super) own: Vec<Name>,
+    /// These belong to another user, or are archived. They may be of any cluster.
+    pub(super) forbidden: Vec<Name>,
+}
+
+/// Sorts backups with one cluster id into their clusters, newest first. Also returns the unreadable ones.
+#[cfg(feature = "settings")]
+pub(crate) fn lineages(destination: &dyn Destination, newest_first: &[Name]) -> (Vec<Vec<Name>>, Vec<Name>) {
+    let (mut clusters, mut unreadable): (Vec<(Lineage, Vec<Name>)>, Vec<Name>) = Default::default();
+    for name in newest_first {
+        let Ok(Some(lineage)) = Lineage::read(destination, name) else {
+            unreadable.push(*name);
+            continue;
+        };
+        match clusters.iter_mut().find_map(|(newer, names)| newer.admit(&lineage).then_some(names)) {
+            Some(names) => names.push(*name),
+            None => clusters.push((lineage, vec![*name])),
+        }
+    }
+    (clusters.into_iter().map(|(_, names)| names).collect(), unreadable)
 }
 
 pub(super) fn has_incarnations(members: &Membership) -> bool {
     members.nodes().any(|node| members.incarnation(node) != 0)
-}
-
-/// Whether the file is no backup, belongs to another user, or has just been deleted.
-fn is_foreign(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied | ErrorKind::NotFound)
 }

@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use raft_actor_protocol::parse_bool;
+
 use super::{destination::Destination, directory::Directory};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +28,12 @@ impl Location {
         })
     }
 
+    /// Whether the text says that there is no location.
+    pub(crate) fn is_off(text: &str) -> bool {
+        parse_bool(text) == Ok(false)
+            || ["none", "null", "nil", "disabled", "never"].iter().any(|word| text.eq_ignore_ascii_case(word))
+    }
+
     /// Whether a URL has a part that can hold credentials.
     pub(crate) fn may_have_secret(url: &str) -> bool {
         url.contains(['@', '?', '#'])
@@ -34,29 +42,31 @@ impl Location {
     /// An error never repeats the URL, because it may contain a secret.
     pub(crate) fn parse(text: &str) -> Result<Location, &'static str> {
         if !Location::is_url(text) {
-            return Ok(Location::Directory(Path::new(text).to_owned()));
+            return check_directory(text).map(|()| Location::Directory(Path::new(text).to_owned()));
         }
         if Location::may_have_secret(text) {
             return Err("the URL must not contain `@`, `?` or `#`; pass credentials in the environment \
                         variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
         }
-        let rest: &str = text.strip_prefix("s3://").ok_or(
+        let rest: &str = text.strip_prefix("s3://").or(text.strip_prefix("S3://")).ok_or(
             "the URL must begin with s3://; write a directory as a plain path, and the address of an \
              S3-compatible server into the environment variable AWS_ENDPOINT_URL",
         )?;
         let rest: &str = rest.strip_suffix('/').unwrap_or(rest);
-        let is_plain = |part: &str| {
+        let is_plain = |part: &str, is_special: fn(char) -> bool| {
             !["", ".", ".."].contains(&part)
-                && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.=".contains(it))
+                && part.trim() == part
+                && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.=".contains(it) || is_special(it))
         };
-        if !rest.split('/').all(is_plain) {
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_in_path = |it: char| it.is_alphanumeric() || "+ ".contains(it);
+        if !is_plain(bucket, |_| false) || !rest.split('/').all(|part| is_plain(part, is_in_path)) {
             return Err("the URL must have the form s3://bucket/path, with only letters, digits and `-_.=` \
-                        between the slashes");
+                        between the slashes, and in the path also `+` and inner spaces");
         }
         if !cfg!(feature = "s3") {
             return Err(LACKS_FEATURE);
         }
-        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
         Ok(Location::Bucket { bucket: bucket.to_owned(), path: path.to_owned() })
     }
 
@@ -70,6 +80,21 @@ impl Location {
             #[cfg(not(feature = "s3"))]
             Location::Bucket { .. } => Err(io::Error::other(LACKS_FEATURE)),
         }
+    }
+}
+
+/// Refuses what was meant as something else. A node would create such a directory on its own disk.
+fn check_directory(text: &str) -> Result<(), &'static str> {
+    let first: &str = text.split('/').next().unwrap_or_default();
+    if text.contains(['“', '”', '„']) || [" #", "://", ",/"].iter().any(|it| text.contains(it)) {
+        Err("the value must be one directory or one URL, without a comment or typographic quotes")
+    } else if first.contains([':', '\\']) || text.to_ascii_lowercase().starts_with("s3//") {
+        Err("the value is neither a directory of this machine nor s3://bucket/path; mount a share, and name \
+             its mount point; if you mean a directory with this name, write ./ before it")
+    } else if parse_bool(text).is_ok() || Location::is_off(text) {
+        Err("the value must be a directory or a URL; for a directory with this name, write ./ before it")
+    } else {
+        Ok(())
     }
 }
 

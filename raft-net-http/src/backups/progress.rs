@@ -6,6 +6,9 @@ use std::{
 };
 
 use raft_actor::status::{Alarm, Impact};
+use raft_actor_protocol::printable;
+
+use super::LOG_TARGET;
 
 #[derive(Debug)]
 pub(crate) struct Progress {
@@ -19,6 +22,10 @@ struct State {
     overdue_at: Option<Instant>,
     error: Option<String>,
     newest: Option<SystemTime>,
+    /// Why an old backup has stayed.
+    retention_error: Option<String>,
+    /// The destination, if it is on the file system of the data.
+    local_destination: Option<String>,
 }
 
 impl Progress {
@@ -44,9 +51,30 @@ impl Progress {
     }
 
     /// Records that no backup is due. `newest` is in seconds since 1970.
-    pub(super) fn settle(&self, newest: Option<u64>) {
+    pub(super) fn settle(&self, newest: Option<u64>, retention_error: Option<String>) {
         let newest = newest.map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        *self.state() = State { newest, ..State::default() };
+        let mut state = self.state();
+        if let Some(error) = retention_error.as_ref().filter(|_| state.retention_error.is_none()) {
+            tracing::warn!(target: LOG_TARGET, error, "cannot delete old backups");
+        }
+        let local_destination = state.local_destination.take();
+        *state = State { newest, retention_error, local_destination, ..State::default() };
+    }
+
+    pub(super) fn set_local_destination(&self, destination: Option<String>) {
+        let before = std::mem::replace(&mut self.state().local_destination, destination);
+        if let (None, Some(notice)) = (before, self.local_notice()) {
+            tracing::warn!(target: LOG_TARGET, "{notice}");
+        }
+    }
+
+    /// This is no alarm, because another program may copy the files away.
+    pub(crate) fn local_notice(&self) -> Option<String> {
+        let destination = printable(&self.state().local_destination.clone()?);
+        Some(format!(
+            "The backups in {destination} are on the same file system as the data, so one lost disk takes \
+             both. If that should be a share, mount it. Otherwise, copy the files to another machine."
+        ))
     }
 
     pub(crate) fn newest(&self) -> Option<SystemTime> {
@@ -55,7 +83,14 @@ impl Progress {
 
     pub(crate) fn alarm(&self) -> Option<Alarm> {
         let state = self.state();
-        state.overdue_at.filter(|at| *at <= Instant::now())?;
+        if state.overdue_at.is_none_or(|at| at > Instant::now()) {
+            let message = format!(
+                "Old backups pile up: {}. The node retries by itself. Let it read and delete them, or move \
+                 them away. If something else expires them, raise `backup_keep` above their number.",
+                state.retention_error.as_ref()?
+            );
+            return Some(Alarm::new(Impact::Warning, "backups_not_deleted", message));
+        }
         let cause: &str = state.error.as_deref().unwrap_or("the attempt has not finished");
         let message = format!(
             "The scheduled backup is overdue: {cause}. The node retries by itself. Check the destination in \

@@ -4,8 +4,10 @@
 //! interval, in the order of their ids. A node saves a backup if the destination has none of this interval.
 
 use std::{
+    hash::{BuildHasher, RandomState},
     io,
     panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
     sync::Arc,
     thread,
     time::{Duration, Instant, SystemTime},
@@ -15,19 +17,21 @@ use raft_actor::{
     config::Config,
     membership::Membership,
     node::AnyNode,
+    runtime::Backoff,
     types::{ClusterId, LogIndex, NodeId},
 };
 
 use super::{
     LOG_TARGET,
     attempt::{Attempt, with_header},
+    destination::Destination,
     lineage::has_incarnations,
     location::Location,
     name::Name,
     progress::Progress,
     source::Source,
 };
-use crate::nodes::Nodes;
+use crate::{Endpoint, nodes::Nodes};
 
 /// A backup is overdue this long after the first attempt, or after one interval if that is shorter.
 const GRACE: Duration = Duration::from_secs(3600);
@@ -47,6 +51,15 @@ pub(crate) struct Schedule {
     keep: u64,
 }
 
+/// What outlasts an attempt.
+#[derive(Default)]
+struct Known {
+    /// A retry of the retention need not read this backup again.
+    verified: Option<Name>,
+    /// See [`Attempt::unverified`].
+    unverified: Option<Name>,
+}
+
 impl Schedule {
     pub(crate) fn of(config: &Config) -> Option<Schedule> {
         Some(Schedule {
@@ -57,12 +70,14 @@ impl Schedule {
     }
 
     /// Starts the thread, which ends with the node. Nothing waits for it, so it can't delay a shutdown. Only
-    /// the first call with this `progress` has an effect.
-    pub(crate) fn start(&self, nodes: Option<Nodes>, cluster: ClusterId, progress: &Arc<Progress>) {
+    /// the first call with this `endpoint` has an effect.
+    pub(crate) fn start(&self, nodes: Option<Nodes>, endpoint: &Endpoint) {
+        let progress: &Arc<Progress> = &endpoint.backups;
         progress.started.call_once(|| {
             let (schedule, shared) = (self.clone(), progress.clone());
+            let (cluster, data) = (endpoint.cluster, endpoint.data.get().cloned());
             let run = move || {
-                if let Err(error) = schedule.run(nodes, cluster, &shared) {
+                if let Err(error) = schedule.run(nodes, cluster, data.as_deref(), &shared) {
                     give_up(&shared, &error);
                 }
             };
@@ -72,12 +87,18 @@ impl Schedule {
         });
     }
 
-    fn run(&self, nodes: Option<Nodes>, cluster: ClusterId, progress: &Progress) -> io::Result<()> {
+    fn run(
+        &self,
+        nodes: Option<Nodes>,
+        cluster: ClusterId,
+        data: Option<&Path>,
+        progress: &Progress,
+    ) -> io::Result<()> {
         let location: &Location = self.location.as_ref().map_err(|problem| io::Error::other(*problem))?;
         let nodes = nodes.ok_or_else(|| io::Error::other("the server runs neither a `Node` nor `Groups`"))?;
         let source = Source::new(nodes, cluster)?;
-        let (mut done, mut unverified): (Option<u64>, Option<Name>) = (None, None);
-        let (mut retry_at, mut backoff) = (Instant::now(), RETRY_MIN);
+        let (mut done, mut known, pause_max) = (None, Known::default(), RETRY_MAX.min(self.interval));
+        let (mut retry_at, mut backoff) = (Instant::now(), Backoff::new(RETRY_MIN, pause_max));
         while source.runs_after(TICK_MAX.min(self.interval / 20)) {
             let now: Duration = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             let interval: u64 = now.as_secs() / self.interval.as_secs();
@@ -89,7 +110,7 @@ impl Schedule {
                 Some(false) if !progress.is_expected() => continue,
                 Some(_) => progress.expect_within(GRACE.min(self.interval)),
                 None => {
-                    progress.settle(None);
+                    progress.settle(None, None);
                     continue;
                 }
             }
@@ -99,27 +120,34 @@ impl Schedule {
             }
             let turns = || source.runtime.block_on(node.meters()).map(|meters| meters.planned_transfers);
             let turns_before = turns();
-            let attempt = || self.attempt(location, &source, &*node, now, &mut unverified);
+            let attempt = || {
+                let destination = location.open(&format!("cluster{}-node{}", cluster.0, node.id().0))?;
+                let is_local: bool = data.is_some_and(|data| destination.shares_disk_with(data));
+                progress.set_local_destination(is_local.then(|| location.to_string()));
+                self.attempt(&*destination, &location.to_string(), &source, &*node, now, &mut known)
+            };
             // The S3 client panics on some invalid variables.
             let result = catch_unwind(AssertUnwindSafe(attempt));
+            let mut pause: Duration = backoff.next(RandomState::new().hash_one(()));
             match result.unwrap_or_else(|_| Err(io::Error::other("the attempt has panicked"))) {
-                Ok(name) => {
-                    progress.settle(Some(name.seconds));
-                    (done, backoff) = (Some(interval), RETRY_MIN);
+                Ok((name, Ok(()))) => {
+                    progress.settle(Some(name.seconds), None);
+                    backoff.reset();
+                    (done, pause) = (Some(interval), Duration::ZERO);
                 }
+                Ok((name, Err(error))) => progress.settle(Some(name.seconds), Some(error.to_string())),
                 Err(_) if node.has_stopped() => {}
                 Err(error) => {
                     if turns() > turns_before {
                         // Each further attempt would cost two more elections.
-                        backoff = RETRY_MAX.min(self.interval);
+                        pause = pause_max;
                     }
                     let to: String = location.to_string();
-                    tracing::warn!(target: LOG_TARGET, to, %error, ?backoff, "cannot save a backup");
+                    tracing::warn!(target: LOG_TARGET, to, %error, backoff = ?pause, "cannot save a backup");
                     progress.fail(format!("the last attempt to save it to {to} has failed ({error})"));
-                    retry_at = Instant::now() + backoff;
-                    backoff = (backoff * 2).min(RETRY_MAX).min(self.interval);
                 }
             }
+            retry_at = Instant::now() + pause;
         }
         Ok(())
     }
@@ -132,40 +160,47 @@ impl Schedule {
         Some(now.as_millis() % interval >= interval * rank / (2 * with_state.len() as u128))
     }
 
-    /// Returns the backup of the current interval, and saves it first if there is none.
+    /// Returns the backup of the current interval, and saves it first if there is none. Then deletes the old
+    /// ones, and also returns the result of that.
     fn attempt(
         &self,
-        location: &Location,
+        destination: &dyn Destination,
+        to: &str,
         source: &Source,
         node: &dyn AnyNode,
         now: Duration,
-        unverified: &mut Option<Name>,
-    ) -> io::Result<Name> {
-        let destination = location.open(&format!("cluster{}-node{}", source.cluster.0, node.id().0))?;
+        known: &mut Known,
+    ) -> io::Result<(Name, io::Result<()>)> {
         let mut attempt = Attempt {
-            destination: &*destination,
-            to: &location.to_string(),
+            destination,
+            to,
             cluster: source.cluster,
             now: now.as_secs(),
             interval_seconds: self.interval.as_secs(),
             keep: self.keep,
-            unverified,
+            unverified: &mut known.unverified,
             report: &|action| node.publish_self_repair(action),
         };
-        if let Some(name) = attempt.current(&source.runtime.block_on(node.membership()))? {
-            return Ok(name);
-        }
-        // A copy of a large state pauses this node, or moves the leadership.
-        let probe =
-            Name { cluster: source.cluster, seconds: now.as_secs(), index: LogIndex(0), node: node.id() };
-        destination.check_writable(&probe.to_string())?;
-        let (header, pieces) = with_header(source.take(node)?)?;
-        if is_unrecorded(source, node, &header.snapshot.membership) {
-            return Err(io::Error::other("the new cluster has not recorded its data directories yet"));
-        }
-        let stopped = || Err(io::Error::other("the node has stopped"));
-        attempt.save(&header, &mut pieces.map(|piece| if node.has_stopped() { stopped() } else { piece }))
+        let members = || source.runtime.block_on(node.membership());
+        let name: Name = match known.verified {
+            Some(name) if attempt.interval_of(name.seconds) == attempt.interval_of(attempt.now) => name,
+            _ => attempt.current(&members())?.map_or_else(|| save(&mut attempt, source, node), Ok)?,
+        };
+        known.verified = Some(name);
+        Ok((name, attempt.delete_old(&members())))
     }
+}
+
+fn save(attempt: &mut Attempt<'_>, source: &Source, node: &dyn AnyNode) -> io::Result<Name> {
+    // A copy of a large state pauses this node, or moves the leadership.
+    let probe = Name { cluster: source.cluster, seconds: attempt.now, index: LogIndex(0), node: node.id() };
+    attempt.destination.check_writable(&probe.to_string())?;
+    let (header, pieces) = with_header(source.take(node)?)?;
+    if is_unrecorded(source, node, &header.snapshot.membership) {
+        return Err(io::Error::other("the new cluster has not recorded its data directories yet"));
+    }
+    let stopped = || Err(io::Error::other("the node has stopped"));
+    attempt.save(&header, &mut pieces.map(|piece| if node.has_stopped() { stopped() } else { piece }))
 }
 
 /// Whether the incarnations are still missing, without which a cluster can't recognize its backup.

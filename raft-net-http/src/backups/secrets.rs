@@ -8,6 +8,11 @@ const RESPONSE: &str = "returned error response";
 
 const TEXT_CHARS_MAX: usize = 600;
 
+/// Returns the HTTP status in the text of an error.
+pub(super) fn status_in(text: &str) -> Option<u16> {
+    text.split_once(STATUS)?.1.get(..3)?.parse().ok()
+}
+
 /// Keeps only the error code of a response body, because S3 repeats the key id and the session token there.
 /// Also hides the values of those `variables` that are credentials.
 pub(super) fn without_secrets(text: &str, variables: impl Iterator<Item = (String, String)>) -> String {

@@ -22,7 +22,8 @@ pub const EXIT_FAILED: u8 = 70;
 /// The exit code if the node did not shut down in time, or if the process received a second signal.
 pub const EXIT_FORCED: u8 = 75;
 /// The exit code if the port of the node is in use, its certificate is not valid yet, its disk is too full
-/// for a start, or its repair has to wait. As after [`EXIT_FORCED`], start the process again.
+/// for a start, the bucket with its backup is unavailable, or its repair has to wait. As after
+/// [`EXIT_FORCED`], start the process again.
 pub const EXIT_PORT_BUSY: u8 = 75;
 
 /// Reports why a node could not start, and returns the exit code for the process: [`EXIT_FAILED`] for a
@@ -48,9 +49,9 @@ pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     }
 }
 
-/// A machine can boot with a wrong clock, and correct it later.
+/// For example, a machine can boot with a wrong clock, and correct it later.
 pub(crate) fn code_for_refusal(reason: &str) -> u8 {
-    if compat::is_not_valid_yet(reason) { EXIT_PORT_BUSY } else { EXIT_REFUSED }
+    if compat::is_temporary(reason) { EXIT_PORT_BUSY } else { EXIT_REFUSED }
 }
 
 pub(super) fn report(message: &str) {

@@ -1,7 +1,7 @@
 //! What a node can run out of: the validity of its certificates, disk space, and recent backups.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -33,6 +33,8 @@ pub struct ResourceLevels {
     pub last_backup: Option<SystemTime>,
     /// A warning for each resource that runs out.
     pub alarms: Vec<Alarm>,
+    /// See [`Evidence::notices`](raft_actor::status::Evidence::notices).
+    pub notices: BTreeMap<String, String>,
 }
 
 impl Endpoint {
@@ -61,6 +63,9 @@ impl Resources {
             .into_iter()
             .flatten()
             .collect(),
+            notices: BTreeMap::from_iter(
+                self.backups.local_notice().map(|message| ("backups_on_data_disk".to_owned(), message)),
+            ),
         }
     }
 }

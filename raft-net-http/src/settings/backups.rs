@@ -1,6 +1,7 @@
 //! Reads and checks `backup_to`, and fetches a `restore` that is a URL.
 
 use std::{
+    cmp::Reverse,
     fs,
     io::{self, ErrorKind, Read},
     iter,
@@ -13,10 +14,19 @@ use bytes::Bytes;
 use config::{Value, ValueKind};
 use crc_fast::{CrcAlgorithm, checksum};
 use raft_actor::backup::{BackupReader, CHUNK_BYTES};
+use raft_actor_protocol::{is_blank, parse_path};
 
 use super::{Settings, Values};
-use crate::backups::{
-    LOG_TARGET, destination::Destination, directory::Directory, location::Location, name::Name,
+use crate::{
+    backups::{
+        LOG_TARGET,
+        destination::{Destination, UNAVAILABLE},
+        directory::Directory,
+        lineage::lineages,
+        location::Location,
+        name::Name,
+    },
+    compat::MAY_SUCCEED_LATER,
 };
 
 /// The settings that can be a URL.
@@ -30,8 +40,26 @@ pub(super) fn read_location(values: &mut Values, name: &str) -> Option<PathBuf> 
     let Some(url) = values.take_text_if(name, |text| Location::is_url(unquoted(text))) else {
         return values.path(name);
     };
-    let location = Location::parse(unquoted(&url)).map_err(|it| values.report(format!("{name}: {it}")));
-    location.ok().map(|location| location.to_string().into())
+    parse_location(values, name, &url).map(PathBuf::from)
+}
+
+/// Reads `backup_to` without touching its directory.
+pub(super) fn read_destination(values: &mut Values, name: &str) -> Option<String> {
+    let is_text = |text: &str| !is_blank(text) && !text.contains(char::REPLACEMENT_CHARACTER);
+    let Some(text) = values.take_text_if(name, is_text) else {
+        return values.path(name).map(|path| path.display().to_string());
+    };
+    if Location::is_off(unquoted(&text)) {
+        return None;
+    }
+    let location: String = parse_location(values, name, &text)?;
+    let path = parse_path(location).map_err(|error| values.report(format!("{name}: {error}")));
+    path.ok().map(|path| path.display().to_string())
+}
+
+fn parse_location(values: &mut Values, name: &str, text: &str) -> Option<String> {
+    let location = Location::parse(unquoted(text)).map_err(|it| values.report(format!("{name}: {it}")));
+    location.ok().map(|location| location.to_string())
 }
 
 fn unquoted(text: &str) -> &str {
@@ -83,7 +111,7 @@ impl Settings {
             return Ok(None);
         };
         let Some(url) = as_url(&restore) else {
-            return match newest_in(&Location::Directory(restore.clone())).filter(|_| !has_data) {
+            return match (!has_data).then(|| newest_in(&Location::Directory(restore.clone()))).flatten() {
                 Some(advice) if self.raft.self_repair => {
                     tracing::warn!(target: LOG_TARGET, "restore: {advice}");
                     Ok(Some(restore))
@@ -156,37 +184,48 @@ fn read_url<T: Send>(url: &str, read: &(dyn Fn(&mut dyn Read) -> io::Result<T> +
     result.map_err(|error| {
         let may_be_prefix: bool = [ErrorKind::NotFound, ErrorKind::PermissionDenied].contains(&error.kind());
         let advice: Option<String> = may_be_prefix.then(|| newest_in(&location)).flatten();
-        advice.unwrap_or_else(|| format!("cannot restore the backup {url}: {error}"))
+        let is_temporary: bool = [UNAVAILABLE, ErrorKind::StorageFull].contains(&error.kind());
+        let outlook: &str = if is_temporary { MAY_SUCCEED_LATER } else { "" };
+        advice.unwrap_or_else(|| format!("cannot restore the backup {url}: {error}{outlook}"))
     })
 }
 
 /// If `location` holds scheduled backups, returns an error text that names the newest one of each cluster.
 fn newest_in(location: &Location) -> Option<String> {
-    let files: Vec<String> = on_thread(|| location.open("")?.list()).ok()?;
-    let mut names = Vec::from_iter(files.iter().filter_map(|file| Name::parse(file)));
-    names.sort();
     let place: String = location.to_string();
-    let path = |name: &Name| format!("{}/{name}", place.trim_end_matches('/'));
+    on_thread(|| describe_backups(&*location.open("")?, place.trim_end_matches('/'))).ok()?
+}
+
+fn describe_backups(destination: &dyn Destination, place: &str) -> io::Result<Option<String>> {
+    let mut names = Vec::from_iter(destination.list()?.iter().filter_map(|file| Name::parse(file)));
+    names.sort_by_key(|name| (name.cluster, Reverse(*name)));
     let now: u64 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let (mut newest, mut warnings): (Vec<String>, String) = Default::default();
-    for of_cluster in names.chunk_by(|one, other| one.cluster == other.cluster) {
-        let last: &Name = of_cluster.iter().rfind(|name| name.seconds <= now).or(of_cluster.last())?;
-        newest.push(path(last));
-        let furthest = of_cluster.iter().max_by_key(|name| name.index).filter(|it| it.index > last.index);
-        if let Some(furthest) = furthest {
-            let furthest: String = path(furthest);
+    let (mut newest, mut warnings): (String, String) = Default::default();
+    for with_id in names.chunk_by(|one, other| one.cluster == other.cluster) {
+        let (clusters, unreadable) = lineages(destination, with_id);
+        // A wrong clock can date a backup in the future.
+        let choices = clusters.iter().map(|all| *all.iter().find(|it| it.seconds <= now).unwrap_or(&all[0]));
+        let choices: Vec<Name> = choices.collect();
+        if choices.len() > 1 {
+            let size = |name: &Name| Ok(format!("{name} has {} bytes", destination.size(&name.to_string())?));
             warnings += &format!(
-                "{furthest} has more log entries than the newest, so its cluster may have started again \
-                 empty, or a clock was wrong; "
+                "{} clusters have had the id {}, so one may have started again empty: {}; ",
+                choices.len(),
+                with_id[0].cluster.0,
+                choices.iter().map(size).collect::<io::Result<Vec<String>>>()?.join(", and ")
             );
         }
+        if let Some(name) = unreadable.first().filter(|name| choices.iter().all(|it| it < name)) {
+            warnings += &format!("{name} is damaged or unreadable; ");
+        }
+        newest.extend(choices.iter().map(|name| format!(" {place}/{name}")));
     }
-    let newest: String = newest.join(" ");
-    (!names.is_empty()).then(|| {
+    let newest: &str = if newest.is_empty() { " none" } else { &newest };
+    Ok((!names.is_empty()).then(|| {
         format!(
-            "{place} holds backups, so name one of them; {warnings}the newest of each cluster is: {newest}"
+            "{place} holds backups, so name one of them; {warnings}the newest of each cluster is:{newest}"
         )
-    })
+    }))
 }
 
 /// A bucket has a runtime of its own, which can't run on a thread of the caller's runtime.

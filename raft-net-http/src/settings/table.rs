@@ -5,19 +5,27 @@ use std::{
     fmt::Display,
     path::{Path, PathBuf},
     thread::available_parallelism,
+    time::Duration,
 };
 
 use raft_actor::{
     config::Config,
     types::{ClusterId, NodeId},
 };
-use raft_actor_protocol::{parse_bool, parse_list};
+use raft_actor_protocol::{parse_bool, parse_duration, parse_list};
 
-use super::{Definition, Settings, Values, backups::read_location, check::has_log};
+use super::{
+    Definition, Settings, Values,
+    backups::{read_destination, read_location},
+    check::has_log,
+};
 use crate::{Tls, Tokens};
 
 /// More threads would only compete for the processors, and the operating system may refuse to start them.
 const HTTP_WORKERS_MAX: usize = 256;
+
+/// No cluster needs more, and a list of ids such as `1,100` reads as one larger number.
+const VOTERS_MAX: u64 = 999;
 
 /// A container without a CPU limit sees all cores of its host.
 const AUTO_WORKERS_MAX: usize = 8;
@@ -172,11 +180,11 @@ table! {
         "Heal without an operator. A member that returns with an empty disk gets its data and its role\n\
          back. A node repairs damaged files when it starts, if the other voters have the data. New nodes\n\
          join as learners, and the cluster records new addresses. Use the same value on every node.";
-    new("voters", "0") => voters: values.number(name, 0),
+    new("voters", "0") => voters: bounded(values, name, 0, VOTERS_MAX),
         "Wanted number of voters. The leader promotes spares to reach it, and to replace dead voters. A\n\
          spare is a learner with a priority above 0. This needs `self_repair`. With shards, it applies to\n\
          the group of the shard map. Use the same value on every node. 0 turns this off.";
-    new("voter_timeout", "10m") => voter_timeout: values.duration(name),
+    new("voter_timeout", "10m") => voter_timeout: read_long_duration(values, name),
         "How long a voter must be silent before a spare replaces it, such as 30s or 1h.";
     new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
         "Time between heartbeats of a busy leader, in milliseconds. An idle leader sends a heartbeat every\n\
@@ -269,11 +277,10 @@ table! {
     new("interrupt_leader_tasks", "false") => interrupt_leader_tasks: values.flag(name),
         "Let the leader transfer leadership for its turn while a leader task of the application runs. The\n\
          task then restarts as often as every minute. Otherwise, that leader pauses for its housekeeping.";
-    optional("backup_to", "/mnt/backups/orders")
-        => backup_to: read_location(values, name).map(|path| path.display().to_string()),
+    optional("backup_to", "/mnt/backups/orders") => backup_to: read_destination(values, name),
         "Destination of scheduled backups: a directory, or s3://bucket/path if the program has the Cargo\n\
          feature `s3`. The credentials come from the variables AWS_*. By default, the node saves no backups.";
-    new("backup_interval", "1d") => backup_interval: values.duration(name),
+    new("backup_interval", "1d") => backup_interval: read_long_duration(values, name),
         "Time between two scheduled backups, such as 30m, 6h or 1d. Use the same value on every node.";
     new("backup_keep", "7") => backup_keep: values.number(name, 0),
         "Number of intervals whose scheduled backups stay. At least 1. The node deletes older backups of\n\
@@ -290,6 +297,22 @@ fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTr
     let members = values.addresses(name, !has_log(data));
     // If a member could not be read, the later checks would only report that it is missing.
     if values.problems.len() == before { members } else { BTreeMap::new() }
+}
+
+/// Also reads `daily` and the like. Refuses `1M`, which can mean a month here.
+fn read_long_duration(values: &mut Values, name: &str) -> Duration {
+    let is_month = |text: &str| text.matches(char::is_alphabetic).eq(["M"]);
+    if let Some(text) = values.take_text_if(name, is_month) {
+        values
+            .report(format!("{name}: {text:?} can mean minutes or months; use m for minutes, or d for days"));
+        return Duration::ZERO;
+    }
+    let words = [("hourly", "1h"), ("daily", "1d"), ("weekly", "1w")];
+    let duration = values.parse(name, |text| {
+        let word: String = parse_list(text).concat().trim_start_matches('@').to_ascii_lowercase();
+        parse_duration(words.iter().find(|it| it.0 == word).map_or(text, |it| it.1))
+    });
+    duration.unwrap_or_default()
 }
 
 fn read_workers(values: &mut Values, name: &str) -> usize {

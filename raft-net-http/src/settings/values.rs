@@ -33,7 +33,7 @@ pub struct SettingsError {
 
 impl SettingsError {
     /// Returns the exit code for a node that can't start because of this error: 75 if a later attempt can
-    /// succeed, because its certificate is not valid yet, and otherwise 1.
+    /// succeed, because its certificate is not valid yet or a bucket is unavailable, and otherwise 1.
     pub fn exit_code(&self) -> u8 {
         self.problems.iter().map(|problem| code_for_refusal(problem)).min().unwrap_or(EXIT_REFUSED)
     }
@@ -242,8 +242,10 @@ impl Values {
     /// Reads a list that names each node at most once.
     fn by_node<T>(&mut self, name: &str, parse: impl Fn(&str) -> Converted<(u64, T)>) -> BTreeMap<NodeId, T> {
         let mut nodes: BTreeMap<NodeId, T> = BTreeMap::new();
-        for item in self.list(name) {
-            match parse(&item) {
+        let (list, mut seen) = (self.list(name), BTreeSet::new());
+        // A template can add a node's own address to a list that may have it. A bare id twice is a typo.
+        for item in list.iter().filter(|item| !item.contains(':') || seen.insert(*item)) {
+            match parse(item) {
                 Ok((0, _)) => self.report(format!("{name}: node id 0 is reserved; number the nodes from 1")),
                 Ok((id, value)) => {
                     if nodes.insert(NodeId(id), value).is_some() {

@@ -1,6 +1,7 @@
 //! Collects the problems of this process that Raft can't see.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -40,7 +41,8 @@ impl Alarms {
         timeout(CHECK_TIMEOUT, measure).await.ok().flatten()
     }
 
-    pub(crate) async fn current(&self) -> Vec<Alarm> {
+    /// Also returns the notices.
+    pub(crate) async fn current(&self) -> (Vec<Alarm>, BTreeMap<String, String>) {
         let late = |what: &str| {
             let message = format!(
                 "The check of {what} took more than {CHECK_TIMEOUT:?}. Run `raftctl health --wait 1m`, and \
@@ -51,10 +53,13 @@ impl Alarms {
         let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let checks = join_all(checks.iter().map(|check| timeout(CHECK_TIMEOUT, check())));
         let (levels, results) = tokio::join!(self.levels(), checks);
-        let mut alarms = levels.map_or_else(|| late("the free disk space"), |levels| levels.alarms);
+        let (mut alarms, notices) = match levels {
+            Some(levels) => (levels.alarms, levels.notices),
+            None => (late("the free disk space"), BTreeMap::new()),
+        };
         alarms.extend(
             results.into_iter().flat_map(|it| it.unwrap_or_else(|_| late("the application's alarms"))),
         );
-        alarms
+        (alarms, notices)
     }
 }

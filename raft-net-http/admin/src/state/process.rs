@@ -95,9 +95,10 @@ impl Process {
     /// Returns the input of the health model.
     pub(crate) async fn evidence(&self) -> Evidence {
         // The alarms can take a while, and the statuses must be fresh.
-        let alarms = self.alarms.current().await;
+        let (alarms, notices) = self.alarms.current().await;
         let mut evidence = self.nodes.evidence().await;
         evidence.alarms.extend(alarms);
+        evidence.notices.extend(notices);
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
         evidence
     }

@@ -48,8 +48,8 @@ pub struct HealthReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The name of a [`Cause`] or of an alarm, `no_quorum`, `not_compared`, or `self_repair` for a cause that
-    /// heals by itself.
+    /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), `no_quorum`, `not_compared`,
+    /// or `self_repair` for a cause that heals by itself.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
@@ -61,6 +61,13 @@ impl Finding {
     fn new(name: &str, nodes: Vec<NodeId>, message: &str) -> Finding {
         // Alarms and errors can contain any text, and tools print this to a terminal.
         Finding { name: name.to_owned(), nodes, message: message.replace(char::is_control, " ") }
+    }
+
+    fn of_nodes(name: &str, nodes: &BTreeSet<NodeId>, message: &str) -> Finding {
+        let nodes = Vec::from_iter(nodes.iter().copied());
+        let subject = if nodes.len() == 1 { "Node" } else { "Nodes" };
+        let message = format!("{subject} {}: {message}", list(&nodes));
+        Finding::new(name, nodes, &message)
     }
 }
 
@@ -89,12 +96,9 @@ impl HealthReport {
         problems.extend(comparisons(health));
         let causes = causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged);
         problems.extend(causes.map(|(problem, groups)| finding(problem, &groups, health, evidence)));
-        for (alarm, nodes) in &health.alarms {
-            let nodes = Vec::from_iter(nodes.iter().copied());
-            let subject = if nodes.len() == 1 { "Node" } else { "Nodes" };
-            let message = format!("{subject} {}: {}", list(&nodes), alarm.message);
-            problems.push(Finding::new(&alarm.name, nodes, &message));
-        }
+        let alarms = health.alarms.iter();
+        problems.extend(alarms.map(|(alarm, nodes)| Finding::of_nodes(&alarm.name, nodes, &alarm.message)));
+        problems.extend(notices(evidence));
         let awaited = health.groups.iter().map(|(id, group)| (*id, group.awaited_voters.clone()));
         HealthReport {
             summary,
@@ -209,6 +213,14 @@ fn comparisons(health: &Health) -> Vec<Finding> {
         health.groups.values().find_map(|group| comparison::builds(&group.comparison));
     findings.extend(builds.map(|message| Finding::new("not_compared", Vec::new(), &message)));
     findings
+}
+
+fn notices(evidence: &BTreeMap<NodeId, Evidence>) -> impl Iterator<Item = Finding> {
+    let mut notices: BTreeMap<(&String, &String), BTreeSet<NodeId>> = BTreeMap::new();
+    for (node, evidence) in evidence {
+        evidence.notices.iter().for_each(|notice| _ = notices.entry(notice).or_default().insert(*node));
+    }
+    notices.into_iter().map(|((name, message), nodes)| Finding::of_nodes(name, &nodes, message))
 }
 
 /// Returns the groups in which each node has each cause.

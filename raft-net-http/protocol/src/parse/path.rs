@@ -19,15 +19,22 @@ use super::{ParseError, trim};
 /// The path is blank, contains a variable, or begins with `~user/`, or the home directory is unknown.
 pub fn parse_path(path: impl AsRef<OsStr>) -> Result<PathBuf, ParseError> {
     let literal: &Path = Path::new(&path);
-    let Some(text) = literal.to_str().filter(|_| literal.symlink_metadata().is_err()) else {
-        return Ok(literal.to_owned());
-    };
+    let Some(parsed) = literal.to_str().map(parse) else { return Ok(literal.to_owned()) };
+    // A usual path needs no look at the file system, which blocks while a share is down.
+    if parsed.as_ref().is_ok_and(|it| it.as_os_str() == literal) || literal.symlink_metadata().is_err() {
+        return parsed;
+    }
+    Ok(literal.to_owned())
+}
+
+fn parse(text: &str) -> Result<PathBuf, ParseError> {
     let refuse = |cause: &str| ParseError::new(text, "a usable path", cause);
     let path: &str = trim(text);
     if path.is_empty() || path.contains('\0') {
         return Err(refuse("it is empty, or contains a NUL character"));
     }
-    if path.starts_with('$') || path.contains("${") || path.contains("$(") {
+    let is_variable = |rest: &str| rest.starts_with(|it: char| it.is_ascii_uppercase() || "{(".contains(it));
+    if path.starts_with('$') || path.split('$').skip(1).any(is_variable) {
         return Err(refuse("it contains a variable that was not expanded; write the full path"));
     }
     match path.split_once('/').unwrap_or((path, "")) {

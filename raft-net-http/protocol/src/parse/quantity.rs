@@ -134,6 +134,8 @@ fn factor(units: Units, unit: &str) -> Option<u128> {
 
 fn integer(text: &str) -> Result<u64, &'static str> {
     let [(number, "")] = terms(text)?[..] else { return Err("expected only digits") };
+    // Spreadsheets and templates add this.
+    let number: &str = number.strip_suffix(".0").filter(|it| !it.is_empty()).unwrap_or(number);
     // Depending on the country, `1.000` is one or a thousand.
     if number.contains('.') {
         return Err("a number without a unit must not have a decimal point");

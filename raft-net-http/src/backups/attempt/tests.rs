@@ -18,6 +18,8 @@ struct Site {
     truncates: Cell<bool>,
     refuses_deletes: Cell<bool>,
     refuses_reads: Cell<bool>,
+    /// The backups of earlier days can't be read.
+    archived_before: Cell<u64>,
     unverified: Cell<Option<Name>>,
 }
 
@@ -34,7 +36,14 @@ impl Destination for Site {
         if self.refuses_reads.get() {
             return Err(io::Error::other("refused"));
         }
+        if Name::parse(name).unwrap().seconds / DAY < self.archived_before.get() {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         Ok(Box::new(fs::File::open(self.path.path().join(name))?))
+    }
+
+    fn size(&self, name: &str) -> io::Result<u64> {
+        Directory::new(self.path.path(), "test").size(name)
     }
 
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
@@ -63,6 +72,7 @@ impl Site {
             truncates: false.into(),
             refuses_deletes: false.into(),
             refuses_reads: false.into(),
+            archived_before: 0.into(),
             unverified,
         }
     }
@@ -100,7 +110,10 @@ impl Site {
         };
         let header = Header { cluster_id: ClusterId(1), node_id: NodeId(1), snapshot };
         let pieces = [header.encode().unwrap(), Totals::default().footer().encode(1).to_vec()];
-        self.with(now, |attempt| attempt.save(&header, &mut pieces.into_iter().map(|piece| Ok(piece.into()))))
+        self.with(now, |attempt| {
+            let name = attempt.save(&header, &mut pieces.into_iter().map(|piece| Ok(piece.into())))?;
+            attempt.delete_old(&header.snapshot.membership).map(|()| name)
+        })
     }
 
     fn days(&self) -> Vec<u64> {
@@ -215,4 +228,24 @@ fn a_backup_that_stays_unreadable_does_not_block_the_next_interval() {
     site.save(DAY, &[7]).unwrap_err();
     assert!(site.is_due(2 * DAY, &[7]));
     assert_eq!((site.days(), site.unverified.get()), (vec![1], None));
+}
+
+#[test]
+fn retention_names_a_backup_that_it_cannot_delete() {
+    let site = Site::new();
+    site.refuses_deletes.set(true);
+    let results = [1, 2, 3].map(|day| site.save(day * DAY, &[7]).err().map(|error| error.to_string()));
+    let expected = "cannot delete cluster1-19700102T000000Z-index0-node1.backup: refused".to_owned();
+    assert_eq!(results, [None, None, Some(expected)]);
+}
+
+#[test]
+fn retention_names_an_unreadable_backup_one_interval_after_it_would_have_expired() {
+    let site = Site::new();
+    for day in 1..=4 {
+        site.archived_before.set(day);
+        let error = site.save(day * DAY, &[7]).err().map(|error| error.to_string());
+        assert_eq!(error.is_some_and(|it| it.contains("whether cluster1-19700102T")), day == 4);
+    }
+    assert_eq!(site.days(), [1, 2, 3, 4]);
 }
