@@ -62,3 +62,33 @@ mod torture {
         }
     }
 }
+
+mod start {
+    use std::{process::Command, time::Duration};
+
+    use raft_harness::{Processes, strace::strace, wait_for};
+    use raft_torture::app::FORM_VARIABLE;
+
+    #[test]
+    #[ignore = "needs strace"]
+    fn each_failed_fsync_of_a_store_that_opens_is_fatal() {
+        let mut processes = Processes::new(1);
+        let mut run = |wrapper: Vec<String>| {
+            let mut command = Command::new("env");
+            command.args(wrapper).arg(env!("CARGO_BIN_EXE_test-app")).env(FORM_VARIABLE, "Stored");
+            command.args(processes.node_flags(1, 1)).arg("--self-repair");
+            let logged = processes.log(1).len();
+            processes.spawn(1, command).unwrap();
+            wait_for(Duration::from_secs(60), "the start", || match processes.take_exit(1) {
+                Some(status) => Some(Err((status.code(), processes.log(1)[logged..].to_owned()))),
+                None => processes.log(1)[logged..].contains("is ready").then(|| Ok(processes.kill(1))),
+            })
+        };
+        run(Vec::new()).unwrap();
+        let failures =
+            (1..=8).filter_map(|nth| run(strace(&format!("fdatasync:error=EIO:when={nth}"))).err());
+        let failures = Vec::from_iter(failures);
+        assert!(failures.iter().all(|(code, _)| *code == Some(70)), "{failures:#?}");
+        assert!(failures.iter().any(|(_, log)| log.contains("cannot use the database")), "{failures:#?}");
+    }
+}

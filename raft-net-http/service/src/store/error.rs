@@ -30,6 +30,11 @@ impl StoreError {
         matches!(self.io_kind, Some(io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof))
     }
 
+    /// The store gives such an error a kind that the system never returns.
+    pub(super) fn is_failed_fsync(&self) -> bool {
+        self.io_kind == Some(io::ErrorKind::Other)
+    }
+
     /// Panics. A failure of the database is no bug, and the node reports it itself, so that prints nothing.
     pub(super) fn raise<T>(self) -> T {
         match self.io_kind {

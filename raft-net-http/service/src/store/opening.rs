@@ -129,8 +129,9 @@ impl Place {
                 tracing::warn!(node = %self.node, "starts with a damaged database: {error}");
                 Ok(Ok(load(Arc::new(Database::failed(Health::new(&directory.path), error)))?))
             }
-            // A file that does not open may be intact.
-            Err(error) if error.io_kind.is_some() && self.self_repair => {
+            // A file that does not open may be intact. After a failed fsync, a restart would read data that
+            // the disk may lack.
+            Err(error) if error.io_kind.is_some() && !error.is_failed_fsync() && self.self_repair => {
                 Err(StorageError::Waiting(error.to_string()).into())
             }
             opened => Ok(opened?),
