@@ -78,6 +78,17 @@ tests:
           - { labels: '{alertname="RaftNotWritable"}', value: 1 }
           - { labels: '{alertname="RaftShardsUnavailable"}', value: 1 }
           - { labels: '{alertname="RaftNodeMissing"}', value: 1 }
+  - name: a spare has replaced a dead voter
+    interval: 1m
+    input_series:
+      - { series: 'raft_has_leader{job="a",instance="1"}', values: 1x20 }
+      - { series: 'raft_cluster_node_up{job="a",instance="1",peer="3"}', values: 0x20 }
+      - { series: 'raft_cluster_node_votes{job="a",instance="1",peer="3"}', values: 1x3 0x17 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RaftLearnerMissing"}', value: 1 }
   - name: one node is cut off
     interval: 1m
     input_series:

@@ -68,6 +68,16 @@ fn a_spare_replaces_each_node_in_turn_under_load_and_no_write_is_lost() {
         assert_eq!((&audit.lost, &audit.twice, &audit.invented), (&vec![], &vec![], &vec![]), "node {node}");
     }
     assert_eq!(record.stale_reads, Vec::<String>::new());
+
+    let status = through(&cluster.address(4), "status").unwrap();
+    assert!(status.contains("Node 1 has no vote, and does not respond"), "{status}");
+    assert!(status.contains("`raftctl member remove 1`") && !status.contains("Start it"), "{status}");
+    assert_eq!(status.matches(" learner ").count(), 3, "{status}");
+    let metrics = cluster.agent.get(format!("http://{}/metrics", cluster.address(4))).call();
+    let metrics = metrics.unwrap().body_mut().read_to_string().unwrap();
+    for line in [r#"raft_cluster_node_votes{peer="1"} 0"#, r#"raft_cluster_node_votes{peer="5"} 1"#] {
+        assert!(metrics.contains(line), "{metrics}");
+    }
 }
 
 #[test]

@@ -114,9 +114,14 @@ impl GroupHealth {
     /// Returns whether the group is writable, no voter has a problem, no replica differs, and no second
     /// cluster has responded.
     pub fn is_healthy(&self) -> bool {
-        let learners = &self.members.learners() - &self.awaited_voters;
-        let is_harmless = |node: &NodeId| learners.contains(node) && !self.members.is_voter(*node);
+        let is_harmless = |node: &NodeId| self.is_only_learner(*node);
         self.is_writable && self.comparison.divergence.is_none() && self.problems.keys().all(is_harmless)
+    }
+
+    pub(super) fn is_only_learner(&self, node: NodeId) -> bool {
+        self.members.learners().contains(&node)
+            && !self.awaited_voters.contains(&node)
+            && !self.members.is_voter(node)
     }
 
     /// Returns how many nodes can stop now, whichever they are, so that the group stays writable. Returns

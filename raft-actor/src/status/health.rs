@@ -102,6 +102,13 @@ impl Health {
         self.is_working() && self.alarms.is_empty()
     }
 
+    /// Returns whether a node is a learner in each of its groups, and awaits no vote. No quorum needs it.
+    pub fn is_only_learner(&self, node: NodeId) -> bool {
+        let is_in = |group: &&GroupHealth| group.members.contains(node) || group.problems.contains_key(&node);
+        let mut groups = self.groups.values().filter(is_in).peekable();
+        groups.peek().is_some() && groups.all(|group| group.is_only_learner(node))
+    }
+
     /// Returns the groups that keep a node from serving clients. The node's own evidence is enough for this.
     pub fn obstacles(&self, node: NodeId) -> impl Iterator<Item = (GroupId, Cause)> + '_ {
         let causes =

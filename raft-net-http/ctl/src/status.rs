@@ -134,7 +134,7 @@ pub(crate) fn row(cluster: &Cluster, node: NodeId) -> Vec<String> {
     let progress = cluster.progress(node);
     vec![
         node.to_string(),
-        or_dash(status.map(|status| words::role(cluster, status))),
+        or_dash(status.map(|status| words::role(cluster, status)).or_else(|| place(cluster, node))),
         or_dash(cluster.members.addresses.get(&node).cloned()),
         or_dash(status.map(|status| status.term.to_string())),
         or_dash(status.map(|status| status.commit_index.to_string())),
@@ -143,6 +143,18 @@ pub(crate) fn row(cluster: &Cluster, node: NodeId) -> Vec<String> {
             progress.and_then(|progress| progress.last_contact_ms).map(|contact| format!("{contact} ms")),
         ),
     ]
+}
+
+/// Returns the role of a silent node in the membership.
+fn place(cluster: &Cluster, node: NodeId) -> Option<String> {
+    let members = &cluster.members;
+    let places = [
+        (&members.witnesses, "witness"),
+        (&members.voters, "voter"),
+        (&members.outgoing, "voter"),
+        (&members.learners, "learner"),
+    ];
+    places.iter().find(|(nodes, _)| nodes.contains(&node)).map(|(_, name)| (*name).to_owned())
 }
 
 /// Describes a problem or a special setting of a node.

@@ -54,11 +54,17 @@ groups:
           summary: "Prometheus can't reach {{ $labels.instance }}. Run `raftctl health`."
       - alert: RaftNodeMissing
         # This also covers members that Prometheus does not know, and cuts between two followers.
-        expr: min by (job, peer) (raft_cluster_node_up) == 0
+        expr: min by (job, peer) (raft_cluster_node_up) == 0 unless max by (job, peer) (raft_cluster_node_votes) == 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} does not respond to another node. Run `raftctl health`."
+      - alert: RaftLearnerMissing
+        expr: min by (job, peer) (raft_cluster_node_up) == 0 and max by (job, peer) (raft_cluster_node_votes) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.peer }} of {{ $labels.job }} has no vote, and does not respond. If it is gone for good, remove it as `raftctl health` says."
       - alert: RaftUnhealthy
         expr: min by (job) (raft_cluster_healthy) == 0
         for: 10m

@@ -248,6 +248,17 @@ pub const METRICS: &[Metric] = &[
     .with_labels(&["peer"])
     .combined(Combined::Shared),
     Metric::gauge(
+        "raft_cluster_node_votes",
+        "Whether each member has or awaits a vote in any group",
+        |node| {
+            let members = node.health.groups.values().flat_map(|group| group.members.nodes());
+            let votes = |member| (member, is(!node.health.is_only_learner(member)));
+            node.if_member(each(BTreeMap::from_iter(members.map(votes))))
+        },
+    )
+    .with_labels(&["peer"])
+    .combined(Combined::Shared),
+    Metric::gauge(
         "raft_certificate_expiry_timestamp_seconds",
         "Only with TLS: when the certificate of the node or its CA expires, in seconds since 1970",
         |node| {

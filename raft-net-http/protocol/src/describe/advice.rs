@@ -56,6 +56,18 @@ pub(crate) enum Replacement {
     Plain,
 }
 
+/// For a node that no quorum needs, such as a voter that a spare has replaced.
+pub(crate) fn for_learner(cause: Cause, node: NodeId, replacement: Replacement, is_sharded: bool) -> String {
+    if cause != Cause::Silent {
+        return for_node(cause, node, replacement);
+    }
+    let command: &str = if is_sharded { "shard drain" } else { "member remove" };
+    format!(
+        "No quorum needs it. If it is gone for good, run `raftctl {command} {node}`. Otherwise, \
+         start it, or check its address and the network."
+    )
+}
+
 pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> String {
     if let Some(Placeholder { node, .. }) = Placeholder::of(node).filter(|_| cause == Cause::Silent) {
         return format!(

@@ -17,6 +17,7 @@ use crate::{
         phrases::{describe_group, list, phrases},
         summary::{Summary, summarize},
     },
+    placeholder::Placeholder,
 };
 
 /// The field `health` of `GET /raft/v1/cluster` and `GET /raft/v1/groups`.
@@ -190,8 +191,13 @@ fn finding(
     };
     let detail = status(&groups[0]).and_then(|status| advice::detail(cause, status));
     let detail = detail.map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
-    let advice = advice::for_node(cause, node, replacement);
-    Finding::new(cause.name(), vec![node], &format!("Node {node} {}{detail}. {advice}", phrases(cause).0))
+    // A placeholder is a learner, too, but stands for a node that the cluster needs.
+    let (place, advice) = match health.is_only_learner(node) && Placeholder::of(node).is_none() {
+        true => (" has no vote, and", advice::for_learner(cause, node, replacement, is_sharded)),
+        false => ("", advice::for_node(cause, node, replacement)),
+    };
+    let message = format!("Node {node}{place} {}{detail}. {advice}", phrases(cause).0);
+    Finding::new(cause.name(), vec![node], &message)
 }
 
 /// Returns one finding for each group whose replicas differ, and says which builds are not compared.
