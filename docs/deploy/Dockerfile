@@ -7,10 +7,12 @@ FROM rust:1.95-slim-trixie AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked --package example-app --package raftctl \
-    --package raft-storage-file --features raft-storage-file/tool
+    --package raft-storage-file --features raft-storage-file/tool,example-app/s3
 
 FROM debian:trixie-slim
-RUN useradd --uid 10001 raft && mkdir --mode 0700 /data && chown raft /data
+RUN useradd --uid 10001 raft && mkdir --mode 0700 /data /backups && chown raft /data /backups
+# Backups in a bucket need these CAs.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /source/target/release/example-app /source/target/release/raftctl \
     /source/target/release/raft-storage /usr/local/bin/
 USER 10001

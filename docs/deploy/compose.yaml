@@ -14,6 +14,8 @@ x-settings: &settings
   RAFT_INSECURE: "true"
   RAFT_SELF_REPAIR: "true"
   RAFT_HTTP_WORKERS: auto
+  # This volume outlasts those of the nodes, but not this machine. For that, name a bucket.
+  RAFT_BACKUP_TO: /backups
   # After SIGTERM, /readyz fails for this long while the node still serves.
   RAFT_DRAIN_PERIOD_MS: "3000"
 
@@ -27,7 +29,7 @@ services:
       <<: *settings
       RAFT_NODE_ID: "1"
     ports: ["127.0.0.1:7001:7001"]
-    volumes: ["node1:/data"]
+    volumes: ["node1:/data", "backups:/backups"]
   node2:
     <<: *node
     depends_on: [node1]
@@ -35,7 +37,7 @@ services:
       <<: *settings
       RAFT_NODE_ID: "2"
     ports: ["127.0.0.1:7002:7001"]
-    volumes: ["node2:/data"]
+    volumes: ["node2:/data", "backups:/backups"]
   node3:
     <<: *node
     depends_on: [node1]
@@ -43,9 +45,10 @@ services:
       <<: *settings
       RAFT_NODE_ID: "3"
     ports: ["127.0.0.1:7003:7001"]
-    volumes: ["node3:/data"]
+    volumes: ["node3:/data", "backups:/backups"]
 
 volumes:
+  backups:
   node1:
   node2:
   node3:

@@ -1,4 +1,4 @@
-# Three nodes of the example application. Clients use https://store:7001.
+# Three to five nodes of the example application. Clients use https://store:7001.
 
 # The names of the pods, such as raft-1.raft. The nodes need them before they are ready.
 apiVersion: v1
@@ -86,13 +86,20 @@ spec:
             allowPrivilegeEscalation: false
             capabilities:
               drop: [ALL]
+          # RAFT_BACKUP_TO and the variables AWS_*. Without them, the nodes save no backups.
+          envFrom:
+            - secretRef: { name: raft-backups, optional: true }
           env:
             - name: RAFT_NODE_ID
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            # The first members, and this pod. A later pod listens on a wildcard, so it needs this entry to join.
             - name: RAFT_MEMBERS
-              value: 1=raft-1.raft:8001,2=raft-2.raft:8001,3=raft-3.raft:8001
+              value: 1=raft-1.raft:8001,2=raft-2.raft:8001,3=raft-3.raft:8001,$(RAFT_NODE_ID)=raft-$(RAFT_NODE_ID).raft:8001
+            # Further pods are spares.
+            - name: RAFT_VOTERS
+              value: "3"
             # Set this to "true" once the cluster is healthy, so that empty volumes never form a second one.
             - name: RAFT_JOIN
               value: "false"
@@ -101,7 +108,7 @@ spec:
             - name: RAFT_HTTP_WORKERS
               value: auto
             - name: RAFT_CLIENT_ADDRESSES
-              value: 1=raft-1.raft:7001,2=raft-2.raft:7001,3=raft-3.raft:7001
+              value: 1=raft-1.raft:7001,2=raft-2.raft:7001,3=raft-3.raft:7001,$(RAFT_NODE_ID)=raft-$(RAFT_NODE_ID).raft:7001
             - name: RAFT_PEER_ADDRESS
               value: 0.0.0.0:8001
             # Kubernetes sends SIGTERM while the service still routes to the pod, so keep serving for a while.
@@ -135,12 +142,16 @@ spec:
             - { name: node-1, mountPath: /certs/node-1, readOnly: true }
             - { name: node-2, mountPath: /certs/node-2, readOnly: true }
             - { name: node-3, mountPath: /certs/node-3, readOnly: true }
+            - { name: node-4, mountPath: /certs/node-4, readOnly: true }
+            - { name: node-5, mountPath: /certs/node-5, readOnly: true }
       # All pods share this template, so each one can read the keys of all nodes. `subPathExpr` could hide the
       # others, but such a mount never receives renewed certificates.
       volumes:
         - { name: node-1, secret: { secretName: raft-node-1 } }
         - { name: node-2, secret: { secretName: raft-node-2 } }
         - { name: node-3, secret: { secretName: raft-node-3 } }
+        - { name: node-4, secret: { secretName: raft-node-4, optional: true } }
+        - { name: node-5, secret: { secretName: raft-node-5, optional: true } }
   volumeClaimTemplates:
     - metadata:
         name: data

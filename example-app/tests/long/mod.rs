@@ -8,6 +8,7 @@ mod hanging;
 mod killed_leaders;
 mod lease_reads;
 mod lost_majority;
+mod pods;
 mod rolling_restarts;
 mod self_repair;
 mod simulate;

@@ -8,6 +8,7 @@ use std::{
 };
 
 use raft_actor::{error::StartError, storage::StorageError};
+use rustix::io::Errno;
 use tracing::level_filters::LevelFilter;
 
 use crate::{LogWriter, compat};
@@ -15,15 +16,15 @@ use crate::{LogWriter, compat};
 const LOG_TARGET: &str = "raft_net_http::run";
 
 /// The exit code if the node could not start, for example because of its configuration, its address or its
-/// data directory. If the process starts again, the same happens.
+/// data directory. If the process starts again, the same happens until the cause is gone.
 pub const EXIT_REFUSED: u8 = 1;
 /// The exit code after a permanent error, such as a failing disk or a corrupt file.
 pub const EXIT_FAILED: u8 = 70;
 /// The exit code if the node did not shut down in time, or if the process received a second signal.
 pub const EXIT_FORCED: u8 = 75;
 /// The exit code if the port of the node is in use, its certificate is not valid yet, its disk is too full
-/// for a start, the bucket with its backup is unavailable, or its repair has to wait. As after
-/// [`EXIT_FORCED`], start the process again.
+/// for a start, it has too many open files, the bucket with its backup is unavailable, or its repair has to
+/// wait. As after [`EXIT_FORCED`], start the process again.
 pub const EXIT_PORT_BUSY: u8 = 75;
 
 /// Reports why a node could not start, and returns the exit code for the process: [`EXIT_FAILED`] for a
@@ -44,9 +45,20 @@ pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     match storage {
         Some(error) if error.is_no_space() => ExitCode::from(EXIT_PORT_BUSY),
         Some(StorageError::Waiting(_)) => ExitCode::from(EXIT_PORT_BUSY),
-        Some(StorageError::Io { .. } | StorageError::Corrupt { .. }) => ExitCode::from(EXIT_FAILED),
+        Some(error @ StorageError::Io { .. }) => code_for_failure(&error.to_string()),
+        Some(StorageError::Corrupt { .. }) => ExitCode::from(EXIT_FAILED),
         _ => ExitCode::from(code_for_refusal(&error.to_string())),
     }
+}
+
+/// A lack of file descriptors casts no doubt on the files. A node that has stopped reports only a text.
+pub(super) fn code_for_failure(reason: &str) -> ExitCode {
+    let is_named = |number: Errno| reason.contains(&io::Error::from(number).to_string());
+    ExitCode::from(if is_named(Errno::MFILE) || is_named(Errno::NFILE) {
+        EXIT_PORT_BUSY
+    } else {
+        EXIT_FAILED
+    })
 }
 
 /// For example, a machine can boot with a wrong clock, and correct it later.

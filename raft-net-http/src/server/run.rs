@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     bind::ListenError,
-    exit::{report, report_error},
+    exit::{code_for_failure, report, report_error},
     listen::{Servers, Starting, start_servers},
     other_server::Running,
     signals::StopSignals,
@@ -109,7 +109,7 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
                 report_error(&format!(
                     "stopped after an error: {reason}. Solve the problem, then start the node again"
                 ));
-                return Ok(ExitCode::from(EXIT_FAILED));
+                return Ok(code_for_failure(&reason));
             }
             report("the program has stopped the node: shutting down");
             // The program may have more to do, or may run other nodes.
@@ -143,7 +143,7 @@ fn exit_code(outcome: ShutdownOutcome, may_exit: bool) -> ExitCode {
         }
         ShutdownOutcome::Failed { reason } => {
             report_error(&format!("stopped after an error: {reason}"));
-            ExitCode::from(EXIT_FAILED)
+            code_for_failure(&reason)
         }
         outcome => {
             let reason: String = match outcome {
