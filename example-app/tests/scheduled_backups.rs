@@ -254,6 +254,20 @@ fn only_the_thread_of_the_schedule_touches_the_destination() {
 }
 
 #[test]
+fn only_the_writer_of_a_backup_deletes_older_ones() {
+    in_directory(|place| {
+        let mut cluster = place.cluster("serve", 2, &["--backup-interval=4s"]);
+        cluster.start(1);
+        cluster.flags.push("--backup-keep=1".to_owned());
+        cluster.start(2);
+        // Node 2 has its turn a second later, so it saves a backup only on a very busy machine.
+        wait_until(TIMEOUT, "four backups", || cluster.log(1).matches(SAVED).count() >= 4);
+        let log = cluster.log(2);
+        assert!(!log.split(SAVED).next().unwrap().contains("deleted a backup"), "{log}");
+    });
+}
+
+#[test]
 fn neither_a_witness_nor_a_node_without_a_quorum_saves_a_backup() {
     in_directory(|place| {
         let mut cluster = place.cluster("serve", 3, &["--request-timeout-ms=2500"]);
@@ -276,6 +290,18 @@ mod as_root {
     use raft_harness::small_disk::SmallDisk;
 
     use super::*;
+
+    #[test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    fn a_share_that_is_mounted_late_gets_a_backup_at_once() {
+        in_directory(|place| {
+            let cluster = place.start("serve", 1, &["--backup-interval=1d"]);
+            cluster.wait_for_log(1, SAVED);
+            let _share = SmallDisk::new(place.files.clone(), 10).unwrap();
+            wait_until(TIMEOUT, "a backup on the share", || !place.names("cluster").is_empty());
+            assert!(!repeat(&cluster, "status").contains("The backups in"));
+        });
+    }
 
     #[test]
     #[ignore = "needs root, to mount a tmpfs"]

@@ -23,7 +23,13 @@ fn an_invalid_value_is_refused_with_its_cause() {
         ("backup_to", "“s3://orders”", "typographic"),
         ("backup_to", "/mnt/a,s3://orders", "one directory"),
         ("backup_to", "/mnt/a,/mnt/b", "one directory"),
-        ("backup_to", "/mnt/a # nightly", "comment"),
+        ("backup_to", "/mnt/a, /mnt/b", "one directory"),
+        ("backup_to", "/mnt/a:/mnt/b", "one directory"),
+        ("backup_to", "/mnt/a\t# nightly", "comment"),
+        ("backup_to", "{{ backup_dir }}", "placeholder"),
+        ("backup_to", "%BACKUP_DIR%", "placeholder"),
+        ("backup_to", "/mnt/<no value>", "placeholder"),
+        ("backup_to", "/mnt/orders-$hostname", "variable"),
         ("backup_to", "/mnt/$HOSTNAME", "variable"),
         ("backup_to", "true", "a directory or a URL"),
         ("backup_interval", "1M", "months"),
@@ -56,6 +62,7 @@ fn values_are_understood_as_people_type_them() {
         ("./off", Some("./off")),
         ("./a:b", Some("./a:b")),
         ("/mnt/c$/my backups\r", Some("/mnt/c$/my backups")),
+        ("/mnt/NAS #2/„DOM$USERS“", Some("/mnt/NAS #2/„DOM$USERS“")),
         ("S3://bucket/zürich a+b", Some("s3://bucket/zürich a+b")),
     ] {
         assert_eq!(read("backup_to", value).backup_to.as_deref(), meant);
@@ -86,12 +93,12 @@ fn the_advice_names_the_newest_backup_of_each_lineage_with_its_size() {
         sizes.push(header.len() + bytes);
         std::fs::write(directory.path().join(name(year)), [header, vec![0; bytes]].concat()).unwrap();
     }
-    std::fs::write(directory.path().join(name(2022)), "damaged").unwrap();
+    std::fs::write(directory.path().join(name(2018)), "damaged").unwrap();
     let place = directory.path().to_str().unwrap();
     let advice = load(SMALLEST, &[], &[("restore", place)]).unwrap().check().unwrap_err().to_string();
     for part in [
         format!("{} has {} bytes, and {} has {} bytes", name(2021), sizes[2], name(2020), sizes[1]),
-        format!("{} is damaged", name(2022)),
+        format!("omits 1 damaged or unreadable file(s), the newest being {}", name(2018)),
         format!("is: {place}/{} {place}/{}", name(2021), name(2020)),
     ] {
         assert!(advice.contains(&part), "{advice}");

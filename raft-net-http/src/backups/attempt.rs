@@ -87,24 +87,24 @@ impl Attempt<'_> {
         Ok(names.filter(|name| name.cluster == self.cluster && has_begun(name)).collect())
     }
 
-    pub(super) fn interval_of(&self, seconds: u64) -> u64 {
+    fn interval_of(&self, seconds: u64) -> u64 {
         seconds / self.interval_seconds
     }
 
     /// Call this only when the current interval has a verified backup. Fails if an old one stays.
     pub(super) fn delete_old(&self, members: &Membership) -> io::Result<()> {
-        let Selection { own, forbidden } = Lineage::of(members).select(self.destination, self.list()?)?;
+        let Selection { own, unreadable } = Lineage::of(members).select(self.destination, self.list()?)?;
         // Oldest first, because a newer backup may be the only link between an older one and this cluster.
         for name in self.older_than(self.keep, own.clone()).iter().rev() {
             let failed = |error| io::Error::other(format!("cannot delete {name}: {error}"));
             self.delete(name, "backup_keep newer intervals have a backup").map_err(failed)?;
         }
         // A node of another user deletes its own files later in this interval.
-        let mut overdue = self.older_than(self.keep.saturating_add(1), [&own[..], &forbidden].concat());
-        overdue.retain(|name| forbidden.contains(name));
+        let mut overdue = self.older_than(self.keep.saturating_add(1), [&own[..], &unreadable].concat());
+        overdue.retain(|name| unreadable.contains(name));
         overdue.last().map_or(Ok(()), |oldest| {
             Err(io::Error::other(format!(
-                "cannot tell whether {oldest} is of this cluster, because the node may not read it"
+                "cannot tell whether {oldest} is of this cluster, because it is damaged or unreadable"
             )))
         })
     }

@@ -1,9 +1,6 @@
 //! What scheduled backups need from a directory or a bucket.
 
-use std::{
-    io::{self, Read},
-    path::Path,
-};
+use std::io::{self, Read};
 
 use bytes::Bytes;
 
@@ -26,11 +23,6 @@ pub(crate) trait Destination {
         expect(dead_code, reason = "only the advice for a restore uses it")
     )]
     fn size(&self, name: &str) -> io::Result<u64>;
-
-    /// Returns whether the files are on the file system of this directory.
-    fn shares_disk_with(&self, _: &Path) -> bool {
-        false
-    }
 
     /// Checks that a file with this name can be created, and leaves none.
     fn check_writable(&self, name: &str) -> io::Result<()>;

@@ -80,14 +80,6 @@ impl Destination for Directory {
         Ok(fs::metadata(self.path.join(name))?.len())
     }
 
-    fn shares_disk_with(&self, other: &Path) -> bool {
-        // A missing directory will be created in its closest ancestor.
-        let device = |path: &Path| {
-            std::path::absolute(path).ok()?.ancestors().find_map(|it| Some(fs::metadata(it).ok()?.dev()))
-        };
-        device(&self.path).is_some_and(|own| Some(own) == device(other))
-    }
-
     fn check_writable(&self, _: &str) -> io::Result<()> {
         create(&self.path)?;
         remove(&self.part)?;
@@ -104,6 +96,14 @@ impl Destination for Directory {
     fn delete(&self, name: &str) -> io::Result<()> {
         remove(&self.path.join(name))
     }
+}
+
+/// Returns whether two directories are on one file system. A missing one is on that of its closest ancestor.
+pub(super) fn share_disk(one: &Path, other: &Path) -> bool {
+    let device = |path: &Path| {
+        std::path::absolute(path).ok()?.ancestors().find_map(|it| Some(fs::metadata(it).ok()?.dev()))
+    };
+    device(one).is_some_and(|own| Some(own) == device(other))
 }
 
 /// A node may share the file system. So a backup leaves room for its log, and for a snapshot of the same

@@ -25,11 +25,11 @@ impl Lineage {
         Lineage { genesis: members.genesis(), incarnations }
     }
 
-    /// Returns `None` if the file is no backup, or has just been deleted.
+    /// Returns `None` if the file has just been deleted.
     fn read(destination: &dyn Destination, name: &Name) -> io::Result<Option<Lineage>> {
         match destination.open(&name.to_string()).and_then(BackupReader::new) {
             Ok(backup) => Ok(Some(Lineage::of(&backup.header().snapshot.membership))),
-            Err(error) if [ErrorKind::InvalidData, ErrorKind::NotFound].contains(&error.kind()) => Ok(None),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -56,7 +56,11 @@ impl Lineage {
             match Lineage::read(destination, &name) {
                 Ok(Some(older)) if self.admit(&older) => selection.own.push(name),
                 Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => selection.forbidden.push(name),
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied) =>
+                {
+                    selection.unreadable.push(name);
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -68,8 +72,8 @@ impl Lineage {
 #[derive(Default)]
 pub(super) struct Selection {
     pub(super) own: Vec<Name>,
-    /// These belong to another user, or are archived. They may be of any cluster.
-    pub(super) forbidden: Vec<Name>,
+    /// These are damaged, are archived, or belong to another user. They may be of any cluster.
+    pub(super) unreadable: Vec<Name>,
 }
 
 /// Sorts backups with one cluster id into their clusters, newest first. Also returns the unreadable ones.

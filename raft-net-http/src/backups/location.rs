@@ -31,7 +31,9 @@ impl Location {
     /// Whether the text says that there is no location.
     pub(crate) fn is_off(text: &str) -> bool {
         parse_bool(text) == Ok(false)
-            || ["none", "null", "nil", "disabled", "never"].iter().any(|word| text.eq_ignore_ascii_case(word))
+            || ["none", "null", "nil", "disable", "disabled", "never"]
+                .iter()
+                .any(|word| text.eq_ignore_ascii_case(word))
     }
 
     /// Whether a URL has a part that can hold credentials.
@@ -86,11 +88,21 @@ impl Location {
 /// Refuses what was meant as something else. A node would create such a directory on its own disk.
 fn check_directory(text: &str) -> Result<(), &'static str> {
     let first: &str = text.split('/').next().unwrap_or_default();
-    if text.contains(['“', '”', '„']) || [" #", "://", ",/"].iter().any(|it| text.contains(it)) {
-        Err("the value must be one directory or one URL, without a comment or typographic quotes")
+    let is_placeholder = |name: &str| {
+        [('%', '%'), ('<', '>')].iter().any(|(start, end)| name.starts_with(*start) && name.ends_with(*end))
+    };
+    let has_comment: bool = text.split_whitespace().skip(1).any(|word| {
+        word.strip_prefix('#').is_some_and(|rest| !rest.starts_with(|it: char| it.is_ascii_digit()))
+    });
+    if text.starts_with(['“', '”', '„', '‘', '«']) || has_comment {
+        Err("the value must have neither a comment nor typographic quotes")
     } else if first.contains([':', '\\']) || text.to_ascii_lowercase().starts_with("s3//") {
         Err("the value is neither a directory of this machine nor s3://bucket/path; mount a share, and name \
              its mount point; if you mean a directory with this name, write ./ before it")
+    } else if [",/", ";/", ":/", " /"].iter().any(|separator| text.contains(separator)) {
+        Err("the value must be one directory or one URL")
+    } else if text.contains("{{") || text.split('/').any(is_placeholder) {
+        Err("the value contains a placeholder of a template; write the full path")
     } else if parse_bool(text).is_ok() || Location::is_off(text) {
         Err("the value must be a directory or a URL; for a directory with this name, write ./ before it")
     } else {

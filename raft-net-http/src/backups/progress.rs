@@ -6,7 +6,6 @@ use std::{
 };
 
 use raft_actor::status::{Alarm, Impact};
-use raft_actor_protocol::printable;
 
 use super::LOG_TARGET;
 
@@ -24,8 +23,8 @@ struct State {
     newest: Option<SystemTime>,
     /// Why an old backup has stayed.
     retention_error: Option<String>,
-    /// The destination, if it is on the file system of the data.
-    local_destination: Option<String>,
+    /// Set if the destination is on a disk of this machine.
+    local_notice: Option<String>,
 }
 
 impl Progress {
@@ -57,24 +56,19 @@ impl Progress {
         if let Some(error) = retention_error.as_ref().filter(|_| state.retention_error.is_none()) {
             tracing::warn!(target: LOG_TARGET, error, "cannot delete old backups");
         }
-        let local_destination = state.local_destination.take();
-        *state = State { newest, retention_error, local_destination, ..State::default() };
+        let local_notice = state.local_notice.take();
+        *state = State { newest, retention_error, local_notice, ..State::default() };
     }
 
-    pub(super) fn set_local_destination(&self, destination: Option<String>) {
-        let before = std::mem::replace(&mut self.state().local_destination, destination);
-        if let (None, Some(notice)) = (before, self.local_notice()) {
+    pub(super) fn set_local_notice(&self, notice: Option<String>) {
+        let before = std::mem::replace(&mut self.state().local_notice, notice.clone());
+        if let (None, Some(notice)) = (before, notice) {
             tracing::warn!(target: LOG_TARGET, "{notice}");
         }
     }
 
-    /// This is no alarm, because another program may copy the files away.
     pub(crate) fn local_notice(&self) -> Option<String> {
-        let destination = printable(&self.state().local_destination.clone()?);
-        Some(format!(
-            "The backups in {destination} are on the same file system as the data, so one lost disk takes \
-             both. If that should be a share, mount it. Otherwise, copy the files to another machine."
-        ))
+        self.state().local_notice.clone()
     }
 
     pub(crate) fn newest(&self) -> Option<SystemTime> {
@@ -85,8 +79,9 @@ impl Progress {
         let state = self.state();
         if state.overdue_at.is_none_or(|at| at > Instant::now()) {
             let message = format!(
-                "Old backups pile up: {}. The node retries by itself. Let it read and delete them, or move \
-                 them away. If something else expires them, raise `backup_keep` above their number.",
+                "Old backups pile up: {}. Let the node read and delete them, or move them away. If something \
+                 else expires them, raise `backup_keep` above their number. The node retries at a restart, \
+                 and at the latest with its next backup.",
                 state.retention_error.as_ref()?
             );
             return Some(Alarm::new(Impact::Warning, "backups_not_deleted", message));

@@ -20,11 +20,13 @@ use raft_actor::{
     runtime::Backoff,
     types::{ClusterId, LogIndex, NodeId},
 };
+use raft_actor_protocol::printable;
 
 use super::{
     LOG_TARGET,
     attempt::{Attempt, with_header},
     destination::Destination,
+    directory::share_disk,
     lineage::has_incarnations,
     location::Location,
     name::Name,
@@ -49,15 +51,6 @@ pub(crate) struct Schedule {
     location: Result<Location, &'static str>,
     interval: Duration,
     keep: u64,
-}
-
-/// What outlasts an attempt.
-#[derive(Default)]
-struct Known {
-    /// A retry of the retention need not read this backup again.
-    verified: Option<Name>,
-    /// See [`Attempt::unverified`].
-    unverified: Option<Name>,
 }
 
 impl Schedule {
@@ -97,9 +90,16 @@ impl Schedule {
         let location: &Location = self.location.as_ref().map_err(|problem| io::Error::other(*problem))?;
         let nodes = nodes.ok_or_else(|| io::Error::other("the server runs neither a `Node` nor `Groups`"))?;
         let source = Source::new(nodes, cluster)?;
-        let (mut done, mut known, pause_max) = (None, Known::default(), RETRY_MAX.min(self.interval));
+        let (mut done, mut unverified, pause_max) = (None, None, RETRY_MAX.min(self.interval));
         let (mut retry_at, mut backoff) = (Instant::now(), Backoff::new(RETRY_MIN, pause_max));
+        // Each retry of the retention reads the whole backup again.
+        let mut retention_backoff = Backoff::new(RETRY_MIN, self.interval);
         while source.runs_after(TICK_MAX.min(self.interval / 20)) {
+            if progress.local_notice().is_some() && local_notice(location, data).is_none() {
+                // A share now hides the backups.
+                progress.set_local_notice(None);
+                done = None;
+            }
             let now: Duration = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             let interval: u64 = now.as_secs() / self.interval.as_secs();
             let is_open: bool = done != Some(interval) && retry_at <= Instant::now();
@@ -122,20 +122,27 @@ impl Schedule {
             let turns_before = turns();
             let attempt = || {
                 let destination = location.open(&format!("cluster{}-node{}", cluster.0, node.id().0))?;
-                let is_local: bool = data.is_some_and(|data| destination.shares_disk_with(data));
-                progress.set_local_destination(is_local.then(|| location.to_string()));
-                self.attempt(&*destination, &location.to_string(), &source, &*node, now, &mut known)
+                progress.set_local_notice(local_notice(location, data));
+                self.attempt(&*destination, &location.to_string(), &source, &*node, now, &mut unverified)
             };
             // The S3 client panics on some invalid variables.
             let result = catch_unwind(AssertUnwindSafe(attempt));
-            let mut pause: Duration = backoff.next(RandomState::new().hash_one(()));
+            let random: u64 = RandomState::new().hash_one(());
+            let mut pause: Duration = backoff.next(random);
             match result.unwrap_or_else(|_| Err(io::Error::other("the attempt has panicked"))) {
                 Ok((name, Ok(()))) => {
                     progress.settle(Some(name.seconds), None);
                     backoff.reset();
+                    retention_backoff.reset();
                     (done, pause) = (Some(interval), Duration::ZERO);
                 }
-                Ok((name, Err(error))) => progress.settle(Some(name.seconds), Some(error.to_string())),
+                Ok((name, Err(error))) => {
+                    progress.settle(Some(name.seconds), Some(error.to_string()));
+                    backoff.reset();
+                    let next = Duration::from_secs((interval + 1) * self.interval.as_secs());
+                    let left = next.saturating_sub(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+                    pause = retention_backoff.next(random).min(left);
+                }
                 Err(_) if node.has_stopped() => {}
                 Err(error) => {
                     if turns() > turns_before {
@@ -160,8 +167,8 @@ impl Schedule {
         Some(now.as_millis() % interval >= interval * rank / (2 * with_state.len() as u128))
     }
 
-    /// Returns the backup of the current interval, and saves it first if there is none. Then deletes the old
-    /// ones, and also returns the result of that.
+    /// Returns the backup of the current interval, and saves it first if there is none. Its writer then
+    /// deletes the old ones, and also returns the result of that.
     fn attempt(
         &self,
         destination: &dyn Destination,
@@ -169,7 +176,7 @@ impl Schedule {
         source: &Source,
         node: &dyn AnyNode,
         now: Duration,
-        known: &mut Known,
+        unverified: &mut Option<Name>,
     ) -> io::Result<(Name, io::Result<()>)> {
         let mut attempt = Attempt {
             destination,
@@ -178,17 +185,27 @@ impl Schedule {
             now: now.as_secs(),
             interval_seconds: self.interval.as_secs(),
             keep: self.keep,
-            unverified: &mut known.unverified,
+            unverified,
             report: &|action| node.publish_self_repair(action),
         };
         let members = || source.runtime.block_on(node.membership());
-        let name: Name = match known.verified {
-            Some(name) if attempt.interval_of(name.seconds) == attempt.interval_of(attempt.now) => name,
-            _ => attempt.current(&members())?.map_or_else(|| save(&mut attempt, source, node), Ok)?,
-        };
-        known.verified = Some(name);
-        Ok((name, attempt.delete_old(&members())))
+        let name: Name = attempt.current(&members())?.map_or_else(|| save(&mut attempt, source, node), Ok)?;
+        // Otherwise, one node with a wrong `backup_keep` would shorten the history at its first turn.
+        Ok((name, if name.node == node.id() { attempt.delete_old(&members()) } else { Ok(()) }))
     }
+}
+
+/// Describes a destination that is lost with this machine. That is no alarm, because another program may copy
+/// the files away.
+fn local_notice(location: &Location, data: Option<&Path>) -> Option<String> {
+    let Location::Directory(path) = location else { return None };
+    let disks = [(data, "the same file system as the data"), (Some(Path::new("/")), "the root file system")];
+    let (_, disk) = disks.iter().find(|(other, _)| other.is_some_and(|other| share_disk(path, other)))?;
+    Some(format!(
+        "The backups in {} are on {disk}, so they are lost with this machine. If that should be a share, \
+         mount it. Otherwise, copy the files to another machine.",
+        printable(&location.to_string())
+    ))
 }
 
 fn save(attempt: &mut Attempt<'_>, source: &Source, node: &dyn AnyNode) -> io::Result<Name> {
@@ -217,6 +234,13 @@ fn give_up(progress: &Progress, error: &io::Error) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_mount_point_is_local_although_the_data_has_a_volume() {
+        let notice =
+            local_notice(&Location::Directory("/no such share/orders".into()), Some(Path::new("/dev")));
+        assert!(notice.unwrap().contains("are on the root file system"));
+    }
 
     #[test]
     fn the_members_with_state_take_turns_in_the_first_half_of_an_interval() {

@@ -64,7 +64,7 @@ impl Resources {
             .flatten()
             .collect(),
             notices: BTreeMap::from_iter(
-                self.backups.local_notice().map(|message| ("backups_on_data_disk".to_owned(), message)),
+                self.backups.local_notice().map(|message| ("backups_are_local".to_owned(), message)),
             ),
         }
     }

@@ -215,8 +215,10 @@ fn describe_backups(destination: &dyn Destination, place: &str) -> io::Result<Op
                 choices.iter().map(size).collect::<io::Result<Vec<String>>>()?.join(", and ")
             );
         }
-        if let Some(name) = unreadable.first().filter(|name| choices.iter().all(|it| it < name)) {
-            warnings += &format!("{name} is damaged or unreadable; ");
+        if let Some(name) = unreadable.first() {
+            let count: usize = unreadable.len();
+            warnings +=
+                &format!("this omits {count} damaged or unreadable file(s), the newest being {name}; ");
         }
         newest.extend(choices.iter().map(|name| format!(" {place}/{name}")));
     }

@@ -284,7 +284,7 @@ table! {
         "Time between two scheduled backups, such as 30m, 6h or 1d. Use the same value on every node.";
     new("backup_keep", "7") => backup_keep: values.number(name, 0),
         "Number of intervals whose scheduled backups stay. At least 1. The node deletes older backups of\n\
-         its cluster after it has verified a new one.";
+         its cluster after it has verified a new one. Use the same value on every node.";
 }
 
 fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTreeMap<NodeId, String> {

@@ -33,8 +33,11 @@ fn parse(text: &str) -> Result<PathBuf, ParseError> {
     if path.is_empty() || path.contains('\0') {
         return Err(refuse("it is empty, or contains a NUL character"));
     }
-    let is_variable = |rest: &str| rest.starts_with(|it: char| it.is_ascii_uppercase() || "{(".contains(it));
-    if path.starts_with('$') || path.split('$').skip(1).any(is_variable) {
+    // A name such as `DOMAIN$USERS` has no variable.
+    let is_variable =
+        |word: &str| word.strip_prefix('$').is_some_and(|it| it.starts_with(char::is_alphabetic));
+    let has_variable: bool = path.split(['/', '-', '_', '.']).any(is_variable);
+    if path.starts_with('$') || path.contains("${") || path.contains("$(") || has_variable {
         return Err(refuse("it contains a variable that was not expanded; write the full path"));
     }
     match path.split_once('/').unwrap_or((path, "")) {

@@ -180,7 +180,7 @@ fn a_foreign_file_with_the_name_of_a_backup_neither_counts_nor_expires() {
     fs::write(site.path.path().join(site.save(DAY, &[7]).unwrap().to_string()), "notes").unwrap();
     assert!(site.is_due(DAY, &[7]));
     for day in 2..5 {
-        site.save(day * DAY, &[7]).unwrap();
+        assert_eq!(site.save(day * DAY, &[7]).is_err(), day == 4, "retention reports the file");
     }
     assert_eq!(site.days(), [1, 3, 4]);
 }
