@@ -254,7 +254,7 @@ fn only_the_thread_of_the_schedule_touches_the_destination() {
 }
 
 #[test]
-fn only_the_writer_of_a_backup_deletes_older_ones() {
+fn only_the_writer_of_a_backup_deletes_those_of_other_nodes() {
     in_directory(|place| {
         let mut cluster = place.cluster("serve", 2, &["--backup-interval=4s"]);
         cluster.start(1);

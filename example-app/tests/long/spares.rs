@@ -78,6 +78,9 @@ fn a_spare_replaces_each_node_in_turn_under_load_and_no_write_is_lost() {
     for line in [r#"raft_cluster_node_votes{peer="1"} 0"#, r#"raft_cluster_node_votes{peer="5"} 1"#] {
         assert!(metrics.contains(line), "{metrics}");
     }
+    // Without a quorum, nobody confirms the members.
+    (5..=6).for_each(|node| cluster.kill(node));
+    assert!(!through(&cluster.address(4), "status").unwrap().contains("has no vote"));
 }
 
 #[test]

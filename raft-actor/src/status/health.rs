@@ -103,10 +103,11 @@ impl Health {
     }
 
     /// Returns whether a node is a learner in each of its groups, and awaits no vote. No quorum needs it.
+    /// Returns false if one of these groups is not writable, because its members may then be outdated.
     pub fn is_only_learner(&self, node: NodeId) -> bool {
         let is_in = |group: &&GroupHealth| group.members.contains(node) || group.problems.contains_key(&node);
         let mut groups = self.groups.values().filter(is_in).peekable();
-        groups.peek().is_some() && groups.all(|group| group.is_only_learner(node))
+        groups.peek().is_some() && groups.all(|group| group.is_writable && group.is_only_learner(node))
     }
 
     /// Returns the groups that keep a node from serving clients. The node's own evidence is enough for this.

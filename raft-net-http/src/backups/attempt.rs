@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io, iter};
 use raft_actor::{
     backup::{BackupReader, Header},
     membership::Membership,
-    types::ClusterId,
+    types::{ClusterId, NodeId},
 };
 
 use super::{
@@ -91,34 +91,37 @@ impl Attempt<'_> {
         seconds / self.interval_seconds
     }
 
-    /// Call this only when the current interval has a verified backup. Fails if an old one stays.
-    pub(super) fn delete_old(&self, members: &Membership) -> io::Result<()> {
+    /// Call this only when the current interval has a verified backup. Fails if an old one stays. With a
+    /// `writer`, it covers only the backups of that node.
+    pub(super) fn delete_old(&self, members: &Membership, writer: Option<NodeId>) -> io::Result<()> {
         let Selection { own, unreadable } = Lineage::of(members).select(self.destination, self.list()?)?;
+        let is_covered = |name: &&Name| writer.is_none_or(|writer| name.node == writer);
         // Oldest first, because a newer backup may be the only link between an older one and this cluster.
-        for name in self.older_than(self.keep, own.clone()).iter().rev() {
+        for name in self.split(own.clone()).1.iter().rev().filter(is_covered) {
             let failed = |error| io::Error::other(format!("cannot delete {name}: {error}"));
             self.delete(name, "backup_keep newer intervals have a backup").map_err(failed)?;
         }
+        let (kept, expired) = self.split([&own[..], &unreadable].concat());
+        let oldest_kept: u64 = kept.last().map_or(0, |name| self.interval_of(name.seconds));
         // A node of another user deletes its own files later in this interval.
-        let mut overdue = self.older_than(self.keep.saturating_add(1), [&own[..], &unreadable].concat());
-        overdue.retain(|name| unreadable.contains(name));
-        overdue.last().map_or(Ok(()), |oldest| {
+        let is_overdue =
+            |name: &&Name| unreadable.contains(name) && self.interval_of(name.seconds) + 1 < oldest_kept;
+        expired.iter().filter(is_covered).rfind(is_overdue).map_or(Ok(()), |oldest| {
             Err(io::Error::other(format!(
                 "cannot tell whether {oldest} is of this cluster, because it is damaged or unreadable"
             )))
         })
     }
 
-    /// Returns the backups before the newest intervals, newest first. It counts intervals instead of files,
+    /// Returns the backups to keep and the expired ones, newest first. It counts intervals instead of files,
     /// so nodes that save at the same time don't shorten the history.
-    fn older_than(&self, intervals: u64, mut names: Vec<Name>) -> Vec<Name> {
+    fn split(&self, mut names: Vec<Name>) -> (Vec<Name>, Vec<Name>) {
         names.sort_by(|one, other| other.cmp(one));
-        let mut seen: BTreeSet<u64> = BTreeSet::new();
-        let is_kept = |name: &Name| {
-            seen.insert(self.interval_of(name.seconds));
-            seen.len() as u64 <= intervals
-        };
-        names.into_iter().skip_while(is_kept).collect()
+        let mut intervals: BTreeSet<u64> = BTreeSet::new();
+        names.into_iter().partition(|name| {
+            intervals.insert(self.interval_of(name.seconds));
+            intervals.len() as u64 <= self.keep
+        })
     }
 
     /// Deletes that backup only if it is damaged, because other nodes may have verified it in the meantime.

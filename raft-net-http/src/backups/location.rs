@@ -101,7 +101,10 @@ fn check_directory(text: &str) -> Result<(), &'static str> {
              its mount point; if you mean a directory with this name, write ./ before it")
     } else if [",/", ";/", ":/", " /"].iter().any(|separator| text.contains(separator)) {
         Err("the value must be one directory or one URL")
-    } else if text.contains("{{") || text.split('/').any(is_placeholder) {
+    } else if text.contains("{{")
+        || ["undefined", "[]", "{}"].contains(&text)
+        || text.split('/').any(is_placeholder)
+    {
         Err("the value contains a placeholder of a template; write the full path")
     } else if parse_bool(text).is_ok() || Location::is_off(text) {
         Err("the value must be a directory or a URL; for a directory with this name, write ./ before it")

@@ -41,6 +41,15 @@ impl Progress {
         self.state().overdue_at.get_or_insert(Instant::now() + grace);
     }
 
+    /// Runs a look at the destination outside of an attempt. If it hangs, a backup becomes overdue.
+    pub(super) fn watch<T>(&self, grace: Duration, look: impl FnOnce() -> T) -> T {
+        let before: Option<Instant> = self.state().overdue_at;
+        self.expect_within(grace);
+        let result: T = look();
+        self.state().overdue_at = before;
+        result
+    }
+
     pub(super) fn is_expected(&self) -> bool {
         self.state().overdue_at.is_some()
     }
@@ -92,5 +101,17 @@ impl Progress {
              `backup_to`, and read the node's log."
         );
         Some(Alarm::new(Impact::Warning, "backup_overdue", message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_look_that_hangs_raises_the_alarm_until_it_ends() {
+        let progress = Progress::new();
+        assert_eq!(progress.watch(Duration::ZERO, || progress.alarm()).unwrap().name, "backup_overdue");
+        assert_eq!(progress.alarm(), None);
     }
 }

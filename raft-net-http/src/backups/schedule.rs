@@ -95,7 +95,8 @@ impl Schedule {
         // Each retry of the retention reads the whole backup again.
         let mut retention_backoff = Backoff::new(RETRY_MIN, self.interval);
         while source.runs_after(TICK_MAX.min(self.interval / 20)) {
-            if progress.local_notice().is_some() && local_notice(location, data).is_none() {
+            let is_remote = || local_notice(location, data).is_none();
+            if progress.local_notice().is_some() && progress.watch(GRACE.min(self.interval), is_remote) {
                 // A share now hides the backups.
                 progress.set_local_notice(None);
                 done = None;
@@ -167,8 +168,9 @@ impl Schedule {
         Some(now.as_millis() % interval >= interval * rank / (2 * with_state.len() as u128))
     }
 
-    /// Returns the backup of the current interval, and saves it first if there is none. Its writer then
-    /// deletes the old ones, and also returns the result of that.
+    /// Returns the backup of the current interval, and saves it first if there is none. Then deletes old
+    /// ones, and also returns the result of that. Unless this node has written that backup, it deletes only
+    /// its own, so that one wrong `backup_keep` does not shorten the history at once.
     fn attempt(
         &self,
         destination: &dyn Destination,
@@ -190,8 +192,8 @@ impl Schedule {
         };
         let members = || source.runtime.block_on(node.membership());
         let name: Name = attempt.current(&members())?.map_or_else(|| save(&mut attempt, source, node), Ok)?;
-        // Otherwise, one node with a wrong `backup_keep` would shorten the history at its first turn.
-        Ok((name, if name.node == node.id() { attempt.delete_old(&members()) } else { Ok(()) }))
+        let writer: Option<NodeId> = (name.node != node.id()).then(|| node.id());
+        Ok((name, attempt.delete_old(&members(), writer)))
     }
 }
 

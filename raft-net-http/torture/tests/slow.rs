@@ -81,7 +81,7 @@ mod start {
             processes.spawn(1, command).unwrap();
             wait_for(Duration::from_secs(60), "the start", || match processes.take_exit(1) {
                 Some(status) => Some(Err((status.code(), processes.log(1)[logged..].to_owned()))),
-                None => processes.log(1)[logged..].contains("is ready").then(|| Ok(processes.kill(1))),
+                None => processes.log(1)[logged..].contains("is ready").then(|| processes.kill(1)).map(Ok),
             })
         };
         run(Vec::new()).unwrap();

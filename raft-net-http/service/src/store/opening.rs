@@ -75,7 +75,12 @@ impl Place {
         if self.self_repair {
             self.check_volume(directory)?;
         }
-        let (lock, path) = (directory.lock()?, directory.database_path());
+        let lock = directory.lock().map_err(|error| match error {
+            // A wrong owner of the files can end, like a missing volume.
+            StorageError::Io { .. } if self.self_repair => StorageError::Waiting(error.to_string()),
+            error => error,
+        })?;
+        let path = directory.database_path();
         if !self.disk.file_id(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             let unusable = match self.open_existing(directory, &load)? {
                 Ok(loaded) => {

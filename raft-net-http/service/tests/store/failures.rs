@@ -60,6 +60,15 @@ async fn self_repair_keeps_a_damaged_database_of_a_single_voter_or_of_an_unknown
 }
 
 #[tokio::test]
+async fn self_repair_waits_for_a_store_that_it_cannot_lock() {
+    let data = tempfile::tempdir().unwrap();
+    fs::create_dir_all(data.path().join("store/LOCK")).unwrap();
+    let error = start::<Shop>(self_repairing(data.path())).await.unwrap_err();
+    assert!(error.to_string().contains("cannot lock"), "{error}");
+    assert_eq!(cannot_start(error), ExitCode::from(75));
+}
+
+#[tokio::test]
 async fn self_repair_creates_no_log_next_to_a_database_with_entries() {
     let data = tempfile::tempdir().unwrap();
     let raft = alone::<Shop>(data.path()).await.unwrap();

@@ -112,7 +112,7 @@ impl Site {
         let pieces = [header.encode().unwrap(), Totals::default().footer().encode(1).to_vec()];
         self.with(now, |attempt| {
             let name = attempt.save(&header, &mut pieces.into_iter().map(|piece| Ok(piece.into())))?;
-            attempt.delete_old(&header.snapshot.membership).map(|()| name)
+            attempt.delete_old(&header.snapshot.membership, None).map(|()| name)
         })
     }
 
@@ -182,6 +182,7 @@ fn a_foreign_file_with_the_name_of_a_backup_neither_counts_nor_expires() {
     for day in 2..5 {
         assert_eq!(site.save(day * DAY, &[7]).is_err(), day == 4, "retention reports the file");
     }
+    site.with(4 * DAY, |attempt| attempt.delete_old(&members(&[7]), None)).expect_err("so does a retry");
     assert_eq!(site.days(), [1, 3, 4]);
 }
 
@@ -237,6 +238,11 @@ fn retention_names_a_backup_that_it_cannot_delete() {
     let results = [1, 2, 3].map(|day| site.save(day * DAY, &[7]).err().map(|error| error.to_string()));
     let expected = "cannot delete cluster1-19700102T000000Z-index0-node1.backup: refused".to_owned();
     assert_eq!(results, [None, None, Some(expected)]);
+    site.refuses_deletes.set(false);
+    for (writer, days) in [(2, vec![1, 2, 3]), (1, vec![2, 3])] {
+        site.with(3 * DAY, |attempt| attempt.delete_old(&members(&[7]), Some(NodeId(writer)))).unwrap();
+        assert_eq!(site.days(), days);
+    }
 }
 
 #[test]
