@@ -7,7 +7,7 @@ use std::{
     hash::{BuildHasher, RandomState},
     io,
     panic::{AssertUnwindSafe, catch_unwind},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     thread,
     time::{Duration, Instant, SystemTime},
@@ -33,7 +33,7 @@ use super::{
     progress::Progress,
     source::Source,
 };
-use crate::{Endpoint, nodes::Nodes};
+use crate::nodes::Nodes;
 
 /// A backup is overdue this long after the first attempt, or after one interval if that is shorter.
 const GRACE: Duration = Duration::from_secs(3600);
@@ -63,12 +63,16 @@ impl Schedule {
     }
 
     /// Starts the thread, which ends with the node. Nothing waits for it, so it can't delay a shutdown. Only
-    /// the first call with this `endpoint` has an effect.
-    pub(crate) fn start(&self, nodes: Option<Nodes>, endpoint: &Endpoint) {
-        let progress: &Arc<Progress> = &endpoint.backups;
+    /// the first call with this `progress` has an effect.
+    pub(crate) fn start(
+        &self,
+        nodes: Option<Nodes>,
+        cluster: ClusterId,
+        data: Option<PathBuf>,
+        progress: &Arc<Progress>,
+    ) {
         progress.started.call_once(|| {
             let (schedule, shared) = (self.clone(), progress.clone());
-            let (cluster, data) = (endpoint.cluster, endpoint.data.get().cloned());
             let run = move || {
                 if let Err(error) = schedule.run(nodes, cluster, data.as_deref(), &shared) {
                     give_up(&shared, &error);

@@ -203,7 +203,7 @@ pub(super) fn start_servers(
 ) -> Starting {
     let endpoint: Endpoint = listen.endpoint_for(node, endpoint);
     if let Some(backups) = &listen.backups {
-        backups.start(node.served_nodes(), &endpoint);
+        backups.start(node.served_nodes(), endpoint.cluster, endpoint.data.get().cloned(), &endpoint.backups);
     }
     let routes = Mutex::new(routes);
     let routes = move |config: &mut web::ServiceConfig| {
