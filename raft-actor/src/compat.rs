@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `membership::binary` | Adds extensions to the released fields | serde |
 //! | [`membership::first_layout`] | Marks the data of 0.1.0 | `core/`: elections, identity, log, snapshots |
-//! | [`membership::promotion`] | Encodes promotions, joins and removals | `membership/`, serde |
+//! | [`membership::promotion`] | Encodes promotions, removals and the plan | `membership/`, serde |
 //! | [`backup`] | Reads a backup header of 0.1.0 | `Header::decode` |
 //! | [`state_machine`] | Recognizes old entries and backups | The applier, `BatchStateMachine::restore` |
 //! | [`state_machine::restore_probe`] | Detects a missing `restore` | `lacks_restore_method` |

@@ -122,12 +122,12 @@ pub struct Config {
     /// learners, and record new addresses. A `Service` also repairs damaged files when it starts. Use the
     /// same value on every node. Default: false.
     pub self_repair: bool,
-    /// The wanted number of voters. The leader promotes spares to reach it, and to replace dead voters. A
-    /// spare is a learner with a priority above 0. This needs `self_repair`. With several groups, it applies
-    /// to group 0. Use the same value on every node. 0 turns this off. Default: 0.
+    /// The wanted number of voters, until `raftctl resize` records another one. The leader promotes spares to
+    /// reach it, and to replace voters that die or stop. A spare is a learner with a priority above 0. This
+    /// needs `self_repair`. With several groups, it applies to group 0, and with shards, a node without data
+    /// takes over the data groups. Use the same value on every node. 0 turns this off. Default: 0.
     pub voters: u64,
-    /// How long a voter must be silent before a spare replaces it. At least `election_timeout_max`. Default:
-    /// 600 s.
+    /// How long a node must be silent before a spare replaces it for good. At least `election_timeout_max`. Default: 600 s.
     pub voter_timeout: Duration,
     /// Where the server of `raft-net-http` saves scheduled backups: a directory, or `s3://bucket/path` with
     /// its feature `s3`. The node itself ignores this. The server gets it only from `Settings` or
@@ -209,6 +209,12 @@ impl Config {
     /// leadership. This time is a part of `shutdown_timeout`.
     pub(crate) fn final_apply_timeout(&self) -> Duration {
         (self.request_timeout / 2).min(self.shutdown_timeout).max(self.election_timeout_max)
+    }
+
+    /// How long a shutdown waits until a spare has the vote of this node. This allows for an election and for
+    /// another membership change.
+    pub(crate) fn stand_in_timeout(&self) -> Duration {
+        if self.voters == 0 { Duration::ZERO } else { self.election_timeout_max.saturating_mul(5) }
     }
 
     /// Checks the settings.

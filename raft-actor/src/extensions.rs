@@ -19,6 +19,8 @@ pub(crate) mod tag {
     pub(crate) const RELAYED_ADDRESS: u32 = 6;
     pub(crate) const APPLY_INQUIRY: u32 = 8;
     pub(crate) const APPLY_REPORT: u32 = 10;
+    pub(crate) const STOPPING: u32 = 12;
+    pub(crate) const ABSENT: u32 = 14;
 }
 
 /// A value that [`Extensions`] can hold.

@@ -18,6 +18,7 @@ use crate::{
 
 pub(crate) mod decision;
 mod joining;
+pub(crate) mod plan;
 mod promotion;
 
 pub use crate::transfer_error::TransferError;
@@ -36,9 +37,10 @@ pub struct Membership {
     /// See [`Membership::version`]. 0 until it is raised for the first time. Also marks the first layout.
     pub(crate) version: u32,
     /// See [`Membership::pending_promotions`].
-    pub(crate) pending: Uncompared,
+    pub(crate) pending: Uncompared<BTreeSet<NodeId>>,
     /// See [`Membership::removed`].
-    pub(crate) removed: Uncompared,
+    pub(crate) removed: Uncompared<BTreeSet<NodeId>>,
+    pub(crate) plan: Uncompared<plan::Plan>,
     /// All further facts. The releases before 0.1.4 refuse a membership that has one.
     pub(crate) extensions: Extensions,
 }
@@ -445,6 +447,10 @@ impl Membership {
     /// Returns the members after a change. Call this only if no change of voters is in progress.
     pub fn apply(&self, change: &MembershipChange) -> Result<Membership, MembershipError> {
         let mut after = self.clone();
+        if let Some(size) = change.requested_size() {
+            after.plan_mut().size = Some(size);
+            return if size == 0 { Err(MembershipError::NoVoters) } else { Ok(after) };
+        }
         let mut named = BTreeSet::new();
         for step in change.without_requested_promotions().steps() {
             let node = step.node();
@@ -455,6 +461,7 @@ impl Membership {
                 return Err(MembershipError::Duplicate(node));
             }
             after.take_step(step)?;
+            after.plan_mut().follow(step);
         }
         after.update_promotions(change);
         let mut after = after.checked()?;

@@ -500,7 +500,8 @@ impl<S: BatchStateMachine> Node<S> {
 
     /// Stops the node cleanly: rejects new writes, completes those in progress, transfers leadership, and
     /// closes the storage. Writes that other nodes forward meanwhile go to the next leader. A leader waits
-    /// up to half of [`Config::request_timeout`] for its state machine to apply the committed writes.
+    /// up to half of [`Config::request_timeout`] for its state machine to apply the committed writes. With
+    /// [`Config::voters`], a voter waits up to five election timeouts until a spare has its vote.
     ///
     /// Returns when all of this is done, even if another call has started the shutdown. If the disk or the
     /// state machine does not finish within [`Config::shutdown_timeout`], this method returns
@@ -511,7 +512,7 @@ impl<S: BatchStateMachine> Node<S> {
         // Pending writes and the transfer of leadership take at most one election timeout each. A longer wait
         // for the state machine is a part of `shutdown_timeout`.
         let patience = config.shutdown_timeout.saturating_add(config.election_timeout_max.saturating_mul(2));
-        shutdown.stopped_within(patience, runtime).await;
+        shutdown.stopped_within(patience.saturating_add(config.stand_in_timeout()), runtime).await;
         match shutdown.failure() {
             None => ShutdownOutcome::Clean,
             Some(reason) if shutdown.has_timed_out() => ShutdownOutcome::TimedOut { reason },
@@ -522,6 +523,11 @@ impl<S: BatchStateMachine> Node<S> {
     /// Stops the node because of an error outside its actors.
     pub(crate) fn fail(&self, reason: String) {
         self.0.consensus.send(ToConsensus::Failed { reason });
+    }
+
+    /// Passes an input to the core.
+    pub(crate) fn tell(&self, input: Input) {
+        self.0.consensus.send(input.into());
     }
 
     /// Tells the node which version of the application all groups of its cluster use.

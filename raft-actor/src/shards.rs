@@ -47,6 +47,7 @@ mod requests;
 mod restore;
 mod routing;
 mod shard;
+mod succession;
 mod transfer;
 mod unreadable;
 pub(crate) mod versions;

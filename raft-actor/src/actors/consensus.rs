@@ -350,7 +350,7 @@ impl Consensus {
                 }
             }
             Message::Housekeeping(message) => self.receive_housekeeping(from, message, now),
-            Message::Extension(extensions) if !Raft::is_about_failures(&extensions) => {
+            Message::Extension(extensions) if !Raft::handles(&extensions) => {
                 peers.receive_relayed_address(&extensions, raft, now);
                 self.receive_digests(from, &extensions);
             }
@@ -487,6 +487,10 @@ impl Consensus {
             self.step(now);
         }
         self.shutdown.finish_transfer(&self.raft, &mut self.peers, now);
+        if self.shutdown.hand_over_vote(&self.raft, &mut self.peers, &self.config, now) {
+            self.inputs.push(Input::Stopping);
+            self.step(now);
+        }
     }
 
     fn meters(&self) -> Meters {

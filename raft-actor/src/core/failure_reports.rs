@@ -61,8 +61,10 @@ impl Progress {
 
 impl Raft {
     /// Returns whether the core handles this message.
-    pub(crate) fn is_about_failures(extensions: &Extensions) -> bool {
-        extensions.contains(tag::APPLY_INQUIRY) || extensions.contains(tag::APPLY_REPORT)
+    pub(crate) fn handles(extensions: &Extensions) -> bool {
+        [tag::APPLY_INQUIRY, tag::APPLY_REPORT, tag::STOPPING, tag::ABSENT]
+            .iter()
+            .any(|tag| extensions.contains(*tag))
     }
 
     pub(super) fn receive_about_failures(&mut self, from: NodeId, extensions: &Extensions) {

@@ -3,7 +3,7 @@
 //! A response proves little: a node also responds while its disk is full or hangs, and while its state
 //! machine hangs. So the leader measures the time since a member was last up to date, or has stored more.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     progress::{Progress, SnapshotTransfer},
@@ -24,6 +24,10 @@ pub(super) struct Activity {
     snapshot_bytes: u64,
     /// Until this time, the peer's turn explains why it declines leadership.
     busy_until: Time,
+    /// When the peer has last announced that it stops.
+    stops_at: Option<Time>,
+    /// When a node has last reported that it can't stop without the peer.
+    missed_at: Option<Time>,
 }
 
 impl Raft {
@@ -59,6 +63,38 @@ impl Raft {
         if let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&node)) {
             peer.activity.busy_until = until;
         }
+    }
+
+    pub(super) fn peer_stops(&mut self, node: NodeId) {
+        let now = self.now;
+        if let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&node)) {
+            peer.activity.stops_at = Some(now);
+        }
+    }
+
+    pub(super) fn peers_are_missed(&mut self, nodes: &BTreeSet<NodeId>) {
+        let now = self.now;
+        let peers = self.leadership_mut().into_iter().flat_map(|leadership| &mut leadership.peers);
+        peers
+            .filter(|(node, _)| nodes.contains(node))
+            .for_each(|(_, peer)| peer.activity.missed_at = Some(now));
+    }
+
+    /// Returns whether a member has announced its stop, and has not returned. It repeats that while it runs.
+    pub(super) fn has_stopped(&self, node: NodeId) -> bool {
+        let Some(Progress { activity, .. }) = self.peer(node) else {
+            return node == self.id && self.is_stopping;
+        };
+        activity
+            .stops_at
+            .is_some_and(|at| activity.progressed_at < Some(at.after(self.config.election_timeout_min)))
+    }
+
+    /// Returns whether a member is silent while another one waits to stop without it.
+    pub(super) fn is_missed(&self, node: NodeId) -> bool {
+        let timeout = self.config.election_timeout_max;
+        let missed_at = self.peer(node).and_then(|peer| peer.activity.missed_at);
+        missed_at.is_some_and(|at| self.now.since(at) < timeout) && self.silence_of(node) >= timeout
     }
 
     /// Returns whether a peer reports that it can store and apply entries, at the latest after its turn.

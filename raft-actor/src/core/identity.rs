@@ -249,7 +249,7 @@ impl Raft {
     /// committed.
     pub(super) fn has_previous_members(&self) -> bool {
         let (now, before) = (self.membership(), self.log.previous_membership());
-        now.has_members_of(before) && now.pending_promotions() == before.pending_promotions()
+        now.has_members_of(before) && now.has_plans_of(before)
     }
 }
 

@@ -1,6 +1,9 @@
 //! The interface of the core: the inputs that it receives and the effects that it returns.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -210,6 +213,18 @@ pub enum Input {
     /// An operator skips the failed command at `index`. The core answers as for [`Input::ChangeMembership`].
     #[doc(hidden)]
     SkipCommand { id: u64, index: LogIndex },
+    /// This node is about to stop, so a spare should take its vote. Repeat this until the node stops.
+    #[doc(hidden)]
+    Stopping,
+    /// These nodes run the data groups of a sharded cluster.
+    #[doc(hidden)]
+    DataNodes { nodes: BTreeSet<NodeId> },
+    /// This node can't stop until these nodes have successors. Repeat this while it waits.
+    #[doc(hidden)]
+    Absent { nodes: BTreeSet<NodeId> },
+    /// The node `new` succeeds `old` in this data group. Repeat this until `old` has left.
+    #[doc(hidden)]
+    TakeOver { old: NodeId, new: NodeId, address: String },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

@@ -86,12 +86,15 @@ mod reconfiguration;
 mod replication;
 mod restart;
 mod retention;
+mod size;
 mod skip;
 mod skip_decisions;
 mod snapshots;
 mod space;
 mod spares;
 mod stalls;
+mod stand_ins;
+mod successors;
 mod trailing;
 mod transfer;
 

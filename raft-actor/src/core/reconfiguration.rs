@@ -34,7 +34,7 @@ impl Raft {
             Err(reason) => return self.effects.push(Effect::MembershipRefused { id, reason }),
         };
         let (log_id, now) = self.log.membership();
-        if target == *now && target.pending_promotions() == now.pending_promotions() {
+        if target == *now && target.has_plans_of(now) {
             // There is nothing to change. Perhaps an earlier attempt succeeded, but its answer was lost.
             return self.effects.push(Effect::MembershipChanged { id, log_id });
         }
@@ -190,7 +190,7 @@ impl Raft {
     }
 
     pub(super) fn append_membership(&mut self, membership: Membership) -> LogId {
-        let id = self.append_own(Payload::Membership(Box::new(membership)));
+        let id = self.append_own(Payload::Membership(Box::new(self.with_size(membership))));
         self.update_peers();
         id
     }

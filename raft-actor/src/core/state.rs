@@ -82,6 +82,10 @@ pub struct Raft {
     pub(super) is_impaired: bool,
     /// Whether the state machine needs a snapshot from the leader before it can apply entries.
     pub(super) has_lost_state: bool,
+    /// Whether the node waits for a stand-in before it stops.
+    pub(super) is_stopping: bool,
+    /// In group 0, the members of the data groups. Empty without shards, and until the node has the map.
+    pub(super) data_nodes: BTreeSet<NodeId>,
     pub(super) failures: Failures,
     pub(super) deciding: Deciding,
     pub(super) releases: KnownReleases,
@@ -413,6 +417,8 @@ impl Raft {
             cluster_version: None,
             is_impaired: false,
             has_lost_state: false,
+            is_stopping: false,
+            data_nodes: BTreeSet::new(),
             failures,
             deciding: Deciding::default(),
             releases: KnownReleases::default(),
@@ -571,6 +577,8 @@ impl Raft {
             election_timeout: Some(self.config.election_timeout_max),
             self_repair: self.config.self_repair,
             spares: self.spares().into_iter().collect(),
+            vacant_nodes: self.vacant_nodes().into_iter().collect(),
+            wanted_voters: self.wanted_voters(),
             role: self.role(),
             term: self.term(),
             voted_for: self.voted_for(),

@@ -120,6 +120,10 @@ impl Raft {
             Input::StateRebuilt => self.failures.is_rebuilding = false,
             Input::StateLost => self.state_lost(),
             Input::SkipCommand { id, index } => self.skip_command(id, index),
+            Input::Stopping => self.announce_stop(),
+            Input::DataNodes { nodes } => self.data_nodes = nodes,
+            Input::Absent { nodes } => self.report_absent(nodes),
+            Input::TakeOver { old, new, address } => self.take_over(old, new, address),
         }
     }
 
@@ -139,7 +143,7 @@ impl Raft {
             self.join_if_yielded();
             self.join_if_restored_again();
             self.repair_lost_disk();
-            if self.config.voters > 0 {
+            if self.uses_spares() {
                 self.keep_voters();
             }
         }
@@ -301,6 +305,7 @@ impl Raft {
             return;
         }
         if let Message::Extension(extensions) = &message {
+            self.receive_about_spares(from, extensions);
             return self.receive_about_failures(from, extensions);
         }
         let Some(term) = message.term() else { return self.note_voucher(from, identity, &message) };

@@ -24,6 +24,11 @@ impl Membership {
         &self.pending.0
     }
 
+    /// Returns the voters and the learners that await a vote, as a voter does while its disk is repaired.
+    pub(crate) fn voters_and_pending(&self) -> BTreeSet<NodeId> {
+        &self.voters() | self.pending_promotions()
+    }
+
     /// Records and cancels promotions, after the other steps of `change` have been applied.
     pub(super) fn update_promotions(&mut self, change: &MembershipChange) {
         for step in change.steps() {

@@ -178,6 +178,10 @@ impl Inbox for RunningGroups {
                 (status.role, status.leader) = (Role::Follower, None);
                 status.peers.clear();
             }
+            if let Some(map) = evidence.groups.get(&GroupId(0)).filter(|_| evidence.layout.is_some()) {
+                // A cluster that has shrunk has no node for a further replica.
+                status.wanted_voters = status.wanted_voters.min(map.membership.members().len() as u64);
+            }
             if !node.has_stopped() || status.failure.is_some() {
                 evidence.groups.insert(group, status);
             }

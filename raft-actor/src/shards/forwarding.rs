@@ -75,12 +75,13 @@ impl Router {
 
     /// Waits until the requests between this node and the others have ended, and prevents new ones.
     pub(super) async fn prepare_stop(&self) {
+        self.await_successors().await;
         self.announce_stop().await;
         timeout(self.runtime(), self.config.election_timeout_max, self.peers.close()).await;
     }
 
     /// Tells the other nodes that this one stops, and waits until their requests to it have ended.
-    async fn announce_stop(&self) {
+    pub(super) async fn announce_stop(&self) {
         if self.map_node.has_stopped() {
             return;
         }

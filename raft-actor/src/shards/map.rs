@@ -231,6 +231,11 @@ impl ShardMap {
         ShardMap { shards, restores: Some(backup), ..ShardMap::default() }
     }
 
+    /// Returns the members of all data groups.
+    pub(super) fn data_nodes(&self) -> BTreeSet<NodeId> {
+        self.groups.values().flat_map(|group| &group.members).copied().collect()
+    }
+
     pub(super) fn active_groups(&self) -> impl Iterator<Item = GroupId> {
         self.groups.iter().filter(|(_, group)| group.state == GroupState::Active).map(|(id, _)| *id)
     }

@@ -19,6 +19,7 @@ use super::{
     routing::{Outcome, Router, read_error},
     shard::Shard,
     shard_of_command, shard_of_query,
+    succession::lead_successions,
     versions::{Probe, allowed_version, follow_versions},
 };
 use crate::{
@@ -416,6 +417,10 @@ impl Parts {
         map_node.while_leading_inline("restore", move |leading| {
             restore_cluster(restorer.clone(), leading, backup.clone())
         });
+        if router.config.voters > 0 {
+            let router: Arc<Router> = router.clone();
+            map_node.while_leading_inline("successors", move |_| lead_successions(router.clone()));
+        }
         let (runtime, place) = (groups.runtime(), Affinity::Group(MAP_GROUP));
         let spawn = |name, task: BoxFuture<'static, ()>| {
             let node = map_node.clone();

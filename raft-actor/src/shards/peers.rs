@@ -114,6 +114,10 @@ impl Peers {
         self.lock().nodes = nodes;
     }
 
+    pub(super) fn address(&self, node: NodeId) -> Option<String> {
+        self.lock().nodes.address(node).map(str::to_owned)
+    }
+
     /// Reserves memory for a request or a reply.
     pub(super) fn reserve(&self, group: GroupId, body: &Bytes) -> Result<Permit, WriteError> {
         let mut state = self.lock();
@@ -241,7 +245,7 @@ impl Peers {
     }
 
     async fn connect(&self, to: NodeId) -> Result<Box<dyn PeerLink>, WriteError> {
-        let address = self.lock().nodes.address(to).map(str::to_owned);
+        let address = self.address(to);
         let unknown = || unreachable(format!("node {to} is not a member of group {MAP_GROUP}; add it there"));
         self.groups.connect(to, &address.ok_or_else(unknown)?).await.map_err(unreachable)
     }

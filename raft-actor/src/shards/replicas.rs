@@ -21,6 +21,7 @@ use super::{
     unreadable,
 };
 use crate::{
+    core::Input,
     error::{StartError, WriteError},
     groups::Groups,
     node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped},
@@ -56,6 +57,9 @@ pub(super) async fn follow_map(router: Arc<Router>, extension: Arc<ShardExtensio
             Ok(map) => {
                 router.peers.follow(&map);
                 extension.follow(&map);
+                if router.config.voters > 0 {
+                    router.map_node.tell(Input::DataNodes { nodes: map.data_nodes() });
+                }
                 router.map.set(Arc::new(map));
             }
             Err(_) => sleep(router.runtime(), CHECK_EVERY).await,

@@ -57,6 +57,11 @@ pub(super) enum Request<C = Input, Q = Input> {
         after: Option<u64>,
         waits: bool,
     },
+    /// Asks the leader of a data group for the next step of a [succession](super::succession).
+    TakeOver {
+        old: NodeId,
+        new: NodeId,
+    },
 }
 
 impl<C, Q> Request<C, Q> {
@@ -74,6 +79,7 @@ impl<C, Q> Request<C, Q> {
             Request::Stopping(node) => Request::Stopping(node),
             Request::Index(known) => Request::Index(known),
             Request::Feed { after, waits } => Request::Feed { after, waits },
+            Request::TakeOver { old, new } => Request::TakeOver { old, new },
         }
     }
 }

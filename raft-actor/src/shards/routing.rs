@@ -319,6 +319,7 @@ impl Router {
                 self.peers.avoid(node).await;
                 Ok(Reply::Step(Ok(())))
             }
+            Request::TakeOver { old, new } => Ok(Reply::Step(self.take_over(&replica()?, old, new).await)),
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,

@@ -15,6 +15,10 @@ pub struct Evidence {
     pub groups: BTreeMap<GroupId, Status>,
     /// The process's copy of the shard map. `None` if the application is not sharded.
     pub layout: Option<ShardLayout>,
+    /// Whether a view of one group has removed the others. This is public only for `raft-actor-admin`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub omits_groups: bool,
     /// Problems outside of Raft.
     pub alarms: Vec<Alarm>,
     /// Risks that an operator may have chosen, so the cluster stays healthy. Each has a name and a message,

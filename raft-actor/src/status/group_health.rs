@@ -32,6 +32,12 @@ pub struct GroupHealth {
     pub awaited_voters: BTreeSet<NodeId>,
     /// The leader's [spares](Status::spares).
     pub spares: BTreeSet<NodeId>,
+    /// The leader's [wanted number of voters](Status::wanted_voters), or 0.
+    pub wanted_voters: u64,
+    /// How many of them the group lacks, and does not await. A data group lacks none if every node has a vote.
+    pub missing_voters: u64,
+    /// In group 0, each node that is gone, and the node that is taking over its data groups.
+    pub successors: BTreeMap<NodeId, NodeId>,
 }
 
 impl GroupHealth {
@@ -81,6 +87,12 @@ impl GroupHealth {
         if all().any(|it| it.self_repair) {
             group.awaited_voters.clone_from(group.members.pending_promotions());
         }
+        if let Some(leader) = leader {
+            let voters = (group.members.voters().len() + group.awaited_voters.len()) as u64;
+            group.wanted_voters = leader.membership.plan().size.unwrap_or(leader.wanted_voters);
+            group.missing_voters = leader.wanted_voters.saturating_sub(voters);
+            group.successors.clone_from(&leader.membership.plan().successors);
+        }
         for node in &group.awaited_voters {
             group.problems.entry(*node).or_insert(Cause::CatchingUp);
         }
@@ -111,11 +123,14 @@ impl GroupHealth {
             && self.members.has_quorum(acknowledges)
     }
 
-    /// Returns whether the group is writable, no voter has a problem, no replica differs, and no second
-    /// cluster has responded.
+    /// Returns whether the group is writable, no voter is missing or has a problem, no replica differs, and no
+    /// second cluster has responded.
     pub fn is_healthy(&self) -> bool {
         let is_harmless = |node: &NodeId| self.is_only_learner(*node);
-        self.is_writable && self.comparison.divergence.is_none() && self.problems.keys().all(is_harmless)
+        self.is_writable
+            && self.missing_voters == 0
+            && self.comparison.divergence.is_none()
+            && self.problems.keys().all(is_harmless)
     }
 
     pub(super) fn is_only_learner(&self, node: NodeId) -> bool {

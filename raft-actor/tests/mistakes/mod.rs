@@ -3,6 +3,7 @@
 mod addresses;
 mod bootstrap;
 mod duplicates;
+mod handover;
 mod joining;
 mod machine;
 mod moves;

@@ -26,7 +26,7 @@ use self::{
         backup::{self, BACKUPS_MAX},
         cluster, compare,
         events::{self, LISTENERS_MAX},
-        faults, groups, health, leadership, members, page, skip, snapshots,
+        faults, groups, health, leadership, members, page, size, skip, snapshots,
     },
     state::{
         process::Process,
@@ -130,6 +130,7 @@ impl Admin {
                 .service(guarded("/raft/v1/events", |route| route.get(events::listen)))
                 .service(for_operators("/raft/v1/members", |route| route.post(members::change)))
                 .service(for_operators("/raft/v1/leader", |route| route.post(leadership::transfer)))
+                .service(for_operators("/raft/v1/size", |route| route.post(size::change)))
                 .service(for_operators("/raft/v1/skip", |route| route.post(skip::skip)))
                 .service(for_operators("/raft/v1/snapshot", |route| route.post(snapshots::take)))
                 .service(for_operators("/raft/v1/compare", |route| route.post(compare::compare)))

@@ -60,6 +60,7 @@ async fn answer(
         }
         Question::Status => json(&Ok::<_, ApiError>(local?.status().await)),
         Question::TransferLeadership { to } => json(&local?.transfer_leadership(to).await),
+        Question::WantVoters(count) => json(&local?.want_voters(count).await),
         Question::SkipCommand(index) => json(&local?.skip_command(index).await),
         Question::Fault(kind) => json(&faults::stop_this_process(kind)),
         Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),

@@ -35,6 +35,8 @@ pub(crate) enum Question {
     ClientAddress,
     /// Asks the leader to skip a failed command.
     SkipCommand(LogIndex),
+    /// Asks the leader to record a size. The answer is the same as for `ChangeMembers`.
+    WantVoters(u64),
     /// Stops the node, if it belongs to a cluster for development.
     Fault(FaultKind),
     /// The answers are server-sent events.

@@ -308,6 +308,7 @@ impl Shared {
 /// Removes all other groups from the evidence.
 pub(crate) fn narrow(evidence: &mut Evidence, only: Option<GroupId>) {
     if let Some(only) = only {
+        evidence.omits_groups |= evidence.layout.is_some() || evidence.groups.len() > 1;
         evidence.groups.retain(|group, _| *group == only);
         evidence.layout = None;
     }

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::{
     Compared, Reason,
-    changes::{CommandSkip, CommandSkipped, LeaderChange, MembersChange, SnapshotsTaken},
+    changes::{CommandSkip, CommandSkipped, LeaderChange, MembersChange, SizeChange, SnapshotsTaken},
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
     groups::Overview,
@@ -112,6 +112,16 @@ impl Operator {
     /// Every [`ClientError`].
     pub fn change_members(&self, change: &MembersChange) -> Result<Members, ClientError> {
         self.post("/raft/v1/members", change)
+    }
+
+    /// Records the [wanted number of voters](raft_actor::MembershipChange::want_voters), and returns the
+    /// members, which stay as they are.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`].
+    pub fn want_voters(&self, count: u64) -> Result<Members, ClientError> {
+        self.post("/raft/v1/size", &SizeChange::new(count))
     }
 
     /// Transfers leadership to a node, or to the most up-to-date voter. Returns the new leader.

@@ -13,7 +13,7 @@ use crate::{
         CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
         optional_path, parent, path, switch,
     },
-    leader, members, placement, recover, shards, skip, snapshot, status, tokens, trace, watch,
+    leader, members, placement, recover, resize, shards, skip, snapshot, status, tokens, trace, watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -29,7 +29,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
     let Some((command, flags)) = matches.subcommand() else { return Ok(()) };
     let changes = matches!(
         (command, flags.subcommand_name()),
-        ("member" | "leader" | "skip" | "snapshot" | "write" | "certs", _)
+        ("member" | "resize" | "leader" | "skip" | "snapshot" | "write" | "certs", _)
             | ("backup", Some("save"))
             | ("shard", Some("join" | "leave" | "move" | "balance" | "recover"))
     );
@@ -81,6 +81,7 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             }
             _ => shards::run(&operator, flags, json, out),
         },
+        "resize" => resize::run((&operator, &operator_of_all_groups(flags, TIMEOUT)?), flags, json, out),
         "member" => members::run(&operator, flags, json, out),
         "leader" if flags.subcommand_name() == Some("balance") => {
             leader::balance(&operator, flags, json, out)
@@ -99,6 +100,10 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
 
 /// Returns an operator with the certificate, the token and the group that the options name.
 fn operator(flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> {
+    Ok(group(flags).into_iter().fold(operator_of_all_groups(flags, timeout)?, Operator::with_group))
+}
+
+fn operator_of_all_groups(flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> {
     let mut operator = Operator::new(endpoints(flags)?, timeout);
     if let Some(folder) = optional_path(flags, "certs", CERTS_VARIABLE)? {
         let with_certificates = operator.with_certificates(&folder);
@@ -108,9 +113,6 @@ fn operator(flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> 
         let token =
             raft_actor_client::tokens::read(&file).map_err(|error| Failure::Refused(error.to_string()))?;
         operator = operator.with_token(&token);
-    }
-    if let Some(group) = group(flags) {
-        operator = operator.with_group(group);
     }
     Ok(operator)
 }
@@ -131,11 +133,12 @@ pub fn command_line() -> Command {
         .subcommand(Command::new("watch").about("Print what happens on all nodes, such as an election"))
         .subcommand(
             Command::new("health")
-                .about("Check that every group is writable, all voters work, and there is no alarm")
+                .about("Check that every group is writable, has all its voters, they work, and there is no alarm")
                 .arg(switch("ignore-warnings", "Succeed despite warnings, such as an expiring certificate"))
                 .arg(wait.help("Wait up to this long until the cluster is healthy, for example 60s or 5m")),
         )
         .subcommand(member_command())
+        .subcommand(resize::command())
         .subcommand(leader_command())
         .subcommand(shards::command().subcommands(placement::commands()).subcommand(recover::command()))
         .subcommand(Command::new("snapshot").about("Take a snapshot on every node and shorten its log"))
@@ -190,7 +193,9 @@ fn connection_options() -> [Arg; 4] {
         .global(true)
         .value_name("ID")
         .value_parser(integer::<u32>(0..=u32::MAX.into()))
-        .help("Raft group, if the program has several. Without it, status, health and member cover all");
+        .help(
+            "Raft group, if the program has several. Without it, status, health, member and resize cover all",
+        );
     [node, certs, token, group]
 }
 

@@ -19,6 +19,7 @@ mod preflight;
 mod progress;
 mod recover;
 mod replace;
+mod resize;
 mod shards;
 mod skip;
 mod snapshot;

@@ -15,12 +15,14 @@ use crate::{
     Failure,
     flags::{group, member_address, node},
     groups::change_each,
-    preflight::{Groups, Scope, check_changes, checked_groups},
+    preflight::{Groups, Scope, check_changes, checked_groups, is_sharded},
     progress::{Progress, is_settled},
     replace,
     status::print_json,
     terminal::note,
 };
+
+const REFILL: &str = "`raftctl shard spread` restores them if there are enough nodes";
 
 pub(crate) fn run(
     operator: &Operator,
@@ -44,6 +46,9 @@ pub(crate) fn run(
     if let Some(groups) = checked_groups(operator, flags, scope, check)? {
         if groups.values().any(|group| leaves_no_spare(group, &change)) {
             note(&format!("without node {node}, a group stops if another voter fails"), json);
+        }
+        if command == "remove" && groups.len() > 1 && is_sharded(operator)? {
+            note(&format!("no node takes over the replicas of node {node}; {REFILL}"), json);
         }
         let change_group = |operator: &Operator, _: &Cluster| {
             let members = operator.change_members(&change)?;

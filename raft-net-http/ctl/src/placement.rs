@@ -1,4 +1,4 @@
-//! The commands `shard spread`, `drain` and `rebuild`, which decide on which nodes the replicas run.
+//! The commands `shard spread`, `drain`, `rebuild` and `resize`, which decide on which nodes the replicas run.
 //!
 //! [`observer`] reads a [`layout`] from the cluster, [`planner`] turns it into [steps](step), and
 //! [`executor`] carries them out. Nothing stores the plan: a repeated command plans again.
@@ -23,9 +23,10 @@ use raft_actor::{NodeId, shards::MAP_GROUP};
 use raft_actor_client::{Operator, Placeholder, parse_integer};
 use serde_json::json;
 
+pub(crate) use self::layout::name_nodes;
 use self::{
     executor::Executor,
-    layout::{Layout, name_nodes},
+    layout::Layout,
     observer::Observer,
     planner::{Goal, Plan, Refusal},
     step::Step,
@@ -68,7 +69,27 @@ pub(crate) fn run(
     json: bool,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let goal: Goal = goal(command, flags)?;
+    reach(operator, goal(command, flags)?, flags, json, out)
+}
+
+pub(crate) fn resize(
+    operator: &Operator,
+    voters: usize,
+    drained: BTreeSet<NodeId>,
+    flags: &ArgMatches,
+    json: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    reach(operator, Goal::Resize { voters, group: group(flags), drained }, flags, json, out)
+}
+
+fn reach(
+    operator: &Operator,
+    goal: Goal,
+    flags: &ArgMatches,
+    json: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
     let mut observer: Observer = Observer::new(operator);
     let planned: Result<(Layout, Plan), Failure> = first_plan(&mut observer, &goal, json);
     replace_line("", json);
@@ -158,6 +179,9 @@ fn replica_counts(layout: &Layout, steps: &[Step]) -> Vec<Vec<String>> {
         match step {
             Step::AddNodes { nodes: new } => nodes.extend(new.keys()),
             Step::StartGroup { group, members } => drop(after.insert(*group, members.clone())),
+            Step::ChangeVoters { group, promote, .. } if *group != MAP_GROUP => {
+                after.entry(*group).or_default().extend(promote);
+            }
             Step::MoveReplicas { group, moves, remove } if *group != MAP_GROUP => {
                 let members: &mut BTreeSet<NodeId> = after.entry(*group).or_default();
                 members.retain(|node| !moves.contains_key(node) && !remove.contains(node));
@@ -178,11 +202,11 @@ fn replica_counts(layout: &Layout, steps: &[Step]) -> Vec<Vec<String>> {
 
 fn conclusion(goal: &Goal) -> String {
     match goal {
-        Goal::Spread(_) => "the plan is complete".to_owned(),
-        Goal::Drain(nodes) => format!(
+        Goal::Drain(nodes) | Goal::Resize { drained: nodes, .. } if !nodes.is_empty() => format!(
             "the cluster no longer needs {0}; stop {0}, and update the setting `members` on the other nodes",
             name_nodes(nodes)
         ),
         Goal::Rebuild(nodes) => format!("the replicas of {} are complete again", name_nodes(nodes)),
+        _ => "the plan is complete".to_owned(),
     }
 }

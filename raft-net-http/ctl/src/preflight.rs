@@ -29,6 +29,7 @@ pub(crate) type Groups = BTreeMap<GroupId, Cluster>;
 pub(crate) enum Scope {
     WithMember(NodeId),
     WithoutVoter(NodeId),
+    All,
 }
 
 /// Returns the groups in `scope` if each of them can commit a change and passes `check`. Returns `None` if
@@ -59,8 +60,14 @@ pub(crate) fn checked_groups(
             _ if !groups.is_empty() => return Ok(Some(groups)),
             Scope::WithMember(node) => format!("node {node} is not a member of any group"),
             Scope::WithoutVoter(node) => format!("node {node} is already a member of every group"),
+            Scope::All => "no node runs a group".to_owned(),
         }));
     }
+}
+
+pub(crate) fn is_sharded(operator: &Operator) -> Result<bool, Failure> {
+    let Some(overview) = operator.groups()? else { return Ok(false) };
+    Ok(shard_map(operator, &overview)?.is_some())
 }
 
 /// Returns `None` if the program serves no shard map, and no group is known to be missing.

@@ -138,6 +138,23 @@ fn by_node<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input.deserialize_map(ByNode(BTreeMap::new()))
 }
 
+/// Records the wanted number of voters of a group: `POST /raft/v1/size`. The answer contains the unchanged
+/// [`Members`](crate::status::Members).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SizeChange {
+    /// At least 1.
+    pub voters: u64,
+}
+
+impl SizeChange {
+    /// Creates the request.
+    pub fn new(voters: u64) -> SizeChange {
+        SizeChange { voters }
+    }
+}
+
 /// Transfers leadership: `POST /raft/v1/leader`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

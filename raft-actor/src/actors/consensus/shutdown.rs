@@ -1,5 +1,6 @@
 //! A clean shutdown: the node finishes its pending writes, transfers leadership, returns the writes that were
-//! forwarded meanwhile, and stops. [`ShutdownState`] tells the handles of the node how it has ended.
+//! forwarded meanwhile, gives its vote to a spare, and stops. [`ShutdownState`] tells the handles of the node
+//! how it has ended.
 
 mod barrier;
 
@@ -34,8 +35,15 @@ enum Phase {
     ReturningWrites {
         until: Time,
     },
+    /// The node waits until a spare has its vote, if there can be one. It still votes and acknowledges.
+    HandingOverVote {
+        /// When the node has first and last announced this.
+        announced: Option<(Time, Time)>,
+    },
     Stopped,
 }
+
+const HAND_OVER_VOTE: Phase = Phase::HandingOverVote { announced: None };
 
 impl Shutdown {
     pub(super) fn new(state: Arc<ShutdownState>) -> Shutdown {
@@ -98,11 +106,11 @@ impl Shutdown {
     pub(super) fn transfer_ended(&mut self, has_succeeded: bool, raft: &Raft) {
         if let Phase::TransferringLeadership { until } = self.phase {
             self.barrier = Barrier::begin(raft);
-            self.phase = if has_succeeded { Phase::ReturningWrites { until } } else { Phase::Stopped };
+            self.phase = if has_succeeded { Phase::ReturningWrites { until } } else { HAND_OVER_VOTE };
         }
     }
 
-    /// Stops the node when it has nothing left to transfer or return, or no time.
+    /// Continues when the node has nothing left to transfer or return, or no time.
     pub(super) fn finish_transfer(&mut self, raft: &Raft, peers: &mut Peers, now: Time) {
         let is_over = match self.phase {
             Phase::TransferringLeadership { until } => {
@@ -112,7 +120,33 @@ impl Shutdown {
             _ => false,
         };
         if is_over {
-            self.phase = Phase::Stopped;
+            self.phase = HAND_OVER_VOTE;
         }
+    }
+
+    /// Stops the node unless it waits for a stand-in. Returns `true` if the core must announce the stop.
+    pub(super) fn hand_over_vote(
+        &mut self,
+        raft: &Raft,
+        peers: &mut Peers,
+        config: &Config,
+        now: Time,
+    ) -> bool {
+        let Phase::HandingOverVote { announced } = self.phase else { return false };
+        let first = announced.map_or(now, |(first, _)| first);
+        let mut stand_ins = raft.possible_stand_ins();
+        // A follower may not have tried to connect to a learner for a long time.
+        if now.since(first) >= config.election_timeout_min {
+            stand_ins.retain(|node| peers.reachable(*node).is_some());
+        }
+        if stand_ins.is_empty() || now.since(first) >= config.stand_in_timeout() {
+            self.phase = Phase::Stopped;
+            return false;
+        }
+        let is_due = announced.is_none_or(|(_, last)| now.since(last) >= config.heartbeat_interval);
+        if is_due {
+            self.phase = Phase::HandingOverVote { announced: Some((first, now)) };
+        }
+        is_due
     }
 }

@@ -1,4 +1,4 @@
-//! The encoding of pending promotions, of requests to join, and of removed nodes.
+//! The encoding of pending promotions, of requests to join, of removed nodes, and of the plan.
 //!
 //! Release 0.1.1 must read every membership and every change, so neither can have a new field or variant:
 //!
@@ -6,11 +6,14 @@
 //!   ordinary learner. Text formats, which may reject duplicate keys, have a field instead.
 //! * A change requests the promotion with a step for the reserved node 0. A leader of that release rejects
 //!   the whole change with [`MembershipError::ZeroNodeId`](crate::membership::MembershipError::ZeroNodeId).
-//! * A request to join and the report of a new address are such steps, too. Release 0.1.2 also rejects them.
+//! * A request to join, the report of a new address and a new size are such steps, too. A leader rejects
+//!   those that it does not know.
 //! * A binary membership with removed nodes begins with an extra record for its first member, whose address
-//!   lists them. Both releases replace that record with the real one, which follows it.
+//!   lists them. Older releases replace that record with the real one, which follows it.
+//! * A second such record has the [`Plan`] as JSON.
 //!
-//! Add nothing to this list. A further fact belongs in the [extensions](crate::extensions).
+//! Add nothing to this list. A further fact belongs in the plan if older releases may drop it, and otherwise
+//! in the [extensions](crate::extensions), which they refuse.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +22,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use super::binary::{Binary, Listed};
 use crate::{
     extensions::{Extensions, tag},
-    membership::{Member, MemberRole, Membership, MembershipChange, MembershipStep, decision::Decision},
+    membership::{
+        Member, MemberRole, Membership, MembershipChange, MembershipStep, decision::Decision, plan::Plan,
+    },
     types::NodeId,
 };
 
@@ -32,7 +37,13 @@ const JOIN: &str = "join: ";
 /// The same for the report that a member has moved. The id, a space and the new address follow.
 const MOVED: &str = "moved: ";
 
-/// The address in the extra record. The ids follow, each after a space.
+/// The same for a new size. The number follows.
+const SIZE: &str = "size: ";
+
+/// The address in the record of the plan.
+const PLAN: &str = "plan: ";
+
+/// The address in the record of removed nodes. The ids follow, each after a space.
 const REMOVED: &str = "removed:";
 
 impl MembershipChange {
@@ -53,9 +64,21 @@ impl MembershipChange {
         self.node_and_address(MOVED)
     }
 
-    fn node_and_address(&self, prefix: &str) -> Option<(NodeId, &str)> {
+    pub(crate) fn with_requested_size(size: u64) -> MembershipChange {
+        MembershipChange::new().set_address(NodeId(0), format!("{SIZE}{size}"))
+    }
+
+    pub(crate) fn requested_size(&self) -> Option<u64> {
+        self.text_after(SIZE)?.parse().ok()
+    }
+
+    fn text_after(&self, prefix: &str) -> Option<&str> {
         let [MembershipStep::SetAddress { node: NodeId(0), address }] = self.steps() else { return None };
-        let (node, address) = address.strip_prefix(prefix)?.split_once(' ')?;
+        address.strip_prefix(prefix)
+    }
+
+    fn node_and_address(&self, prefix: &str) -> Option<(NodeId, &str)> {
+        let (node, address) = self.text_after(prefix)?.split_once(' ')?;
         Some((NodeId(node.parse().ok()?), address))
     }
 
@@ -80,10 +103,10 @@ fn requested_promotion(step: &MembershipStep) -> Option<NodeId> {
 
 /// A part of a membership that older releases drop, and that `==` therefore ignores.
 #[derive(Clone, Debug, Default, Eq)]
-pub(crate) struct Uncompared(pub(crate) BTreeSet<NodeId>);
+pub(crate) struct Uncompared<T>(pub(crate) T);
 
-impl PartialEq for Uncompared {
-    fn eq(&self, _: &Uncompared) -> bool {
+impl<T> PartialEq for Uncompared<T> {
+    fn eq(&self, _: &Uncompared<T>) -> bool {
         true
     }
 }
@@ -92,19 +115,36 @@ impl Membership {
     /// Returns the minor version of a file with this membership. This is public only for `raft-storage-file`.
     #[doc(hidden)]
     pub fn format_minor(&self) -> u16 {
+        if !is_empty(self.plan()) {
+            return 3;
+        }
         if self.removed().is_empty() { u16::from(!self.pending_promotions().is_empty()) } else { 2 }
     }
 }
 
-fn record_of_removed(removed: &BTreeSet<NodeId>) -> Member {
-    let address = removed.iter().fold(REMOVED.to_owned(), |text, node| format!("{text} {}", node.0));
-    Member::new(address, MemberRole::Leaving)
+fn is_empty(plan: &Plan) -> bool {
+    *plan == Plan::default()
+}
+
+/// Release 0.1.3 finds the removed nodes only in the first record.
+fn extra_records(removed: &BTreeSet<NodeId>, plan: &Plan) -> impl Iterator<Item = Member> {
+    let ids = || removed.iter().fold(REMOVED.to_owned(), |text, node| format!("{text} {}", node.0));
+    let json = || PLAN.to_owned() + &serde_json::to_string(plan).expect("JSON can encode a plan");
+    let addresses = [(!removed.is_empty()).then(ids), (!is_empty(plan)).then(json)];
+    addresses.into_iter().flatten().map(|address| Member::new(address, MemberRole::Leaving))
+}
+
+fn extra_record<'a>(listed: &'a [(NodeId, Member)], prefix: &str) -> Option<&'a str> {
+    let extra = listed.windows(2).take_while(|pair| pair[0].0 == pair[1].0 && pair[0] != pair[1]);
+    extra.map(|pair| &pair[0].1).find_map(|record| record.address.strip_prefix(prefix))
 }
 
 fn removed_in(listed: &[(NodeId, Member)]) -> Option<BTreeSet<NodeId>> {
-    let [(first, record), (second, _), ..] = listed else { return None };
-    let ids = record.address.strip_prefix(REMOVED).filter(|_| first == second)?;
-    ids.split_whitespace().map(|id| id.parse().ok().map(NodeId)).collect()
+    extra_record(listed, REMOVED)?.split_whitespace().map(|id| id.parse().ok().map(NodeId)).collect()
+}
+
+fn plan_in(listed: &[(NodeId, Member)]) -> Option<Plan> {
+    serde_json::from_str(extra_record(listed, PLAN)?).ok()
 }
 
 #[derive(Serialize, Deserialize)]
@@ -118,14 +158,17 @@ struct Text {
     pending_promotions: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "is_empty")]
+    plan: Plan,
     #[serde(default, skip_serializing_if = "Extensions::is_empty")]
     extensions: Extensions,
 }
 
 impl Serialize for Membership {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Membership { members, genesis, changed, version, pending, removed, extensions } = self.clone();
-        let (Uncompared(pending), Uncompared(removed)) = (pending, removed);
+        let Membership { members, genesis, changed, version, pending, removed, plan, extensions } =
+            self.clone();
+        let (Uncompared(pending), Uncompared(removed), Uncompared(plan)) = (pending, removed, plan);
         if serializer.is_human_readable() {
             return Text {
                 members,
@@ -134,22 +177,23 @@ impl Serialize for Membership {
                 version,
                 pending_promotions: pending,
                 removed,
+                plan,
                 extensions,
             }
             .serialize(serializer);
         }
         let copies =
             |(node, member)| std::iter::repeat_n((node, member), 1 + usize::from(pending.contains(&node)));
-        let first = members.keys().next().filter(|_| !removed.is_empty());
-        let extra = first.map(|first| (*first, record_of_removed(&removed)));
-        let members = Listed(extra.into_iter().chain(members.into_iter().flat_map(copies)).collect());
+        let first = members.keys().next().copied();
+        let extra = extra_records(&removed, &plan).filter_map(|record| Some((first?, record)));
+        let members = Listed(extra.chain(members.into_iter().flat_map(copies)).collect());
         Binary { members, genesis, changed, version, extensions }.serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Membership {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
-        let Text { members, genesis, changed, version, pending_promotions, removed, extensions } =
+        let Text { members, genesis, changed, version, pending_promotions, removed, plan, extensions } =
             if deserializer.is_human_readable() {
                 Text::deserialize(deserializer)?
             } else {
@@ -158,8 +202,9 @@ impl<'de> Deserialize<'de> for Membership {
                 let twice = listed.windows(2).filter(|pair| pair[0] == pair[1]);
                 let pending_promotions = twice.map(|pair| pair[0].0).collect();
                 let removed = removed_in(&listed).unwrap_or_default();
+                let plan = plan_in(&listed).unwrap_or_default();
                 let members = listed.into_iter().collect();
-                Text { members, genesis, changed, version, pending_promotions, removed, extensions }
+                Text { members, genesis, changed, version, pending_promotions, removed, plan, extensions }
             };
         if let Some(tag) = extensions.unknown_required() {
             return Err(Error::custom(format!(
@@ -169,8 +214,9 @@ impl<'de> Deserialize<'de> for Membership {
         if extensions.contains(tag::DECISION) && extensions.get::<Decision>().is_none() {
             return Err(Error::custom("the membership has a malformed decision about a failed command"));
         }
-        let (pending, removed) = (Uncompared::default(), Uncompared(removed));
-        let mut membership = Membership { members, genesis, changed, version, pending, removed, extensions };
+        let (pending, removed, plan) = (Uncompared::default(), Uncompared(removed), Uncompared(plan));
+        let mut membership =
+            Membership { members, genesis, changed, version, pending, removed, plan, extensions };
         membership.add_promotions(pending_promotions.into_iter());
         Ok(membership)
     }

@@ -14,6 +14,7 @@ mod ingredients;
 mod journal;
 mod operator;
 mod panics;
+mod planned_changes;
 mod server;
 mod store;
 
@@ -29,7 +30,7 @@ use self::{
     journal::Journal,
 };
 pub use self::{
-    ingredients::{FIRST_SEED_WITH_PANICS, FIRST_SEED_WITH_STORE, Pairs},
+    ingredients::{FIRST_SEED_WITH_CHANGES, FIRST_SEED_WITH_PANICS, FIRST_SEED_WITH_STORE, Pairs},
     panics::check as panic_on_poison,
     store::CountingStore,
 };
@@ -80,6 +81,11 @@ fn run_recipe(recipe: Recipe) -> Result<(Report, Pairs), String> {
             for number in 0..EPISODES {
                 during(cluster.run_clients(number), cluster.episode(Chance::stream(seed, "episode", number)))
                     .await;
+                cluster.check_data().await;
+            }
+            if seed >= FIRST_SEED_WITH_CHANGES {
+                let changes = Box::pin(cluster.change_machines(Chance::stream(seed, "changes", 0)));
+                during(cluster.run_clients(EPISODES + 1), changes).await;
                 cluster.check_data().await;
             }
             cluster.check_skips();

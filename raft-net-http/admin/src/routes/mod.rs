@@ -11,5 +11,6 @@ pub(crate) mod leadership;
 pub(crate) mod members;
 pub mod metrics;
 pub(crate) mod page;
+pub(crate) mod size;
 pub(crate) mod skip;
 pub(crate) mod snapshots;

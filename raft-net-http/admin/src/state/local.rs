@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raft_actor::{
+    membership::MembershipChange,
     node::AnyNode,
     status::StateDigest,
     types::{ClusterId, ClusterTime, LogIndex, NodeId},
@@ -11,6 +12,7 @@ use raft_actor_protocol::{
     ApiError, NodeStatus,
     changes::{CommandSkipped, SnapshotTaken},
     error::ErrorKind,
+    status::Members,
 };
 
 use super::history::History;
@@ -38,6 +40,11 @@ impl LocalNode {
     pub(crate) async fn skip_command(&self, index: LogIndex) -> Result<CommandSkipped, ApiError> {
         self.node.skip_command(index).await.map_err(change_error)?;
         Ok(CommandSkipped::new(index))
+    }
+
+    pub(crate) async fn want_voters(&self, count: u64) -> Result<Members, ApiError> {
+        self.node.change_membership(MembershipChange::want_voters(count)).await.map_err(change_error)?;
+        Ok(Members::new(&self.node.status().await))
     }
 
     pub(crate) async fn digest(&self, time: ClusterTime, in_turn: bool) -> Result<StateDigest, ApiError> {

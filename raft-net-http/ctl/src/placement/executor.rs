@@ -151,11 +151,15 @@ impl Executor<'_> {
             match self.goal {
                 Goal::Spread(_) if may_be_applied => self.added.extend(change.learners.keys()),
                 // The command may talk to a node that it has just removed, so it can't observe the result.
-                Goal::Drain(_) if result.is_ok() && !change.remove.is_empty() => {
+                Goal::Drain(_) | Goal::Resize { .. } if result.is_ok() && !change.remove.is_empty() => {
                     self.complete(&self.pending[0].clone());
                 }
                 _ => {}
             }
+        }
+        // The layout does not show whether the number of group 0 is recorded, or comes from the settings.
+        if let (&Request::Size(group, voters), Ok(())) = (request, &result) {
+            self.complete(&Step::RecordSize { group, voters });
         }
         let Err(error) = result else { return Ok(()) };
         self.status = error.to_string();
@@ -239,6 +243,9 @@ fn send(operator: &Operator, request: &Request) -> Result<(), ClientError> {
     match request {
         Request::Members(group, change) => {
             operator.clone().with_group(*group).change_members(change).map(drop)
+        }
+        Request::Size(group, voters) => {
+            operator.clone().with_group(*group).want_voters(*voters as u64).map(drop)
         }
         Request::Map(change) => operator.change_shard_map(change),
         Request::Leader(group, to) => operator.clone().with_group(*group).move_leader(Some(*to)).map(drop),

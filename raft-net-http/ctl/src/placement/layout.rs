@@ -29,6 +29,8 @@ pub(super) struct Group {
     pub(super) voters: BTreeSet<NodeId>,
     /// The learners that get their vote once they have caught up, as after a lost disk.
     pub(super) awaited: BTreeSet<NodeId>,
+    /// The wanted number of voters, or 0 if the leader does not report it.
+    pub(super) wanted: usize,
     /// The state of each member, including learners and placeholders.
     pub(super) replicas: BTreeMap<NodeId, Replica>,
     /// The election priorities that are not 1.
@@ -95,6 +97,11 @@ impl Group {
         self.replicas.contains_key(&node)
     }
 
+    /// Returns the number of members that [have a vote](Group::has_vote).
+    pub(super) fn size(&self) -> usize {
+        self.replicas.keys().filter(|member| self.has_vote(**member)).count()
+    }
+
     /// Returns whether a member is a voter, an awaited one, or the placeholder of one.
     pub(super) fn has_vote(&self, member: NodeId) -> bool {
         self.voters.contains(&member)
@@ -119,7 +126,7 @@ pub(super) fn owner(member: NodeId) -> NodeId {
 }
 
 /// Returns "node 4" or "nodes 4, 5, 6".
-pub(super) fn name_nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+pub(crate) fn name_nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     let ids: Vec<String> = nodes.into_iter().map(NodeId::to_string).collect();
     format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
 }

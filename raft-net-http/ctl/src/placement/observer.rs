@@ -141,6 +141,7 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
     layout.unfit.extend(layout.repairs.clone());
     for (id, group) in &mut layout.groups {
         group.awaited = health.awaited_voters.get(id).cloned().unwrap_or_default();
+        group.wanted = health.wanted_voters.get(id).map_or(0, |count| *count as usize);
     }
     layout.former_groups.clone_from(&map.former_groups);
     layout.awaits_backup = map.awaiting_backup().next().is_some();

@@ -1,5 +1,5 @@
-//! Turns a layout and a goal into steps. The planner is a pure function, and never changes the number of
-//! voters of a group.
+//! Turns a layout and a goal into steps. The planner is a pure function. It changes the number of voters of
+//! a group only towards the wanted one.
 
 use std::{
     cmp::Reverse,
@@ -24,6 +24,21 @@ pub(super) enum Goal {
     Spread(BTreeMap<NodeId, String>),
     Drain(BTreeSet<NodeId>),
     Rebuild(BTreeSet<NodeId>),
+    /// Changes the wanted size of one group or of all, and drains nodes.
+    Resize {
+        voters: usize,
+        group: Option<GroupId>,
+        drained: BTreeSet<NodeId>,
+    },
+}
+
+impl Goal {
+    fn new_size(&self, id: GroupId) -> Option<usize> {
+        match self {
+            Goal::Resize { voters, group, .. } if group.is_none_or(|group| group == id) => Some(*voters),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -46,14 +61,17 @@ pub(super) fn plan(layout: &Layout, goal: &Goal) -> Result<Plan, Refusal> {
     check_repairs(layout, goal)?;
     match goal {
         Goal::Spread(new) => spread(layout, new),
-        Goal::Drain(nodes) => drain(layout, nodes),
+        Goal::Resize { group: Some(group), .. } if !layout.groups.contains_key(group) => Err(
+            Refusal::Impossible(format!("there is no group {group}; `raftctl shard list` shows the groups")),
+        ),
+        Goal::Drain(nodes) | Goal::Resize { drained: nodes, .. } => drain(layout, nodes, goal),
         Goal::Rebuild(nodes) => rebuild(layout, nodes),
     }
 }
 
 /// Refuses to plan around a node that lacks its vote for now, unless the plan removes or rebuilds it.
 fn check_repairs(layout: &Layout, goal: &Goal) -> Result<(), Refusal> {
-    let is_drained = |node: &NodeId| matches!(goal, Goal::Drain(nodes) if nodes.contains(node));
+    let is_drained = |node: &NodeId| matches!(goal, Goal::Drain(nodes) | Goal::Resize { drained: nodes, .. } if nodes.contains(node));
     if let Some((_, repair)) = layout.repairs.iter().find(|(node, _)| !is_drained(node)) {
         return Err(Refusal::NotNow(repair.clone()));
     }
@@ -77,7 +95,7 @@ fn spread(layout: &Layout, new: &BTreeMap<NodeId, String>) -> Result<Plan, Refus
                            shard recover`";
         return Err(Refusal::NotNow(cause.to_owned()));
     }
-    check_groups(layout, |_| true)?;
+    check_groups(layout, |_, _| true)?;
     check_placeholders(layout, &BTreeSet::new())?;
     let added: BTreeMap<NodeId, String> = nodes_to_add(layout, new)?;
     let nodes: BTreeSet<NodeId> = layout.nodes().into_iter().chain(new.keys().copied()).collect();
@@ -87,20 +105,27 @@ fn spread(layout: &Layout, new: &BTreeMap<NodeId, String>) -> Result<Plan, Refus
     plan.steps.extend((!added.is_empty()).then_some(Step::AddNodes { nodes: added }));
     let voters: Voters = layout.lasting_groups().map(|(id, group)| (id, group.voters.clone())).collect();
     let mut target: Target = Target { layout, nodes, voters };
+    for (id, group) in layout.lasting_groups() {
+        target.fit(id, group.wanted.min(target.nodes.len()).max(group.size()), &BTreeSet::new())?;
+    }
     let tolerances: BTreeSet<usize> = target.voters.values().map(|it| it.len().div_ceil(2)).collect();
+    let mut of_map: Vec<Step> = Vec::new();
     if tolerances.len() > 1 {
         plan.notes.push(
             "the shards stay in their groups, because some groups tolerate fewer failures than others; add \
-             voters with `raftctl member add --group`"
+             voters with `raftctl resize --group`"
                 .to_owned(),
         );
     } else {
-        let started: Vec<Step> = target.start_groups();
+        of_map = target.start_groups();
         let moves_shards: bool =
-            !started.is_empty() || !layout.has_even_shards() || layout.map_change.is_some();
-        plan.steps.extend(started.into_iter().chain(moves_shards.then_some(Step::BalanceShards)));
+            !of_map.is_empty() || !layout.has_even_shards() || layout.map_change.is_some();
+        of_map.extend(moves_shards.then_some(Step::BalanceShards));
     }
     target.even_out(|_, _| true);
+    // No shard moves to a group that lacks voters.
+    plan.steps.extend(layout.lasting_groups().filter_map(|(id, _)| target.resizing(id)));
+    plan.steps.extend(of_map);
     plan.steps.extend(layout.lasting_groups().filter_map(|(id, _)| target.step(id)));
     if !plan.steps.is_empty() || !layout.leader_transfers().is_empty() {
         plan.steps.push(Step::BalanceLeaders);
@@ -133,16 +158,16 @@ fn nodes_to_add(
     Ok(added)
 }
 
-fn drain(layout: &Layout, drained: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
+/// Also changes the sizes that `goal` names.
+fn drain(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> Result<Plan, Refusal> {
     let leaves = |member: &NodeId| drained.contains(&owner(*member));
-    let is_affected = |group: &Group| group.replicas.keys().any(leaves);
-    check_groups(layout, is_affected)?;
+    check_groups(layout, |id, group| goal.new_size(id).is_some() || group.replicas.keys().any(leaves))?;
     let mut plan: Plan = Plan::default();
     let is_member =
         |node: &NodeId| layout.groups.values().any(|it| it.replicas.keys().any(|it| owner(*it) == *node));
     let strangers = drained.iter().filter(|node| !is_member(node));
     plan.notes.extend(strangers.map(|node| format!("node {node} is not a member of the cluster")));
-    if plan.notes.len() == drained.len() {
+    if plan.notes.len() == drained.len() && matches!(goal, Goal::Drain(_)) {
         return Ok(plan);
     }
     check_placeholders(layout, drained)?;
@@ -153,26 +178,44 @@ fn drain(layout: &Layout, drained: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
     let kept = |group: &Group| group.voters.iter().copied().filter(|node| !leaves(node)).collect();
     let voters: Voters = layout.data_groups().map(|(id, group)| (id, kept(group))).collect();
     let mut target: Target = Target { layout, nodes, voters };
+    let size = |id: GroupId, group: &Group| match goal.new_size(id) {
+        Some(size) => size,
+        None if (1..group.size()).contains(&group.wanted) && staying.len() < group.size() => group.wanted,
+        None => group.size(),
+    };
     for (id, group) in layout.data_groups() {
-        target.fill(id, group, &staying)?;
+        target.fit(id, size(id, group), &staying)?;
     }
     target.even_out(|group, node| !group.voters.contains(&node));
-    let movable = layout.data_groups().filter(|(_, group)| group.obstacle.is_none());
-    plan.steps.extend(movable.filter_map(|(id, _)| target.step(id)));
+    let movable = || layout.data_groups().filter(|(_, group)| group.obstacle.is_none()).map(|(id, _)| id);
+    // The lower number is in force during a change. Otherwise, the leader of group 0 would promote spares.
+    let record = |id: GroupId, grows: bool| {
+        let (voters, group): (usize, &Group) = (goal.new_size(id)?, &layout.groups[&id]);
+        let is_due: bool = (id == MAP_GROUP || voters != group.wanted) && grows == (voters > group.size());
+        is_due.then_some(Step::RecordSize { group: id, voters })
+    };
+    plan.steps.extend(movable().filter_map(|id| record(id, false)));
+    plan.steps.extend(movable().filter_map(|id| target.resizing(id)));
+    plan.steps.extend(movable().filter_map(|id| target.step(id)));
+    plan.steps.extend(movable().filter_map(|id| record(id, true)));
     plan.steps.extend((!plan.steps.is_empty()).then_some(Step::BalanceLeaders));
 
     // This comes last, and removes all nodes at once, because the command may talk to one of them.
     target.voters.insert(MAP_GROUP, kept(layout.map_group()));
-    target.fill(MAP_GROUP, layout.map_group(), &staying)?;
+    target.fit(MAP_GROUP, size(MAP_GROUP, layout.map_group()), &staying)?;
+    plan.steps.extend(
+        [record(MAP_GROUP, false), target.resizing(MAP_GROUP), record(MAP_GROUP, true)].into_iter().flatten(),
+    );
     if let Some(Step::MoveReplicas { group, moves, mut remove }) = target.step(MAP_GROUP) {
         remove.retain(leaves);
-        plan.steps.push(Step::MoveReplicas { group, moves, remove });
+        let has_work: bool = !moves.is_empty() || !remove.is_empty();
+        plan.steps.extend(has_work.then_some(Step::MoveReplicas { group, moves, remove }));
     }
     Ok(plan)
 }
 
 fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
-    check_groups(layout, |group| group.replicas.keys().any(|member| nodes.contains(&owner(*member))))?;
+    check_groups(layout, |_, group| group.replicas.keys().any(|member| nodes.contains(&owner(*member))))?;
     let (mut plan, mut copies): (Plan, Vec<Step>) = (Plan::default(), Vec::new());
     for node in nodes {
         match layout.map_group().replicas.get(node) {
@@ -231,8 +274,8 @@ fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
 }
 
 /// Checks that the group of the map, and each affected group, can change its members.
-fn check_groups(layout: &Layout, is_affected: impl Fn(&Group) -> bool) -> Result<(), Refusal> {
-    let groups = layout.groups.iter().filter(|(id, group)| **id == MAP_GROUP || is_affected(group));
+fn check_groups(layout: &Layout, is_affected: impl Fn(GroupId, &Group) -> bool) -> Result<(), Refusal> {
+    let groups = layout.groups.iter().filter(|(id, group)| **id == MAP_GROUP || is_affected(**id, group));
     let problems: Vec<String> = lines(groups.filter_map(|(id, group)| Some((*id, group.obstacle.clone()?))));
     if problems.is_empty() { Ok(()) } else { Err(Refusal::NotNow(problems.join("\n"))) }
 }
@@ -293,9 +336,17 @@ impl Target<'_> {
         steps
     }
 
-    /// Gives a group as many voters as it had. A learner comes first, because it already has the data.
-    fn fill(&mut self, id: GroupId, group: &Group, staying: &BTreeSet<NodeId>) -> Result<(), Refusal> {
-        let size: usize = group.replicas.keys().filter(|member| group.has_vote(**member)).count();
+    /// Gives a group this many voters. A learner comes first, because it already has the data.
+    fn fit(&mut self, id: GroupId, size: usize, staying: &BTreeSet<NodeId>) -> Result<(), Refusal> {
+        let group: &Group = &self.layout.groups[&id];
+        while self.voters[&id].len() > size {
+            let loads: BTreeMap<NodeId, usize> = self.loads();
+            let is_ready = |node: &NodeId| group.replicas.get(node) == Some(&Replica::Ready);
+            let rank =
+                |node: &NodeId| (!is_ready(node), Reverse(group.priority(*node)), loads.get(node).copied());
+            let surplus: Option<NodeId> = self.voters[&id].iter().copied().max_by_key(rank);
+            self.voters.entry(id).or_default().retain(|node| Some(*node) != surplus);
+        }
         while self.voters[&id].len() < size {
             let free = self.loads().into_iter().filter(|(node, _)| !self.voters[&id].contains(node));
             let Some((node, _)) = free.min_by_key(|(node, load)| (!group.contains(*node), *load)) else {
@@ -304,8 +355,8 @@ impl Target<'_> {
                 }
                 return Err(Refusal::Impossible(format!(
                     "group {id} needs a node for each of its voters ({size}), but the number of nodes would \
-                     fall to {}; add nodes with `raftctl shard spread`, or accept fewer voters with \
-                     `raftctl member remove`",
+                     be {0}; add nodes with `raftctl shard spread`, or accept fewer voters with `raftctl \
+                     resize {0}` and its option `--remove`",
                     staying.len()
                 )));
             };
@@ -339,12 +390,35 @@ impl Target<'_> {
         }
     }
 
+    /// Returns the members that lose their vote, and the nodes that get one. The moves come first.
+    fn exchanges(&self, id: GroupId) -> (Vec<NodeId>, Vec<NodeId>) {
+        let (group, voters): (&Group, &BTreeSet<NodeId>) = (&self.layout.groups[&id], &self.voters[&id]);
+        let mut old: Vec<NodeId> =
+            (&group.members() - voters).into_iter().filter(|it| group.has_vote(*it)).collect();
+        // The voters that stay until their move must be a quorum.
+        old.sort_by_key(|member| (owner(*member) == *member, group.replicas[member] != Replica::Ready));
+        (old, voters.difference(&group.voters).copied().collect())
+    }
+
+    /// Returns the step that gives a group the target number of voters. It precedes [`Target::step`].
+    fn resizing(&self, id: GroupId) -> Option<Step> {
+        let (old, new): (Vec<NodeId>, Vec<NodeId>) = self.exchanges(id);
+        let [promote, demote]: [BTreeSet<NodeId>; 2] =
+            [new.iter().skip(old.len()), old.iter().skip(new.len())].map(|it| it.copied().collect());
+        (old.len() != new.len()).then(|| Step::ChangeVoters {
+            group: id,
+            promote,
+            demote,
+            voters: self.voters[&id].len(),
+        })
+    }
+
     /// Returns the step that leaves a group with its target voters, and with no other members.
     fn step(&self, id: GroupId) -> Option<Step> {
-        let (group, voters): (&Group, &BTreeSet<NodeId>) = (&self.layout.groups[&id], &self.voters[&id]);
-        let (old, remove): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
-            (&group.members() - voters).into_iter().partition(|member| group.has_vote(*member));
-        let moves: BTreeMap<NodeId, NodeId> = old.into_iter().zip(voters - &group.voters).collect();
+        let (old, new): (Vec<NodeId>, Vec<NodeId>) = self.exchanges(id);
+        let moves: BTreeMap<NodeId, NodeId> = old.into_iter().zip(new).collect();
+        let mut remove: BTreeSet<NodeId> = &self.layout.groups[&id].members() - &self.voters[&id];
+        remove.retain(|member| !moves.contains_key(member));
         (!moves.is_empty() || !remove.is_empty()).then_some(Step::MoveReplicas { group: id, moves, remove })
     }
 }

@@ -41,6 +41,18 @@ pub(super) enum Step {
         remove: BTreeSet<NodeId>,
     },
     BalanceLeaders,
+    /// Changes the number of voters. Copies the group to the nodes in `promote` first.
+    ChangeVoters {
+        group: GroupId,
+        promote: BTreeSet<NodeId>,
+        demote: BTreeSet<NodeId>,
+        /// The number afterwards.
+        voters: usize,
+    },
+    RecordSize {
+        group: GroupId,
+        voters: usize,
+    },
 }
 
 /// What a step needs next.
@@ -58,6 +70,7 @@ pub(super) enum Next {
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Members(GroupId, Box<MembersChange>),
+    Size(GroupId, usize),
     Map(MapChange),
     Leader(GroupId, NodeId),
 }
@@ -74,6 +87,8 @@ impl Step {
             Step::AddNodes { .. } => Some(MAP_GROUP),
             Step::StartGroup { group, .. }
             | Step::ForgetDisk { group, .. }
+            | Step::ChangeVoters { group, .. }
+            | Step::RecordSize { group, .. }
             | Step::MoveReplicas { group, .. } => Some(*group),
             Step::BalanceShards | Step::BalanceLeaders => None,
         }
@@ -94,6 +109,10 @@ impl Step {
             (Step::MoveReplicas { group: id, moves, remove }, Some(group)) => {
                 move_replicas(layout, (*id, group), moves, remove)
             }
+            (Step::ChangeVoters { group: id, promote, demote, voters }, Some(group)) => {
+                change_voters(layout, (*id, group), promote, demote, *voters)
+            }
+            (Step::RecordSize { group, voters }, Some(_)) => Next::Send(vec![Request::Size(*group, *voters)]),
             (Step::BalanceLeaders, _) => balance_leaders(layout),
             // The new group has started, or the group of the step has left.
             _ => Next::Done,
@@ -163,6 +182,36 @@ fn forget_disk(layout: &Layout, (id, group): (GroupId, &Group), node: NodeId, pl
     }
 }
 
+fn change_voters(
+    layout: &Layout,
+    (id, group): (GroupId, &Group),
+    promote: &BTreeSet<NodeId>,
+    demote: &BTreeSet<NodeId>,
+    size: usize,
+) -> Next {
+    let promote: Vec<NodeId> = promote.difference(&group.voters).copied().collect();
+    let demote: Vec<NodeId> = demote.iter().copied().filter(|node| group.has_vote(*node)).collect();
+    if group.size() + promote.len() != size + demote.len()
+        || !promote.iter().all(|it| layout.addresses.contains_key(it))
+    {
+        return Next::Replan;
+    }
+    if promote.is_empty() && demote.is_empty() {
+        return Next::Done;
+    }
+    let new = promote.iter().filter(|node| !group.contains(**node));
+    let learners: BTreeMap<NodeId, String> =
+        new.map(|node| (*node, layout.addresses[node].clone())).collect();
+    if !learners.is_empty() {
+        return send(id, MembersChange { learners, ..MembersChange::default() });
+    }
+    // A placeholder has no vote that a demotion could take.
+    let (demote, remove): (Vec<NodeId>, Vec<NodeId>) = demote.into_iter().partition(|it| owner(*it) == *it);
+    let wait: Option<Next> = wait_for(group, promote.iter());
+    let change = MembersChange { promote, demote, remove, ..MembersChange::default() };
+    wait.unwrap_or_else(|| send(id, guarded(group, change)))
+}
+
 fn move_replicas(
     layout: &Layout,
     (id, group): (GroupId, &Group),
@@ -215,7 +264,8 @@ fn move_replicas(
 /// current priorities again, which a group accepts only for its members.
 fn guarded(group: &Group, mut change: MembersChange) -> MembersChange {
     for member in group.members() {
-        if (group.voters.contains(&member) || owner(member) != member) && !change.remove.contains(&member) {
+        let is_named: bool = change.remove.contains(&member) || change.demote.contains(&member);
+        if (group.voters.contains(&member) || owner(member) != member) && !is_named {
             change.priorities.insert(member, group.priorities.get(&member).copied().unwrap_or(1));
         }
     }
@@ -260,6 +310,13 @@ impl fmt::Display for Step {
                 let parts: Vec<String> =
                     moves.chain(remove.iter().map(|member| format!("remove {}", name(member)))).collect();
                 write!(f, "group {group}: {}", parts.join(", "))
+            }
+            Step::ChangeVoters { group, promote, demote, .. } => match promote.is_empty() {
+                true => write!(f, "group {group}: take the vote from {}", name_nodes(demote)),
+                false => write!(f, "group {group}: give a vote to {}", name_nodes(promote)),
+            },
+            Step::RecordSize { group, voters } => {
+                write!(f, "group {group}: set the wanted voters to {voters}")
             }
             Step::BalanceLeaders => write!(f, "spread the leaders evenly over the nodes"),
         }

@@ -46,6 +46,7 @@ struct Model {
     down: BTreeSet<NodeId>,
     lost: BTreeSet<(GroupId, NodeId)>,
     behind: BTreeSet<(GroupId, NodeId)>,
+    wanted: BTreeMap<GroupId, usize>,
     /// How many voters the data groups have replaced.
     moves: usize,
 }
@@ -91,6 +92,7 @@ impl Model {
             let group = Group {
                 voters: members.voters(),
                 awaited: members.pending_promotions().clone(),
+                wanted: self.wanted.get(&id).copied().unwrap_or(0),
                 replicas: members.nodes().map(|node| (node, self.replica(id, node))).collect(),
                 priorities: members.priorities(),
                 leadership: working
@@ -132,9 +134,15 @@ impl Model {
                 self.lost.retain(|(group, node)| *group != id || after.contains(*node));
                 self.moves += if id == MAP_GROUP { 0 } else { (&after.voters() - &before.voters()).len() };
                 self.groups.insert(id, after);
-                assert_eq!(self.size(id), size, "group {id} keeps its size");
-                assert!(self.tolerance(id) >= tolerance, "group {id} keeps its fault tolerance");
+                if self.size(id) < size {
+                    assert_eq!(Some(&self.size(id)), self.wanted.get(&id), "group {id} keeps its size");
+                    assert!(self.tolerance(id).is_some(), "group {id} keeps its quorum");
+                } else {
+                    assert!(self.size(id) == size || self.wanted.contains_key(&id));
+                    assert!(self.tolerance(id) >= tolerance, "group {id} keeps its fault tolerance");
+                }
             }
+            Request::Size(id, voters) => drop(self.wanted.insert(id, voters)),
             Request::Leader(id, to) => drop(self.leaders.insert(id, to)),
             Request::Map(MapChange::Join { group, .. }) if self.groups.contains_key(&group) => return false,
             Request::Map(MapChange::Join { group, members }) => {
@@ -161,6 +169,9 @@ impl Model {
                 Next::Send(mut requests) => {
                     assert!(self.apply(requests.swap_remove(random.below(requests.len()))), "{}", steps[at]);
                     budget -= 1;
+                    if matches!(steps[at], Step::RecordSize { .. }) {
+                        steps.remove(at);
+                    }
                 }
                 Next::Copy(_) => assert!(self.behind.pop_first().is_some()),
                 stuck => panic!("{}: {stuck:?}", steps[at]),
@@ -176,7 +187,9 @@ impl Model {
             self.run(goal, random, budget);
         }
         assert!(self.run(goal, random, 1000));
-        assert_eq!(plan(&self.layout(), goal).unwrap().steps, []);
+        let mut steps = plan(&self.layout(), goal).unwrap().steps;
+        steps.retain(|step| !matches!(step, Step::RecordSize { group: MAP_GROUP, .. }));
+        assert_eq!(steps, []);
     }
 
     fn loads(&self, nodes: &BTreeSet<NodeId>) -> Vec<usize> {
@@ -238,6 +251,49 @@ fn an_interrupted_drain_moves_only_the_replicas_of_its_nodes_even_if_one_is_down
         model.finish(&goal, random);
         assert_eq!((model.layout().nodes(), model.moves), (&nodes - &drained, replicas));
         assert!(model.groups.values().all(|members| members.nodes().all(|it| !drained.contains(&it))));
+    });
+}
+
+#[test]
+fn an_interrupted_resize_gives_every_group_the_new_size_and_removes_its_nodes() {
+    for_each_seed(|random| {
+        let [size, voters] = [(); 2].map(|()| [1, 2, 3, 3, 5][random.below(5)]);
+        let mut model = Model::new(random, size);
+        model.wanted = model.groups.keys().map(|id| (*id, size)).collect();
+        let (nodes, count) = (model.layout().nodes(), random.below(3));
+        let drained = random.pick(&nodes, count);
+        model.down = random.pick(&drained, usize::from(size >= 3));
+        let goal = Goal::Resize { voters, group: None, drained: drained.clone() };
+        if nodes.len() - drained.len() < voters {
+            return assert!(plan(&model.layout(), &goal).is_err());
+        }
+        model.finish(&goal, random);
+        assert_eq!(model.layout().nodes(), &nodes - &drained);
+        for (id, members) in &model.groups {
+            assert_eq!((members.voters().len(), model.wanted[id]), (voters, voters), "group {id}");
+            assert!(*id == MAP_GROUP || members.learners().is_empty());
+        }
+    });
+}
+
+#[test]
+fn spread_restores_the_wanted_size_and_drain_never_goes_below_it() {
+    for_each_seed(|random| {
+        let mut model = Model::new(random, 5);
+        model.wanted = model.groups.keys().map(|id| (*id, 3)).collect();
+        let nodes = model.layout().nodes();
+        let too_many = Goal::Drain(random.pick(&nodes, nodes.len() - 2));
+        assert!(plan(&model.layout(), &too_many).unwrap_err().to_string().contains("`raftctl resize 2`"));
+        model.finish(&Goal::Drain(random.pick(&nodes, nodes.len() - 3)), random);
+        assert!(model.groups.values().all(|members| members.voters().len() == 3));
+
+        for members in model.groups.values_mut().skip(1) {
+            let count = 1 + random.below(3);
+            *members = membership(&random.pick(&members.voters(), count));
+        }
+        let new = random.below(3) as u64;
+        model.finish(&spread_with(20..20 + new), random);
+        assert!(model.groups.values().all(|members| members.voters().len() == 3));
     });
 }
 

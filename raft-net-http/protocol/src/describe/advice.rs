@@ -47,8 +47,12 @@ pub(crate) fn heals_by_itself(
 pub(crate) enum Replacement {
     /// The groups of the node can't commit a membership change.
     Impossible,
-    /// The node is a voter, and each of its groups has a spare.
-    Spare,
+    /// A spare can take each vote of the node.
+    Spare {
+        is_sharded: bool,
+    },
+    /// Another node is taking over its data groups.
+    Successor,
     SelfRepair {
         is_sharded: bool,
     },
@@ -104,12 +108,15 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
     let mut advice = format!("{step}. Then run `raftctl health --wait 5m`.");
     if matches!(cause, Cause::Silent | Cause::LostData) {
         advice += &match replacement {
-            Replacement::Impossible => String::new(),
-            Replacement::Spare => {
+            Replacement::Impossible | Replacement::Successor => String::new(),
+            Replacement::Spare { is_sharded: false } => {
                 " If it stays silent for `voter_timeout`, this heals by itself: a spare replaces it."
                     .to_owned()
             }
-            // No spare takes over the data groups.
+            Replacement::Spare { .. } => format!(
+                " If it stays silent for `voter_timeout`, this heals by itself: a spare replaces it. To do that \
+                 now, run `raftctl shard drain {node}`."
+            ),
             Replacement::SelfRepair { is_sharded: true } => format!(
                 " If its data is lost, start it with an empty directory, and it heals by itself. To continue \
                  without it, run `raftctl shard drain {node}`."

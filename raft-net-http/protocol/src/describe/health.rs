@@ -43,14 +43,17 @@ pub struct HealthReport {
     /// The [awaited voters](raft_actor::status::GroupHealth::awaited_voters) of each group that has any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited_voters: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    /// The [wanted number of voters](raft_actor::Status::wanted_voters) of each group whose leader reports it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wanted_voters: BTreeMap<GroupId, u64>,
 }
 
 /// A problem, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), `no_quorum`, `not_compared`,
-    /// or `self_repair` for a cause that heals by itself.
+    /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), `no_quorum`,
+    /// `too_few_voters`, `not_compared`, or `self_repair` for a cause that heals by itself.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
@@ -94,13 +97,16 @@ impl HealthReport {
             let message = format!("There is no quorum in {subject} {}. {advice}", list(&groups));
             problems.push(Finding::new("no_quorum", Vec::new(), &message));
         }
+        problems.extend(missing_voters(health, evidence));
         problems.extend(comparisons(health));
         let causes = causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged);
         problems.extend(causes.map(|(problem, groups)| finding(problem, &groups, health, evidence)));
+        problems.extend(successions(health));
         let alarms = health.alarms.iter();
         problems.extend(alarms.map(|(alarm, nodes)| Finding::of_nodes(&alarm.name, nodes, &alarm.message)));
         problems.extend(notices(evidence));
         let awaited = health.groups.iter().map(|(id, group)| (*id, group.awaited_voters.clone()));
+        let wanted = health.groups.iter().map(|(id, group)| (*id, group.wanted_voters));
         HealthReport {
             summary,
             is_healthy: health.is_healthy(),
@@ -111,6 +117,7 @@ impl HealthReport {
             // Evidence that was derived from statuses has no version, whatever the node runs.
             framework_versions: BTreeMap::new(),
             awaited_voters: awaited.filter(|(_, nodes)| !nodes.is_empty()).collect(),
+            wanted_voters: wanted.filter(|(_, count)| *count > 0).collect(),
         }
     }
 }
@@ -174,14 +181,24 @@ fn finding(
         return Finding::new("self_repair", vec![node], &message);
     }
     let affected = || health.groups.values().filter(|it| it.problems.contains_key(&node));
-    let has_spare = |group: &GroupHealth| {
-        group.members.is_voter(node) && !group.members.is_witness(node) && !group.spares.is_empty()
-    };
     let is_sharded = evidence.values().any(|node| node.layout.is_some());
+    let main = health.groups.get(&MAP_GROUP);
+    let leader = main.and_then(|main| evidence.get(&main.leader?)?.groups.get(&MAP_GROUP));
+    let has_successor = main.is_some_and(|main| main.successors.contains_key(&node));
+    let has_spare = |(id, group): (&GroupId, &GroupHealth)| match *id {
+        _ if !group.problems.contains_key(&node) => true,
+        MAP_GROUP if is_sharded && !group.members.is_voter(node) => true,
+        MAP_GROUP => {
+            group.members.is_voter(node) && !group.members.is_witness(node) && !group.spares.is_empty()
+        }
+        _ => leader.is_some_and(|leader| !leader.vacant_nodes.is_empty()),
+    };
     let replacement = if affected().any(|group| !group.is_writable) {
         Replacement::Impossible
-    } else if cause == Cause::Silent && affected().all(has_spare) {
-        Replacement::Spare
+    } else if has_successor {
+        Replacement::Successor
+    } else if cause == Cause::Silent && !health.is_only_learner(node) && health.groups.iter().all(has_spare) {
+        Replacement::Spare { is_sharded }
     } else if affected().all(|group| group.self_repair) {
         Replacement::SelfRepair { is_sharded }
     } else if is_sharded {
@@ -192,12 +209,61 @@ fn finding(
     let detail = status(&groups[0]).and_then(|status| advice::detail(cause, status));
     let detail = detail.map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
     // A placeholder is a learner, too, but stands for a node that the cluster needs.
-    let (place, advice) = match health.is_only_learner(node) && Placeholder::of(node).is_none() {
+    let is_needless = health.is_only_learner(node) && Placeholder::of(node).is_none();
+    let (place, advice) = match is_needless && !omits_groups(evidence) {
         true => (" has no vote, and", advice::for_learner(cause, node, replacement, is_sharded)),
         false => ("", advice::for_node(cause, node, replacement)),
     };
     let message = format!("Node {node}{place} {}{detail}. {advice}", phrases(cause).0);
     Finding::new(cause.name(), vec![node], &message)
+}
+
+/// Advice that is right for one group can thin out the others.
+fn omits_groups(evidence: &BTreeMap<NodeId, Evidence>) -> bool {
+    evidence.values().any(|node| node.omits_groups)
+}
+
+/// Returns one finding for all groups that lack the same number of voters.
+fn missing_voters(health: &Health, evidence: &BTreeMap<NodeId, Evidence>) -> impl Iterator<Item = Finding> {
+    let is_sharded = evidence.values().any(|node| node.layout.is_some());
+    let mut short: BTreeMap<(bool, usize, u64), Vec<GroupId>> = BTreeMap::new();
+    for (id, group) in health.groups.iter().filter(|(_, group)| group.missing_voters > 0) {
+        let voters = group.members.voters().len() + group.awaited_voters.len();
+        short.entry((is_sharded && *id != MAP_GROUP, voters, group.wanted_voters)).or_default().push(*id);
+    }
+    let is_only_group = health.groups.keys().eq([&MAP_GROUP]) && !is_sharded && !omits_groups(evidence);
+    short.into_iter().map(move |((holds_shards, voters, wanted), groups)| {
+        let (subject, option) = match groups[..] {
+            _ if is_only_group => ("The cluster has".to_owned(), String::new()),
+            [group] => (format!("Group {group} has"), format!(" --group {group}")),
+            _ => (format!("Groups {} have", list(&groups)), " --group ID".to_owned()),
+        };
+        let step = match holds_shards {
+            true => "Run `raftctl shard spread`".to_owned(),
+            false => format!(
+                "Add nodes. Unless they get a vote by themselves, run `raftctl resize {wanted}{option}`"
+            ),
+        };
+        let message = format!(
+            "{subject} {voters} of {wanted} voters. {step}. To accept fewer, pass that number to `raftctl \
+             resize{option}`."
+        );
+        Finding::new("too_few_voters", Vec::new(), &message)
+    })
+}
+
+/// With this name, `raftctl shard spread` waits instead of giving the old node further replicas.
+fn successions(health: &Health) -> impl Iterator<Item = Finding> {
+    health.groups.values().flat_map(|group| &group.successors).map(|(old, new)| {
+        let remaining =
+            health.groups.iter().filter(|(id, it)| **id != MAP_GROUP && it.members.contains(*old));
+        let message = format!(
+            "Node {new} is taking over the data groups of node {old}, with {} to go. Keep the other nodes \
+             running. If this does not advance, run `raftctl shard drain {old}`.",
+            remaining.count()
+        );
+        Finding::new("self_repair", vec![*old], &message)
+    })
 }
 
 /// Returns one finding for each group whose replicas differ, and says which builds are not compared.

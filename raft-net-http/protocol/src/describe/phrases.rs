@@ -10,8 +10,17 @@ use raft_actor::{
 pub(crate) fn describe_group(group: &GroupHealth) -> Option<String> {
     let leaderless = group.leader.is_none().then(|| "There is no leader.".to_owned());
     let of_nodes = group.problems.iter().map(|(node, problem)| describe(*problem, &[*node]));
-    let sentences: Vec<String> = leaderless.into_iter().chain(of_nodes).collect();
+    let sentences: Vec<String> =
+        leaderless.into_iter().chain(of_nodes).chain(missing_voters(group)).collect();
     (!sentences.is_empty()).then(|| sentences.join(" "))
+}
+
+pub(crate) fn missing_voters(group: &GroupHealth) -> Option<String> {
+    match group.missing_voters {
+        0 => None,
+        1 => Some("A voter is missing.".to_owned()),
+        count => Some(format!("{count} voters are missing.")),
+    }
 }
 
 /// Names each alarm once, as in "Alarm: store full."

@@ -12,7 +12,7 @@ use crate::{
     cluster::Cluster,
     describe::{
         advice,
-        phrases::{alarms, describe, list, number},
+        phrases::{alarms, describe, list, missing_voters, number},
     },
 };
 
@@ -69,6 +69,7 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
     let mut problems: BTreeMap<Cause, Vec<NodeId>> = BTreeMap::new();
     group.problems.iter().for_each(|(node, cause)| problems.entry(*cause).or_default().push(*node));
     headline.extend(problems.iter().map(|(cause, nodes)| describe(*cause, nodes)));
+    headline.extend(missing_voters(&group));
     headline.extend(alarms(health));
     meaning.extend(waiting_version(cluster));
     let advice = advice::for_quorum(&group);

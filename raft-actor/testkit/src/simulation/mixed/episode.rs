@@ -9,7 +9,7 @@ use super::{
     cluster::{Cluster, Phase},
     during,
     faults::{DISABLING, SHORT},
-    ingredients::{FAULTS, Ingredient, STORE_FAULTS},
+    ingredients::{FAULTS, Ingredient, PLANNED_CHANGES, STORE_FAULTS},
 };
 use crate::simulation::{ANSWERS, CONVERGES, Chance, coverage, engine::Process};
 use raft_actor::{GroupId, NodeId, runtime::timeout};
@@ -18,7 +18,7 @@ use raft_actor::{GroupId, NodeId, runtime::timeout};
 const FAULTS_TIME: Duration = Duration::from_secs(10);
 
 /// Elections and requests that a short fault has caused end within this time.
-const SETTLING_TIME: Duration = Duration::from_secs(3);
+pub(super) const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 impl Cluster<'_> {
     pub(super) async fn episode(&self, mut chance: Chance) {
@@ -26,7 +26,7 @@ impl Cluster<'_> {
         // The operator may have demoted the witness in an earlier episode.
         let learners = self.view().await.0.values().flat_map(|it| it.membership.learners()).collect();
         self.phase.set(Phase::Faults);
-        let drawn = self.recipe.among(&[FAULTS, STORE_FAULTS].concat());
+        let drawn = self.recipe.among(&[FAULTS, STORE_FAULTS, PLANNED_CHANGES].concat());
         let count = if drawn.is_empty() { 0 } else { 2 + chance.below(9) };
         let plan = Vec::from_iter((0..count).map(|_| (*chance.pick(&drawn), chance.number())));
         let short_faults = Cell::new(plan.iter().filter(|(fault, _)| SHORT.contains(fault)).count());
@@ -141,7 +141,11 @@ impl Cluster<'_> {
             |id: &NodeId| self.recipe.is_witness(*id) && (lost.contains(id) || learners_before.contains(id));
         let is_replaceable = lost.len() <= 1 && !self.ids().keys().any(is_special);
         if self.has_spares(GroupId(0)) && is_replaceable && !self.recipe.has(Ingredient::PriorityZero) {
-            self.expect(CONVERGES, "with a spare", async || self.has_voters().await).await;
+            self.expect(CONVERGES, "with a spare", async || self.has_voters(GroupId(0)).await).await;
+            // The operator may have taken a vote that no successor would get.
+            if self.hit_by(&[Operator]).is_empty() {
+                self.expect(CONVERGES, "with a successor", async || self.have_voters().await).await;
+            }
         }
     }
 

@@ -14,8 +14,8 @@ use super::{
     cluster::{Cluster, POLL_INTERVAL, Phase},
     counters::{KEYS, Query},
     ingredients::Ingredient::{
-        self, Backup, BadNetwork, BitFlip, Crash, DamageAtStart, DeadMachine, Delay, Divergence, FullDisks,
-        LostDisk, MissingVolume, Operator, SmallDisk, StoreDamage, Twin,
+        self, Backup, BadNetwork, BitFlip, CleanStop, Crash, DamageAtStart, DeadMachine, Delay, Divergence,
+        FullDisks, LostDisk, MissingVolume, Operator, Retirement, SmallDisk, StoreDamage, Twin,
     },
     server::Server,
 };
@@ -29,7 +29,8 @@ use raft_actor::{Consistency, NodeId};
 const TWINS: &str = "replaced machines that continued";
 
 /// These faults end before the checks begin.
-pub(super) const SHORT: [Ingredient; 6] = [Crash, BadNetwork, Delay, Operator, Backup, MissingVolume];
+pub(super) const SHORT: [Ingredient; 7] =
+    [CleanStop, Crash, BadNetwork, Delay, Operator, Backup, MissingVolume];
 
 /// After these faults, a node may lack its data or its vote.
 pub(super) const DISABLING: [Ingredient; 8] =
@@ -59,6 +60,8 @@ impl Cluster<'_> {
             BitFlip => self.on_some(chance, async |id, bit| self.damage_running(id, bit).await).await,
             DamageAtStart => self.damage_and_restart(self.victim(chance)?, chance.number()).await,
             StoreDamage => self.damage_store(self.victim(chance)?, chance).await,
+            CleanStop => self.on_some(chance, async |id, _| self.restart(id, down).await).await,
+            Retirement => self.retire(self.victim(chance)?, chance.once_in(2)).await,
             Divergence => self.diverge(chance.number()).await,
             _ => unreachable!("{fault:?} is no fault"),
         }
@@ -103,12 +106,17 @@ impl Cluster<'_> {
 
     /// Cuts the power. With a flipped bit, the node thereby loses the only intact copy of its data.
     pub(super) fn stop(&self, id: NodeId, torn: u64) -> Option<Reserved<Server>> {
+        let reserved = self.prepare_stop(id)?;
+        self.crash(reserved.index, torn);
+        Some(reserved)
+    }
+
+    pub(super) fn prepare_stop(&self, id: NodeId) -> Option<Reserved<Server>> {
         let reserved = self.reserve_node(id)?;
         if self.hit_by(&[BitFlip]).contains(&id) {
             self.can_disable(id).then(|| self.begin(DamageAtStart, id))?;
             self.on_machine(reserved.index, |machine| machine.may_fail = true);
         }
-        self.crash(reserved.index, torn);
         Some(reserved)
     }
 

@@ -68,7 +68,23 @@ impl Cluster<'_> {
             let status = timeout(&*self.runtime, Duration::from_millis(10), replica.status()).await?;
             (!replica.has_stopped()).then_some(((replica.group(), replica.id()), status))
         });
-        View(join_all(statuses).await.into_iter().flatten().collect())
+        let view = View(join_all(statuses).await.into_iter().flatten().collect());
+        self.follow_successions(&view);
+        view
+    }
+
+    /// Updates the layout if a successor has replaced a member of a data group.
+    fn follow_successions(&self, view: &View) {
+        for (group, leader) in view.leaders().into_iter().filter(|(group, _)| group.0 > 0) {
+            let members = &leader.membership;
+            let mut layout = self.layout.borrow_mut();
+            let Some(ids) = layout.get_mut(&group).filter(|_| !members.is_joint()) else { continue };
+            let old = Vec::from_iter(ids.iter().copied().filter(|id| !members.contains(*id)));
+            for (old, new) in old.into_iter().zip(&members.voters() - ids) {
+                ids.remove(&old);
+                ids.insert(new);
+            }
+        }
     }
 
     /// Returns whether the leader decides who votes in this group.
@@ -93,16 +109,26 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Checks that group 0 has as many working voters as at the start.
-    pub(super) async fn has_voters(&self) -> Result<(), String> {
+    /// Checks that a group has as many working voters as at the start.
+    pub(super) async fn has_voters(&self, group: GroupId) -> Result<(), String> {
         let view = self.view().await;
-        let votes = |id: &NodeId| view.works(GroupId(0), *id).is_ok_and(|it| it.membership.is_voter(*id));
-        let count = self.ids().into_keys().filter(votes).count() as u64;
-        if count < self.recipe.setup.nodes { Err(format!("only {count} voters work")) } else { Ok(()) }
+        let votes = |id: &NodeId| view.works(group, *id).is_ok_and(|it| it.membership.is_voter(*id));
+        match self.ids().into_keys().filter(votes).count() as u64 {
+            count if count < self.recipe.setup.nodes => {
+                Err(format!("only {count} voters work in group {group}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the same for all groups.
+    pub(super) async fn have_voters(&self) -> Result<(), String> {
+        let groups = Vec::from_iter(self.layout.borrow().keys().copied());
+        join_all(groups.into_iter().map(|group| self.has_voters(group))).await.into_iter().collect()
     }
 
     pub(super) async fn is_healthy(&self) -> Result<(), String> {
         self.have_roles(self.ids().into_keys()).await?;
-        self.has_voters().await
+        self.have_voters().await
     }
 }

@@ -74,6 +74,18 @@ ingredients! {
         /// Bits flip in the database of a running node, which may restart before it notices.
         StoreDamage: 70,
     }
+    PLANNED_CHANGES {
+        /// One node, several or all stop cleanly, and start again. See [`FIRST_SEED_WITH_CHANGES`].
+        CleanStop: 80,
+        /// A node stops cleanly, and stays away.
+        Retirement: 50,
+    }
+    FINAL_CHANGES {
+        /// New machines replace all initial ones in turn.
+        Rotation: 70,
+        /// The cluster gains two voters, and loses them again.
+        Resize: 50,
+    }
     BUGS {
         /// `apply` panics on some commands. See [`FIRST_SEED_WITH_PANICS`].
         Panics: 0,
@@ -92,6 +104,10 @@ pub const FIRST_SEED_WITH_PANICS: u64 = 1_000_000;
 
 /// The seeds from this one on keep their state in a store, and every fourth of them has panics.
 pub const FIRST_SEED_WITH_STORE: u64 = 2_000_000;
+
+/// The seeds from this one on have spares and planned changes. Half of them have shards, a quarter a store,
+/// and a seventh panics.
+pub const FIRST_SEED_WITH_CHANGES: u64 = 3_000_000;
 
 /// A sharded node supports none of these.
 const WITHOUT_SHARDS: [Ingredient; 4] =
@@ -112,18 +128,25 @@ impl Recipe {
         let mut chance = Chance::stream(seed, "recipe", 0);
         let all = FEATURES.iter().chain(FAULTS);
         let mut drawn = BTreeSet::from_iter(all.filter(|it| chance.below(100) < it.1).map(|it| it.0));
-        let store = store.filter(|_| seed >= FIRST_SEED_WITH_STORE);
+        let has_changes = seed >= FIRST_SEED_WITH_CHANGES;
+        if has_changes {
+            let changes = PLANNED_CHANGES.iter().chain(FINAL_CHANGES).filter(|it| chance.below(100) < it.1);
+            drawn.extend(changes.map(|it| it.0).chain([Ingredient::SelfRepair, Ingredient::Spares]));
+        }
+        let store = store.filter(|_| seed >= FIRST_SEED_WITH_STORE && (!has_changes || seed % 4 == 1));
         if store.is_some() {
             // A read can't change a store. Without the scrub, its damage would add up over the episodes.
             drawn.retain(|it| ![Ingredient::Divergence, Ingredient::Databases].contains(it));
             drawn.insert(Ingredient::Store);
             let faults = STORE_FAULTS.iter().filter(|it| chance.below(100) < it.1);
             drawn.extend(faults.flat_map(|it| [it.0, Ingredient::Scrub]));
-        } else if seed.is_multiple_of(5) {
+        } else if seed.is_multiple_of(if has_changes { 2 } else { 5 }) {
             drawn.insert(Ingredient::Shards);
             drawn.retain(|it| !WITHOUT_SHARDS.contains(it));
         }
-        if seed >= FIRST_SEED_WITH_PANICS && (store.is_none() || seed.is_multiple_of(4)) {
+        let has_panics =
+            if has_changes { seed.is_multiple_of(7) } else { store.is_none() || seed.is_multiple_of(4) };
+        if seed >= FIRST_SEED_WITH_PANICS && has_panics {
             drawn.insert(Ingredient::Panics);
             drawn.retain(|it| ![Ingredient::BitFlip, Ingredient::DamageAtStart].contains(it));
         }
@@ -214,7 +237,7 @@ impl Pairs {
     /// Returns the name and the count of every pair, the rarest first.
     pub fn counts(&self) -> Vec<(String, u64)> {
         let all = || {
-            [FEATURES, FAULTS, STORE_FEATURES, STORE_FAULTS, BUGS, ACTIONS]
+            [FEATURES, FAULTS, STORE_FEATURES, STORE_FAULTS, PLANNED_CHANGES, FINAL_CHANGES, BUGS, ACTIONS]
                 .into_iter()
                 .flatten()
                 .map(|it| it.0)

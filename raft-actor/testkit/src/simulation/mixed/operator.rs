@@ -44,7 +44,7 @@ impl Cluster<'_> {
         Some(())
     }
 
-    async fn change(&self, group: GroupId, change: MembershipChange) -> Option<()> {
+    pub(super) async fn change(&self, group: GroupId, change: MembershipChange) -> Option<()> {
         let leader = self.view().await.leaders().get(&group)?.id;
         let replicas = self.machine(self.ids()[&leader]).node?.replicas();
         let replica = replicas.iter().find(|it| it.group() == group)?;

@@ -1,12 +1,19 @@
 //! Starts the process of a machine as its recipe says, and calls into it.
 
-use std::sync::Arc;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::{
+    NO_HARM,
     counters::{Counters, Query},
     ingredients::{Ingredient, Recipe},
     journal::Journal,
@@ -35,7 +42,7 @@ use raft_actor::{
     runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
     shards::{MAP_GROUP, MapChange, shard_of},
     transport::{Inbox, Transport},
-    types::Time,
+    types::{Role, Time},
 };
 
 pub(super) const SHARDS: u32 = 4;
@@ -135,8 +142,12 @@ impl Start {
                 timeout(&*start.engine.runtime, ATTEMPT_TIMEOUT, start.ask(id, host, member)).await;
             response.flatten().unwrap_or(Admission::NotYet(format!("node {member} is unreachable")))
         };
-        let ask_members =
-            || join_all(Vec::from_iter(self.recipe.initial_members().filter(|it| *it != id).map(ask)));
+        // The operator replaces a node in the template when it has left for good.
+        let listed = || {
+            let (ids, initial) = (self.engine.ids(), Vec::from_iter(self.recipe.initial_members()));
+            if initial.iter().all(|it| ids.contains_key(it)) { initial } else { ids.into_keys().collect() }
+        };
+        let ask_members = || join_all(Vec::from_iter(listed().into_iter().filter(|it| *it != id).map(ask)));
         ask_to_join(server.main.clone(), self.engine.config.election_timeout_max, ask_members, |time| {
             sleep(&*server.machine, time)
         })
@@ -198,6 +209,7 @@ impl Start {
                     Some(ActionObserver {
                         group,
                         context: observer.context.of_group(group),
+                        size: Arc::default(),
                         ..observer.clone()
                     })
                 });
@@ -224,6 +236,7 @@ impl Start {
             is_restored: self.recipe.backup.is_some(),
             journal: self.journal.clone(),
             clock: self.engine.runtime.clone(),
+            size: Arc::default(),
         }
     }
 }
@@ -236,6 +249,8 @@ struct ActionObserver {
     is_restored: bool,
     journal: Arc<Journal>,
     clock: SharedRuntime,
+    /// The number of voters after the previous step, with those that await their vote.
+    size: Arc<AtomicUsize>,
 }
 
 impl ActionObserver {
@@ -264,10 +279,18 @@ impl Observer for ActionObserver {
                 self.journal.transfers().push((self.group, self.context.node, *to));
             }
         }
+        let members = step.raft.membership();
+        let size = members.voters().len() + members.pending_promotions().len();
+        let has_shrunk = self.size.swap(size, Ordering::Relaxed) > size && step.raft.role() == Role::Leader;
         for effect in step.effects {
             panics::observe(self.group, effect);
             if let Effect::SelfRepair { action } = effect {
                 self.record(Ingredient::RepairStep, action);
+                if has_shrunk {
+                    self.context
+                        .monitor
+                        .fail(NO_HARM, format!("group {} loses a voter: {action}", self.group));
+                }
             }
         }
         self.report(|core| core.stepped(step));
@@ -316,6 +339,14 @@ impl Server {
         let ((reply, result), work) = (oneshot::channel(), call(self.application.clone()));
         self.machine.spawn("call", Affinity::Any, Box::pin(async move { drop(reply.send(work.await)) }));
         timeout(&*self.clock, ATTEMPT_TIMEOUT, result).await?.ok()
+    }
+
+    /// Stops the node as a service manager does. The caller then kills the process.
+    pub(super) async fn terminate(&self, grace: Duration) {
+        let ((reply, result), server) = (oneshot::channel(), self.clone());
+        let work = async move { drop(reply.send(server.shutdown().await)) };
+        self.machine.spawn("shutdown", Affinity::Any, Box::pin(work));
+        timeout(&*self.clock, grace, result).await;
     }
 
     pub(super) async fn write(&self, command: (u8, Bytes)) -> Result<i64, WriteError> {

@@ -1,0 +1,35 @@
+//! The wanted number of voters, which the spares, the health model and `raftctl` all use.
+//!
+//! A recorded size always wins. Without one, group 0 has that of the setting `voters`, and any other group
+//! has as many voters as it should. A data group records its size before that would change, because a command
+//! that removes a node from the cluster says nothing about the safety of the shards.
+
+use super::state::Raft;
+use crate::membership::Membership;
+
+impl Raft {
+    pub(super) fn wanted_voters(&self) -> u64 {
+        let members = self.membership();
+        let setting = Some(self.config.voters).filter(|voters| *voters > 0 && self.is_main_group());
+        members.plan().size.or(setting).unwrap_or_else(|| members.voters_and_pending().len() as u64)
+    }
+
+    /// Records the size of a data group in its next membership.
+    pub(super) fn with_size(&self, mut next: Membership) -> Membership {
+        let (now, is_data_group) = (self.membership(), self.cluster_version.is_some());
+        if !is_data_group {
+            return next;
+        }
+        if next.voters_and_pending().len() != now.voters_and_pending().len() {
+            next.plan_mut().size.get_or_insert(self.wanted_voters());
+        }
+        let voters = next.voters().len() as u64;
+        // An even number tolerates no further failure. It is usually the first half of a replacement.
+        if voters > now.voters().len() as u64
+            && let Some(size) = &mut next.plan_mut().size
+        {
+            *size = (*size).max((voters - 1) | 1);
+        }
+        next
+    }
+}

@@ -1,0 +1,59 @@
+//! What a group should look like, as far as its members don't show it: its size, and who replaces whom.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Membership, MembershipChange, MembershipStep};
+use crate::types::NodeId;
+
+/// No quorum depends on these facts, so an older release may drop them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Plan {
+    /// The wanted number of voters. See [`Status::wanted_voters`](crate::Status::wanted_voters).
+    pub(crate) size: Option<u64>,
+    /// Each node that has stopped cleanly, and the voter that has its vote until it returns.
+    pub(crate) stand_ins: BTreeMap<NodeId, NodeId>,
+    /// Each node that is gone, and the node that takes over its data groups.
+    pub(crate) successors: BTreeMap<NodeId, NodeId>,
+}
+
+impl Plan {
+    /// Forgets what a step has overruled.
+    pub(super) fn follow(&mut self, step: &MembershipStep) {
+        let stays = |old: &NodeId, new: &mut NodeId| ![*old, *new].contains(&step.node());
+        if !matches!(step, MembershipStep::SetAddress { .. } | MembershipStep::SetPriority { .. }) {
+            self.stand_ins.retain(stays);
+        }
+        if matches!(step, MembershipStep::Remove { .. }) {
+            self.successors.retain(stays);
+        }
+    }
+}
+
+impl MembershipChange {
+    /// Creates the change that records the [wanted number of voters](crate::Status::wanted_voters). It can
+    /// have no other steps, and changes no member. The number replaces [`Config::voters`](crate::Config) in
+    /// this group for good.
+    ///
+    /// The leader refuses 0 with `NoVoters`. A leader before 0.1.4 refuses the change with `ZeroNodeId`.
+    pub fn want_voters(count: u64) -> MembershipChange {
+        MembershipChange::with_requested_size(count)
+    }
+}
+
+impl Membership {
+    pub(crate) fn plan(&self) -> &Plan {
+        &self.plan.0
+    }
+
+    pub(crate) fn plan_mut(&mut self) -> &mut Plan {
+        &mut self.plan.0
+    }
+
+    /// Returns whether the parts that `==` ignores would lead to the same automatic changes.
+    pub(crate) fn has_plans_of(&self, other: &Membership) -> bool {
+        self.pending_promotions() == other.pending_promotions() && self.plan() == other.plan()
+    }
+}

@@ -1,0 +1,27 @@
+//! `POST /raft/v1/size`: records the wanted number of voters. Any node passes the request on to the leader.
+
+use std::time::Duration;
+
+use actix_web::web::{self, Bytes};
+use raft_actor_protocol::{ApiError, changes::SizeChange, error::ErrorKind, status::Members};
+
+use crate::{
+    answer::{Answer, parse},
+    rpc::Question,
+    target::Target,
+};
+
+/// How long the leader may take to commit the number.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
+    let missing = || ApiError::new(ErrorKind::Invalid, "the body needs a number of `voters`, of at least 1");
+    let voters =
+        parse::<Option<SizeChange>>(&body)?.map(|it| it.voters).filter(|it| *it > 0).ok_or_else(missing)?;
+    let status = target.member().await?;
+    let leader = status.leader.filter(|leader| status.members.addresses.contains_key(leader));
+    Ok(web::Json(match leader.unwrap_or(status.id) {
+        node if node == target.shared.process.id() => target.local()?.want_voters(voters).await?,
+        node => target.ask(node, &status.members, Question::WantVoters(voters), TIMEOUT).await?,
+    }))
+}
