@@ -1,9 +1,12 @@
-# The steps that run tests. Together, `tests` and `slow_tests` run all but those of two release steps.
+# The steps that run tests. Together, `tests` and `slow_tests` run all but those of three release steps.
 
 # What the README's command omits.
 slow_targets=(--test slow --test docs --bin template)
 older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
+# Each takes minutes, and a shorter test in the pool covers the same feature in another form of state.
+longest='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
+    or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)'
 
 # Like `cargo test`, but fails if the arguments select no test.
 cargo_test() {
@@ -74,7 +77,15 @@ step_slow_tests() {
     need_etcd_clients
     need_rclone
     need_releases "$baseline"
-    with_releases in_pool "not ($older_upgrades or $shrinking)"
+    with_releases in_pool "not ($older_upgrades or $shrinking or $longest)"
+}
+
+step_longest_tests() {
+    need_program ip iproute2
+    need_program strace strace
+    need_rclone
+    need_releases "$baseline"
+    with_releases in_pool "($longest) and not $older_upgrades"
 }
 
 step_shrinking() {
@@ -100,6 +111,7 @@ run_seeds() {
 step_seeds() { run_seeds 1500 0 1500; }
 step_panic_seeds() { run_seeds 1000 1000000 1001000; }
 step_store_seeds() { run_seeds 500 2000000 2000500; }
+step_change_seeds() { run_seeds 500 3000000 3000500; }
 
 step_torture() {
     need_program ip iproute2

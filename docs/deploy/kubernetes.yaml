@@ -97,7 +97,7 @@ spec:
             # The first members, and this pod. A later pod listens on a wildcard, so it needs this entry to join.
             - name: RAFT_MEMBERS
               value: 1=raft-1.raft:8001,2=raft-2.raft:8001,3=raft-3.raft:8001,$(RAFT_NODE_ID)=raft-$(RAFT_NODE_ID).raft:8001
-            # Further pods are spares.
+            # Further pods are spares, until `raftctl resize` records another number.
             - name: RAFT_VOTERS
               value: "3"
             # Set this to "true" once the cluster is healthy, so that empty volumes never form a second one.

@@ -120,3 +120,25 @@ fn earlier_releases_skip_the_record_of_removed_nodes() {
         assert_eq!((read.removed(), read.pending_promotions()), (&[2, 3].map(NodeId).into(), &[NEW].into()));
     }
 }
+
+#[test]
+fn earlier_releases_skip_the_record_of_the_plan() {
+    let extra =
+        |address: &str| [&[1, address.len() as u8][..], address.as_bytes(), &[2, 0, 1, 0, 0]].concat();
+    let plan = r#"{"size":3,"stand_ins":{"4":1},"successors":{"4":1}}"#;
+    let (voter, learner) = (vec![1, 1, b'a', 0, 0, 1, 0, 0], vec![4, 1, b'b', 1, 0, 1, 0, 0]);
+    let stored =
+        [vec![4], extra("removed: 2"), extra(&format!("plan: {plan}")), voter, learner, vec![0, 1, 0]]
+            .concat();
+    let members = Membership::from_stored(&stored).unwrap();
+    assert_eq!(postcard::to_allocvec(&members).unwrap(), stored);
+    let released = postcard::take_from_bytes::<(BTreeMap<NodeId, Member>, u64, bool, u32)>(&stored);
+    assert_eq!(released, Ok(((members.members().clone(), 0, true, 0), &[][..])));
+    assert_eq!(
+        (members.address(NodeId(1)), members.removed().len(), members.format_minor()),
+        (Some("a"), 1, 3)
+    );
+    let text = serde_json::json!(members);
+    assert_eq!(text["plan"], serde_json::from_str::<serde_json::Value>(plan).unwrap());
+    assert_eq!(postcard::to_allocvec(&serde_json::from_value::<Membership>(text).unwrap()).unwrap(), stored);
+}

@@ -31,7 +31,7 @@ const SHARED_MAJOR: u16 = 3;
 const RECORDS: u8 = 1;
 const MEMBER: u8 = 2;
 /// The highest minor version of META that this release writes.
-const MINOR_MAX: u16 = 2;
+const MINOR_MAX: u16 = 3;
 
 /// The node that owns a directory. The owner of a directory never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

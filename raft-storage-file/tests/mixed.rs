@@ -35,6 +35,13 @@ fn no_node_applies_a_skipped_command_where_panics_and_faults_meet() {
 }
 
 #[test]
+fn automation_does_no_harm_while_machines_come_and_go() {
+    let mut coverage = Coverage::default();
+    (1..=4).for_each(|seed| coverage.add(&run(mixed::FIRST_SEED_WITH_CHANGES + seed).0.coverage));
+    assert!(coverage.to_string().contains("machines replaced in turn"), "{coverage}");
+}
+
+#[test]
 fn a_mixed_run_depends_only_on_its_seed() {
     assert_eq!(run(1), run(1));
 }

@@ -9,6 +9,7 @@ mod killed_leaders;
 mod lease_reads;
 mod lost_majority;
 mod pods;
+mod replacement;
 mod rolling_restarts;
 mod self_repair;
 mod simulate;

@@ -58,27 +58,24 @@ impl Pods {
         self.processes.spawn(pod, command).unwrap();
     }
 
-    /// Repeats a command until it succeeds, or until `is_done` accepts its error.
-    fn run(&self, command: &str, is_done: fn(&str) -> bool) -> String {
+    /// Repeats a command until it succeeds.
+    fn run(&self, command: &str) -> String {
         let certs = self.path("certs/operator");
         let words = Vec::from_iter(["--certs", &certs].into_iter().chain(command.split(' ')));
-        wait_for(TIMEOUT, command, || match raftctl(&self.processes.address(1), &words) {
-            Ok(output) => Some(output),
-            Err(error) => is_done(&error.to_string()).then(String::new),
-        })
+        wait_for(TIMEOUT, command, || raftctl(&self.processes.address(1), &words).ok())
     }
 
     fn update(&mut self, pods: usize) {
         for pod in 1..=pods {
             assert_eq!(self.processes.signal(pod, "TERM").code(), Some(0));
             self.start(pod);
-            self.run("health", |_| false);
+            self.run("health");
         }
     }
 
     fn await_voters(&self, count: usize) {
         wait_until(TIMEOUT, &format!("{count} voters"), || {
-            let health: Value = serde_json::from_str(&self.run("health --json", |_| false)).unwrap();
+            let health: Value = serde_json::from_str(&self.run("health --json")).unwrap();
             let members = &health["members"];
             members["voters"] == Value::from_iter(1..=count) && members["learners"] == Value::Array(vec![])
         });
@@ -95,16 +92,13 @@ fn one_template_scales_from_three_pods_to_five_and_back() {
     (1..=3).for_each(|pod| pods.start(pod));
     pods.await_voters(3);
 
-    pods.edits.extend([("RAFT_JOIN", "true"), ("RAFT_VOTERS", "5")]);
+    pods.edits.insert("RAFT_JOIN", "true");
     (4..=5).for_each(|pod| pods.start(pod));
-    pods.update(3);
+    pods.run("resize 5");
     pods.await_voters(5);
 
-    pods.edits.remove("RAFT_VOTERS");
-    pods.update(5);
-    for pod in [5, 4] {
-        pods.run(&format!("member remove {pod}"), |error| error.contains("is not a member"));
-    }
+    pods.run("resize 3 --remove 4,5");
     (4..=5).for_each(|pod| pods.processes.kill(pod));
+    pods.update(3);
     pods.await_voters(3);
 }

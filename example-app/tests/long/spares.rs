@@ -178,7 +178,7 @@ fn health_promises_no_spare_for_a_witness() {
     assert!(advice.starts_with("Node 3") && !advice.contains("spare"), "{advice}");
 }
 
-/// The new node is a spare in group 0, so it gets that vote while the command changes the data groups.
+/// The new node is a spare and a successor, so it gets its votes while the command runs.
 #[test]
 fn member_replace_completes_if_the_leader_promotes_the_new_node_first() {
     let mut cluster = start(4, "serve-sharded", "--groups 1 --shards 2 --voters 3 --voter-timeout 3s");

@@ -1,4 +1,4 @@
-//! Version 1.1 has pending promotions, version 1.2 removed nodes, and version 2.0 marks a retired node.
+//! Version 1.1 has pending promotions, 1.2 removed nodes, and 1.3 a plan. Version 2.0 marks a retired node.
 
 use std::{fs, time::Duration};
 
@@ -72,6 +72,21 @@ fn a_stored_removal_keeps_the_node_out() {
     cluster.flags = vec!["--self-repair".to_owned(), "--members".to_owned(), cluster.members(2)];
     cluster.nodes().for_each(|node| cluster.start(node));
     cluster.wait_for_log(2, "node 2 was removed from the cluster");
+}
+
+#[test]
+fn a_stored_size_still_counts() {
+    let files = fixture("fifth-size");
+    assert_eq!(files["/size/raft/META"][8..12], [1, 0, 3, 0], "the version");
+    let snapshot = below(&files, "/snapshots/").last().unwrap().1;
+    assert_eq!(snapshot[4..8], [1, 0, 3, 0], "the version");
+    let members = BackupReader::new(snapshot).unwrap().header().snapshot.membership.clone();
+    assert_eq!(*members.removed(), [NodeId(2)].into());
+    assert_eq!(serde_json::to_value(members).unwrap()["plan"]["size"], 3);
+    let cluster = open("fifth-size", "/size/");
+    wait_until(Duration::from_secs(60), "the missing voters", || {
+        crate::placement::through(&cluster.address(1), "status").is_ok_and(|it| it.contains("1 of 3 voters"))
+    });
 }
 
 #[test]

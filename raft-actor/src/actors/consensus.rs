@@ -293,6 +293,7 @@ impl Consensus {
             Input::PeerDisconnected { peer } => {
                 if self.peers.set_reachable(*peer, false) {
                     self.reports.events.publish(now, EventKind::PeerDisconnected { peer: *peer });
+                    reports::log_absent_learner(&self.raft, *peer);
                 }
                 self.clients.peer_disconnected(*peer);
             }

@@ -63,7 +63,8 @@ pub(super) async fn lead_successions(router: Arc<Router>) {
     }
 }
 
-/// Returns the groups that `new` must still take over, and from which node. Those that it has begun are first.
+/// Returns the groups that `new` must still take over, and from which node. Those that it has begun are
+/// first.
 fn remaining(map: &ShardMap, successors: &BTreeMap<NodeId, NodeId>, new: NodeId) -> Vec<(GroupId, NodeId)> {
     let is_succeeded = |node: &&NodeId| successors.get(node) == Some(&new);
     let groups = map.groups.iter();
@@ -143,8 +144,8 @@ impl Router {
             if fewest.is_none() {
                 tracing::warn!(
                     node = %id, ?absent, groups = endangered.len(),
-                    "this node stops once a spare has the replicas of the absent nodes, because its groups would \
-                     lose their quorum"
+                    "this node stops once a spare has the replicas of the absent nodes, because its groups \
+                     would lose their quorum"
                 );
             }
             let is_succeeded = |old: &NodeId| successors.get(old).is_some_and(|new| !silent.contains(new));
@@ -158,7 +159,8 @@ impl Router {
             if now.since(active) > self.succession_timeout() || now.since(advanced) > COPY_TIMEOUT {
                 return tracing::error!(
                     node = %id, ?absent,
-                    "this node stops, although its groups lose their quorum; keep its files, and start it again"
+                    "this node stops, although its groups lose their quorum; keep its files, and start it \
+                     again"
                 );
             }
             self.map_node.tell(Input::Absent { nodes: absent });

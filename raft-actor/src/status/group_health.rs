@@ -34,7 +34,8 @@ pub struct GroupHealth {
     pub spares: BTreeSet<NodeId>,
     /// The leader's [wanted number of voters](Status::wanted_voters), or 0.
     pub wanted_voters: u64,
-    /// How many of them the group lacks, and does not await. A data group lacks none if every node has a vote.
+    /// How many of them the group lacks, and does not await. A data group lacks none if every node has a
+    /// vote.
     pub missing_voters: u64,
     /// In group 0, each node that is gone, and the node that is taking over its data groups.
     pub successors: BTreeMap<NodeId, NodeId>,
@@ -123,8 +124,8 @@ impl GroupHealth {
             && self.members.has_quorum(acknowledges)
     }
 
-    /// Returns whether the group is writable, no voter is missing or has a problem, no replica differs, and no
-    /// second cluster has responded.
+    /// Returns whether the group is writable, no voter is missing or has a problem, no replica differs, and
+    /// no second cluster has responded.
     pub fn is_healthy(&self) -> bool {
         let is_harmless = |node: &NodeId| self.is_only_learner(*node);
         self.is_writable

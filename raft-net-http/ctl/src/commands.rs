@@ -133,7 +133,7 @@ pub fn command_line() -> Command {
         .subcommand(Command::new("watch").about("Print what happens on all nodes, such as an election"))
         .subcommand(
             Command::new("health")
-                .about("Check that every group is writable, has all its voters, they work, and there is no alarm")
+                .about("Check that every group is writable with all its voters, and there is no alarm")
                 .arg(switch("ignore-warnings", "Succeed despite warnings, such as an expiring certificate"))
                 .arg(wait.help("Wait up to this long until the cluster is healthy, for example 60s or 5m")),
         )

@@ -1,4 +1,5 @@
-//! The commands `shard spread`, `drain`, `rebuild` and `resize`, which decide on which nodes the replicas run.
+//! The commands `shard spread`, `drain`, `rebuild` and `resize`, which decide on which nodes the replicas
+//! run.
 //!
 //! [`observer`] reads a [`layout`] from the cluster, [`planner`] turns it into [steps](step), and
 //! [`executor`] carries them out. Nothing stores the plan: a repeated command plans again.

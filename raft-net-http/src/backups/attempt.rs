@@ -97,7 +97,16 @@ impl Attempt<'_> {
         let Selection { own, unreadable } = Lineage::of(members).select(self.destination, self.list()?)?;
         let is_covered = |name: &&Name| writer.is_none_or(|writer| name.node == writer);
         // Oldest first, because a newer backup may be the only link between an older one and this cluster.
-        for name in self.split(own.clone()).1.iter().rev().filter(is_covered) {
+        let (mut remaining, expired) = (own.clone(), self.split(own.clone()).1);
+        for name in expired.iter().rev().filter(is_covered) {
+            remaining.retain(|other| other != name);
+            if remaining.iter().any(|other| other < name)
+                && Lineage::of(members).select(self.destination, remaining.clone())?.own.len()
+                    < remaining.len()
+            {
+                // The node that has written the older one must delete that first.
+                break;
+            }
             let failed = |error| io::Error::other(format!("cannot delete {name}: {error}"));
             self.delete(name, "backup_keep newer intervals have a backup").map_err(failed)?;
         }

@@ -181,11 +181,12 @@ table! {
          back. A node repairs damaged files when it starts, if the other voters have the data. New nodes\n\
          join as learners, and the cluster records new addresses. Use the same value on every node.";
     new("voters", "0") => voters: bounded(values, name, 0, VOTERS_MAX),
-        "Wanted number of voters. The leader promotes spares to reach it, and to replace dead voters. A\n\
-         spare is a learner with a priority above 0. This needs `self_repair`. With shards, it applies to\n\
-         the group of the shard map. Use the same value on every node. 0 turns this off.";
+        "Wanted number of voters, until `raftctl resize` records another one. The leader promotes spares to\n\
+         reach it, and to replace voters that die or stop. A spare is a learner with a priority above 0.\n\
+         This needs `self_repair`. With shards, it is the size of group 0, and a node without data takes\n\
+         over the data groups of a dead one. Use the same value on every node. 0 turns this off.";
     new("voter_timeout", "10m") => voter_timeout: read_long_duration(values, name),
-        "How long a voter must be silent before a spare replaces it, such as 30s or 1h.";
+        "How long a node must be silent before a spare replaces it for good, such as 30s or 1h.";
     new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
         "Time between heartbeats of a busy leader, in milliseconds. An idle leader sends a heartbeat every\n\
          election_timeout_min_ms / 3.";

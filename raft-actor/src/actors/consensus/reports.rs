@@ -127,3 +127,16 @@ pub(super) fn log_lost_entries(raft: &Raft, leader: NodeId, acknowledged: LogInd
         );
     }
 }
+
+/// Explains the warning about the connection, which looks the same as for a voter.
+pub(super) fn log_absent_learner(raft: &Raft, peer: NodeId) {
+    let members = raft.membership();
+    let has_no_vote = members.contains(peer) && !members.voters_and_pending().contains(&peer);
+    if has_no_vote && raft.is_main_group() && raft.leader() == Some(raft.id()) {
+        tracing::info!(
+            target: LOG_TARGET,
+            node = %raft.id(), %peer,
+            "a learner is unreachable; `raftctl health` says whether the cluster needs it"
+        );
+    }
+}

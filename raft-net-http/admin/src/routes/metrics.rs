@@ -22,6 +22,7 @@ use raft_actor::{
     status::{Cause, Health, PeerStatus, Status},
     types::{ClusterId, Role},
 };
+use raft_actor_protocol::Placeholder;
 use raft_net_http::{LogWriter, ResourceLevels};
 
 use crate::state::shared::Shared;
@@ -252,7 +253,10 @@ pub const METRICS: &[Metric] = &[
         "Whether each member has or awaits a vote in any group",
         |node| {
             let members = node.health.groups.values().flat_map(|group| group.members.nodes());
-            let votes = |member| (member, is(!node.health.is_only_learner(member)));
+            // A placeholder is a learner, but stands for a node that the cluster needs.
+            let is_needed =
+                |member| !node.health.is_only_learner(member) || Placeholder::of(member).is_some();
+            let votes = |member| (member, is(is_needed(member)));
             node.if_member(each(BTreeMap::from_iter(members.map(votes))))
         },
     )

@@ -33,7 +33,10 @@ impl Readiness {
             return result.clone();
         }
         let began = Instant::now();
-        let result = read_all(process).await;
+        let result = match read_all(process).await {
+            Err(reason) => Err(with_place(process, reason).await),
+            ready => ready,
+        };
         *last = Some((began, result.clone()));
         result
     }
@@ -88,6 +91,17 @@ async fn read_all(process: &Process) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Says first if the node is outside of the cluster, because that usually explains the reason.
+async fn with_place(process: &Process, reason: String) -> String {
+    let statuses = process.statuses().await;
+    let members = || statuses.iter().map(|(_, status)| &status.membership);
+    match members().any(|members| !members.members().is_empty()) {
+        _ if statuses.is_empty() || members().any(|members| members.contains(process.id())) => reason,
+        true => format!("this node has left the cluster, or has not joined it yet: {reason}"),
+        false => format!("this node has not joined a cluster yet: {reason}"),
+    }
 }
 
 /// Adds the group to a reason, if the program has several groups.

@@ -114,8 +114,8 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
                     .to_owned()
             }
             Replacement::Spare { .. } => format!(
-                " If it stays silent for `voter_timeout`, this heals by itself: a spare replaces it. To do that \
-                 now, run `raftctl shard drain {node}`."
+                " If it stays silent for `voter_timeout`, this heals by itself: a spare replaces it. To do \
+                 that now, run `raftctl shard drain {node}`."
             ),
             Replacement::SelfRepair { is_sharded: true } => format!(
                 " If its data is lost, start it with an empty directory, and it heals by itself. To continue \

@@ -43,7 +43,8 @@ pub struct HealthReport {
     /// The [awaited voters](raft_actor::status::GroupHealth::awaited_voters) of each group that has any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited_voters: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// The [wanted number of voters](raft_actor::Status::wanted_voters) of each group whose leader reports it.
+    /// The [wanted number of voters](raft_actor::Status::wanted_voters) of each group whose leader reports
+    /// it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub wanted_voters: BTreeMap<GroupId, u64>,
 }

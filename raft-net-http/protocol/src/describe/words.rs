@@ -191,6 +191,9 @@ fn state(cluster: &Cluster, node: NodeId, status: Option<&NodeStatus>, problem: 
             Some((None, lag)) => format!("{} entries behind", grouped(lag)),
             None => "is catching up".to_owned(),
         },
+        (Some(Cause::Silent), _) if cluster.leader.is_some() && cluster.members.learners.contains(&node) => {
+            "has no vote, and is silent".to_owned()
+        }
         (Some(Cause::LostData), _) => "lacks its data".to_owned(),
         (Some(Cause::Fenced), _) => "does not vote yet".to_owned(),
         (Some(problem), _) => phrases(problem).0.to_owned(),

@@ -175,6 +175,22 @@ fn backups_expire_although_all_disks_were_replaced() {
 }
 
 #[test]
+fn a_node_keeps_its_expired_backup_while_that_links_one_of_another_node_to_the_cluster() {
+    let site = Site::new();
+    site.refuses_deletes.set(true);
+    (1..5).for_each(|day| drop(site.save(day * DAY, &[day, day + 1])));
+    site.refuses_deletes.set(false);
+    let first = site.list().unwrap().iter().filter_map(|name| Name::parse(name)).min().unwrap();
+    let [from, to] =
+        [first, Name { node: NodeId(2), ..first }].map(|it| site.path.path().join(it.to_string()));
+    fs::rename(from, to).unwrap();
+    for (node, days) in [(1, &[1, 2, 3, 4][..]), (2, &[2, 3, 4]), (1, &[3, 4])] {
+        site.with(4 * DAY, |attempt| attempt.delete_old(&members(&[4, 5]), Some(NodeId(node)))).unwrap();
+        assert_eq!(site.days(), days);
+    }
+}
+
+#[test]
 fn a_foreign_file_with_the_name_of_a_backup_neither_counts_nor_expires() {
     let site = Site::new();
     fs::write(site.path.path().join(site.save(DAY, &[7]).unwrap().to_string()), "notes").unwrap();
