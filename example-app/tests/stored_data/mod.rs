@@ -15,7 +15,8 @@ use std::{collections::BTreeMap, path::Path};
 
 use crc_fast::CrcAlgorithm;
 
-const CHECKSUMS: [(&str, u32); 19] = [
+const CHECKSUMS: [(&str, u32); 20] = [
+    ("fifth-size", 0x1b0e_e419),
     ("first-cluster", 0x4bc6_4448),
     ("first-store", 0xc90e_13e3),
     ("fourth-queues", 0xd2f5_e67a),
