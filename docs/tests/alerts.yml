@@ -84,6 +84,7 @@ tests:
       - { series: 'raft_has_leader{job="a",instance="1"}', values: 1x20 }
       - { series: 'raft_cluster_node_up{job="a",instance="1",peer="3"}', values: 0x20 }
       - { series: 'raft_cluster_node_votes{job="a",instance="1",peer="3"}', values: 1x3 0x17 }
+      - { series: 'raft_peer_lag_entries{job="a",instance="1",peer="3"}', values: 5000x20 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m

@@ -391,8 +391,9 @@ impl Membership {
         let member = Member::new(self.address(node)?.to_owned(), MemberRole::Voter);
         let members = BTreeMap::from([(node, member)]);
         let (version, removed, extensions) = (self.version, self.removed.clone(), self.extensions.clone());
-        let only =
+        let mut only =
             Membership { members, changed: true, version, removed, extensions, ..Membership::default() };
+        only.plan_mut().size = self.plan().size;
         Some(only.without_hold())
     }
 

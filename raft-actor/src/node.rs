@@ -4,6 +4,7 @@
 //! [`Node`], which is the handle for everything else.
 
 use std::{
+    collections::BTreeSet,
     fmt,
     marker::PhantomData,
     sync::{
@@ -525,9 +526,19 @@ impl<S: BatchStateMachine> Node<S> {
         self.0.consensus.send(ToConsensus::Failed { reason });
     }
 
-    /// Passes an input to the core.
-    pub(crate) fn tell(&self, input: Input) {
-        self.0.consensus.send(input.into());
+    /// Tells group 0 which nodes run the data groups.
+    pub(crate) fn set_data_nodes(&self, nodes: BTreeSet<NodeId>) {
+        self.0.consensus.send(Input::DataNodes { nodes }.into());
+    }
+
+    /// Tells the leader of group 0 that this node can't stop until these nodes have successors.
+    pub(crate) fn report_absent(&self, nodes: BTreeSet<NodeId>) {
+        self.0.consensus.send(Input::Absent { nodes }.into());
+    }
+
+    /// Lets the leader of a data group take the next step to replace `old` with `new`.
+    pub(crate) fn take_over(&self, old: NodeId, new: NodeId, address: String) {
+        self.0.consensus.send(Input::TakeOver { old, new, address }.into());
     }
 
     /// Tells the node which version of the application all groups of its cluster use.

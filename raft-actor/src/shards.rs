@@ -31,6 +31,7 @@ mod client;
 mod concurrent;
 mod copies;
 mod data_group;
+mod departure;
 #[cfg(test)]
 mod encodings;
 mod extension;

@@ -161,3 +161,14 @@ fn all_sharded_machines_are_replaced_and_the_cluster_scales_up_and_down() {
         );
     }
 }
+
+#[test]
+fn member_replace_gives_the_new_node_a_vote_that_the_old_one_has_lent() {
+    let mut cluster = start("serve", "");
+    (4..=5).for_each(|node| add(&mut cluster, node));
+    for (old, new, voters) in [(3, 5, [1, 2, 5]), (2, 4, [1, 4, 5])] {
+        cluster.signal(old, "TERM");
+        run(&cluster, &format!("member replace {old} {new} {}", cluster.address(new)));
+        assert_eq!(cluster.status(5).unwrap().members.voters, voters.map(raft_actor::NodeId));
+    }
+}

@@ -24,8 +24,8 @@ pub(super) struct Activity {
     snapshot_bytes: u64,
     /// Until this time, the peer's turn explains why it declines leadership.
     busy_until: Time,
-    /// When the peer has last announced that it stops.
-    stops_at: Option<Time>,
+    /// When the peer has first and last announced that it stops.
+    stops_at: Option<(Time, Time)>,
     /// When a node has last reported that it can't stop without the peer.
     missed_at: Option<Time>,
 }
@@ -66,9 +66,9 @@ impl Raft {
     }
 
     pub(super) fn peer_stops(&mut self, node: NodeId) {
-        let now = self.now;
+        let (first, now) = (self.stopped_since(node).unwrap_or(self.now), self.now);
         if let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&node)) {
-            peer.activity.stops_at = Some(now);
+            peer.activity.stops_at = Some((first, now));
         }
     }
 
@@ -80,14 +80,17 @@ impl Raft {
             .for_each(|(_, peer)| peer.activity.missed_at = Some(now));
     }
 
-    /// Returns whether a member has announced its stop, and has not returned. It repeats that while it runs.
-    pub(super) fn has_stopped(&self, node: NodeId) -> bool {
+    /// Returns when a member has announced its stop, unless it has returned. It repeats that while it runs.
+    pub(super) fn stopped_since(&self, node: NodeId) -> Option<Time> {
         let Some(Progress { activity, .. }) = self.peer(node) else {
-            return node == self.id && self.is_stopping;
+            return self.stopping_since.filter(|_| node == self.id);
         };
-        activity
-            .stops_at
-            .is_some_and(|at| activity.progressed_at < Some(at.after(self.config.election_timeout_min)))
+        let (first, last) = activity.stops_at?;
+        (activity.progressed_at < Some(last.after(self.config.election_timeout_min))).then_some(first)
+    }
+
+    pub(super) fn has_stopped(&self, node: NodeId) -> bool {
+        self.stopped_since(node).is_some()
     }
 
     /// Returns whether a member is silent while another one waits to stop without it.

@@ -44,7 +44,7 @@ impl Raft {
         let spares = self.spares();
         let is_changing = self.lend_vote(&spares)
             || self.replace_dead_voter(&spares)
-            || self.return_vote(&spares)
+            || self.return_vote()
             || self.add_voters(&spares);
         if !is_changing {
             self.choose_successor();
@@ -115,19 +115,18 @@ impl Raft {
             && !members.pending_promotions().contains(&node)
     }
 
+    /// Returns whether a learner has caught up, and keeps running.
+    pub(super) fn can_get_vote(&self, node: NodeId) -> bool {
+        node != self.id && self.works(node) && !self.has_stopped(node) && self.check_can_vote(node).is_ok()
+    }
+
     /// Returns the spares of this leader, the one with the highest priority first.
     pub(super) fn spares(&self) -> Vec<NodeId> {
         if !self.uses_spares() {
             return Vec::new();
         }
         let members = self.membership();
-        let is_spare = |node: &NodeId| {
-            self.may_be_spare(*node)
-                && *node != self.id
-                && self.works(*node)
-                && !self.has_stopped(*node)
-                && self.check_can_vote(*node).is_ok()
-        };
+        let is_spare = |node: &NodeId| self.may_be_spare(*node) && self.can_get_vote(*node);
         let mut spares: Vec<NodeId> = members.learners().into_iter().filter(is_spare).collect();
         spares.sort_by_key(|node| Reverse(members.priority(*node)));
         spares

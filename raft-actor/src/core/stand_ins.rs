@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{interface::Effect, state::Raft};
+use super::{interface::Effect, progress::Progress, state::Raft};
 use crate::{
     extensions::{Extensions, Tagged, tag},
     membership::MembershipChange,
@@ -41,7 +41,7 @@ impl Raft {
 
     /// The message to a possible stand-in only shows whether that node is reachable.
     pub(super) fn announce_stop(&mut self) {
-        self.is_stopping = true;
+        self.stopping_since.get_or_insert(self.now);
         let receivers = BTreeSet::from_iter(self.possible_stand_ins().into_iter().chain(self.leader));
         for to in receivers.into_iter().filter(|node| *node != self.id) {
             self.effects.push(Effect::Send { to, message: Message::Extension(Extensions::of(&Stopping)) });
@@ -57,8 +57,11 @@ impl Raft {
         let stops = |node: &NodeId| self.has_stopped(*node) && !members.is_witness(*node);
         let Some(old) = members.voters().into_iter().find(stops) else { return false };
         let mut stand_ins = members.plan().stand_ins.clone();
+        // With one or two voters, the change can't commit if the spare has just failed.
+        let is_alive =
+            |node: &&NodeId| self.peer(**node).and_then(Progress::last_reply) > self.stopped_since(old);
         // In a quick rolling restart, the previous node is back, but does not have its vote yet.
-        let new = spares.iter().find(|node| stand_ins.contains_key(node)).or(spares.first());
+        let new = spares.iter().filter(is_alive).min_by_key(|node| !stand_ins.contains_key(node));
         let Some(&new) = new else { return false };
         let stand_in = stand_ins.remove(&new).unwrap_or(new);
         match stand_ins.values_mut().find(|node| **node == old) {
@@ -75,7 +78,7 @@ impl Raft {
     }
 
     /// Ends one loan. Returns whether it has begun a change.
-    pub(super) fn return_vote(&mut self, spares: &[NodeId]) -> bool {
+    pub(super) fn return_vote(&mut self) -> bool {
         let members = self.membership();
         let mut loans = members.plan().stand_ins.iter().map(|(old, new)| (*old, *new));
         if let Some((old, _)) = loans.clone().find(|(old, _)| self.is_dead(*old)) {
@@ -84,10 +87,15 @@ impl Raft {
             self.append_membership(target);
             return true;
         }
-        // A new leader has not heard that the node stops. And the change would risk a scarce quorum.
-        let is_calm = self.serving_for(self.now) >= Some(self.config.election_timeout_max)
-            && members.voters().into_iter().all(|node| self.works(node));
-        let Some((old, new)) = loans.find(|(old, _)| is_calm && spares.contains(old)) else { return false };
+        // A new leader has not heard that the node stops.
+        let is_settled = self.serving_for(self.now) >= Some(self.config.election_timeout_max);
+        // While another voter fails, the change would only risk the quorum.
+        let can_return = |(old, new): &(NodeId, NodeId)| {
+            is_settled
+                && self.can_get_vote(*old)
+                && members.voters().into_iter().all(|node| node == *new || self.works(node))
+        };
+        let Some((old, new)) = loans.find(can_return) else { return false };
         let action = format!("gives node {old} its vote back from node {new}, because it has returned");
         self.change_voters(&MembershipChange::new().promote(old).demote(new), action)
     }

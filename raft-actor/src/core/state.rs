@@ -82,8 +82,8 @@ pub struct Raft {
     pub(super) is_impaired: bool,
     /// Whether the state machine needs a snapshot from the leader before it can apply entries.
     pub(super) has_lost_state: bool,
-    /// Whether the node waits for a stand-in before it stops.
-    pub(super) is_stopping: bool,
+    /// Set while the node waits for a stand-in before it stops.
+    pub(super) stopping_since: Option<Time>,
     /// In group 0, the members of the data groups. Empty without shards, and until the node has the map.
     pub(super) data_nodes: BTreeSet<NodeId>,
     pub(super) failures: Failures,
@@ -417,7 +417,7 @@ impl Raft {
             cluster_version: None,
             is_impaired: false,
             has_lost_state: false,
-            is_stopping: false,
+            stopping_since: None,
             data_nodes: BTreeSet::new(),
             failures,
             deciding: Deciding::default(),

@@ -61,18 +61,15 @@ impl Raft {
         let members = self.membership();
         let mut successors = members.plan().successors.clone();
         let has_data = |node: NodeId| self.data_nodes.contains(&node);
-        let is_gone = |node: &NodeId| {
-            has_data(*node)
-                && !successors.contains_key(node)
-                && (self.is_dead(*node) || self.is_missed(*node))
-        };
+        let is_away = |node: NodeId| self.is_dead(node) || self.is_missed(node);
+        let is_gone = |node: &NodeId| has_data(*node) && !successors.contains_key(node) && is_away(*node);
         // If a successor is gone, its predecessor may have returned, and can take the groups back.
         let choose = |old: NodeId| {
             let predecessor = successors.iter().find(|(node, it)| **it == old && self.works(**node));
             Some((old, predecessor.map(|(node, _)| *node).or_else(|| self.vacant_nodes().first().copied())?))
         };
         let is_over =
-            |(old, new): &(&NodeId, &NodeId)| !has_data(**old) || (!has_data(**new) && self.is_dead(**new));
+            |(old, new): &(&NodeId, &NodeId)| !has_data(**old) || (!has_data(**new) && is_away(**new));
         let action = if let Some((old, new)) = members.nodes().filter(is_gone).find_map(choose) {
             successors.remove(&new);
             successors.values_mut().filter(|it| **it == old).for_each(|it| *it = new);

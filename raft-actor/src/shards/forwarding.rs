@@ -81,7 +81,7 @@ impl Router {
     }
 
     /// Tells the other nodes that this one stops, and waits until their requests to it have ended.
-    pub(super) async fn announce_stop(&self) {
+    async fn announce_stop(&self) {
         if self.map_node.has_stopped() {
             return;
         }

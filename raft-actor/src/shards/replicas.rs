@@ -21,7 +21,6 @@ use super::{
     unreadable,
 };
 use crate::{
-    core::Input,
     error::{StartError, WriteError},
     groups::Groups,
     node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped},
@@ -58,7 +57,7 @@ pub(super) async fn follow_map(router: Arc<Router>, extension: Arc<ShardExtensio
                 router.peers.follow(&map);
                 extension.follow(&map);
                 if router.config.voters > 0 {
-                    router.map_node.tell(Input::DataNodes { nodes: map.data_nodes() });
+                    router.map_node.set_data_nodes(map.data_nodes());
                 }
                 router.map.set(Arc::new(map));
             }

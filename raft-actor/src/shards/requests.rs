@@ -62,6 +62,8 @@ pub(super) enum Request<C = Input, Q = Input> {
         old: NodeId,
         new: NodeId,
     },
+    /// Asks whether the receiver is [about to stop](super::departure).
+    IsLeaving,
 }
 
 impl<C, Q> Request<C, Q> {
@@ -80,6 +82,7 @@ impl<C, Q> Request<C, Q> {
             Request::Index(known) => Request::Index(known),
             Request::Feed { after, waits } => Request::Feed { after, waits },
             Request::TakeOver { old, new } => Request::TakeOver { old, new },
+            Request::IsLeaving => Request::IsLeaving,
         }
     }
 }
@@ -109,6 +112,7 @@ pub(super) enum Reply<O = Output, A = Output> {
     Leads(bool),
     Index(LogIndex),
     Feed(Result<Page, String>),
+    IsLeaving(bool),
 }
 
 impl<O, A> Reply<O, A> {
@@ -125,6 +129,7 @@ impl<O, A> Reply<O, A> {
             Reply::Leads(leads) => Reply::Leads(leads),
             Reply::Index(index) => Reply::Index(index),
             Reply::Feed(page) => Reply::Feed(page),
+            Reply::IsLeaving(is_leaving) => Reply::IsLeaving(is_leaving),
         }
     }
 }

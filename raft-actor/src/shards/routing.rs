@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -73,6 +76,8 @@ pub(super) struct Router {
     /// The newest version of the application that this node can apply.
     pub(super) build_version: u32,
     pub(super) feeds: Sources,
+    /// Whether this node stops, and [does not let another one go first](super::departure).
+    pub(super) is_leaving: AtomicBool,
     routes: Mutex<Routes>,
 }
 
@@ -108,6 +113,7 @@ impl Router {
             peers,
             build_version,
             feeds: Sources::default(),
+            is_leaving: AtomicBool::new(false),
             routes: Mutex::default(),
         }
     }
@@ -320,6 +326,7 @@ impl Router {
                 Ok(Reply::Step(Ok(())))
             }
             Request::TakeOver { old, new } => Ok(Reply::Step(self.take_over(&replica()?, old, new).await)),
+            Request::IsLeaving => Ok(Reply::IsLeaving(self.is_leaving.load(Ordering::Relaxed))),
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,

@@ -37,6 +37,8 @@ pub struct GroupHealth {
     /// How many of them the group lacks, and does not await. A data group lacks none if every node has a
     /// vote.
     pub missing_voters: u64,
+    /// Each node that has stopped cleanly, and the spare that has its vote until it returns.
+    pub stand_ins: BTreeMap<NodeId, NodeId>,
     /// In group 0, each node that is gone, and the node that is taking over its data groups.
     pub successors: BTreeMap<NodeId, NodeId>,
 }
@@ -89,9 +91,10 @@ impl GroupHealth {
             group.awaited_voters.clone_from(group.members.pending_promotions());
         }
         if let Some(leader) = leader {
-            let voters = (group.members.voters().len() + group.awaited_voters.len()) as u64;
+            let voters = (group.members.all_voters().count() + group.awaited_voters.len()) as u64;
             group.wanted_voters = leader.membership.plan().size.unwrap_or(leader.wanted_voters);
             group.missing_voters = leader.wanted_voters.saturating_sub(voters);
+            group.stand_ins.clone_from(&leader.membership.plan().stand_ins);
             group.successors.clone_from(&leader.membership.plan().successors);
         }
         for node in &group.awaited_voters {

@@ -116,6 +116,35 @@ fn a_vote_returns_through_a_second_stand_in_but_not_after_the_timeout() {
 }
 
 #[test]
+fn a_vote_returns_from_a_dead_stand_in_even_to_a_node_with_priority_zero() {
+    plain(&ALL, async |site| {
+        site.start_spares(&[4]).await;
+        let change = MembershipChange::new().set_priority(NodeId(3), 0);
+        site.change(MAIN, change, |it| it.priority(NodeId(3)) == 0).await;
+        site.shut_down(3).await;
+        site.stop(&[4]);
+        site.start(&[3]).await;
+        site.sleep(5000).await;
+        assert_eq!(site.voters().await, ALL);
+    });
+}
+
+#[test]
+fn a_spare_that_has_just_frozen_gets_no_vote() {
+    plain(&[1], async |site| {
+        site.machine(1).join = true;
+        site.want_voters(1).await;
+        site.ask_to_join(2, 1).await.unwrap();
+        site.machine(2).tasks.pause();
+        site.sleep(100).await;
+        site.shut_down(1).await;
+        site.stop(&[2]);
+        site.start(&[1]).await;
+        site.assert_serve(&[1]).await;
+    });
+}
+
+#[test]
 fn a_stop_beside_a_dead_voter_keeps_the_quorum() {
     plain(&ALL, async |site| {
         site.start_spares(&[4]).await;
@@ -163,6 +192,33 @@ fn nodes_that_wait_to_stop_leave_one_after_the_other() {
         site.shut_down(1).await;
         join(site.shut_down(2), site.shut_down(3)).await;
         site.assert_serve(&[4, 5, 6]).await;
+    });
+}
+
+#[test]
+fn of_nodes_that_stop_together_only_one_leaves_at_once() {
+    for stopping in [&[1, 2][..], &[3, 2], &ALL] {
+        sharded(&ALL, async |site| {
+            site.start_spares(&[4, 5, 6]).await;
+            join_all(stopping.iter().map(|id| site.shut_down(*id))).await;
+            site.assert_serve(&[4, 5, 6]).await;
+        });
+    }
+}
+
+#[test]
+fn a_node_that_waits_to_stop_gets_another_successor_if_the_first_one_dies() {
+    sharded(&ALL, async |site| {
+        site.start_spares(&[4, 5]).await;
+        site.shut_down(1).await;
+        let kill = async {
+            while !site.data().await[0].contains(&4) {
+                site.sleep(5).await;
+            }
+            site.stop(&[4]);
+        };
+        join(site.shut_down(2), kill).await;
+        site.assert_serve(&[3, 5]).await;
     });
 }
 
@@ -253,6 +309,9 @@ fn a_recorded_size_replaces_the_setting_for_spares_and_health() {
         assert_eq!((health.groups[&MAIN].missing_voters, health.is_working()), (2, false));
         site.ask_to_join(5, 1).await.unwrap();
         assert_eq!(site.voters().await, [1, 2, 3, 4, 5]);
+
+        let recovered = serde_json::json!(site.members(1, MAIN).await.only(NodeId(1)).unwrap());
+        assert_eq!(recovered["plan"]["size"], 5);
 
         want(1).await.unwrap();
         let demote = (2..=5).map(NodeId).fold(MembershipChange::new(), MembershipChange::demote);

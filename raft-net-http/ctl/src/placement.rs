@@ -24,7 +24,6 @@ use raft_actor::{NodeId, shards::MAP_GROUP};
 use raft_actor_client::{Operator, Placeholder, parse_integer};
 use serde_json::json;
 
-pub(crate) use self::layout::name_nodes;
 use self::{
     executor::Executor,
     layout::Layout,
@@ -32,6 +31,7 @@ use self::{
     planner::{Goal, Plan, Refusal},
     step::Step,
 };
+pub(crate) use self::{layout::name_nodes, planner::NEEDS_UPGRADE};
 use crate::{
     Failure,
     flags::{group, invalid, list, parse_member_address, switch},

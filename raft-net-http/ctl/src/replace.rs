@@ -48,7 +48,11 @@ pub(crate) fn run(
         let members: Members = progress.wait(operator, new, is_ready)?;
         // In the meantime, a spare may have got the vote of the old node.
         let has_vote: bool = members.voters.contains(&old) || is_due_a_vote(operator, old).map_err(added)?;
-        swap.promote = Vec::from_iter(has_vote.then_some(new));
+        // If the old node has stopped cleanly, a spare has only borrowed its vote.
+        let (_, health) = operator.cluster_health().map_err(|error| added(error.into()))?;
+        let stand_in: Option<NodeId> = health.stand_ins.get(&old).copied();
+        swap.promote = Vec::from_iter((has_vote || stand_in.is_some()).then_some(new));
+        swap.demote = Vec::from_iter(stand_in.filter(|_| !members.voters.contains(&new)));
         operator.change_members(&swap).map_err(|error| added(error.into()))
     };
     let replace =
@@ -102,8 +106,13 @@ fn plan(members: &Members, old: NodeId, new: NodeId, address: &str) -> Result<[M
     }
     let priorities = members.priorities.get(&old).map(|priority| (new, *priority)).into_iter().collect();
     let promote = if members.voters.contains(&old) { vec![new] } else { Vec::new() };
+    // As a spare, the new node may already have the vote of the old one.
+    let has_taken_over: bool = !members.voters.contains(&old)
+        && members.voters.contains(&new)
+        && members.addresses.get(&new).is_some_and(|known| known == address);
+    let learners = (!has_taken_over).then(|| (new, address.to_owned())).into_iter().collect();
     Ok([
-        MembersChange { learners: [(new, address.to_owned())].into(), ..MembersChange::default() },
+        MembersChange { learners, ..MembersChange::default() },
         MembersChange { priorities, ..MembersChange::default() },
         MembersChange { promote, remove: vec![old], ..MembersChange::default() },
     ])

@@ -10,13 +10,13 @@ use crate::{
     Failure,
     flags::{group, integer, invalid, node_ids, switch},
     groups::change_each,
-    placement::{self, name_nodes},
+    placement::{self, NEEDS_UPGRADE, name_nodes},
     preflight::{Scope, check_changes, checked_groups, is_sharded, works},
     status::print_json,
 };
 
 pub(crate) fn command() -> Command {
-    let voters = Arg::new("voters").required(true).value_parser(integer::<usize>(1..=255));
+    let voters = Arg::new("voters").required(true).value_parser(integer::<usize>(1..=999));
     let remove = Arg::new("remove").long("remove").num_args(1..).value_delimiter(',').value_name("ID");
     Command::new("resize")
         .about("Give each group this number of voters, and record it as the wanted number")
@@ -41,10 +41,11 @@ pub(crate) fn run(
     if is_sharded(whole)? {
         return placement::resize(whole, size, removed, flags, json, out);
     }
+    let operator: &Operator = &through_member(operator);
     let plan = |cluster: &Cluster| plan(cluster, size, &removed);
     let resize = |operator: &Operator, cluster: &Cluster| -> Result<serde_json::Value, Failure> {
         let change: MembersChange = plan(cluster).map_err(Failure::Refused)?;
-        check_awaited(operator, &removed)?;
+        check_health(operator, &removed)?;
         Ok(match flags.get_flag("dry-run") {
             true => serde_json::json!(change),
             false => serde_json::json!(carry_out(operator, cluster, &change, size)?),
@@ -55,31 +56,50 @@ pub(crate) fn run(
         let verb: &str = if flags.get_flag("dry-run") { "would be" } else { "are" };
         format!("the voters {verb} {}", name_nodes(&after.members.voters))
     };
-    let (result, text) = match checked_groups(operator, flags, Scope::All, |it| plan(it).map(drop))? {
+    let (result, text, clusters) = match checked_groups(operator, flags, Scope::All, |it| plan(it).map(drop))?
+    {
         Some(groups) => {
             let results = change_each(operator, &groups, resize)?;
             let lines = crate::groups::lines(groups.iter().map(|(id, it)| (*id, describe(it))));
-            (serde_json::json!(results), lines.join("\n"))
+            (serde_json::json!(results), lines.join("\n"), Vec::from_iter(groups.into_values()))
         }
         None => {
             let cluster: Cluster = operator.cluster()?;
-            (resize(operator, &cluster)?, describe(&cluster))
+            (resize(operator, &cluster)?, describe(&cluster), vec![cluster])
         }
     };
     if json {
         return print_json(&result, out);
     }
     writeln!(out, "{text}")?;
+    let is_member = |node: &NodeId| clusters.iter().any(|it| it.members.addresses.contains_key(node));
+    let (removed, strangers): (Vec<NodeId>, Vec<NodeId>) = removed.iter().copied().partition(is_member);
+    strangers.iter().try_for_each(|node| writeln!(out, "node {node} is not a member of the cluster"))?;
     if !removed.is_empty() && !flags.get_flag("dry-run") {
         writeln!(out, "the cluster no longer needs {0}; stop {0}", name_nodes(&removed))?;
     }
     Ok(())
 }
 
-/// A learner that awaits a vote would add to the voters later.
-fn check_awaited(operator: &Operator, removed: &BTreeSet<NodeId>) -> Result<(), Failure> {
-    let awaited = operator.cluster_health()?.1.awaited_voters;
-    match awaited.values().flatten().find(|node| !removed.contains(node)) {
+/// If the command is repeated, the first address can be that of a node that it has removed.
+fn through_member(operator: &Operator) -> Operator {
+    let is_member =
+        |it: &Operator| it.cluster().is_ok_and(|it| it.members.addresses.contains_key(&it.collected_by));
+    match operator.cluster() {
+        Ok(cluster) if !cluster.members.addresses.contains_key(&cluster.collected_by) => {
+            operator.each_node().into_iter().find(is_member).unwrap_or_else(|| operator.clone())
+        }
+        _ => operator.clone(),
+    }
+}
+
+fn check_health(operator: &Operator, removed: &BTreeSet<NodeId>) -> Result<(), Failure> {
+    let (_, health) = operator.cluster_health()?;
+    if health.wanted_voters.is_empty() {
+        return Err(Failure::Refused(NEEDS_UPGRADE.to_owned()));
+    }
+    // A learner that awaits a vote would add to the voters later.
+    match health.awaited_voters.values().flatten().find(|node| !removed.contains(node)) {
         Some(node) => {
             Err(Failure::Refused(format!("node {node} awaits its vote; wait for it, start it, or remove it")))
         }
@@ -109,6 +129,9 @@ fn carry_out(
 /// Returns the change that leaves `size` voters. A voter stays if it can.
 fn plan(cluster: &Cluster, size: usize, removed: &BTreeSet<NodeId>) -> Result<MembersChange, String> {
     let members: &Members = &cluster.members;
+    if !members.addresses.contains_key(&cluster.collected_by) {
+        return Err(format!("node {} is not a member; pass another one in `--node`", cluster.collected_by));
+    }
     if cluster.leader.is_none() {
         return Err(format!("the members can't change without a leader. {}", cluster.summary));
     }

@@ -144,7 +144,7 @@ fn by_node<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SizeChange {
-    /// At least 1.
+    /// From 1 to 999.
     pub voters: u64,
 }
 

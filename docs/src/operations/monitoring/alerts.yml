@@ -125,7 +125,8 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} needs more than 100 ms for some flushes. Slow disks cause elections."
       - alert: RaftNodeBehind
-        expr: raft_peer_lag_entries > 1000
+        # RaftNodeMissing or RaftLearnerMissing reports a node that is down.
+        expr: raft_peer_lag_entries > 1000 unless on (job, peer) raft_cluster_node_up == 0
         for: 10m
         labels: { severity: warning }
         annotations:

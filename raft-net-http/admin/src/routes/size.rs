@@ -14,10 +14,14 @@ use crate::{
 /// How long the leader may take to commit the number.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The same as for the setting `voters`.
+const VOTERS_MAX: u64 = 999;
+
 pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
-    let missing = || ApiError::new(ErrorKind::Invalid, "the body needs a number of `voters`, of at least 1");
-    let voters =
-        parse::<Option<SizeChange>>(&body)?.map(|it| it.voters).filter(|it| *it > 0).ok_or_else(missing)?;
+    let invalid =
+        || ApiError::new(ErrorKind::Invalid, format!("the body needs `voters`, from 1 to {VOTERS_MAX}"));
+    let voters = parse::<Option<SizeChange>>(&body)?.map(|it| it.voters);
+    let voters = voters.filter(|it| (1..=VOTERS_MAX).contains(it)).ok_or_else(invalid)?;
     let status = target.member().await?;
     let leader = status.leader.filter(|leader| status.members.addresses.contains_key(leader));
     Ok(web::Json(match leader.unwrap_or(status.id) {

@@ -21,6 +21,8 @@ pub(super) struct Layout {
     pub(super) awaits_backup: bool,
     /// The nodes that the cluster is repairing by itself, each with a description.
     pub(super) repairs: BTreeMap<NodeId, String>,
+    /// Each node that is gone, and the node that is taking over its data groups.
+    pub(super) successors: BTreeMap<NodeId, NodeId>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -143,6 +143,7 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
         group.awaited = health.awaited_voters.get(id).cloned().unwrap_or_default();
         group.wanted = health.wanted_voters.get(id).map_or(0, |count| *count as usize);
     }
+    layout.successors.clone_from(&health.successors);
     layout.former_groups.clone_from(&map.former_groups);
     layout.awaits_backup = map.awaiting_backup().next().is_some();
     layout.map_change = (!map.is_settled()).then(|| shards::progress(map));

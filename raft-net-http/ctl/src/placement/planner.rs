@@ -18,6 +18,8 @@ use crate::groups::lines;
 /// The shard map refuses further groups.
 const GROUPS_MAX: usize = 1024;
 
+pub(crate) const NEEDS_UPGRADE: &str = "no leader reports a wanted size; upgrade all nodes to 0.1.4 first";
+
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
     /// Contains the new nodes and their addresses.
@@ -71,7 +73,19 @@ pub(super) fn plan(layout: &Layout, goal: &Goal) -> Result<Plan, Refusal> {
 
 /// Refuses to plan around a node that lacks its vote for now, unless the plan removes or rebuilds it.
 fn check_repairs(layout: &Layout, goal: &Goal) -> Result<(), Refusal> {
-    let is_drained = |node: &NodeId| matches!(goal, Goal::Drain(nodes) | Goal::Resize { drained: nodes, .. } if nodes.contains(node));
+    let is_drained = |node: &NodeId| match goal {
+        Goal::Drain(nodes) | Goal::Resize { drained: nodes, .. } => nodes.contains(node),
+        _ => false,
+    };
+    // The successor would take each replica that the plan gives to the old node.
+    let is_ended =
+        |old: &NodeId, new: &NodeId| is_drained(old) || (is_drained(new) && layout.unfit.contains_key(new));
+    if let Some((old, new)) = layout.successors.iter().find(|(old, new)| !is_ended(old, new)) {
+        return Err(Refusal::NotNow(format!(
+            "node {new} is taking over the data groups of node {old}; wait for that, or drain the one that \
+             is down"
+        )));
+    }
     if let Some((_, repair)) = layout.repairs.iter().find(|(node, _)| !is_drained(node)) {
         return Err(Refusal::NotNow(repair.clone()));
     }
@@ -162,6 +176,9 @@ fn nodes_to_add(
 fn drain(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> Result<Plan, Refusal> {
     let leaves = |member: &NodeId| drained.contains(&owner(*member));
     check_groups(layout, |id, group| goal.new_size(id).is_some() || group.replicas.keys().any(leaves))?;
+    if layout.groups.iter().any(|(id, group)| goal.new_size(*id).is_some() && group.wanted == 0) {
+        return Err(Refusal::NotNow(NEEDS_UPGRADE.to_owned()));
+    }
     let mut plan: Plan = Plan::default();
     let is_member =
         |node: &NodeId| layout.groups.values().any(|it| it.replicas.keys().any(|it| owner(*it) == *node));
@@ -172,7 +189,12 @@ fn drain(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> Result<Pla
     }
     check_placeholders(layout, drained)?;
 
-    let staying: BTreeSet<NodeId> = &layout.nodes() - drained;
+    let mut staying: BTreeSet<NodeId> = &layout.nodes() - drained;
+    if let Goal::Resize { .. } = goal {
+        // Priority 0 marks a node that should get no vote.
+        let votes = |node: &NodeId| layout.groups.values().any(|group| group.voters.contains(node));
+        staying.retain(|node| layout.map_group().priority(*node) > 0 || votes(node));
+    }
     let nodes: BTreeSet<NodeId> =
         staying.iter().copied().filter(|it| !layout.unfit.contains_key(it)).collect();
     let kept = |group: &Group| group.voters.iter().copied().filter(|node| !leaves(node)).collect();
@@ -353,14 +375,25 @@ impl Target<'_> {
                 if staying.len() >= size {
                     check_nodes(self.layout, staying.difference(&self.voters[&id]))?;
                 }
+                // Fewer than three voters tolerate no failure.
+                let shrinking: String = match staying.len() {
+                    count @ 3.. => format!(", or shrink with `raftctl resize {} --remove`", (count - 1) | 1),
+                    _ => String::new(),
+                };
                 return Err(Refusal::Impossible(format!(
                     "group {id} needs a node for each of its voters ({size}), but the number of nodes would \
-                     be {0}; add nodes with `raftctl shard spread`, or accept fewer voters with `raftctl \
-                     resize {0}` and its option `--remove`",
+                     be {}; add nodes with `raftctl shard spread`{shrinking}",
                     staying.len()
                 )));
             };
             self.voters.entry(id).or_default().insert(node);
+        }
+        let is_down =
+            |node: &&NodeId| matches!(group.replicas.get(node), Some(Replica::Down(_) | Replica::Lost));
+        let down: Vec<&NodeId> = self.voters[&id].iter().filter(is_down).collect();
+        if size < group.size() && 2 * down.len() >= size {
+            let down: String = name_nodes(down);
+            return Err(Refusal::NotNow(format!("group {id} would lose its quorum; start or remove {down}")));
         }
         Ok(())
     }

@@ -283,7 +283,7 @@ fn spread_restores_the_wanted_size_and_drain_never_goes_below_it() {
         model.wanted = model.groups.keys().map(|id| (*id, 3)).collect();
         let nodes = model.layout().nodes();
         let too_many = Goal::Drain(random.pick(&nodes, nodes.len() - 2));
-        assert!(plan(&model.layout(), &too_many).unwrap_err().to_string().contains("`raftctl resize 2`"));
+        assert!(plan(&model.layout(), &too_many).unwrap_err().to_string().ends_with("shard spread`"));
         model.finish(&Goal::Drain(random.pick(&nodes, nodes.len() - 3)), random);
         assert!(model.groups.values().all(|members| members.voters().len() == 3));
 
@@ -415,4 +415,33 @@ fn plans_wait_for_replicas_that_have_not_started_and_for_a_backup() {
     assert_eq!(plan(&layout, &Goal::Rebuild([NodeId(3)].into())).unwrap_err().to_string(), "group 2: starts");
     layout.awaits_backup = true;
     assert!(plan(&layout, &spread_with(6..7)).unwrap_err().to_string().contains("shard recover"));
+}
+
+#[test]
+fn plans_wait_for_a_successor_unless_they_drain_a_node_that_ends_the_succession() {
+    let mut layout = five_nodes().layout();
+    layout.successors.insert(NodeId(3), NodeId(4));
+    let accepts =
+        |layout: &Layout| [2, 3, 4].map(|it| plan(layout, &Goal::Drain([NodeId(it)].into())).is_ok());
+    assert_eq!(accepts(&layout), [false, true, false]);
+    layout.unfit.insert(NodeId(4), "down".to_owned());
+    assert_eq!(accepts(&layout), [false, true, true]);
+}
+
+#[test]
+fn resize_refuses_older_leaders_nodes_with_priority_zero_and_the_loss_of_a_quorum() {
+    let mut model = five_nodes();
+    let refusal = |model: &Model, voters, drained: &[u64]| {
+        let goal =
+            Goal::Resize { voters, group: None, drained: drained.iter().copied().map(NodeId).collect() };
+        plan(&model.layout(), &goal).err().map(|it| it.to_string()).unwrap_or_default()
+    };
+    assert!(refusal(&model, 5, &[]).contains("upgrade all nodes"));
+    model.wanted = model.groups.keys().map(|id| (*id, 3)).collect();
+    assert_eq!(refusal(&model, 5, &[]), "");
+    model.groups.insert(MAP_GROUP, model.groups[&MAP_GROUP].clone().with_priority(NodeId(5), 0).unwrap());
+    assert!(refusal(&model, 5, &[]).contains("would be 4"));
+    model.groups.values_mut().for_each(|it| *it = membership(&(1..=5).map(NodeId).collect()));
+    model.down = [1, 2].map(NodeId).into();
+    assert!(refusal(&model, 3, &[4, 5]).ends_with("start or remove nodes 1, 2"));
 }

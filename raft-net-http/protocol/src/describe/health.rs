@@ -47,6 +47,12 @@ pub struct HealthReport {
     /// it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub wanted_voters: BTreeMap<GroupId, u64>,
+    /// The [stand-ins](GroupHealth::stand_ins) of group 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stand_ins: BTreeMap<NodeId, NodeId>,
+    /// Its [successors](GroupHealth::successors).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub successors: BTreeMap<NodeId, NodeId>,
 }
 
 /// A problem, and what to do about it.
@@ -54,7 +60,7 @@ pub struct HealthReport {
 #[non_exhaustive]
 pub struct Finding {
     /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), `no_quorum`,
-    /// `too_few_voters`, `not_compared`, or `self_repair` for a cause that heals by itself.
+    /// `too_few_voters`, `succession`, `not_compared`, or `self_repair` for a cause that heals by itself.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
@@ -119,6 +125,8 @@ impl HealthReport {
             framework_versions: BTreeMap::new(),
             awaited_voters: awaited.filter(|(_, nodes)| !nodes.is_empty()).collect(),
             wanted_voters: wanted.filter(|(_, count)| *count > 0).collect(),
+            stand_ins: health.groups.values().flat_map(|it| it.stand_ins.clone()).collect(),
+            successors: health.groups.values().flat_map(|it| it.successors.clone()).collect(),
         }
     }
 }
@@ -253,17 +261,26 @@ fn missing_voters(health: &Health, evidence: &BTreeMap<NodeId, Evidence>) -> imp
     })
 }
 
-/// With this name, `raftctl shard spread` waits instead of giving the old node further replicas.
 fn successions(health: &Health) -> impl Iterator<Item = Finding> {
-    health.groups.values().flat_map(|group| &group.successors).map(|(old, new)| {
+    let pairs =
+        health.groups.values().flat_map(|group| group.successors.iter().map(move |pair| (group, pair)));
+    pairs.map(|(main, (old, new))| {
+        let is_down = |node: &NodeId| main.problems.get(node).copied().is_some_and(advice::is_down);
         let remaining =
             health.groups.iter().filter(|(id, it)| **id != MAP_GROUP && it.members.contains(*old));
-        let message = format!(
-            "Node {new} is taking over the data groups of node {old}, with {} to go. Keep the other nodes \
-             running. If this does not advance, run `raftctl shard drain {old}`.",
-            remaining.count()
-        );
-        Finding::new("self_repair", vec![*old], &message)
+        let message = match (is_down(new), remaining.count()) {
+            (true, _) => format!(
+                "Node {new} should take over the data groups of node {old}, but is down. Start it, or run \
+                 `raftctl shard drain {new}`."
+            ),
+            // A view of group 0 alone has no data groups.
+            (false, 0) => format!("Node {new} is taking over the data groups of node {old}."),
+            (false, count) => format!(
+                "Node {new} is taking over the data groups of node {old}, with {count} to go. Keep the other \
+                 nodes running. If this does not advance, the log of group 0's leader says why."
+            ),
+        };
+        Finding::new("succession", vec![*old, *new], &message)
     })
 }
 
