@@ -85,8 +85,9 @@ fn a_spare_replaces_each_node_in_turn_under_load_and_no_write_is_lost() {
 
 #[test]
 fn a_node_can_move_with_or_without_its_disk_but_does_not_return_after_its_removal() {
-    let mut cluster = start(4, "serve", "--voters 4");
+    let mut cluster = start(4, "serve", "--voters 3");
     assert_eq!(cluster.put(1, "key", "value").0, 200);
+    wait_for(TIMEOUT, "the size", || Operator::new([cluster.address(1)], TIMEOUT).want_voters(4).ok());
     join(&mut cluster, 4, 2);
     wait_until(TIMEOUT, "a fourth voter", || {
         cluster.status(4).is_some_and(|it| it.members.voters.len() == 4)

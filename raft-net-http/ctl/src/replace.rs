@@ -35,10 +35,18 @@ pub(crate) fn run(
     let added = |failure: Failure| {
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))
     };
+    // With `voters`, the cluster may make the same replacement at any moment.
+    let has_vote = |members: &Members| members.voters.contains(&new) && !members.voters.contains(&old);
+    let is_done = |members: &Members| has_vote(members) && !members.learners.contains(&old);
+    let unless = |operator: &Operator, holds: &dyn Fn(&Members) -> bool, failure: Failure| {
+        operator.cluster().ok().map(|it| it.members).filter(|it| holds(it)).ok_or(failure)
+    };
     let add = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
         let [add, ..] = plan(cluster).map_err(Failure::Refused)?;
         check_new(operator, cluster, new)?;
-        Ok(operator.change_members(&add)?)
+        let was_learner: bool = !cluster.members.voters.contains(&new);
+        let added = operator.change_members(&add);
+        added.or_else(|error| unless(operator, &|it| was_learner && has_vote(it), error.into()))
     };
     let swap = |operator: &Operator, cluster: &Cluster| -> Result<Members, Failure> {
         let [_, prioritize, mut swap] = plan(cluster).map_err(Failure::Refused)?;
@@ -47,17 +55,20 @@ pub(crate) fn run(
         let is_ready = |cluster: &Cluster| cluster.leader == Some(new) || has_caught_up(cluster, new);
         let members: Members = progress.wait(operator, new, is_ready)?;
         // In the meantime, a spare may have got the vote of the old node.
-        let has_vote: bool = members.voters.contains(&old) || is_due_a_vote(operator, old).map_err(added)?;
+        let is_voter: bool = members.voters.contains(&old) || is_due_a_vote(operator, old).map_err(added)?;
         // If the old node has stopped cleanly, a spare has only borrowed its vote.
         let (_, health) = operator.cluster_health().map_err(|error| added(error.into()))?;
         let stand_in: Option<NodeId> = health.stand_ins.get(&old).copied();
-        swap.promote = Vec::from_iter((has_vote || stand_in.is_some()).then_some(new));
+        swap.promote = Vec::from_iter((is_voter || stand_in.is_some()).then_some(new));
         swap.demote = Vec::from_iter(stand_in.filter(|_| !members.voters.contains(&new)));
-        operator.change_members(&swap).map_err(|error| added(error.into()))
+        operator.change_members(&swap).or_else(|error| unless(operator, &is_done, added(error.into())))
     };
     let replace =
         |operator: &Operator, cluster: &Cluster| add(operator, cluster).and_then(|_| swap(operator, cluster));
-    let check = |group: &Cluster| check_changes(group, &plan(group)?);
+    let check = |group: &Cluster| match plan(group)? {
+        _ if is_done(&group.members) => Ok(()),
+        changes => check_changes(group, &changes),
+    };
     let (members, place) = match checked_groups(operator, flags, Scope::WithMember(old), check)? {
         Some(groups) => {
             // In a sharded cluster, a node needs the group of the map for as long as it runs any other group.
