@@ -166,8 +166,15 @@ fn all_sharded_machines_are_replaced_and_the_cluster_scales_up_and_down() {
 fn member_replace_gives_the_new_node_a_vote_that_the_old_one_has_lent() {
     let mut cluster = start("serve", "");
     (4..=5).for_each(|node| add(&mut cluster, node));
+    let refusal = |cluster: &Cluster, old, new| {
+        through(&cluster.address(5), &format!("member replace {old} {new} {}", cluster.address(new)))
+            .unwrap_err()
+            .1
+    };
+    assert!(refusal(&cluster, 4, 1).contains("already a member"));
     for (old, new, voters) in [(3, 5, [1, 2, 5]), (2, 4, [1, 4, 5])] {
         cluster.signal(old, "TERM");
+        assert!(refusal(&cluster, 1, 4).contains(&format!("node 4 is replacing node {old}")));
         run(&cluster, &format!("member replace {old} {new} {}", cluster.address(new)));
         assert_eq!(cluster.status(5).unwrap().members.voters, voters.map(raft_actor::NodeId));
     }

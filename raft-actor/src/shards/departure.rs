@@ -30,6 +30,8 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 struct Others {
     silent: BTreeSet<NodeId>,
     leaving: BTreeSet<NodeId>,
+    /// These nodes run an older release, which logs each request that it does not know.
+    older: BTreeSet<NodeId>,
 }
 
 /// The progress of a wait.
@@ -42,32 +44,46 @@ struct Wait {
 
 impl Router {
     pub(super) async fn await_successors(&self) {
-        let (id, mut wait) = (self.groups.id(), None::<Wait>);
         self.is_leaving.store(true, Ordering::Relaxed);
-        while self.config.voters > 0 && !self.map_node.has_stopped() {
+        if self.config.voters > 0 && !self.keeps_quorums().await {
+            tracing::error!(
+                node = %self.groups.id(),
+                "this node stops, although a group needs it for its quorum; keep its files"
+            );
+        }
+        self.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// Waits as long as that helps. Returns false if it has found a group that can't do without this node.
+    async fn keeps_quorums(&self) -> bool {
+        let (id, mut wait, mut others) = (self.groups.id(), None::<Wait>, Others::default());
+        while !self.map_node.has_stopped() {
             let (status, map) = (self.map_node.status().await, self.map.get());
             let (nodes, data_nodes) = (&status.membership, map.data_nodes());
             let successors = &nodes.plan().successors;
             let is_vacant = |node: &NodeId| nodes.priority(*node) > 0 && !data_nodes.contains(node);
             let candidates =
                 Vec::from_iter(nodes.nodes().filter(is_vacant).chain(successors.values().copied()));
-            if candidates.is_empty() {
+            if candidates.is_empty() && wait.is_none() {
                 break;
             }
-            let Others { silent, leaving } = self.ask_others(nodes).await;
-            let mut absent: BTreeSet<NodeId> = &silent | &leaving;
-            if candidates.iter().all(|node| *node == id || absent.contains(node)) {
-                break;
-            }
-            let groups: Vec<Membership> = self.groups_with_quorum(&silent).await;
+            self.ask(nodes, &mut others).await;
+            let Others { silent, leaving, .. } = &others;
+            let mut absent: BTreeSet<NodeId> = silent | leaving;
+            let replicas = self.routes().replicas.clone();
+            let mut groups = join_all(replicas.values().map(|replica| replica.membership())).await;
+            let has_quorum = |members: &Membership| members.has_quorum(|node| !silent.contains(&node));
+            // Once this node waits, only a timeout ends that. A silent node may just be restarting.
+            groups.retain(|it| wait.is_some() || has_quorum(it));
             let endangered = Vec::from_iter(groups.iter().filter(|it| needs(it, id, &absent)));
             let earlier = BTreeSet::from_iter(silent.iter().chain(leaving.range(..id)).copied());
             let yields = endangered.iter().any(|it| needs(it, id, &earlier));
             if self.is_leaving.swap(!yields, Ordering::Relaxed) && endangered.is_empty() {
-                if groups.iter().any(|it| !it.has_quorum(|node| node != id)) {
-                    tracing::error!(node = %id, "a group needs this node for its quorum; start it again");
-                }
-                break;
+                return groups.iter().all(|it| it.has_quorum(|node| node != id));
+            }
+            let can_help = |node: &NodeId| *node != id && (wait.is_some() || !absent.contains(node));
+            if !endangered.is_empty() && !candidates.iter().any(can_help) {
+                return false;
             }
             absent.retain(|node| endangered.iter().any(|it| it.is_voter(*node)));
             let now = self.runtime().now();
@@ -83,52 +99,40 @@ impl Router {
                 !silent.contains(new)
                     && map.groups.values().any(|it| it.members.contains(old) && it.members.contains(new))
             };
-            let has_advanced = endangered.len() < wait.fewest.0;
-            if has_advanced || (status.leader.is_some() && successors.iter().any(is_copying)) {
+            let can_advance = status.leader.is_some() && endangered.iter().copied().any(has_quorum);
+            if endangered.len() < wait.fewest.0 {
+                (wait.copied, wait.fewest) = (now, (endangered.len(), now));
+            } else if can_advance && successors.iter().any(is_copying) {
                 wait.copied = now;
             }
-            if has_advanced {
-                wait.fewest = (endangered.len(), now);
-            }
             // A successor that waits for a stuck group goes on to the next one sooner than this.
-            let patience = self.succession_timeout().saturating_mul(2);
-            if now.since(wait.copied) > patience || now.since(wait.fewest.1) > COPY_TIMEOUT {
-                tracing::error!(
-                    node = %id, ?absent,
-                    "this node stops, although its groups lose their quorum; keep its files, and start it \
-                     again"
-                );
-                break;
+            let limit = self.succession_timeout().saturating_mul(2);
+            if now.since(wait.copied) > limit || now.since(wait.fewest.1) > COPY_TIMEOUT {
+                return false;
             }
             absent.extend(successors.values().filter(|new| silent.contains(new)));
             self.map_node.report_absent(absent);
             sleep(self.runtime(), CHECK_EVERY).await;
         }
-        self.is_leaving.store(true, Ordering::Relaxed);
+        true
     }
 
-    async fn ask_others(&self, nodes: &Membership) -> Others {
+    async fn ask(&self, nodes: &Membership, others: &mut Others) {
         let requests = nodes.nodes().filter(|node| *node != self.groups.id()).map(async |node| {
-            let request = self.send_to_node(node, Target::NODE, Request::IsLeaving);
-            (node, timeout(self.runtime(), self.config.election_timeout_max, request).await)
+            let request = if others.older.contains(&node) { Request::Release } else { Request::IsLeaving };
+            let response = self.send_to_node(node, Target::NODE, request);
+            (node, timeout(self.runtime(), self.config.election_timeout_max, response).await)
         });
-        let mut others = Others::default();
-        for (node, response) in join_all(requests).await {
+        let responses = join_all(requests).await;
+        (others.silent, others.leaving) = Default::default();
+        for (node, response) in responses {
             match response {
                 Some(Ok(Reply::IsLeaving(true))) => others.leaving.insert(node),
-                // An older release can't decode the request.
-                Some(Ok(_) | Err(WriteError::Malformed | WriteError::Rejected { .. })) => continue,
+                Some(Ok(_)) => continue,
+                Some(Err(WriteError::Malformed | WriteError::Rejected { .. })) => others.older.insert(node),
                 _ => others.silent.insert(node),
             };
         }
-        others
-    }
-
-    async fn groups_with_quorum(&self, silent: &BTreeSet<NodeId>) -> Vec<Membership> {
-        let replicas = self.routes().replicas.clone();
-        let mut groups = join_all(replicas.values().map(|replica| replica.membership())).await;
-        groups.retain(|members| members.has_quorum(|node| !silent.contains(&node)));
-        groups
     }
 }
 

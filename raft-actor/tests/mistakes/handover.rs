@@ -223,6 +223,26 @@ fn a_node_that_waits_to_stop_gets_another_successor_if_the_first_one_dies() {
 }
 
 #[test]
+fn a_node_keeps_waiting_while_the_successor_or_another_voter_restarts() {
+    for restarts in [4, 3] {
+        sharded(&ALL, async |site| {
+            site.start_spares(&[4]).await;
+            site.shut_down(1).await;
+            let restart = async {
+                while !site.data().await[0].contains(&4) {
+                    site.sleep(5).await;
+                }
+                site.stop(&[restarts]);
+                site.sleep(3000).await;
+                site.start(&[restarts]).await;
+            };
+            join(site.shut_down(2), restart).await;
+            site.assert_serve(&[3, 4]).await;
+        });
+    }
+}
+
+#[test]
 fn a_successor_that_dies_passes_its_task_on() {
     sharded(&ALL, async |site| {
         site.want_voters(3).await;

@@ -5,14 +5,14 @@ use std::io::Write;
 use clap::ArgMatches;
 use raft_actor::{shards::MAP_GROUP, types::NodeId};
 use raft_actor_client::{
-    Cluster, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
+    Cluster, HealthReport, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
 };
 
 use crate::{
     Failure,
     flags::{member_address, node},
     groups::change_each,
-    preflight::{Groups, Scope, check_changes, checked_groups},
+    preflight::{Groups, Scope, check_changes, checked_groups, works},
     progress::{Progress, has_caught_up},
     status::print_json,
 };
@@ -31,7 +31,8 @@ pub(crate) fn run(
         )));
     }
     let progress = Progress::new(json);
-    let plan = |cluster: &Cluster| plan(&cluster.members, old, new, &address);
+    let is_heir: bool = check_spares(operator, old, new)?;
+    let plan = |cluster: &Cluster| plan(cluster, (old, new), &address, is_heir);
     let added = |failure: Failure| {
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))
     };
@@ -88,6 +89,26 @@ pub(crate) fn run(
     Ok(writeln!(out, "node {new} has replaced node {old}{place}")?)
 }
 
+/// Refuses to work against the cluster's own replacements. Returns whether one of them is the same.
+fn check_spares(operator: &Operator, old: NodeId, new: NodeId) -> Result<bool, Failure> {
+    // The command reports a cluster that does not respond later, with more detail.
+    let of_all = operator.groups_health().ok().flatten().map(|(_, health)| health);
+    let health = of_all.or_else(|| Some(operator.cluster_health().ok()?.1)).unwrap_or_default();
+    if let Some(other) = health.successors.get(&old).filter(|other| **other != new) {
+        return Err(Failure::Refused(format!(
+            "node {other} is already taking over the data groups of node {old}; run `raftctl shard drain \
+             {old}` instead"
+        )));
+    }
+    let mut pairs = health.stand_ins.iter().chain(&health.successors).filter(|(_, it)| **it == new);
+    match (pairs.clone().any(|(node, _)| *node == old), pairs.next()) {
+        (false, Some((other, _))) => {
+            Err(Failure::Refused(format!("node {new} is replacing node {other}; use another node")))
+        }
+        (is_same, _) => Ok(is_same),
+    }
+}
+
 /// A voter is a learner while the cluster repairs its disk. The repair can end at any time, so both facts
 /// come from one response.
 fn is_due_a_vote(operator: &Operator, learner: NodeId) -> Result<bool, Failure> {
@@ -98,7 +119,8 @@ fn is_due_a_vote(operator: &Operator, learner: NodeId) -> Result<bool, Failure> 
 
 /// Adding such a node again would cancel its promotion.
 fn check_new(operator: &Operator, cluster: &Cluster, new: NodeId) -> Result<(), Failure> {
-    match cluster.members.learners.contains(&new) && is_due_a_vote(operator, new)? {
+    let is_awaited = |health: HealthReport| health.awaited_voters.values().any(|nodes| nodes.contains(&new));
+    match cluster.members.learners.contains(&new) && is_awaited(operator.cluster_health()?.1) {
         true => {
             Err(Failure::Refused(format!("node {new} already awaits a vote of its own; use another node")))
         }
@@ -108,19 +130,27 @@ fn check_new(operator: &Operator, cluster: &Cluster, new: NodeId) -> Result<(), 
 
 /// Returns the changes that add the new node as a learner, give it the priority of the old node, and swap the
 /// two. So the number of voters stays the same, and an interrupted command can be repeated.
-fn plan(members: &Members, old: NodeId, new: NodeId, address: &str) -> Result<[MembersChange; 3], String> {
+fn plan(
+    cluster: &Cluster,
+    (old, new): (NodeId, NodeId),
+    address: &str,
+    is_heir: bool,
+) -> Result<[MembersChange; 3], String> {
+    let members: &Members = &cluster.members;
     if !members.addresses.contains_key(&old) {
         return Err(format!("node {old} is not a member of the cluster"));
     }
     if members.witnesses.contains(&old) {
         return Err(format!("node {old} is a witness; use `member add --witness` and `member remove`"));
     }
-    let priorities = members.priorities.get(&old).map(|priority| (new, *priority)).into_iter().collect();
     let promote = if members.voters.contains(&old) { vec![new] } else { Vec::new() };
-    // As a spare, the new node may already have the vote of the old one.
-    let has_taken_over: bool = !members.voters.contains(&old)
+    // As a spare, the new node may already have the vote of the old one. After a timeout, no record says so.
+    let has_taken_over: bool = (is_heir || !works(cluster, old))
+        && !members.voters.contains(&old)
         && members.voters.contains(&new)
         && members.addresses.get(&new).is_some_and(|known| known == address);
+    let priority = members.priorities.get(&old).filter(|_| is_heir || !has_taken_over);
+    let priorities = priority.map(|priority| (new, *priority)).into_iter().collect();
     let learners = (!has_taken_over).then(|| (new, address.to_owned())).into_iter().collect();
     Ok([
         MembersChange { learners, ..MembersChange::default() },

@@ -24,7 +24,11 @@ impl Cluster<'_> {
     pub(super) async fn episode(&self, mut chance: Chance) {
         self.sleep(chance.millis(500, 3000)).await;
         // The operator may have demoted the witness in an earlier episode.
-        let learners = self.view().await.0.values().flat_map(|it| it.membership.learners()).collect();
+        let view = self.view().await;
+        let learners = view.0.values().flat_map(|it| it.membership.learners()).collect();
+        // The operator may also have ended a succession halfway, so that every node has data groups.
+        let has_data = |id: &NodeId| view.0.keys().any(|(group, node)| group.0 > 0 && node == id);
+        let has_vacant_node = !self.ids().keys().all(has_data);
         self.phase.set(Phase::Faults);
         let drawn = self.recipe.among(&[FAULTS, STORE_FAULTS, PLANNED_CHANGES].concat());
         let count = if drawn.is_empty() { 0 } else { 2 + chance.below(9) };
@@ -50,7 +54,7 @@ impl Cluster<'_> {
             let serves = async || self.serves(&self.servers(), true).await;
             self.expect(NO_HARM, "with the data of a quorum intact", serves).await;
             self.hit.borrow_mut().retain(|(_, fault)| *fault != Ingredient::FullDisks);
-            self.check_healing(&learners).await;
+            self.check_healing(&learners, has_vacant_node).await;
             self.check_intact_nodes().await;
             self.phase.set(Phase::Attended);
         };
@@ -121,7 +125,7 @@ impl Cluster<'_> {
     }
 
     /// Checks the promises of self-repair: nodes get their roles back, and a spare replaces one that can't.
-    async fn check_healing(&self, learners_before: &BTreeSet<NodeId>) {
+    async fn check_healing(&self, learners_before: &BTreeSet<NodeId>, had_vacant_node: bool) {
         use Ingredient::{DeadMachine, LostDisk, Operator, SmallDisk};
         let mut lost = self.hit_by(&[DeadMachine, SmallDisk, Operator]);
         if !self.config.self_repair {
@@ -143,7 +147,7 @@ impl Cluster<'_> {
         if self.has_spares(GroupId(0)) && is_replaceable && !self.recipe.has(Ingredient::PriorityZero) {
             self.expect(CONVERGES, "with a spare", async || self.has_voters(GroupId(0)).await).await;
             // The operator may have taken a vote that no successor would get.
-            if self.hit_by(&[Operator]).is_empty() {
+            if had_vacant_node && self.hit_by(&[Operator]).is_empty() {
                 self.expect(CONVERGES, "with a successor", async || self.have_voters().await).await;
             }
         }
