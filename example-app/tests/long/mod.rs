@@ -12,6 +12,7 @@ mod pods;
 mod replacement;
 mod rolling_restarts;
 mod self_repair;
+mod service_files;
 mod simulate;
 mod spares;
 mod traces;
