@@ -18,6 +18,7 @@ fn needed(route: &str) -> Role {
     let controls = [
         "/raft/v1/members",
         "/raft/v1/leader",
+        "/raft/v1/size",
         "/raft/v1/skip",
         "/raft/v1/snapshot",
         "/raft/v1/compare",

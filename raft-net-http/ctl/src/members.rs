@@ -15,14 +15,14 @@ use crate::{
     Failure,
     flags::{group, member_address, node},
     groups::change_each,
-    preflight::{Groups, Scope, check_changes, checked_groups, is_sharded},
+    preflight::{Groups, Scope, check_changes, checked_groups},
     progress::{Progress, is_settled},
     replace,
     status::print_json,
     terminal::note,
 };
 
-const REFILL: &str = "`raftctl shard spread` restores them if there are enough nodes";
+const CHECK_SIZES: &str = "`raftctl health` shows whether a group lacks voters afterwards";
 
 pub(crate) fn run(
     operator: &Operator,
@@ -47,8 +47,8 @@ pub(crate) fn run(
         if groups.values().any(|group| leaves_no_spare(group, &change)) {
             note(&format!("without node {node}, a group stops if another voter fails"), json);
         }
-        if command == "remove" && groups.len() > 1 && is_sharded(operator)? {
-            note(&format!("no node takes over the replicas of node {node}; {REFILL}"), json);
+        if command == "remove" && groups.values().any(|group| group.members.voters.contains(&node)) {
+            note(&format!("this does not replace node {node}; {CHECK_SIZES}"), json);
         }
         let change_group = |operator: &Operator, _: &Cluster| {
             let members = operator.change_members(&change)?;

@@ -1,6 +1,6 @@
 //! The command `member replace`.
 
-use std::io::Write;
+use std::{io::Write, sync::OnceLock};
 
 use clap::ArgMatches;
 use raft_actor::{shards::MAP_GROUP, types::NodeId};
@@ -31,8 +31,14 @@ pub(crate) fn run(
         )));
     }
     let progress = Progress::new(json);
-    let is_heir: bool = check_spares(operator, old, new)?;
-    let plan = |cluster: &Cluster| plan(cluster, (old, new), &address, is_heir);
+    let spares: OnceLock<Result<bool, String>> = OnceLock::new();
+    let plan = |cluster: &Cluster| {
+        let members: &Members = &cluster.members;
+        let is_plain: bool =
+            members.voters.contains(&old) && works(cluster, old) && !members.voters.contains(&new);
+        let is_heir: bool = !is_plain && spares.get_or_init(|| check_spares(operator, old, new)).clone()?;
+        plan(cluster, (old, new), &address, is_heir)
+    };
     let added = |failure: Failure| {
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))
     };
@@ -90,21 +96,19 @@ pub(crate) fn run(
 }
 
 /// Refuses to work against the cluster's own replacements. Returns whether one of them is the same.
-fn check_spares(operator: &Operator, old: NodeId, new: NodeId) -> Result<bool, Failure> {
+fn check_spares(operator: &Operator, old: NodeId, new: NodeId) -> Result<bool, String> {
     // The command reports a cluster that does not respond later, with more detail.
     let of_all = operator.groups_health().ok().flatten().map(|(_, health)| health);
     let health = of_all.or_else(|| Some(operator.cluster_health().ok()?.1)).unwrap_or_default();
     if let Some(other) = health.successors.get(&old).filter(|other| **other != new) {
-        return Err(Failure::Refused(format!(
+        return Err(format!(
             "node {other} is already taking over the data groups of node {old}; run `raftctl shard drain \
              {old}` instead"
-        )));
+        ));
     }
     let mut pairs = health.stand_ins.iter().chain(&health.successors).filter(|(_, it)| **it == new);
     match (pairs.clone().any(|(node, _)| *node == old), pairs.next()) {
-        (false, Some((other, _))) => {
-            Err(Failure::Refused(format!("node {new} is replacing node {other}; use another node")))
-        }
+        (false, Some((other, _))) => Err(format!("node {new} is replacing node {other}; use another node")),
         (is_same, _) => Ok(is_same),
     }
 }

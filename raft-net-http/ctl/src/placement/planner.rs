@@ -375,6 +375,7 @@ impl Target<'_> {
                 if staying.len() >= size {
                     check_nodes(self.layout, staying.difference(&self.voters[&id]))?;
                 }
+                let verb: &str = if size > group.size() { "be" } else { "fall to" };
                 // Fewer than three voters tolerate no failure.
                 let shrinking: String = match staying.len() {
                     count @ 3.. => format!(", or shrink with `raftctl resize {} --remove`", (count - 1) | 1),
@@ -382,7 +383,7 @@ impl Target<'_> {
                 };
                 return Err(Refusal::Impossible(format!(
                     "group {id} needs a node for each of its voters ({size}), but the number of nodes would \
-                     be {}; add nodes with `raftctl shard spread`{shrinking}",
+                     {verb} {}; add nodes with `raftctl shard spread`{shrinking}",
                     staying.len()
                 )));
             };
