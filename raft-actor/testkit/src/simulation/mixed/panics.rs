@@ -194,6 +194,12 @@ impl Cluster<'_> {
         skipped.ok().map(|_| self.monitor.note(MANUAL_SKIPS))
     }
 
+    /// Restarts all nodes with the build that can apply every committed command.
+    pub(super) fn deploy_fix(&self) {
+        FATES.with_borrow_mut(|fates| fates.is_fix_deployed = true);
+        self.ids().into_keys().for_each(|id| drop(self.stop(id, 0)));
+    }
+
     pub(super) fn check_skips(&self) {
         let (automatic, seen) = FATES.with_borrow_mut(|fates| {
             (fates.skipped.difference(&fates.by_operator).count(), &fates.skipped & &fates.applied)

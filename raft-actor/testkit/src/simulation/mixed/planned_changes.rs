@@ -7,7 +7,7 @@ use super::{
     cluster::{Cluster, Phase},
     episode::SETTLING_TIME,
     ingredients::Ingredient::{
-        BadNetwork, CleanStop, Crash, DeadMachine, Delay, Resize, Retirement, Rotation,
+        BadNetwork, CleanStop, Crash, DeadMachine, Delay, Panics, Resize, Retirement, Rotation,
     },
 };
 use crate::simulation::{CONVERGES, Chance};
@@ -49,6 +49,12 @@ impl Cluster<'_> {
 
     /// Begins with a healthy cluster. No episode can follow, because they rely on the initial members.
     pub(super) async fn change_machines(&self, mut chance: Chance) {
+        // A replica that halts on its copy of the log can't take over, so the old disks would still be
+        // needed.
+        if self.recipe.has(Panics) {
+            self.deploy_fix();
+            self.expect(CONVERGES, "with a fixed build", async || self.is_healthy().await).await;
+        }
         if self.recipe.has(Rotation) {
             let _change = self.journal.begin(Rotation, &self.runtime, String::new());
             for old in self.recipe.initial_members().filter(|id| !self.recipe.is_witness(*id)) {
