@@ -1,8 +1,8 @@
 //! The wanted number of voters, which the spares, the health model and `raftctl` all use.
 //!
-//! A recorded size always wins. Without one, group 0 has that of the setting `voters`, and any other group
-//! has as many voters as it should. A data group records its size before that would change, because a command
-//! that removes a node from the cluster says nothing about the safety of the shards.
+//! A recorded size always wins. Without one, group 0 uses the setting `voters`, and any other group wants the
+//! voters that it has. A data group records its size before its number of voters changes. Otherwise, removing
+//! a node from the cluster would leave its shards with fewer replicas, unnoticed.
 
 use super::state::Raft;
 use crate::membership::Membership;

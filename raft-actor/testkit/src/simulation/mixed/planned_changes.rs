@@ -62,7 +62,7 @@ impl Cluster<'_> {
             }
             self.expect(CONVERGES, "after all replacements", async || self.is_healthy().await).await;
         }
-        // No learner with priority 0 becomes a spare, and no witness.
+        // Neither a witness nor a learner with priority 0 becomes a spare.
         let members =
             self.view().await.leaders().get(&MAIN).map(|it| it.membership.clone()).unwrap_or_default();
         let can_vote =
