@@ -21,6 +21,7 @@ fn needed(route: &str) -> Role {
         "/raft/v1/size",
         "/raft/v1/skip",
         "/raft/v1/snapshot",
+        "/raft/v1/purge",
         "/raft/v1/compare",
         "/raft/v1/shards",
         "/raft/v1/shards/give-up",

@@ -67,13 +67,15 @@ impl Backup {
     /// [`SnapshotError::of_view`](crate::error::SnapshotError::of_view) tells the two apart.
     pub fn write_to(self, cluster_id: ClusterId, writer: &mut dyn Write) -> io::Result<()> {
         let Backup { node_id, snapshot, view } = self;
-        let id = snapshot.id;
-        let header = Header { cluster_id, node_id, snapshot }.encode().map_err(io::Error::other)?;
-        writer.write_all(&header)?;
-        let mut chunks = ChunkWriter::new(id, writer);
-        view(&mut chunks)?;
-        chunks.finish().map(drop)
+        write_file(&Header { cluster_id, node_id, snapshot }, writer, view)
     }
+}
+
+pub(crate) fn write_file(header: &Header, writer: &mut dyn Write, view: SnapshotView) -> io::Result<()> {
+    writer.write_all(&header.encode().map_err(io::Error::other)?)?;
+    let mut chunks = ChunkWriter::new(header.snapshot.id, writer);
+    view(&mut chunks)?;
+    chunks.finish().map(drop)
 }
 
 /// Divides the state into chunks.

@@ -139,6 +139,9 @@ pub struct Config {
     pub backup_interval: Duration,
     /// Number of intervals whose scheduled backups stay. At least 1. Default: 7.
     pub backup_keep: u64,
+    /// Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no leader
+    /// task, and saves no scheduled backup. Use the same value on every node. Default: false.
+    pub drill: bool,
 }
 
 impl Default for Config {
@@ -183,6 +186,7 @@ impl Default for Config {
             backup_to: None,
             backup_interval: Duration::from_secs(86_400),
             backup_keep: 7,
+            drill: false,
         }
     }
 }

@@ -48,6 +48,8 @@ pub(crate) mod shutdown;
 // For applications.
 pub mod client;
 pub mod groups;
+#[doc(hidden)]
+pub mod offline;
 pub mod sessions;
 pub mod shards;
 

@@ -25,7 +25,7 @@ pub(crate) use crate::{
 use crate::{
     actors::{
         consensus::{TurnSignals, peers::ExpectedPeers},
-        messages::{IfLarge, Job, ToApplier, ToConsensus},
+        messages::{IfLarge, Job, ToApplier, ToConsensus, ToLogStore},
     },
     backup::Backup,
     config::Config,
@@ -58,6 +58,7 @@ pub mod joining;
 mod launch;
 mod leading;
 mod outbox;
+mod purge;
 mod reads;
 pub mod recovery;
 mod restore;
@@ -171,6 +172,9 @@ pub(crate) struct Shared {
     expected_peers: Arc<ExpectedPeers>,
     pub(crate) consensus: Addr<ToConsensus>,
     applier: Addr<ToApplier>,
+    log_store: Addr<ToLogStore>,
+    /// Whether the state machine has a database with a monitor.
+    has_database: bool,
     write_permits: Permits,
     read_permits: Permits,
     /// Limits the calls of [`Node::wait_for`].

@@ -207,6 +207,7 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::LogRead { entries, .. } => format!("has read {}", show_entries(entries)),
         Input::PeerDisconnected { peer } => format!("cannot reach n{peer}"),
         Input::PeerExited { peer } => format!("notices that n{peer} is gone"),
+        Input::DropTrailing { through } => format!("is asked to purge its log through {through}"),
         Input::TakeSnapshot => "is asked for a snapshot".to_owned(),
         Input::SnapshotTaken { snapshot } => format!("has taken {}", show_snapshot(snapshot)),
         Input::ApplyFailed { failure } => format!("fails to apply {}", failure.entry.index),

@@ -16,6 +16,7 @@
 //!   the write is rejected. This limits the memory of a session.
 //! * An output that is larger than [`SessionLimits::answer_bytes_max`]. If the client repeats such a write,
 //!   the reply is [`SessionError::AnswerGone`]: the write was applied, but its output is gone.
+//! * The outputs that a command [erases](StateMachine::erased_outputs).
 //! * The outputs of idle sessions, if all sessions together keep more than [`ALL_ANSWER_BYTES_MAX`].
 //! * A session that was not used for [`SessionLimits::idle_max`]. The cluster measures this with
 //!   [`Position::time`], so every node ends the same sessions.
@@ -366,6 +367,9 @@ impl<S: StateMachine> Sessions<S> {
         let encoding: Encoding = <S as StateMachine>::ENCODING;
         let output = match self.table.admit(Position { encoding, ..at }, encoding, command) {
             Admission::Apply { command, write } => {
+                if let Some(is_erased) = <S as StateMachine>::erased_outputs(&command) {
+                    self.table.erase_outputs(encoding, is_erased);
+                }
                 let output = self.machine.apply(at, command);
                 self.table.applied(write, &output, self.budget());
                 SessionOutput::Output(output)
@@ -569,6 +573,9 @@ impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
                 Ok(Some((at, None)))
             }
             Admission::Apply { command, write } => {
+                if let Some(is_erased) = S::erased_outputs(&command) {
+                    self.table.erase_outputs(S::ENCODING, is_erased);
+                }
                 self.write = write;
                 self.first_layout = at.is_first_layout().then_some(at);
                 Ok(Some((at, Some(command))))

@@ -62,9 +62,10 @@ pub use self::{
     map::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap},
     node::{ShardedNode, ShardedNodeBuilder},
 };
+pub(crate) use self::{data_group::group_machine, map::SHARDS_MAX};
 use crate::{
     error::{ReadError, WriteError},
-    state_machine::{BatchStateMachine, Queries, SerdeMachine, StateMachine},
+    state_machine::{BatchStateMachine, Codec, Queries, SerdeMachine, StateMachine},
     types::{GroupId, ShardId},
 };
 
@@ -85,6 +86,10 @@ pub const MAP_GROUP: GroupId = GroupId(0);
 /// Each shard has its own [positions](crate::Position). Their indexes have no gaps, and their time never goes
 /// back, even if the shard moves. Their term is the generation of the shard.
 pub trait Sharded: Queries<Command: Clone, Query: Clone> + Default {
+    /// Lets `raft-service` export the state.
+    #[doc(hidden)]
+    const CODEC: Option<Codec<Self>> = None;
+
     /// Returns the routing key of a command. Return `None` to reject a command that needs the data of several
     /// routing keys.
     fn command_key(command: &Self::Command) -> Option<impl AsRef<[u8]>>;
@@ -99,6 +104,8 @@ where
     <S as StateMachine>::Command: Clone,
     S: BatchStateMachine<Command = <S as StateMachine>::Command>,
 {
+    const CODEC: Option<Codec<Self>> = Some(Codec::SERDE);
+
     fn command_key(command: &Self::Command) -> Option<impl AsRef<[u8]>> {
         S::command_key(command)
     }

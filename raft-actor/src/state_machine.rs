@@ -21,7 +21,7 @@ mod encoding;
 mod feed;
 mod guard;
 mod machine_type;
-mod message_pack;
+pub(crate) mod message_pack;
 mod records;
 mod serde_machine;
 
@@ -53,6 +53,8 @@ pub(crate) use message_pack::fingerprint;
 pub use records::position_in;
 pub(crate) use records::position_record;
 pub use records::{RecordChange, Records};
+#[doc(hidden)]
+pub use serde_machine::Codec;
 pub use serde_machine::SerdeMachine;
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.
@@ -230,6 +232,17 @@ pub trait StateMachine: Send + 'static {
     fn since(command: &Self::Command) -> u32 {
         let _ = command;
         1
+    }
+
+    /// For a command that erases personal data, returns a test for the outputs that contain it. Before the
+    /// command is applied, the [sessions](crate::sessions) drop each stored output that passes the test. A
+    /// retry of its write then gets `AnswerGone`. Default: `None`.
+    ///
+    /// With postcard, the stored outputs decide which writes a session accepts. So there, use this only for
+    /// a command with a new [`since`](StateMachine::since).
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        let _ = command;
+        None::<fn(&Self::Output) -> bool>
     }
 
     /// Encodes a command for the log and for other nodes. Default: uses [`StateMachine::ENCODING`].

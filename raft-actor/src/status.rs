@@ -147,6 +147,9 @@ pub struct Status {
     /// [`Config::self_repair`](crate::Config::self_repair).
     #[serde(default)]
     pub self_repair: bool,
+    /// [`Config::drill`](crate::Config::drill).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_drill: bool,
     /// The learners with which this leader would replace a dead voter. See
     /// [`Config::voters`](crate::Config::voters).
     #[serde(default)]

@@ -89,6 +89,26 @@ pub trait LogStorage: Send + 'static {
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
         None
     }
+
+    /// Does a step of `raftctl purge`, and returns whether the node must repeat it. A storage that wraps
+    /// another one should forward the call. Default: [`Erasure::Finish`] fails with
+    /// [`StorageError::Contract`], because the purged entries may still be somewhere.
+    async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError> {
+        match step {
+            Erasure::Begin => Ok(false),
+            Erasure::Finish => Err(StorageError::Contract("`LogStorage::erase` is not implemented".into())),
+        }
+    }
+}
+
+/// A step of [`LogStorage::erase`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Erasure {
+    /// The node is going to purge all present entries. Keep later ones apart from them, if that is necessary.
+    Begin,
+    /// The node has purged them. Delete every file that still contains one.
+    Finish,
 }
 
 /// Stores snapshots of the state machine.

@@ -103,6 +103,11 @@ const LAYERS: &[Layer] = &[
         reason: "shards are an application of groups, and know nothing about Raft",
     },
     Layer {
+        modules: &["offline"],
+        imports: &[DATA, TRAITS, CORE, BACKUP, &["actors", "sessions", "shards"]],
+        reason: "the offline tools read and apply what a node has stored, and start no node",
+    },
+    Layer {
         modules: &["node"],
         imports: &[DATA, TRAITS, CORE, TOOLS, EVENTS, BACKUP, &["actors"]],
         reason: "the node combines all parts, but does not need the code that uses it",

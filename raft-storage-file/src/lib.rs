@@ -44,4 +44,6 @@ pub use testing::{simulated_disk, simulation};
 #[cfg(feature = "tool")]
 #[doc(hidden)]
 pub use tools::database::check_database;
+#[doc(hidden)]
+pub use tools::stopped::{StoppedGroup, open_stopped};
 pub use tools::{convert, inspect, repair, survivor};

@@ -8,4 +8,5 @@ pub mod inspect;
 mod read_only_disk;
 pub mod repair;
 mod shared_log;
+pub(crate) mod stopped;
 pub mod survivor;

@@ -11,6 +11,7 @@ mod digests;
 mod housekeeping;
 mod read_back;
 mod rebuild;
+pub(crate) mod replay;
 mod skips;
 mod turn;
 mod watchdog;
@@ -192,6 +193,11 @@ impl Applier {
                     if !self.check_database()? && rewrites {
                         Box::pin(self.rewrite_database(context)).await?;
                     }
+                }
+                ToApplier::RewriteDatabase(reply) => {
+                    self.run(context).await?;
+                    // The caller may have stopped waiting.
+                    let _ = reply.send(self.on_worker(context, Machine::rewrite_on_request).await?);
                 }
                 ToApplier::Inspect(look) => {
                     self.run(context).await?;

@@ -18,7 +18,7 @@ use crate::{
         mailbox::Addr,
     },
     state_machine::SharedMonitor,
-    storage::{LogStorage, StorageError},
+    storage::{Erasure, LogStorage, StorageError},
     types::{HardState, LogId, LogIndex, Term},
 };
 
@@ -74,6 +74,8 @@ impl LogStore {
                 }
                 ToLogStore::Purge(through) => self.purges.push_back((through, Vec::new())),
                 ToLogStore::RecordApplied(last) => self.storage.record_applied(last).await,
+                // The caller may have stopped waiting.
+                ToLogStore::Erase(step, reply) => drop(reply.send(self.erase(step).await?)),
                 ToLogStore::Stop => context.stop(),
             }
         }
@@ -82,6 +84,19 @@ impl LogStore {
             context.set_deadline(context.now().after(RETRY_AFTER));
         }
         Ok(())
+    }
+
+    /// The node survives the inner error.
+    async fn erase(&mut self, step: Erasure) -> Result<Result<bool, String>, StorageError> {
+        self.store().await?;
+        if self.is_full {
+            return Ok(Err("the disk is full".to_owned()));
+        }
+        match self.storage.erase(step).await {
+            Err(StorageError::Contract(reason)) => Ok(Err(reason)),
+            Err(error) if error.is_no_space() => Ok(Err(error.to_string())),
+            result => result.map(Ok),
+        }
     }
 
     /// Reads entries before the first damaged one. So the core learns exactly which entry it must replace.

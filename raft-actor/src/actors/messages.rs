@@ -30,6 +30,7 @@ use crate::{
     runtime::{Slot, Watch, mailbox::Addr},
     state_machine::DatabaseMonitor,
     status::{StateDigest, Status},
+    storage::Erasure,
     storage::Findings,
     types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
 };
@@ -225,6 +226,8 @@ pub(crate) enum ToLogStore {
     Purge(LogId),
     /// See `LogStorage::record_applied`.
     RecordApplied(LogId),
+    /// See `LogStorage::erase`.
+    Erase(Erasure, oneshot::Sender<Result<bool, String>>),
     Stop,
 }
 
@@ -272,6 +275,8 @@ pub(crate) enum ToApplier {
     CheckDatabase {
         rewrites: bool,
     },
+    /// Copy the database to a new file, which lacks the deleted rows.
+    RewriteDatabase(oneshot::Sender<Result<(), String>>),
     Stop,
 }
 

@@ -96,6 +96,8 @@ pub enum Input {
     PeerDisconnected { peer: NodeId },
     /// The process of a peer is gone: it closed its connection, and nothing listens at its address.
     PeerExited { peer: NodeId },
+    /// The entries up to this one must leave the log as soon as a snapshot covers them.
+    DropTrailing { through: LogIndex },
     /// The application wants a snapshot now. The core answers with [`Effect::TakeSnapshot`] or
     /// [`Effect::SnapshotRefused`].
     TakeSnapshot,

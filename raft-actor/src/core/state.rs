@@ -576,6 +576,7 @@ impl Raft {
             incarnation: self.identity.incarnation,
             election_timeout: Some(self.config.election_timeout_max),
             self_repair: self.config.self_repair,
+            is_drill: self.config.drill,
             spares: self.spares().into_iter().collect(),
             vacant_nodes: self.vacant_nodes().into_iter().collect(),
             wanted_voters: self.wanted_voters(),

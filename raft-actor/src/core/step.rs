@@ -87,6 +87,7 @@ impl Raft {
                 }
             }
             Input::PeerExited { peer } => self.peer_exited(peer),
+            Input::DropTrailing { through } => self.drop_trailing(through),
             Input::TakeSnapshot => self.take_requested_snapshot(),
             Input::SnapshotTaken { snapshot } => self.snapshot_taken(snapshot),
             Input::SnapshotNotTaken => self.snapshot_not_taken(),

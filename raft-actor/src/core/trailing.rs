@@ -19,7 +19,7 @@ pub(super) struct Trailing {
     marks: VecDeque<(LogIndex, u64)>,
     /// The total size at which the next mark is due.
     next_bytes: u64,
-    /// The entries up to this one exceed the limit in bytes.
+    /// The entries up to this one exceed the limit in bytes, or an operator wants them gone.
     excess_through: LogIndex,
 }
 
@@ -39,8 +39,12 @@ impl Raft {
     pub(super) fn limit_trailing_bytes(&mut self) {
         let Some(excess) = self.snapshots.taken_bytes.checked_sub(self.config.snapshot_bytes) else { return };
         while let Some((index, _)) = self.trailing.marks.pop_front_if(|(_, bytes)| *bytes <= excess) {
-            self.trailing.excess_through = index;
+            self.drop_trailing(index);
         }
+    }
+
+    pub(super) fn drop_trailing(&mut self, through: LogIndex) {
+        self.trailing.excess_through = self.trailing.excess_through.max(through);
     }
 
     /// Returns the entry before the trailing entries of the snapshot that ends at `last`.

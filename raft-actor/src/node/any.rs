@@ -5,7 +5,7 @@ use std::{marker::PhantomData, sync::Arc};
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
-use super::{Consistency, Node, ShutdownOutcome};
+use super::{Consistency, Node, ShutdownOutcome, purge};
 use crate::{
     actors::messages::{DigestReply, ToConsensus},
     backup::Backup,
@@ -64,6 +64,16 @@ pub trait AnyNode: Send + Sync {
     #[doc(hidden)]
     fn publish_self_repair(&self, action: String) {
         let _ = action;
+    }
+    /// The first step of `raftctl purge`. This and the next method are public only for the admin routes.
+    #[doc(hidden)]
+    fn purge_log(&self) -> BoxFuture<'_, Result<LogIndex, String>> {
+        Box::pin(async { Err("this kind of node can't purge its log".to_owned()) })
+    }
+    /// The second step, after all groups of the process have taken the first one.
+    #[doc(hidden)]
+    fn erase_purged(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Err("this kind of node can't erase its log".to_owned()) })
     }
 }
 
@@ -181,6 +191,14 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
 
     fn publish_self_repair(&self, action: String) {
         self.0.consensus.send(ToConsensus::Report(action));
+    }
+
+    fn purge_log(&self) -> BoxFuture<'_, Result<LogIndex, String>> {
+        purge::purge_log(self.cast())
+    }
+
+    fn erase_purged(&self) -> BoxFuture<'_, Result<(), String>> {
+        purge::erase_purged(self.cast())
     }
 }
 

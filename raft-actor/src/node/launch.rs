@@ -358,7 +358,7 @@ impl Parts {
         let actor = Consensus::new(
             (raft, machine_type),
             config.clone(),
-            Actors { election_timer, log_store, applier: applier.clone(), snapshotter },
+            Actors { election_timer, log_store: log_store.clone(), applier: applier.clone(), snapshotter },
             peers,
             shutdown.clone(),
             write_permits.clone(),
@@ -369,6 +369,7 @@ impl Parts {
         });
         let actor: Consensus = actor.with_observers(self.observers).with_snapshot_share(share);
         let actor: Consensus = actor.with_database(database.clone());
+        let has_database = database.is_some();
         starter.watch_database(database, &applier, &config);
         let actor: Consensus = actor.counting_groups(move || self.groups.as_ref().map_or(1, |it| it.count()));
         let (turns, consensus) = (actor.turn_signals(), starter.start("consensus", consensus, actor));
@@ -381,6 +382,8 @@ impl Parts {
             expected_peers,
             consensus,
             applier,
+            log_store,
+            has_database,
             write_permits,
             read_permits,
             condition_permits: Permits::new(config.pending_reads_max, u64::MAX),

@@ -27,7 +27,7 @@ type Task = Box<dyn FnMut(Term) -> BoxFuture<'static, ()> + Send>;
 
 impl<S: BatchStateMachine> Node<S> {
     /// Runs a task whenever this node is the leader. Call this method on every node, so that one node of the
-    /// cluster always runs the task.
+    /// cluster always runs the task. In a [drill](crate::Config::drill), none does.
     ///
     /// The node calls `task` once in each term that it leads, as soon as its state contains everything that
     /// earlier leaders have committed. It drops the returned future when its leadership ends, or when the
@@ -75,12 +75,23 @@ impl<S: BatchStateMachine> Node<S> {
         name: &'static str,
         mut task: impl FnMut(Leading<S>) -> T + Send + 'static,
     ) {
+        if self.holds_back(name) {
+            return;
+        }
         let task = move |leading: Leading<S>| {
             let node = &leading.node.0;
             let hold = (!node.config.interrupt_leader_tasks).then(|| node.turns.tasks.hold());
             task(leading).map(|()| drop(hold))
         };
         self.0.runtime.spawn_apart(name, self.leader_loop(name, task));
+    }
+
+    /// Returns whether a task of the application must not run, because this node is only a copy.
+    pub(crate) fn holds_back(&self, task: &'static str) -> bool {
+        if self.0.config.drill {
+            tracing::info!(node = %self.id(), task, "this is a drill, so the task does not run");
+        }
+        self.0.config.drill
     }
 
     /// Does the same as [`Node::while_leading`] beside the actors, for a task that never blocks.

@@ -47,7 +47,8 @@ const GRACE: Duration = Duration::from_secs(10);
 
 impl<S: BatchStateMachine> Node<S> {
     /// Delivers the events of the state's [`Outbox`](crate::Outbox) while this node leads: at least once, and
-    /// in order. Call this method once on every node. `E` is the type of the events.
+    /// in order. Call this method once on every node. `E` is the type of the events. A
+    /// [drill](crate::Config::drill) delivers nothing.
     ///
     /// The leader calls `send` for one event after the other. After an error, a panic or a minute without a
     /// result, it repeats the call with backoff. If it still fails after ten seconds, it appears in
@@ -73,6 +74,9 @@ impl<S: BatchStateMachine> Node<S> {
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
         self.claim_outbox();
+        if self.holds_back(name) {
+            return;
+        }
         let delivery = Delivery::new(name, Single::<S>(Box::new(acknowledgement)), send);
         self.0.runtime.spawn_apart(name, delivery.while_leading(&self.cast()));
     }
@@ -206,7 +210,7 @@ impl Leader {
         let found = self.node.wait_for_any(move |state| {
             let mut feeds = delivery.outboxes.feeds(state);
             feeds.retain(|(shard, feed)| {
-                feed.is_none_or(|feed| feed.delivered != Some(feed.last)) && !busy.contains(shard)
+                feed.is_none_or(|feed| feed.delivered < Some(feed.last)) && !busy.contains(shard)
             });
             (!feeds.is_empty()).then(|| feeds.iter().map(|(shard, _)| *shard).collect())
         });

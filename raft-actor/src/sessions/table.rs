@@ -17,7 +17,9 @@ use crate::{
     types::{ClusterTime, LogIndex},
 };
 
+mod erasure;
 mod output_cache;
+pub(crate) mod saved;
 
 /// The numbers of a write in a session.
 #[derive(Clone, Copy)]
@@ -47,7 +49,7 @@ enum Earlier<O> {
 }
 
 /// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
-const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
+pub const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
 
 /// All open sessions, with the outputs that they keep. The table is part of the replicated state, so every
 /// node must change it in the same way.

@@ -46,6 +46,11 @@ pub(super) struct Shards<S> {
     pub(super) impairment: ImpairmentWatch,
 }
 
+/// Returns the state of a data group before its first entry.
+pub(crate) fn group_machine<S: Sharded>() -> impl BatchStateMachine {
+    Shards::<S>::default()
+}
+
 struct Slot<S> {
     generation: u64,
     content: Content<S>,

@@ -87,6 +87,9 @@ impl<S: Sharded> ShardedNode<S> {
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
         self.0.map_node.claim_outbox();
+        if self.0.map_node.holds_back(name) {
+            return;
+        }
         let acknowledgement = Box::new(move |number| Input::new(acknowledgement(number)));
         let outboxes = ShardOutboxes { application: self.0.application, acknowledgement };
         let task = deliver_all(self.0.clone(), Delivery::new(name, outboxes, send));

@@ -24,7 +24,7 @@ pub(super) const GROUPS_MAX: u32 = 1024;
 pub(super) const FEW_GROUPS_MAX: u32 = 256;
 
 /// Each node copies the map after every change.
-pub(super) const SHARDS_MAX: u32 = 4096;
+pub(crate) const SHARDS_MAX: u32 = 4096;
 
 /// The data groups of a cluster, and the group of each shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

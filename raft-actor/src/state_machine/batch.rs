@@ -163,6 +163,12 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         1
     }
 
+    /// See [`StateMachine::erased_outputs`]. A state machine that wraps another one must forward it.
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        let _ = command;
+        None::<fn(&Self::Output) -> bool>
+    }
+
     /// See [`StateMachine::encode_command`].
     fn encode_command(command: &Self::Command) -> Result<Bytes, StateMachineError> {
         Self::ENCODING.encode_request(command)
@@ -307,6 +313,10 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn since(command: &<M as StateMachine>::Command) -> u32 {
         <M as StateMachine>::since(command)
+    }
+
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        <M as StateMachine>::erased_outputs(command)
     }
 
     fn encode_command(command: &<M as StateMachine>::Command) -> Result<Bytes, StateMachineError> {

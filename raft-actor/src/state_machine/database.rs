@@ -21,6 +21,9 @@ pub trait DatabaseMonitor: Send + Sync + 'static {
     /// Returns a warning if a routine step would not fit on the disk.
     fn space_warning(&self) -> Option<String>;
 
+    /// Makes the next call of `BatchStateMachine::rewrite_database` copy the database.
+    fn request_rewrite(&self) {}
+
     /// Does a part of the background work, and scrubs about `scrub_bytes`. Only this method may block.
     fn work(&self, scrub_bytes: u64) -> DatabaseWork;
 }

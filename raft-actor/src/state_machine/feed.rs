@@ -90,6 +90,18 @@ impl<E> Feed<E> {
         self.events.back().map_or(self.dropped, |(number, _)| *number)
     }
 
+    /// Returns the events, oldest first, so that `apply` can erase personal data in them. Readers that have
+    /// passed an event do not see the change.
+    pub fn events_mut(&mut self) -> impl Iterator<Item = &mut E> {
+        self.events.iter_mut().map(|(_, event)| event)
+    }
+
+    /// Converts the events to another type. They keep their numbers.
+    pub fn map<T>(self, mut convert: impl FnMut(E) -> T) -> Feed<T> {
+        let events = self.events.into_iter().map(|(number, event)| (number, convert(event))).collect();
+        Feed { capacity: self.capacity, dropped: self.dropped, events }
+    }
+
     /// Returns the view for [`StateMachine::change_feed`](super::StateMachine::change_feed).
     pub fn view(&self) -> FeedView<'_>
     where
@@ -158,6 +170,16 @@ impl<E> Outbox<E> {
     /// Returns the feed, which also has delivered events until new ones need their room.
     pub fn feed(&self) -> &Feed<E> {
         &self.feed
+    }
+
+    /// Does the same as [`Feed::events_mut`], for the delivered events and the waiting ones.
+    pub fn events_mut(&mut self) -> impl Iterator<Item = &mut E> {
+        self.feed.events_mut()
+    }
+
+    /// Does the same as [`Feed::map`]. The waiting events keep waiting.
+    pub fn map<T>(self, convert: impl FnMut(E) -> T) -> Outbox<T> {
+        Outbox { feed: self.feed.map(convert), delivered: self.delivered }
     }
 
     /// Returns the view for [`StateMachine::outbox_view`](super::StateMachine::outbox_view) or `change_feed`.

@@ -4,14 +4,16 @@
 //! `None`. `docs/src/reference/file-format.md` describes the format.
 
 mod decoder;
+pub(crate) mod edited;
 mod encoder;
+mod fault;
 mod fields;
 mod fingerprint;
 mod items;
 pub(super) mod snapshot;
 mod stream;
 mod text;
-mod tokens;
+pub(crate) mod tokens;
 
 use serde::{
     Deserialize, Serialize,
@@ -19,8 +21,8 @@ use serde::{
 };
 
 pub(crate) use self::fingerprint::fingerprint;
-pub use self::text::command_text;
 use self::{decoder::Decoder, encoder::Encoder, items::Ignorable};
+pub use self::{fault::Fault, text::command_text};
 
 /// Tells these bytes from those of other encodings. The last byte is the version of the format.
 ///
@@ -59,7 +61,7 @@ pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error>
 
 /// Ignores the fields that `T` does not have.
 pub(super) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    Ok(read(without_mark(bytes)?, DEPTH_MAX)?.0)
+    Ok(read(without_mark(bytes)?, DEPTH_MAX).map_err(Error::custom)?.0)
 }
 
 /// Encodes a value, followed by the names of its empty fields that decode the same if they are missing. A
@@ -89,7 +91,7 @@ fn finish_request(encoded: Encoder<'_>, round_trip: RoundTrip) -> Result<Vec<u8>
 
 /// Fails if `T` does not have a field that the writer has used.
 pub(super) fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    let (value, read) = read(without_mark(bytes)?, REQUEST_DEPTH_MAX)?;
+    let (value, read) = read(without_mark(bytes)?, REQUEST_DEPTH_MAX).map_err(Error::custom)?;
     check_request(read, &|encoder| encoder.encode(&value), round_trip::<T>)?;
     Ok(value)
 }
@@ -107,7 +109,7 @@ fn check_request(read: Read<'_>, value: Value<'_>, round_trip: RoundTrip) -> Res
 
 /// Fails if `T` does not have a field that contains data.
 pub(super) fn decode_state<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    let (state, read) = read(bytes, DEPTH_MAX)?;
+    let (state, read) = read(bytes, DEPTH_MAX).map_err(Error::custom)?;
     check_restored(read, &|encoder| encoder.encode(&state), round_trip::<T>)?;
     Ok(state)
 }
@@ -127,7 +129,7 @@ type Value<'a> = &'a dyn Fn(Encoder<'_>) -> Result<Encoder<'_>, Error>;
 type RoundTrip = fn(&[u8]) -> Result<Vec<u8>, Error>;
 
 fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, Error> {
-    Ok(Encoder::new(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX)?.0)?.bytes)
+    Ok(Encoder::new(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX).map_err(Error::custom)?.0)?.bytes)
 }
 
 /// Fails unless `bytes` decode to a value whose encoding is `expected`, in any order. Different values can
@@ -160,7 +162,7 @@ struct Read<'a> {
 ///
 /// A field with `deserialize_with` often reads `Some(None)` from a plain null, as JSON has it. So if such
 /// values don't come back, this function tries that reading, too.
-fn read<T: Serialize + DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<(T, Read<'_>), Error> {
+fn read<T: Serialize + DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<(T, Read<'_>), Fault> {
     let mut value: Option<T> = None;
     let read = read_with(bytes, depth_max, &mut |decoder| {
         // The result of an earlier attempt can be large.
@@ -175,14 +177,15 @@ fn read_with<'a>(
     bytes: &'a [u8],
     depth_max: usize,
     decode: &mut dyn FnMut(&mut Decoder<'a>) -> Result<(), Error>,
-) -> Result<Read<'a>, Error> {
+) -> Result<Read<'a>, Fault> {
     let mut attempt = |is_flat: bool| {
         let mut decoder: Decoder<'_> = Decoder::new(bytes, depth_max, is_flat);
         let read = decode(&mut decoder).map(|()| {
             let (bytes, rest) = bytes.split_at(bytes.len() - decoder.rest().len());
             Read { bytes, rest, may_ignore: decoder.may_ignore }
         });
-        (read, decoder.somes > 0)
+        let fault = |error| Fault::at(bytes, decoder.failed.map_or(0, |left| bytes.len() - left), error);
+        (read.map_err(fault), decoder.somes > 0)
     };
     match attempt(false) {
         (Err(error), true) => attempt(true).0.map_err(|_| error),
@@ -209,10 +212,15 @@ impl Read<'_> {
         round_trip: RoundTrip,
         ignorable: Ignorable<'_>,
     ) -> Result<(), Error> {
-        if self.may_ignore {
-            fields::check_complete(self.bytes, value, round_trip, ignorable)
-        } else {
-            Ok(())
+        if !self.may_ignore {
+            return Ok(());
         }
+        let moved = fields::check_complete(self.bytes, value, round_trip, ignorable);
+        moved.map_err(Error::custom)?.map_or(Ok(()), |name| {
+            Err(Error::custom(format_args!(
+                "{name:.80?} is a field in one build, and a key of a flattened map in the other; if this \
+                 build has the field, go back to the previous one, and give the field another name"
+            )))
+        })
     }
 }

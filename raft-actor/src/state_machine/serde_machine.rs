@@ -11,7 +11,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Digest, Encoding, FeedView, Position, Queries, StateMachine, StateMachineError, discard,
-    message_pack::{self, STATE_MARK, snapshot},
+    message_pack::{self, Fault, STATE_MARK, edited, snapshot},
     needs_restore,
 };
 use crate::{entry::SnapshotView, types::ClusterTime};
@@ -68,6 +68,26 @@ impl<S> SerdeMachine<S> {
     /// Wraps `state`, which must be the initial state.
     pub fn new(state: S) -> SerdeMachine<S> {
         SerdeMachine { state }
+    }
+}
+
+/// Converts a state machine to the MessagePack of an export and back. This is public only for `raft-service`.
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
+pub struct Codec<M> {
+    pub encode: fn(&M) -> Result<Vec<u8>, Fault>,
+    pub decode: fn(&[u8]) -> Result<M, Fault>,
+}
+
+impl<S: Serialize + DeserializeOwned> Codec<SerdeMachine<S>> {
+    /// The codec of the wrapped state.
+    pub const SERDE: Self = Codec {
+        encode: |machine| edited::encode_marking_collections(&machine.state),
+        decode: |bytes| edited::decode_edited(bytes).map(SerdeMachine::new),
+    };
+
+    /// Returns the wrapped state. A method of the wrapper could hide one of the state.
+    pub fn unwrap(machine: SerdeMachine<S>) -> S {
+        machine.state
     }
 }
 
@@ -141,6 +161,10 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
 
     fn since(command: &S::Command) -> u32 {
         S::since(command)
+    }
+
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        S::erased_outputs(command)
     }
 
     fn decode_command(bytes: &Bytes) -> Result<S::Command, StateMachineError> {

@@ -31,6 +31,13 @@ pub struct Evidence {
     pub framework_version: Option<String>,
 }
 
+impl Evidence {
+    /// Returns whether the process runs with [`Config::drill`](crate::Config::drill).
+    pub fn is_drill(&self) -> bool {
+        self.groups.values().any(|status| status.is_drill)
+    }
+}
+
 impl From<Status> for Evidence {
     /// Returns the evidence of a process with a single Raft group.
     fn from(status: Status) -> Evidence {

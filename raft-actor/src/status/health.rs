@@ -44,6 +44,8 @@ impl Health {
         let has_versions = nodes.values().any(|evidence| evidence.framework_version.is_some());
         // A node that was removed keeps its last state, and with it the alarms of that time.
         let is_member = |node: NodeId| health.groups.values().any(|group| group.members.contains(node));
+        let has_production =
+            nodes.iter().any(|(node, it)| is_member(*node) && !it.groups.is_empty() && !it.is_drill());
         for (node, evidence) in nodes.iter().filter(|(node, _)| is_member(**node)) {
             let of_logs = evidence.groups.iter().filter_map(|(id, status)| {
                 health.groups.get(id).filter(|group| group.members.contains(*node))?;
@@ -64,7 +66,13 @@ impl Health {
                 |it: &GroupHealth| it.members.contains(*node) && it.members.decision().is_some();
             let of_release =
                 (is_old && health.groups.values().any(has_decision)).then(log_alarms::of_old_release);
-            for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_tasks).chain(of_release) {
+            let of_drill = (has_production && evidence.is_drill()).then(|| {
+                let message = "The setting `drill` is on, but not on all members. While such a node leads, \
+                               nothing is delivered. Use the same value on every node.";
+                Alarm::new(Impact::Warning, "partial_drill", message)
+            });
+            let of_node = of_tasks.chain(of_release).chain(of_drill);
+            for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_node) {
                 health.alarms.entry(alarm).or_default().insert(*node);
             }
         }

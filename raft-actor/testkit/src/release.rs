@@ -94,6 +94,10 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         Current::since(command)
     }
 
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        Current::erased_outputs(command)
+    }
+
     fn encode_command(command: &Current::Command) -> Result<Bytes, StateMachineError> {
         Current::encode_command(command)
     }

@@ -26,7 +26,7 @@ use self::{
         backup::{self, BACKUPS_MAX},
         cluster, compare,
         events::{self, LISTENERS_MAX},
-        faults, groups, health, leadership, members, page, size, skip, snapshots,
+        faults, groups, health, leadership, members, page, purge, size, skip, snapshots,
     },
     state::{
         process::Process,
@@ -133,6 +133,7 @@ impl Admin {
                 .service(for_operators("/raft/v1/size", |route| route.post(size::change)))
                 .service(for_operators("/raft/v1/skip", |route| route.post(skip::skip)))
                 .service(for_operators("/raft/v1/snapshot", |route| route.post(snapshots::take)))
+                .service(for_operators("/raft/v1/purge", |route| route.post(purge::purge)))
                 .service(for_operators("/raft/v1/compare", |route| route.post(compare::compare)))
                 .service(for_operators("/raft/v1/backup", |route| route.get(backup::save)))
                 .service(for_operators("/raft/v1/backup/error", |route| route.get(backup::last_error)));

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     answer::json,
-    routes::{events, faults, members},
+    routes::{events, faults, members, purge},
     rpc::Question,
     state::process::Process,
     survey::narrow,
@@ -65,6 +65,7 @@ async fn answer(
         Question::Fault(kind) => json(&faults::stop_this_process(kind)),
         Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),
         Question::TakeSnapshot => json(&local?.take_snapshot().await),
+        Question::Purge => json(&purge::purge_own(process).await),
         Question::Digest(time) => json(&local?.digest(time, false).await),
         Question::DigestInTurn(time) => json(&local?.digest(time, true).await),
         Question::ChangeMembers(change) => json(&members::carry_out(&local?.node, *change).await),

@@ -27,6 +27,8 @@ pub(crate) enum Question {
     TransferLeadership { to: Option<NodeId> },
     /// The answer is a [`SnapshotTaken`](raft_actor_protocol::changes::SnapshotTaken).
     TakeSnapshot,
+    /// Removes the history of all groups from the files of the node.
+    Purge,
     /// The answer is the [`StateDigest`](raft_actor::status::StateDigest) of the entries before this time.
     Digest(ClusterTime),
     /// The same, but a leader with a large state can choose a later entry.

@@ -62,7 +62,7 @@ impl Target {
     pub(crate) async fn member(&self) -> Result<NodeStatus, ApiError> {
         let Some(group) = self.remote_group().await else { return Ok(self.local()?.status().await) };
         let found = self.shared.survey(Some(group)).await.cluster(None);
-        let cluster = found.ok_or_else(|| ApiError::group_not_found(group))?.state;
+        let cluster = found.ok_or_else(|| self.not_found(group))?.state;
         let statuses = cluster.nodes.into_values().filter_map(|node| node.status);
         let running = statuses.filter(|status| status.failure.is_none());
         running.max_by_key(|status| (status.term, status.leader == Some(status.id))).ok_or_else(|| {
@@ -77,7 +77,18 @@ impl Target {
             Some(group) => (group, None),
             None => (self.local()?.node.group(), Some(self.shared.process.id())),
         };
-        self.shared.survey(Some(group)).await.cluster(asked).ok_or_else(|| ApiError::group_not_found(group))
+        self.shared.survey(Some(group)).await.cluster(asked).ok_or_else(|| self.not_found(group))
+    }
+
+    /// A node that is stopping reaches no other node, so it can't know that a group does not exist.
+    fn not_found(&self, group: GroupId) -> ApiError {
+        let process = &self.shared.process;
+        match self.local().map_or_else(|_| process.running_groups().is_empty(), |it| it.node.has_stopped()) {
+            true => {
+                ApiError::new(ErrorKind::Unavailable, "this node runs no member of the group; ask another")
+            }
+            false => ApiError::group_not_found(group),
+        }
     }
 
     /// Asks another member about this group, and waits for its only answer.

@@ -16,6 +16,7 @@ const GUARDED: [&str; 11] = [
     "POST /raft/v1/compare",
     "POST /raft/v1/leader",
     "POST /raft/v1/snapshot",
+    "POST /raft/v1/purge",
 ];
 
 #[test]

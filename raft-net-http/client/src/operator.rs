@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::{
     Compared, Reason,
-    changes::{CommandSkip, CommandSkipped, LeaderChange, MembersChange, SizeChange, SnapshotsTaken},
+    changes::{CommandSkip, CommandSkipped, LeaderChange, MembersChange, Purged, SizeChange, SnapshotsTaken},
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
     groups::Overview,
@@ -184,6 +184,15 @@ impl Operator {
     /// Every [`ClientError`].
     pub fn take_snapshots(&self) -> Result<SnapshotsTaken, ClientError> {
         self.repeat(|| self.http.supervised().write("/raft/v1/snapshot", &()))
+    }
+
+    /// Replaces the log of every node with a snapshot, and deletes the files that contain older data.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`].
+    pub fn purge(&self) -> Result<Purged, ClientError> {
+        self.repeat(|| self.http.supervised().write("/raft/v1/purge", &()))
     }
 
     /// Lets every replica compute a digest of its state at the same entry.

@@ -29,7 +29,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
     let Some((command, flags)) = matches.subcommand() else { return Ok(()) };
     let changes = matches!(
         (command, flags.subcommand_name()),
-        ("member" | "resize" | "leader" | "skip" | "snapshot" | "write" | "certs", _)
+        ("member" | "resize" | "leader" | "skip" | "snapshot" | "purge" | "write" | "certs", _)
             | ("backup", Some("save"))
             | ("shard", Some("join" | "leave" | "move" | "balance" | "recover"))
     );
@@ -93,6 +93,7 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
         "skip" => skip::run(&operator, flags, json, out),
         // A snapshot of a large state takes minutes.
         "snapshot" => snapshot::take(&self::operator(flags, 60 * TIMEOUT)?, json, out),
+        "purge" => snapshot::purge(&self::operator(flags, 1080 * TIMEOUT)?, json, out),
         "compare" => compare::run(&self::operator(flags, 60 * TIMEOUT)?, group(flags), json, out),
         _ => application::run(&operator, command, flags, out),
     }
@@ -142,6 +143,7 @@ pub fn command_line() -> Command {
         .subcommand(leader_command())
         .subcommand(shards::command().subcommands(placement::commands()).subcommand(recover::command()))
         .subcommand(Command::new("snapshot").about("Take a snapshot on every node and shorten its log"))
+        .subcommand(Command::new("purge").about("Remove deleted data from the files of every node"))
         .subcommand(Command::new("compare").about("Check that all replicas have the same state"))
         .subcommand(skip::command())
         .subcommand(backup::command())

@@ -34,8 +34,11 @@ pub(crate) fn run(
     let spares: OnceLock<Result<bool, String>> = OnceLock::new();
     let plan = |cluster: &Cluster| {
         let members: &Members = &cluster.members;
-        let is_plain: bool =
-            members.voters.contains(&old) && works(cluster, old) && !members.voters.contains(&new);
+        // A spare that takes over is a learner in group 0 until it gets its vote.
+        let is_plain: bool = members.voters.contains(&old)
+            && works(cluster, old)
+            && !members.voters.contains(&new)
+            && members.learners.iter().all(|it| *it == new);
         let is_heir: bool = !is_plain && spares.get_or_init(|| check_spares(operator, old, new)).clone()?;
         plan(cluster, (old, new), &address, is_heir)
     };
@@ -149,12 +152,14 @@ fn plan(
     }
     let promote = if members.voters.contains(&old) { vec![new] } else { Vec::new() };
     // As a spare, the new node may already have the vote of the old one. After a timeout, no record says so.
-    let has_taken_over: bool = (is_heir || !works(cluster, old))
-        && !members.voters.contains(&old)
-        && members.voters.contains(&new)
-        && members.addresses.get(&new).is_some_and(|known| known == address);
-    let priority = members.priorities.get(&old).filter(|_| is_heir || !has_taken_over);
-    let priorities = priority.map(|priority| (new, *priority)).into_iter().collect();
+    let has_vote: bool = !members.voters.contains(&old) && members.voters.contains(&new);
+    if has_vote && !is_heir {
+        return Err(format!(
+            "node {new} is already a voter; if it has replaced node {old}, run `raftctl member remove {old}`"
+        ));
+    }
+    let has_taken_over: bool = has_vote && members.addresses.get(&new).is_some_and(|known| known == address);
+    let priorities = members.priorities.get(&old).map(|priority| (new, *priority)).into_iter().collect();
     let learners = (!has_taken_over).then(|| (new, address.to_owned())).into_iter().collect();
     Ok([
         MembersChange { learners, ..MembersChange::default() },

@@ -1,4 +1,4 @@
-//! The command `snapshot`.
+//! The commands `snapshot` and `purge`.
 
 use std::io::Write;
 
@@ -36,4 +36,22 @@ pub(crate) fn take(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
     let is_unknown = !snapshots.taken.is_empty()
         || !snapshots.failed.values().all(|it| refusals.contains(&Reason::of(it)));
     Err(Failure::Incomplete { message: failed.join("\n"), is_unknown })
+}
+
+pub(crate) fn purge(operator: &Operator, json: bool, out: &mut dyn Write) -> Result<(), Failure> {
+    let result = operator.purge()?;
+    let printed: Result<(), Failure> = match json {
+        true => print_json(&result, out),
+        false => {
+            let mut nodes = result.purged.iter();
+            nodes.try_for_each(|node| Ok(writeln!(out, "node {node} has purged its files")?))
+        }
+    };
+    let failed = result.failed.iter().map(|(node, reason)| {
+        format!("node {node} may still have the data ({}); fix that, and purge again", printable(reason))
+    });
+    match Vec::from_iter(failed) {
+        failed if failed.is_empty() => printed,
+        failed => Err(Failure::Incomplete { message: failed.join("\n"), is_unknown: true }),
+    }
 }

@@ -211,6 +211,16 @@ pub struct SnapshotsTaken {
     pub failed: BTreeMap<NodeId, String>,
 }
 
+/// The answer to `POST /raft/v1/purge`, which removes the history from the files of every node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Purged {
+    /// The nodes whose files contain no entry from before the request.
+    pub purged: Vec<NodeId>,
+    /// The other nodes, and the reasons.
+    pub failed: BTreeMap<NodeId, String>,
+}
+
 /// A snapshot that a node has taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotTaken {

@@ -10,6 +10,7 @@ use raft_actor::{
     BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine, StateMachineError,
     error::StartError,
     runtime::Runtime,
+    state_machine::Codec,
     status::{Alarm, Impact},
     storage::{LogStorage, SnapshotStorage, StorageError},
     transport::Transport,
@@ -24,6 +25,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     defaults::{for_service, with_default},
     form, logging,
+    offline::{self, program::Program},
     service::{CustomService, Service},
     storage::{self, Files},
     witness::serve_witness,
@@ -37,6 +39,9 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
     /// its snapshots in the directories `raft` and `snapshots` of the data directory. It logs to standard
     /// error, unless you have installed a `tracing` subscriber. `RUST_LOG` adds filter directives.
     ///
+    /// If the command line begins with `export`, `import` or `replay`, this function runs that subcommand
+    /// instead, and ends the process.
+    ///
     /// If the node can't start, this function logs the reason and ends the process with the exit code of
     /// [`cannot_start`]. To handle the error yourself, use [`Service::builder`]. A witness has no state, so
     /// with the setting `witness`, this function [runs the witness](serve_witness) and then ends the process.
@@ -46,8 +51,11 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
 
     /// Returns a builder with the defaults of [`Service::start`].
     pub fn builder(state: S) -> ServiceBuilder<S> {
-        let mut builder: ServiceBuilder<S> =
-            ServiceBuilder::new(Machine::Ready(SerdeMachine::new(state)), |machine| machine);
+        let mut builder: ServiceBuilder<S> = ServiceBuilder::new(
+            Machine::Ready(SerdeMachine::new(state)),
+            |machine| machine,
+            |machine| Program::in_memory(machine.expect(IN_MEMORY), Some(Codec::SERDE)),
+        );
         builder.files = Files::LogAndSnapshots;
         builder
     }
@@ -57,9 +65,15 @@ impl<M: BatchStateMachine> CustomService<M> {
     /// Returns a builder that runs `machine` as it is, with its own encoding and snapshots. Use this for a
     /// [`BatchStateMachine`], or for state that serde can't serialize.
     pub fn custom(machine: M) -> ServiceBuilder<M, M> {
-        ServiceBuilder::new(Machine::Ready(machine), |machine| machine)
+        ServiceBuilder::new(
+            Machine::Ready(machine),
+            |machine| machine,
+            |machine| Program::in_memory(machine.expect(IN_MEMORY), None),
+        )
     }
 }
+
+const IN_MEMORY: &str = "this builder has its state machine from the start";
 
 /// Ends the process. An `ExitCode` does not reveal its number.
 pub(crate) fn exit(code: ExitCode) -> ! {
@@ -92,6 +106,8 @@ pub(crate) enum Machine<M> {
 pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
     machine: Machine<M>,
     state: fn(&M) -> &S,
+    /// Describes the application for the subcommands. A state on disk has no instance yet.
+    program: fn(Option<M>) -> Program,
     settings: Option<Settings>,
     defaults: Vec<Definition>,
     steps: Vec<Step<M>>,
@@ -103,11 +119,16 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
 }
 
 impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
-    pub(crate) fn new(machine: Machine<M>, state: fn(&M) -> &S) -> ServiceBuilder<S, M> {
+    pub(crate) fn new(
+        machine: Machine<M>,
+        state: fn(&M) -> &S,
+        program: fn(Option<M>) -> Program,
+    ) -> ServiceBuilder<S, M> {
         ServiceBuilder {
             files: if matches!(machine, Machine::OnDisk(_)) { Files::Store } else { Files::Log },
             machine,
             state,
+            program,
             settings: None,
             defaults: Vec::new(),
             steps: Vec::new(),
@@ -166,10 +187,28 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         own: &[Definition],
         read: impl FnOnce(&mut Values) -> T,
     ) -> (ServiceBuilder<S, M>, T) {
+        self = self.run_subcommand();
         self.early_exit = Some(exit_on_early_signal());
         let (settings, own) =
             Settings::of_this_process_with_own(&[&self.defaults, own].concat(), read, self.check());
         (self.settings(settings), own)
+    }
+
+    /// If the command line begins with `export`, `import` or `replay`, runs that subcommand and ends the
+    /// process. The builder does this itself before it reads the settings. So call this method only in a
+    /// program that passes its own [`settings`](ServiceBuilder::settings), before it reads them.
+    pub fn run_subcommand(self) -> ServiceBuilder<S, M> {
+        if offline::is_requested() { offline::run_and_exit(self.into_program()) } else { self }
+    }
+
+    /// Runs a subcommand in this process, and returns its summary. This is public only for our tests.
+    #[doc(hidden)]
+    pub fn run_offline(self, arguments: &[&str], out: &mut Vec<u8>) -> Result<String, StateMachineError> {
+        offline::run(self.into_program(), ["node"].iter().chain(arguments).map(Into::into).collect(), out)
+    }
+
+    fn into_program(self) -> Program {
+        (self.program)(if let Machine::Ready(machine) = self.machine { Some(machine) } else { None })
     }
 
     /// Returns the checks of `--check-config`.
@@ -177,12 +216,13 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         if self.has_storage { Settings::check } else { storage::check }
     }
 
-    fn take_settings(&mut self) -> Settings {
+    fn take_settings(mut self) -> (ServiceBuilder<S, M>, Settings) {
         // A program that passes its own settings may already serve other clients.
-        self.settings.take().unwrap_or_else(|| {
-            self.early_exit = Some(exit_on_early_signal());
-            Settings::of_this_process_with_own(&self.defaults, |_| (), self.check()).0
-        })
+        if self.settings.is_none() {
+            self = self.read_settings(&[], |_| ()).0;
+        }
+        let settings = self.settings.take().expect("`read_settings` sets them");
+        (self, settings)
     }
 
     /// Sets the storage for the log. Default: files in the directory `raft` of the data directory.
@@ -230,7 +270,9 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// [`NodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit code for it.
     /// [`into_send_sync`](crate::into_send_sync) lets it cross threads.
     pub async fn start(mut self) -> Result<Service<S, M>, Box<dyn Error>> {
-        let settings: Settings = for_service(self.take_settings());
+        let settings: Settings;
+        (self, settings) = self.take_settings();
+        let settings = for_service(settings);
         logging::start();
         if settings.witness {
             return Err(
@@ -280,11 +322,11 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
 
     /// Does the same as [`ServiceBuilder::start`], but handles errors and the setting `witness` as
     /// [`Service::start`] does: it ends the process.
-    pub async fn start_or_exit(mut self) -> Service<S, M> {
-        let settings: Settings = self.take_settings();
+    pub async fn start_or_exit(self) -> Service<S, M> {
+        let (builder, settings) = self.take_settings();
         if settings.witness {
             exit(serve_witness(&settings).await);
         }
-        self.settings(settings).start().await.unwrap_or_else(|error| exit(cannot_start(error)))
+        builder.settings(settings).start().await.unwrap_or_else(|error| exit(cannot_start(error)))
     }
 }

@@ -17,7 +17,8 @@ const MARKER: &str = "HAS-STORE";
 
 /// Refuses the data directory of the other form. Changes nothing.
 pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), Box<dyn Error>> {
-    const ADVICE: &str = "start the program that has written it, or use an empty data directory";
+    const ADVICE: &str = "start the program that has written it, or use an empty data directory; to keep \
+                          the data, convert a backup with a `Conversion`";
     let (data, path) = (&settings.data, settings.data.display());
     let (marker, database) = (data.join(MARKER), data.join("store/state.redb"));
     // After an attempt to restore a backup, only its snapshot shows the form.

@@ -12,6 +12,7 @@ mod event_stream;
 mod form;
 mod leading;
 mod logging;
+mod offline;
 mod server;
 mod server_parts;
 mod service;
@@ -55,6 +56,7 @@ pub use self::{
     error::Error,
     event_stream::{EventStream, LastEventId},
     leading::Leading,
+    offline::Conversion,
     service::{CustomService, Service},
     session::Session,
     sharded::{CustomShardedService, ShardedService},

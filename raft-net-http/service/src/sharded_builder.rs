@@ -19,6 +19,7 @@ use crate::{
     builder::exit,
     defaults::{for_service, with_default},
     logging,
+    offline::{self, program::Program},
     sharded::{CustomShardedService, ShardedService},
     storage,
 };
@@ -136,11 +137,23 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         own: &[Definition],
         read: impl FnOnce(&mut Values) -> T,
     ) -> (ShardedServiceBuilder<S, M>, T) {
+        self = self.run_subcommand();
         self.early_exit = Some(exit_on_early_signal());
         let check = |settings: &Settings| storage::check_sharded(settings, self.storage.is_none());
         let (settings, own) =
             Settings::of_this_process_with_own(&[&self.defaults, own].concat(), read, check);
         (self.settings(settings), own)
+    }
+
+    /// Does the same as [`ServiceBuilder::run_subcommand`](crate::ServiceBuilder::run_subcommand).
+    pub fn run_subcommand(self) -> ShardedServiceBuilder<S, M> {
+        if offline::is_requested() { offline::run_and_exit(Program::sharded::<M>()) } else { self }
+    }
+
+    /// Runs a subcommand in this process, and returns its summary. This is public only for our tests.
+    #[doc(hidden)]
+    pub fn run_offline(self, arguments: &[&str], out: &mut Vec<u8>) -> offline::Result<String> {
+        offline::run(Program::sharded::<M>(), ["node"].iter().chain(arguments).map(Into::into).collect(), out)
     }
 
     /// Sets the storage for the logs and snapshots of all groups. Default: files in the data directory.
@@ -171,15 +184,13 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     /// The data directory belongs to another node or kind of program, a sharded node does not support a
     /// setting, or [`ShardedNodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit
     /// code for it. [`into_send_sync`](crate::into_send_sync) lets it cross threads.
-    pub async fn start(self) -> Result<ShardedService<S, M>, Box<dyn Error>> {
+    pub async fn start(mut self) -> Result<ShardedService<S, M>, Box<dyn Error>> {
         // A program that passes its own settings may already serve other clients.
-        let _early_exit = self.settings.is_none().then(exit_on_early_signal);
+        if self.settings.is_none() {
+            self = self.read_settings(&[], |_| ()).0;
+        }
         let uses_files: bool = self.storage.is_none();
-        let settings: Settings = self.settings.unwrap_or_else(|| {
-            let check = |settings: &Settings| storage::check_sharded(settings, uses_files);
-            Settings::of_this_process_with_own(&self.defaults, |_| (), check).0
-        });
-        let settings = for_service(settings);
+        let settings = for_service(self.settings.expect("`read_settings` sets them"));
         logging::start();
         let runtime: SharedRuntime = match self.runtime {
             Some(runtime) => runtime,

@@ -10,11 +10,16 @@ mod error;
 mod export;
 mod file;
 mod health;
+mod import;
 mod key;
+mod key_shape;
 mod machine;
 mod monitor;
+pub(crate) mod offline;
 mod opening;
 mod queue;
+mod queue_copies;
+mod scratch;
 mod scrub;
 #[cfg(feature = "simulator")]
 mod simulated;
@@ -41,7 +46,7 @@ pub use self::{
 pub use self::{simulated::simulation, standalone::Standalone};
 #[doc(inline)]
 pub use crate::__store_newtype_key as newtype_key;
-use crate::{Service, ServiceBuilder, builder::Machine};
+use crate::{Service, ServiceBuilder, builder::Machine, offline::program::Program};
 
 /// The result of an access to the tables.
 pub type StoreResult<T> = Result<T, StoreError>;
@@ -53,7 +58,9 @@ pub type StoreService<S> = Service<View<'static>, StoreMachine<S>>;
 /// `store` of the data directory.
 pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
     let machine = Machine::OnDisk(|settings, repairs| StoreMachine::open(&Place::of(settings)?, repairs));
-    ServiceBuilder::new(machine, StoreMachine::view)
+    ServiceBuilder::new(machine, StoreMachine::view, |_| {
+        Program::stored::<StoreMachine<S>>(S::VERSION, offline::Tables::of::<S>())
+    })
 }
 
 /// Your tables, and the code that applies commands to them.
@@ -89,6 +96,12 @@ pub trait Store: 'static {
     fn since(command: &Self::Command) -> u32 {
         let _ = command;
         1
+    }
+
+    /// See [`StateMachine::erased_outputs`](crate::StateMachine::erased_outputs).
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        let _ = command;
+        None::<fn(&Self::Output) -> bool>
     }
 
     /// See [`StateMachine::next_deadline`](crate::StateMachine::next_deadline). Keep the deadlines in a table

@@ -56,7 +56,7 @@ pub(crate) struct Schedule {
 impl Schedule {
     pub(crate) fn of(config: &Config) -> Option<Schedule> {
         Some(Schedule {
-            location: Location::parse(config.backup_to.as_deref()?),
+            location: Location::parse(config.backup_to.as_deref().filter(|_| !config.drill)?),
             interval: Duration::from_secs(config.backup_interval.as_secs().max(1)),
             keep: config.backup_keep.max(1),
         })

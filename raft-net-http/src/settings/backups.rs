@@ -78,7 +78,7 @@ pub(super) fn printable_value(name: &str, value: &Value) -> Value {
 impl Settings {
     /// Checks what a node needs to start. A destination that is unavailable must not keep it from serving.
     pub(super) fn check_backup_to(&self) -> Result<Option<Location>, String> {
-        let Some(text) = &self.raft.backup_to else { return Ok(None) };
+        let Some(text) = self.raft.backup_to.as_ref().filter(|_| !self.raft.drill) else { return Ok(None) };
         let location: Location = Location::parse(text)?;
         if let Location::Directory(path) = &location
             && let (Ok(path), Ok(data)) = (std::path::absolute(path), std::path::absolute(&self.data))

@@ -13,6 +13,9 @@ use crate::{LogWriter, run::EXIT_REFUSED};
 /// The options that are not settings.
 const OPTIONS: [&str; 4] = ["check_config", "config", "help", "version"];
 
+/// The subcommands that `raft-service` runs instead of reading the settings.
+const SUBCOMMANDS: [&str; 3] = ["export", "import", "replay"];
+
 type Check<'a> = Box<dyn FnOnce(&Settings) -> Result<(), SettingsError> + 'a>;
 
 pub(super) fn read(
@@ -76,6 +79,12 @@ fn parse_arguments(own: &[Definition]) -> ArgMatches {
         // clap reports `--help` as an error, but it is a success.
         let refused = error.use_stderr();
         let _ = error.print();
+        if let Some(name) = std::env::args_os().nth(1).filter(|it| SUBCOMMANDS.iter().any(|name| it == name))
+        {
+            let advice =
+                "needs a `Service`; call `run_subcommand` on its builder before reading the settings";
+            let _ = writeln!(io::stderr(), "\n`{}` {advice}", name.display());
+        }
         std::process::exit(if refused { EXIT_REFUSED.into() } else { 0 })
     })
 }
@@ -87,5 +96,8 @@ fn command_with_version() -> clap::Command {
         .display_name("raft-actor framework")
         .version(raft_actor::FRAMEWORK_VERSION)
         .disable_version_flag(true)
+        .after_help(
+            "A `Service` also has the subcommands export, import and replay. Each has its own --help.",
+        )
         .arg(version.help("Print the version of the framework, and exit"))
 }

@@ -38,6 +38,7 @@ const ADDED: &[&str] = &[
     "backup_to",
     "client_batches",
     "drain_period_ms",
+    "drill",
     "idle_timeout_ms",
     "interrupt_leader_tasks",
     "large_state_bytes",
@@ -286,6 +287,9 @@ table! {
     new("backup_keep", "7") => backup_keep: values.number(name, 0),
         "Number of intervals whose scheduled backups stay. At least 1. The node deletes older backups of\n\
          its cluster after it has verified a new one. Use the same value on every node.";
+    new("drill", "false") => drill: values.flag(name),
+        "Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no leader\n\
+         task, and saves no scheduled backup. Use the same value on every node.";
 }
 
 fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTreeMap<NodeId, String> {

@@ -22,7 +22,7 @@ use async_trait::async_trait;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite},
     runtime::{Affinity, SharedRuntime, sleep_until},
-    storage::{LogStorage, Scrubber, StorageError},
+    storage::{Erasure, LogStorage, Scrubber, StorageError},
     types::{LogId, LogIndex, Time},
 };
 use tokio::sync::oneshot;
@@ -202,6 +202,13 @@ impl LogStorage for FileLog {
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.with_store(move |store| store.purge(through)).await
+    }
+
+    async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError> {
+        match step {
+            Erasure::Begin => self.with_store(|store| store.start_segment(0, false).map(|()| false)).await,
+            _ => self.with_store(Store::erase_purged).await,
+        }
     }
 
     async fn exclude_older_releases(&mut self) -> Result<(), StorageError> {

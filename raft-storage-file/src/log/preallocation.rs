@@ -212,6 +212,15 @@ impl Preallocator {
         Ok(())
     }
 
+    /// Deletes the file that waits for reuse. Returns whether another one is still being overwritten.
+    pub(crate) fn discard_purged(&mut self) -> Result<bool, StorageError> {
+        if let Some((path, _)) = self.purged.take() {
+            self.disk.remove(&path).map_err(io_error("remove", &path))?;
+        }
+        self.is_ready();
+        Ok(matches!(self.next, Next::InProgress(_)))
+    }
+
     /// Sets whether the background thread may take its time.
     pub(crate) fn set_paced(&self, is_paced: bool) {
         self.control.is_paced.store(is_paced && self.is_in_background, Ordering::Relaxed);
@@ -308,9 +317,7 @@ impl Preallocator {
         {
             return Ok(prepared);
         }
-        if let Some((path, _)) = self.purged.take() {
-            self.disk.remove(&path).map_err(io_error("remove", &path))?;
-        }
+        self.discard_purged()?;
         if (smallest..smallest + kept).contains(&self.free_bytes()) {
             let cause = "No space left on device, except for what a snapshot may need";
             let source = io::Error::new(io::ErrorKind::StorageFull, cause);

@@ -369,6 +369,14 @@ impl Store {
         Ok(())
     }
 
+    /// Deletes the files of purged segments instead of reusing them. Returns whether one is still in use.
+    pub(crate) fn erase_purged(&mut self) -> Result<bool, StorageError> {
+        self.purge(self.index.purged)?;
+        let (is_in_use, log) = (self.preallocator.discard_purged()?, self.folder.layout.log());
+        self.folder.disk.sync_folder(&log).map_err(io_error("flush directory", &log))?;
+        Ok(is_in_use)
+    }
+
     pub(crate) fn needs_mark(&self) -> bool {
         self.needs_mark
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite, TermMap},
-    storage::{LogStorage, Scrubber, StorageError},
+    storage::{Erasure, LogStorage, Scrubber, StorageError},
     types::{GroupId, HardState, LogId, LogIndex},
 };
 
@@ -191,6 +191,16 @@ impl LogStorage for GroupLog {
         let before: Saved = self.save();
         self.index.purge(through);
         self.store(&[], Urgency::All, before).await
+    }
+
+    async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError> {
+        self.check_usable()?;
+        if step == Erasure::Begin {
+            return self.log.ask(|shared| shared.must_erase = true).await.map(|()| false);
+        }
+        let erased = self.log.change(|shared| shared.erase_purged()).await;
+        self.settle().await;
+        self.keep_failure(erased)?
     }
 
     async fn record_applied(&mut self, last: LogId) {

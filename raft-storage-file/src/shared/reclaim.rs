@@ -16,7 +16,10 @@ use super::{
     record::{Key, Record, records},
     store::{SharedStore, decode},
 };
-use crate::{error::scrub_warning, log::frame_index::IndexedFrame};
+use crate::{
+    error::scrub_warning,
+    log::{frame_index::IndexedFrame, store::refuse},
+};
 
 /// The log may have this many segments, in addition to twice the needed data. It has fewer if the
 /// disk is short of space.
@@ -65,6 +68,22 @@ impl SharedStore {
         }
         self.fit_segment_size();
         Ok(())
+    }
+
+    /// Does a step toward files without the entries that are purged by now. Returns whether more follow. The
+    /// log survives the inner error.
+    pub(super) fn erase_purged(&mut self) -> Result<Result<bool, StorageError>, StorageError> {
+        if self.must_erase {
+            self.store.start_segment(0, false)?;
+            (self.damaged_through, self.must_erase) = (self.store.index.last().index, false);
+        }
+        let has_more: bool =
+            self.index.uses.first <= self.damaged_through && self.append_and_copy(Vec::new())?;
+        self.delete_segments()?;
+        Ok(match self.unreadable.values().next() {
+            Some(damage) => refuse(damage),
+            None => Ok(has_more || self.store.erase_purged()?),
+        })
     }
 
     /// Keeps the spare segments small while the groups need little, and the files few while they need much.

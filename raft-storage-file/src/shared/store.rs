@@ -49,8 +49,11 @@ pub(crate) struct SharedStore {
     pub(super) protected: Protected,
     /// The configured size of a segment.
     pub(super) segment_bytes: u64,
-    /// The records up to this one are in damaged segments, so everything that is needed must leave them.
+    /// The records up to this one are in damaged segments, or in those that a purge erases. So everything
+    /// that is needed must leave them.
     pub(super) damaged_through: LogIndex,
+    /// Whether a group has begun an erasure, and the segments for it are not chosen yet.
+    pub(super) must_erase: bool,
     /// The needed records that could not be read, with the reason.
     pub(super) unreadable: BTreeMap<LogIndex, String>,
     /// The next record to copy.
@@ -94,6 +97,7 @@ impl SharedStore {
             protected: Protected::default(),
             segment_bytes,
             damaged_through: LogIndex(0),
+            must_erase: false,
             unreadable: BTreeMap::new(),
             cursor: LogIndex(0),
             free_bytes: u64::MAX,

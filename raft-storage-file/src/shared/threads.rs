@@ -131,8 +131,17 @@ impl SharedLog {
         &self,
         work: F,
     ) -> impl Future<Output = Result<T, StorageError>> + use<T, F> {
+        self.change(|shared| Ok(work(shared)))
+    }
+
+    /// Like [`SharedLog::ask`]. An error of `work` is final for all groups, unless the disk is full.
+    pub(super) fn change<T, F>(&self, work: F) -> impl Future<Output = Result<T, StorageError>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut SharedStore) -> Result<T, StorageError> + Send + 'static,
+    {
         let (reply, result) = oneshot::channel();
-        let work = |writer: &mut Writer| drop(reply.send(writer.with(|shared| Ok(work(shared)))));
+        let work = |writer: &mut Writer| drop(reply.send(writer.with(work)));
         self.messages.send(Message::Work(Box::new(work)));
         async { result.await.map_err(|_| ended())? }
     }

@@ -89,6 +89,12 @@ impl Machine {
         self.reads.drain(..).for_each(|read| read.answer(Err(error.clone())));
     }
 
+    pub(super) fn rewrite_on_request(&mut self) -> Result<(), String> {
+        self.database.iter().for_each(|database| database.request_rewrite());
+        let rewritten = self.state_machine.rewrite_database();
+        rewritten.map_err(|error| format!("cannot write a new copy of the database: {error}"))
+    }
+
     /// Flushes the state before a snapshot. The node survives the inner error.
     pub(super) fn sync(&mut self) -> Result<Result<(), SnapshotError>, StateMachineError> {
         let Err(error) = self.state_machine.sync() else { return Ok(Ok(())) };

@@ -185,6 +185,7 @@ impl Watchdog {
             ToApplier::Housekeeping(..)
             | ToApplier::Inspect(_)
             | ToApplier::Restore(_)
+            | ToApplier::RewriteDatabase(_)
             | ToApplier::Skip(_)
             | ToApplier::SkipTo(_)
             | ToApplier::Stop => true,

@@ -36,6 +36,8 @@ pub(super) struct Decoder<'de> {
     opened: u8,
     /// Presents `Some(None)` as a plain null.
     is_flat: bool,
+    /// How many bytes were left at the start of the innermost value that has failed.
+    pub(super) failed: Option<usize>,
     depth: usize,
     depth_max: usize,
 }
@@ -43,7 +45,18 @@ pub(super) struct Decoder<'de> {
 impl<'de> Decoder<'de> {
     pub(super) fn new(bytes: &'de [u8], depth_max: usize, is_flat: bool) -> Decoder<'de> {
         let tokens: Tokens<'de> = Tokens(bytes);
-        Decoder { tokens, stream: None, may_ignore: false, somes: 0, opened: 0, is_flat, depth: 0, depth_max }
+        let (stream, failed) = (None, None);
+        Decoder {
+            tokens,
+            stream,
+            may_ignore: false,
+            somes: 0,
+            opened: 0,
+            is_flat,
+            failed,
+            depth: 0,
+            depth_max,
+        }
     }
 
     pub(super) fn rest(&self) -> &'de [u8] {
@@ -97,8 +110,12 @@ impl<'de> Decoder<'de> {
             return Err(too_deep(self.depth_max));
         }
         self.depth += 1;
+        let left: usize = self.tokens.0.len();
         let value: Result<T, Error> = read(self);
         self.depth -= 1;
+        if value.is_err() {
+            self.failed.get_or_insert(left);
+        }
         value
     }
 

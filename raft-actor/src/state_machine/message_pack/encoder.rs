@@ -32,6 +32,8 @@ pub(super) struct Encoder<'s> {
     pub(super) empty_fields: Option<BTreeMap<String, Vec<Range<usize>>>>,
     /// The hashes of the textual keys that are no names of fields. `None` if nobody needs them.
     pub(super) data_keys: Option<HashSet<u64>>,
+    /// Gives each sequence and map the longest header, which no tuple or struct has.
+    marks_collections: bool,
     sink: Option<Sink<'s>>,
     /// The number of bytes that the sink has received.
     drained: u64,
@@ -67,6 +69,10 @@ impl<'s> Encoder<'s> {
 
     pub(super) fn noting_empty_fields(self) -> Self {
         Encoder { empty_fields: Some(BTreeMap::new()), ..self }
+    }
+
+    pub(super) fn marking_collections(self) -> Self {
+        Encoder { marks_collections: true, ..self }
     }
 
     pub(super) fn noting_data_keys(self) -> Self {
@@ -159,6 +165,16 @@ impl<'s> Encoder<'s> {
         }
         self.unfinished += usize::from(announced.is_none());
         Ok(Items { encoder: self, start, announced, count: 0, levels, key: 0 })
+    }
+
+    fn begin_collection(&mut self, is_map: bool, announced: Option<usize>) -> Result<Items<'_, 's>, Error> {
+        let Some(count) = announced.filter(|_| self.marks_collections) else {
+            return self.begin(is_map, announced, 1);
+        };
+        let start: usize = self.bytes.len();
+        self.bytes.push(if is_map { Marker::Map32 } else { Marker::Array32 }.to_u8());
+        self.bytes.extend(length(count)?.to_be_bytes());
+        Ok(Items { encoder: self, start, announced, count: 0, levels: 1, key: 0 })
     }
 
     /// Notes the field whose name begins at `key`, if its value is empty.
@@ -296,7 +312,7 @@ impl<'a, 's> Serializer for &'a mut Encoder<'s> {
     }
 
     fn serialize_seq(self, count: Option<usize>) -> Result<Items<'a, 's>, Error> {
-        self.begin(false, count, 1)
+        self.begin_collection(false, count)
     }
 
     fn serialize_tuple(self, count: usize) -> Result<Items<'a, 's>, Error> {
@@ -319,7 +335,7 @@ impl<'a, 's> Serializer for &'a mut Encoder<'s> {
     }
 
     fn serialize_map(self, count: Option<usize>) -> Result<Items<'a, 's>, Error> {
-        self.begin(true, count, 1)
+        self.begin_collection(true, count)
     }
 
     fn serialize_struct(self, _: &'static str, count: usize) -> Result<Items<'a, 's>, Error> {

@@ -10,10 +10,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use serde::de::Error as _;
-
 use super::{
-    DEPTH_MAX, Error, RoundTrip, Value, check_round_trip,
+    DEPTH_MAX, Error, Fault, RoundTrip, Value, check_round_trip,
     encoder::Encoder,
     items::{Ignorable, Item, Place, Walk, are_equal, hash, take_value},
     tokens::{Token, Tokens},
@@ -38,17 +36,17 @@ type Surplus = HashMap<u64, i64>;
 /// A name, and the tokens that begin with its value.
 type Suspect<'a> = (&'a str, Tokens<'a>);
 
-/// Fails if `value`, which was decoded from `input`, lacks a field of it. Also fails if a field has moved
-/// into or out of a flattened map.
-pub(super) fn check_complete(
-    input: &[u8],
+/// Fails if `value`, which was decoded from `input`, lacks a field of it. Otherwise, returns a name that has
+/// moved into or out of a flattened map.
+pub(super) fn check_complete<'a>(
+    input: &'a [u8],
     value: Value<'_>,
     round_trip: RoundTrip,
     ignorable: Ignorable<'_>,
-) -> Result<(), Error> {
+) -> Result<Option<&'a str>, Fault> {
     let again: Vec<u8> = value(Encoder::new(DEPTH_MAX))?.bytes;
     if are_equal(input, &again) {
-        return Ok(());
+        return Ok(None);
     }
     let (mut surplus, no_keys): (Surplus, HashSet<u64>) = Default::default();
     count(&mut surplus, &Walk { ignorable, data_keys: &no_keys }, input, 1)?;
@@ -66,15 +64,11 @@ pub(super) fn check_complete(
         let changed: Vec<u8> = [before, NONSENSE, tokens.0].concat();
         if let Ok(Ok(())) = catch_unwind(AssertUnwindSafe(|| check_round_trip(round_trip, &changed, &again)))
         {
-            return Err(Error::custom(format_args!("this build does not have the field {name:.80?}")));
+            let message = format_args!("this build does not have the field {name:.80?}");
+            return Err(Fault::at(input, before.len(), message));
         }
     }
-    moved.map_or(Ok(()), |name| {
-        Err(Error::custom(format_args!(
-            "{name:.80?} is a field in one build, and a key of a flattened map in the other; if this build \
-             has the field, go back to the previous one, and give the field another name"
-        )))
-    })
+    Ok(moved)
 }
 
 /// The items in a map or list count by themselves, so its length does not.

@@ -15,19 +15,22 @@ const TEXT_BYTES_MAX: usize = 4096;
 ///
 /// This function is public only for `raft-storage`.
 pub fn command_text(bytes: &[u8]) -> Option<String> {
-    let mut tokens = Tokens(bytes.strip_suffix(&MARK)?);
+    let tokens = Tokens(bytes.strip_suffix(&MARK)?);
     let mut rest = tokens;
     // This also limits the depth for `write_value`.
     take_value(&mut rest, 0).ok()?;
     let can_have_fields = matches!(tokens.peek().ok()?, Token::Array(1..) | Token::Map(1..));
     let is_complete = rest.0.is_empty() || (can_have_fields && are_field_names(rest));
-    is_complete.then(|| {
-        let mut text = Bounded(String::new());
-        match write_value(&mut tokens, &mut text) {
-            Ok(()) => text.0,
-            Err(fmt::Error) => text.0 + "...",
-        }
-    })
+    is_complete.then(|| value_text(tokens, TEXT_BYTES_MAX))
+}
+
+/// Returns the next value. Each level of nesting takes at least one of the `bytes_max`.
+pub(super) fn value_text(mut tokens: Tokens<'_>, bytes_max: usize) -> String {
+    let mut text = Bounded(String::new(), bytes_max);
+    match write_value(&mut tokens, &mut text) {
+        Ok(()) => text.0,
+        Err(fmt::Error) => text.0 + "...",
+    }
 }
 
 /// Returns whether `tokens` are the list of empty fields that can follow a command.
@@ -77,12 +80,12 @@ fn write_items(
     out.write_char(close)
 }
 
-/// Fails once it has [`TEXT_BYTES_MAX`] bytes.
-struct Bounded(String);
+/// Fails once it has this many bytes.
+struct Bounded(String, usize);
 
 impl Write for Bounded {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let fitting = text.floor_char_boundary(TEXT_BYTES_MAX - self.0.len());
+        let fitting = text.floor_char_boundary(self.1 - self.0.len());
         self.0.push_str(&text[..fitting]);
         if fitting == text.len() { Ok(()) } else { Err(fmt::Error) }
     }

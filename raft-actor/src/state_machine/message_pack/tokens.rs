@@ -1,19 +1,21 @@
 //! Splits MessagePack into its values and the headers of its arrays and maps.
 
+#![allow(missing_docs, reason = "the module is no part of the stable API")]
+
 use rmp::Marker;
 use serde::de::Error as _;
 
 use super::Error;
 
 /// The extension type for a null inside `Some`. Its one byte counts the `Some`s.
-pub(super) const SOME_NULL: i8 = 1;
+pub const SOME_NULL: i8 = 1;
 /// The extension types for integers that need more than 64 bits.
-pub(super) const U128: i8 = 2;
-pub(super) const I128: i8 = 3;
+pub const U128: i8 = 2;
+pub const I128: i8 = 3;
 
 /// Floats are their bits, so that tokens can be compared and hashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Token<'a> {
+pub enum Token<'a> {
     Null,
     SomeNull(u8),
     Bool(bool),
@@ -31,7 +33,7 @@ pub(super) enum Token<'a> {
 
 /// The bytes that are left.
 #[derive(Clone, Copy)]
-pub(super) struct Tokens<'a>(pub(super) &'a [u8]);
+pub struct Tokens<'a>(pub &'a [u8]);
 
 impl<'a> Tokens<'a> {
     /// Returns whether a null, or an empty string or collection comes next. Inside `Some`, an empty value has
@@ -77,11 +79,12 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    pub(super) fn peek(mut self) -> Result<Token<'a>, Error> {
+    pub fn peek(mut self) -> Result<Token<'a>, Error> {
         self.next()
     }
 
-    pub(super) fn next(&mut self) -> Result<Token<'a>, Error> {
+    #[allow(clippy::should_implement_trait, reason = "the end of the bytes is an error")]
+    pub fn next(&mut self) -> Result<Token<'a>, Error> {
         Ok(match Marker::from_u8(self.array::<1>()?[0]) {
             Marker::Null => Token::Null,
             Marker::True => Token::Bool(true),
@@ -113,6 +116,19 @@ impl<'a> Tokens<'a> {
             Marker::Map32 => Token::Map(self.length::<4>()?),
             marker => self.extension(marker)?,
         })
+    }
+
+    /// Returns the bytes of the next value.
+    pub fn value(&mut self) -> Result<&'a [u8], Error> {
+        let (all, mut left) = (self.0, 1_u64);
+        while left > 0 {
+            left = match self.next()? {
+                Token::Array(count) => left.saturating_add(count as u64),
+                Token::Map(count) => left.saturating_add(2 * count as u64),
+                _ => left,
+            } - 1;
+        }
+        Ok(&all[..all.len() - self.0.len()])
     }
 
     fn extension(&mut self, marker: Marker) -> Result<Token<'a>, Error> {

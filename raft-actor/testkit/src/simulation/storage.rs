@@ -22,7 +22,7 @@ use raft_actor::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
     node::Survey,
     runtime::{BoxFuture, SharedRuntime, sleep, sleep_until},
-    storage::{GroupStorage, LogStorage, Scrubber, SnapshotStorage, StorageError},
+    storage::{Erasure, GroupStorage, LogStorage, Scrubber, SnapshotStorage, StorageError},
     types::{GroupId, LogId, LogIndex, NodeId, Time},
 };
 
@@ -386,6 +386,11 @@ struct MonitoredLog {
 impl LogStorage for MonitoredLog {
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
         self.log.scrubber()
+    }
+
+    async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError> {
+        self.context.delay().await;
+        self.log.erase(step).await
     }
 
     async fn recover(&mut self) -> Result<LogState, StorageError> {

@@ -11,6 +11,7 @@ pub(crate) mod leadership;
 pub(crate) mod members;
 pub mod metrics;
 pub(crate) mod page;
+pub(crate) mod purge;
 pub(crate) mod size;
 pub(crate) mod skip;
 pub(crate) mod snapshots;

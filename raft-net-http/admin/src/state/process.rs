@@ -25,7 +25,8 @@ use super::{alarms::Alarms, clock::now, history::History, local::LocalNode};
 const DISCOVER_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Process {
-    nodes: Nodes,
+    pub(crate) nodes: Nodes,
+    pub(crate) purging: tokio::sync::Mutex<()>,
     pub(crate) cluster_id: ClusterId,
     pub(crate) alarms: Alarms,
     histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
@@ -39,6 +40,7 @@ impl Process {
         let (cluster_id, alarms) = (endpoint.cluster_id(), Alarms::new(endpoint.resources()));
         Process {
             nodes,
+            purging: Default::default(),
             cluster_id,
             alarms,
             histories: Mutex::default(),
@@ -99,6 +101,11 @@ impl Process {
         let mut evidence = self.nodes.evidence().await;
         evidence.alarms.extend(alarms);
         evidence.notices.extend(notices);
+        if evidence.is_drill() {
+            let message = "This is a drill: no outbox is delivered, no leader task runs, and no scheduled \
+                           backup is saved. To end it, restart without the setting `drill`.";
+            evidence.notices.insert("drill".to_owned(), message.to_owned());
+        }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
         evidence
     }

@@ -2,7 +2,7 @@
 
 use raft_actor::ClusterTime;
 
-pub(super) use self::sealed::Encode;
+pub(super) use self::sealed::{Encode, Shape};
 
 /// The key of a [`Table`](super::Table): an integer of a fixed size, `String`, `Vec<u8>`, `[u8; N]`,
 /// [`ClusterTime`], `()`, a pair or triple of keys, or a [`CustomKey`]. Rows have the order of [`Ord`].
@@ -61,6 +61,14 @@ impl<B> Prefix<(String, B)> for str {}
 impl<B, C> Prefix<(String, B, C)> for str {}
 
 mod sealed {
+    /// The structure of a stored key.
+    pub enum Shape {
+        Integer { bytes: usize, is_signed: bool },
+        Text,
+        Bytes,
+        Tuple(Vec<Shape>),
+    }
+
     #[diagnostic::on_unimplemented(
         message = "`{Self}` is not a `store::Key`",
         note = "for a type of your own, use `store::newtype_key!` or implement `store::CustomKey`"
@@ -69,6 +77,10 @@ mod sealed {
         fn append_to(&self, bytes: &mut Vec<u8>);
 
         fn take_from(bytes: &mut &[u8]) -> Option<Self>
+        where
+            Self: Sized;
+
+        fn shape() -> Shape
         where
             Self: Sized;
     }
@@ -102,6 +114,10 @@ macro_rules! integers {
 
             fn take_from(bytes: &mut &[u8]) -> Option<Self> {
                 Some(Self::from_be_bytes(bytes.split_off(..size_of::<Self>())?.try_into().ok()?) ^ Self::MIN)
+            }
+
+            fn shape() -> Shape {
+                Shape::Integer { bytes: size_of::<Self>(), is_signed: Self::MIN != 0 }
             }
         }
     )*};
@@ -137,6 +153,10 @@ impl Encode for Vec<u8> {
             }
         }
     }
+
+    fn shape() -> Shape {
+        Shape::Bytes
+    }
 }
 
 impl<const N: usize> Encode for [u8; N] {
@@ -146,6 +166,10 @@ impl<const N: usize> Encode for [u8; N] {
 
     fn take_from(bytes: &mut &[u8]) -> Option<Self> {
         Vec::take_from(bytes)?.try_into().ok()
+    }
+
+    fn shape() -> Shape {
+        Shape::Bytes
     }
 }
 
@@ -163,6 +187,10 @@ impl Encode for String {
     fn take_from(bytes: &mut &[u8]) -> Option<Self> {
         String::from_utf8(Vec::take_from(bytes)?).ok()
     }
+
+    fn shape() -> Shape {
+        Shape::Text
+    }
 }
 
 impl Encode for ClusterTime {
@@ -173,6 +201,10 @@ impl Encode for ClusterTime {
     fn take_from(bytes: &mut &[u8]) -> Option<Self> {
         u64::take_from(bytes).map(ClusterTime)
     }
+
+    fn shape() -> Shape {
+        u64::shape()
+    }
 }
 
 impl Encode for () {
@@ -180,6 +212,10 @@ impl Encode for () {
 
     fn take_from(_: &mut &[u8]) -> Option<Self> {
         Some(())
+    }
+
+    fn shape() -> Shape {
+        Shape::Tuple(Vec::new())
     }
 }
 
@@ -191,6 +227,10 @@ impl<A: Key, B: Key> Encode for (A, B) {
 
     fn take_from(bytes: &mut &[u8]) -> Option<Self> {
         Some((A::take_from(bytes)?, B::take_from(bytes)?))
+    }
+
+    fn shape() -> Shape {
+        Shape::Tuple(vec![A::shape(), B::shape()])
     }
 }
 
@@ -204,6 +244,10 @@ impl<A: Key, B: Key, C: Key> Encode for (A, B, C) {
     fn take_from(bytes: &mut &[u8]) -> Option<Self> {
         Some((A::take_from(bytes)?, B::take_from(bytes)?, C::take_from(bytes)?))
     }
+
+    fn shape() -> Shape {
+        Shape::Tuple(vec![A::shape(), B::shape(), C::shape()])
+    }
 }
 
 #[diagnostic::do_not_recommend]
@@ -214,5 +258,9 @@ impl<K: CustomKey> Encode for K {
 
     fn take_from(bytes: &mut &[u8]) -> Option<Self> {
         K::from_stored(K::Stored::take_from(bytes)?)
+    }
+
+    fn shape() -> Shape {
+        K::Stored::shape()
     }
 }

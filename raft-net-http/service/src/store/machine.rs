@@ -326,7 +326,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         let mut next_row =
             || Ok(rows.find(|row| !row.as_ref().is_ok_and(|it| it.0 == CAPACITIES_KEY)).transpose()?);
         self.replace(&old.records()?, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;
-        tracing::warn!("this node has replaced the damaged file of its database with a new one");
+        tracing::warn!("this node has replaced the file of its database with a new one");
         Ok(())
     }
 
@@ -341,6 +341,10 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
 
     fn since(command: &S::Command) -> u32 {
         S::since(command)
+    }
+
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        S::erased_outputs(command)
     }
 
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {

@@ -1,6 +1,9 @@
 //! The background work of a store, and what the node knows about its database.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, Weak,
+    atomic::{AtomicBool, Ordering},
+};
 
 use raft_actor::state_machine::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
 
@@ -13,6 +16,7 @@ pub(super) struct Monitor {
     exports: Mutex<Vec<Weak<Export>>>,
     /// Locked while the node itself replaces the file.
     pub(super) replacing: Mutex<()>,
+    is_rewrite_requested: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -42,7 +46,8 @@ impl Current {
 impl Monitor {
     pub(super) fn new(directory: Directory, database: Arc<Database>, scrub: Scrub) -> Arc<Monitor> {
         let current = Mutex::new(Current::new(database, scrub, &directory));
-        Arc::new(Monitor { directory, current, exports: Mutex::default(), replacing: Mutex::default() })
+        let (exports, replacing, is_rewrite_requested) = Default::default();
+        Arc::new(Monitor { directory, current, exports, replacing, is_rewrite_requested })
     }
 
     pub(super) fn follow(&self, database: Arc<Database>, scrub: Scrub) {
@@ -62,8 +67,9 @@ impl Monitor {
         exports.iter().filter(|export| export.limit_growth(&self.directory, only_if_urgent)).count() > 0
     }
 
+    /// A request counts only once.
     pub(super) fn needs_rewrite(&self) -> bool {
-        lock(&self.current).findings.needs_rewrite
+        self.is_rewrite_requested.swap(false, Ordering::Relaxed) || lock(&self.current).findings.needs_rewrite
     }
 
     /// Leaves a note if the database is damaged, so that a restart does not hide that.
@@ -112,6 +118,10 @@ impl DatabaseMonitor for Monitor {
 
     fn space_warning(&self) -> Option<String> {
         lock(&self.current).findings.space_warning.clone()
+    }
+
+    fn request_rewrite(&self) {
+        self.is_rewrite_requested.store(true, Ordering::Relaxed);
     }
 
     fn work(&self, scrub_bytes: u64) -> DatabaseWork {

@@ -2,27 +2,27 @@
 
 use std::{marker::PhantomData, sync::Arc};
 
-use raft_actor::{FeedView, OutboxFull, Position, StateMachineError};
+use raft_actor::{FeedView, OutboxFull, Position, StateMachineError, offline::Recode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     database::{Database, Row},
     error::StoreError,
-    key::{after, row_key},
+    key::{Shape, after, row_key},
     table::{Declared, Kind, Queue, Table},
     transaction::{Transaction, View},
 };
 
 /// The row of a queue that has the empty key. Snapshots contain the names of the fields.
 #[derive(Default, Serialize, Deserialize)]
-struct Head {
+pub(super) struct Head {
     /// The numbers of the latest event, of the last one that has left, and of the last acknowledged one.
-    last: u64,
-    dropped: u64,
-    delivered: u64,
+    pub(super) last: u64,
+    pub(super) dropped: u64,
+    pub(super) delivered: u64,
     /// How many events the queue has, and how many of them await their delivery.
-    length: u64,
-    pending: u64,
+    pub(super) length: u64,
+    pub(super) pending: u64,
 }
 
 /// A [`Feed`](crate::Feed) on disk, which [`Service::follow`](crate::Service::follow) reads.
@@ -75,10 +75,15 @@ impl<E> OutboxTable<E> {
     }
 }
 
-impl<E: Serialize + DeserializeOwned> Queue for FeedTable<E> {}
-impl<E: Serialize + DeserializeOwned> Queue for OutboxTable<E> {}
+impl<E: Serialize + DeserializeOwned> Queue for FeedTable<E> {
+    type Event = E;
+}
 
-fn head_of(queue: &'static str) -> Table<(), Head> {
+impl<E: Serialize + DeserializeOwned> Queue for OutboxTable<E> {
+    type Event = E;
+}
+
+pub(super) fn head_of(queue: &'static str) -> Table<(), Head> {
     Table::new(queue)
 }
 
@@ -99,7 +104,7 @@ impl View<'_> {
     }
 
     /// Returns the numbers of the events from `first` on. A build need not decode an event to remove it.
-    fn numbers(
+    pub(super) fn numbers(
         &self,
         queue: &str,
         first: u64,
@@ -120,7 +125,7 @@ impl View<'_> {
         Ok(rows.map(move |row| row.and_then(numbered)))
     }
 
-    fn head(&self, queue: &'static str) -> Result<Head, StoreError> {
+    pub(super) fn head(&self, queue: &'static str) -> Result<Head, StoreError> {
         Ok(self.get(head_of(queue), &())?.unwrap_or_default())
     }
 }
@@ -228,6 +233,10 @@ impl<E: Serialize + DeserializeOwned> Declared for FeedTable<E> {
     fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError> {
         self.events().transcode(value)
     }
+
+    fn types(&self) -> (Shape, Recode) {
+        self.events().types()
+    }
 }
 
 impl<E: Serialize + DeserializeOwned> Declared for OutboxTable<E> {
@@ -245,6 +254,10 @@ impl<E: Serialize + DeserializeOwned> Declared for OutboxTable<E> {
 
     fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError> {
         self.0.transcode(value)
+    }
+
+    fn types(&self) -> (Shape, Recode) {
+        self.0.types()
     }
 }
 

@@ -52,11 +52,9 @@ impl<'a> Reader<'a> {
             Some([version]) => {
                 Err(format!("the snapshot has format {version} of the store; upgrade raft-service").into())
             }
-            _ => {
-                Err("the snapshot is not that of a store; start the program that has written it, or start a \
-                      new cluster and copy the data with a client"
-                    .into())
-            }
+            _ => Err("the snapshot is not that of a store; start the program that has written it, or \
+                      convert a backup with a `Conversion`"
+                .into()),
         }
     }
 

@@ -127,6 +127,10 @@ impl<S: Store> StateMachine for Standalone<S> {
         S::since(command)
     }
 
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        S::erased_outputs(command)
+    }
+
     fn snapshot(&self) -> Option<SnapshotView> {
         Some(self.machine.export().unwrap_or_else(StoreError::raise))
     }

@@ -5,13 +5,16 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use raft_actor::{Digest, Encoding, StateMachineError};
+use raft_actor::{
+    Digest, Encoding, StateMachineError,
+    offline::{Recode, recode},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(super) use self::sealed::{Declared, Kind, Queue};
 use super::{
     error::StoreError,
-    key::{Encode, Key},
+    key::{Encode, Key, Shape},
 };
 
 /// An ordered map on disk. Declare it as a constant, and list it in [`Store::TABLES`](super::Store::TABLES).
@@ -45,7 +48,10 @@ pub trait AnyTable: Declared {}
 impl<T: Declared> AnyTable for T {}
 
 mod sealed {
-    use raft_actor::StateMachineError;
+    use raft_actor::{StateMachineError, offline::Recode};
+    use serde::{Serialize, de::DeserializeOwned};
+
+    use super::Shape;
 
     #[derive(Clone, Copy, PartialEq)]
     pub enum Kind {
@@ -55,7 +61,9 @@ mod sealed {
     }
 
     /// A feed or an outbox.
-    pub trait Queue: Declared {}
+    pub trait Queue: Declared {
+        type Event: Serialize + DeserializeOwned;
+    }
 
     pub trait Declared: Sync {
         fn identity(&self) -> (&'static str, Kind);
@@ -71,6 +79,9 @@ mod sealed {
 
         /// Converts a stored value to the encoding of outputs and events.
         fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError>;
+
+        /// Returns the types of the keys and the values, for exports.
+        fn types(&self) -> (Shape, Recode);
     }
 }
 
@@ -85,6 +96,10 @@ impl<K: Key, V: Serialize + DeserializeOwned> Declared for Table<K, V> {
 
     fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError> {
         Ok(Encoding::MessagePack.encode(&Encoding::decode_row_value::<V>(value)?)?.into())
+    }
+
+    fn types(&self) -> (Shape, Recode) {
+        (K::shape(), recode::<V>)
     }
 }
 

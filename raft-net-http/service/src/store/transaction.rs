@@ -206,7 +206,7 @@ impl<'a> Transaction<'a> {
         changed.map(|changed| self.view.capacities = Arc::new(changed)).is_some()
     }
 
-    fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
+    pub(super) fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
         let Source::Write(rows) = &mut self.view.source else {
             unreachable!("`new` opens the rows for writing")
         };

@@ -1,0 +1,157 @@
+//! Applies a stored log without a node, with the same code as the applier.
+
+use std::{
+    collections::VecDeque,
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+use bytes::Bytes;
+
+use super::{AnyMachine, read_back::with_read_back, skips::Skips, turn::Turn, watchdog::ProgressFlag};
+use crate::{
+    entry::{Entry, Payload, SnapshotMeta, SnapshotView},
+    error::panic_message,
+    membership::{Membership, decision::Verdict},
+    state_machine::{
+        Encoding, Records, StateMachineError, guarded, position_in, position_record, take_failed_outside,
+    },
+    types::LogId,
+};
+
+/// A state machine, and the entries that its state contains.
+pub struct Replayer {
+    machine: Box<dyn AnyMachine>,
+    contained: SnapshotMeta,
+    skips: Skips,
+}
+
+/// A command of the application that a [`Replayer`] has applied.
+pub struct Replayed<'a> {
+    /// Its entry.
+    pub id: LogId,
+    /// The encoded command.
+    pub command: &'a [u8],
+    /// The output of the whole state machine, in MessagePack. `None` if the cluster has skipped the command.
+    pub output: Option<Result<Bytes, StateMachineError>>,
+}
+
+/// Why a [`Replayer`] can't continue.
+pub struct ReplayFailure<'a> {
+    /// The entry.
+    pub id: LogId,
+    /// The encoded command, if it is the cause.
+    pub command: Option<&'a [u8]>,
+    /// What has happened.
+    pub reason: String,
+}
+
+impl Replayer {
+    pub(crate) fn new(mut machine: Box<dyn AnyMachine>) -> Result<Replayer, StateMachineError> {
+        let contained = position_in(&machine.load_records()?.unwrap_or_default())?;
+        let skips = Skips::new(machine.machine_type(), &contained.membership);
+        Ok(Replayer { machine, contained, skips })
+    }
+
+    /// Describes the state, like a snapshot.
+    pub fn contained(&self) -> &SnapshotMeta {
+        &self.contained
+    }
+
+    /// Replaces the state with a snapshot.
+    pub fn restore(&mut self, snapshot: &SnapshotMeta, reader: &mut dyn io::Read) -> Result<(), String> {
+        guarded(|| self.machine.restore(&Records::from([position_record(snapshot)]), reader))?;
+        // The last checksum comes after the state.
+        io::copy(reader, &mut io::sink()).map_err(|error| error.to_string())?;
+        self.skips = Skips::new(self.machine.machine_type(), &snapshot.membership);
+        self.contained = snapshot.clone();
+        Ok(())
+    }
+
+    /// Skips the command that a later membership in the log has decided to skip.
+    pub fn follow(&mut self, membership: &Membership) {
+        let decision = membership.decision().filter(|it| it.verdict == Verdict::Skipped);
+        decision.into_iter().for_each(|decision| self.skips.add(decision));
+    }
+
+    /// Applies the next entries with at least this version in force. Also reports the commands before a
+    /// failure.
+    pub fn apply<'a>(
+        &mut self,
+        entries: &'a [Entry],
+        version: u32,
+        report: &mut dyn FnMut(Replayed<'a>),
+    ) -> Result<(), ReplayFailure<'a>> {
+        let (mut position, part) = (0, self.machine.machine_type().application_part);
+        let mut batches = entries.split_inclusive(|entry| matches!(entry.payload, Payload::Membership(_)));
+        let applied = batches.try_for_each(|batch| self.apply_batch(batch, version));
+        for Entry { id, payload, .. } in entries {
+            let Some(output) = self.machine.find_output(*id, &mut position) else { break };
+            if let Payload::Command(command) = payload
+                && let Some(command) = part(command)
+            {
+                report(Replayed {
+                    id: *id,
+                    command,
+                    output: output.map(|it| it.encode(Encoding::MessagePack)),
+                });
+            }
+        }
+        self.machine.clear_outputs();
+        applied
+    }
+
+    fn apply_batch<'a>(&mut self, entries: &'a [Entry], version: u32) -> Result<(), ReplayFailure<'a>> {
+        let contained = &mut self.contained;
+        let members = *contained.membership.clone();
+        let members = if version > members.version() { members.with_version(version) } else { members };
+        let (mut membership, later) = ((contained.membership_log_id, Box::new(members)), VecDeque::new());
+        let mut turn = Turn {
+            entries,
+            is_awaited: true,
+            later: later.iter(),
+            membership: &mut membership,
+            since_clock: &mut 0,
+            is_over: &|| false,
+            progress: &ProgressFlag::default(),
+            in_progress: None,
+            last: (contained.last, contained.time),
+            is_complete: false,
+            has_records: false,
+            skips: &mut self.skips,
+            errors: &mut Vec::new(),
+            allowances: &mut VecDeque::new(),
+            is_unreadable: false,
+        };
+        take_failed_outside();
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.machine.apply_batch(&mut turn)));
+        let (id, machine_type) = (turn.last.0, self.machine.machine_type());
+        let command = entries.iter().find(|entry| entry.id == id).and_then(|entry| match &entry.payload {
+            Payload::Command(command) => Some(command),
+            _ => None,
+        });
+        let reason = match outcome {
+            Ok(Ok(())) if turn.is_complete => {
+                (contained.last, contained.time) = turn.last;
+                (contained.membership_log_id, contained.membership) = membership;
+                return Ok(());
+            }
+            Ok(Ok(())) => "`apply_batch` has returned before the end of its batch".to_owned(),
+            Ok(Err(error)) if turn.is_unreadable => {
+                let cause = command.and_then(|it| (machine_type.check_command)(it).err());
+                format!("this build can't decode it: {}", cause.unwrap_or(error))
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(panic) => format!("panicked: {}", panic_message(&*panic)),
+        };
+        let is_cause = turn.is_unreadable || (turn.in_progress.is_some() && !take_failed_outside());
+        let command = command.filter(|_| is_cause).and_then(|it| (machine_type.application_part)(it));
+        Err(ReplayFailure { id, command, reason })
+    }
+
+    /// Returns a view of the state that fails unless this build can read it back.
+    pub fn snapshot(&mut self) -> Result<Option<SnapshotView>, String> {
+        let view = guarded(|| self.machine.snapshot())?;
+        Ok(view.map(|view| with_read_back(view, self.machine.machine_type().check_snapshot)))
+    }
+}

@@ -1,0 +1,104 @@
+//! What the subcommands and conversions of `raft-service` need. This module is no part of the stable API.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+
+use crate::{
+    actors::applier::erase,
+    backup::{Header, SavedShard, ShardWriter, write_file},
+    core::counter_floor,
+    entry::SnapshotView,
+    runtime::system_unix_time,
+    sessions::Sessions,
+    shards::{Sharded, group_machine},
+    state_machine::{BatchStateMachine, FeedView, Page, StateMachineError},
+    types::{ClusterTime, LogIndex, ShardId},
+};
+pub use crate::{
+    actors::applier::replay::{ReplayFailure, Replayed, Replayer},
+    sessions::table::{
+        SKIPPED,
+        saved::{SavedSession, saved_sessions, session_table},
+    },
+    state_machine::message_pack::{
+        Fault,
+        edited::{
+            Origin, Recode, decode_edited, difference, is_serde_snapshot, recode, with_mark, without_mark,
+        },
+        tokens::{I128, SOME_NULL, Token, Tokens, U128},
+    },
+};
+
+/// The maximum number of shards.
+pub const SHARDS_MAX: u32 = crate::shards::SHARDS_MAX;
+
+/// Returns the replayer for a node with one group.
+pub fn replayer<M: BatchStateMachine>(machine: M) -> Result<Replayer, StateMachineError> {
+    Replayer::new(erase(Sessions::new(machine)))
+}
+
+/// Returns the replayer for a data group.
+pub fn group_replayer<M: Sharded>() -> Result<Replayer, StateMachineError> {
+    Replayer::new(erase(group_machine::<M>()))
+}
+
+/// Returns an index above all those that the cluster of a backup has used until now.
+pub fn unused_index(last: LogIndex) -> LogIndex {
+    counter_floor(last, system_unix_time())
+}
+
+/// Returns the numbers of the events that an outbox has not delivered.
+pub fn waiting_events(outbox: Option<FeedView<'_>>) -> Result<Vec<u64>, String> {
+    let mut numbers = Vec::new();
+    let Some(mut outbox) = outbox.filter(|it| it.is_outbox()) else { return Ok(numbers) };
+    loop {
+        let events = Page::undelivered(Some(outbox))?.events;
+        let Some((last, _)) = events.last() else { return Ok(numbers) };
+        outbox.delivered = Some(*last);
+        numbers.extend(events.iter().map(|(number, _)| *number));
+    }
+}
+
+/// Writes the backup of one group.
+pub fn write_backup(header: &Header, writer: &mut dyn Write, state: SnapshotView) -> io::Result<()> {
+    write_file(header, writer, state)
+}
+
+/// What precedes the sessions and the state of a shard.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
+pub struct ShardHead {
+    pub index: LogIndex,
+    pub time: ClusterTime,
+    pub version: u32,
+}
+
+impl ShardHead {
+    /// Also returns the rest of the shard.
+    pub fn of(shard: &SavedShard) -> Result<(ShardHead, &[u8]), StateMachineError> {
+        let ((index, time, _), rest) = postcard::take_from_bytes::<(_, _, ClusterTime)>(&shard.data)?;
+        Ok((ShardHead { index, time, version: shard.version }, rest))
+    }
+}
+
+/// Writes the backup of a sharded cluster.
+pub fn write_sharded_backup(
+    header: &Header,
+    shards: u32,
+    writer: &mut dyn Write,
+    next: &mut dyn FnMut(u32) -> Result<(ShardHead, SnapshotView), StateMachineError>,
+) -> Result<(), StateMachineError> {
+    let mut file = ShardWriter::new(header, shards)?;
+    for shard in 0..shards {
+        let (ShardHead { index, time, version }, view) = next(shard)?;
+        // The group that opens the shard replaces the last number with its own time.
+        let mut data = postcard::to_allocvec(&(index, time, ClusterTime(0)))?;
+        view(&mut data)?;
+        file.add(SavedShard { shard: ShardId(shard), version, data: Bytes::from(data) });
+        while let Some(piece) = file.next_piece() {
+            writer.write_all(&piece)?;
+        }
+    }
+    Ok(writer.write_all(&file.finish())?)
+}

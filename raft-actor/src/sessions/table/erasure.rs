@@ -1,0 +1,34 @@
+//! Drops the stored outputs that contain erased data.
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{SKIPPED, SessionId, SessionTable};
+use crate::state_machine::Encoding;
+
+impl SessionTable {
+    /// The sessions still know that the writes were applied. An output that this build can't decode may
+    /// contain the data, too.
+    pub(crate) fn erase_outputs<O: Serialize + DeserializeOwned>(
+        &mut self,
+        encoding: Encoding,
+        is_erased: impl Fn(&O) -> bool,
+    ) {
+        self.erase_answers(&|answer| encoding.decode(answer).ok().is_none_or(|output| is_erased(&output)));
+    }
+
+    fn erase_answers(&mut self, is_erased: &dyn Fn(&Bytes) -> bool) {
+        for id in Vec::<SessionId>::from_iter(self.sessions.keys().copied()) {
+            self.change(id, |session| {
+                let mut changed = Vec::new();
+                for (sequence, answer) in &mut session.answers {
+                    if !answer.is_empty() && answer != SKIPPED && is_erased(answer) {
+                        session.answer_bytes -= std::mem::take(answer).len() as u64;
+                        changed.push(*sequence);
+                    }
+                }
+                changed
+            });
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! `POST /raft/v1/purge`: removes the history from the files of every node.
+
+use std::time::Duration;
+
+use actix_web::web;
+use raft_actor::shards::MAP_GROUP;
+use raft_actor_protocol::{ApiError, NodeStatus, changes::Purged, error::ErrorKind};
+
+use crate::{answer::Answer, rpc::Question, state::process::Process, target::Target};
+
+/// How long another node may take. It copies its whole state.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// One node works after the other, because each pauses.
+pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
+    let process = &target.shared.process;
+    // Every node of a sharded cluster is a member of this group.
+    target.group = target.group.or(process.groups().map(|_| MAP_GROUP));
+    let NodeStatus { leader, members, .. } = target.member().await?;
+    let mut nodes = Vec::from_iter(members.addresses.keys().copied());
+    nodes.sort_by_key(|node| Some(*node) == leader);
+    let mut answer = Purged::default();
+    for node in nodes {
+        let outcome = match node == process.id() {
+            true => purge_own(process).await,
+            false => target.ask(node, &members, Question::Purge, PURGE_TIMEOUT).await,
+        };
+        match outcome {
+            Ok(()) => answer.purged.push(node),
+            Err(error) => drop(answer.failed.insert(node, error.message)),
+        }
+    }
+    answer.purged.sort();
+    Ok(web::Json(answer))
+}
+
+/// Purges all groups of this process.
+pub(crate) async fn purge_own(process: &Process) -> Result<(), ApiError> {
+    // The groups can share a log, which handles one erasure at a time.
+    let _turn = process.purging.lock().await;
+    let nodes = process.nodes.all();
+    let failed = |group, reason: String| {
+        let place = if process.groups().is_some() { format!("group {group}: ") } else { String::new() };
+        ApiError::new(ErrorKind::Conflict, place + &reason)
+    };
+    for (group, node) in &nodes {
+        node.purge_log().await.map_err(|reason| failed(*group, reason))?;
+    }
+    for (group, node) in &nodes {
+        node.erase_purged().await.map_err(|reason| failed(*group, reason))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! Reads the parts of a backup, and writes a new one.
+
+use std::{
+    io::{self, BufRead, BufReader, Read},
+    path::Path,
+};
+
+use raft_actor::{
+    ClusterId, ClusterTime, LogId, LogIndex, Membership, NodeId, SnapshotView, Term,
+    backup::{BackupReader, CHUNK_BYTES, Header},
+    entry::SnapshotMeta,
+    offline::{ShardHead, write_backup, write_sharded_backup},
+    sessions::SessionTable,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Result,
+    files::{Input, Output, Progress, Reading},
+    program::{Form, check_version},
+};
+
+/// The version of the format of exports.
+pub(super) const FORMAT: u32 = 1;
+
+/// What a backup says about itself. Exports contain the names of the fields.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Head {
+    pub(super) format: u32,
+    pub(super) form: Form,
+    pub(super) cluster: ClusterId,
+    pub(super) term: Term,
+    pub(super) index: LogIndex,
+    pub(super) time: ClusterTime,
+    pub(super) version: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) shards: Option<u32>,
+}
+
+/// The beginning of the state in the snapshot of a store.
+const STORE_MARK: &[u8] = b"\xC1store\xC1";
+
+/// One state in a backup: the only one, or a shard.
+pub(super) struct Part<'a> {
+    pub(super) shard: Option<(u32, ShardHead)>,
+    pub(super) sessions: SessionTable,
+    pub(super) state: &'a mut dyn BufRead,
+}
+
+pub(super) struct Source {
+    pub(super) head: Head,
+    pub(super) reader: BackupReader<BufReader<Reading>>,
+}
+
+impl Source {
+    /// Opens a backup for a program with this form.
+    pub(super) fn open(input: &Input, form: Form, progress: Progress) -> Result<Source> {
+        let reader = BackupReader::new(BufReader::with_capacity(CHUNK_BYTES, input.reader(progress)?));
+        let reader = reader.map_err(|error| format!("cannot read the backup: {error}"))?;
+        let (Header { cluster_id, snapshot, .. }, shards) = (reader.header(), reader.shards());
+        if snapshot.without_state {
+            return Err("the file contains no state; use one from `raftctl backup save`".into());
+        }
+        if snapshot.membership.is_first_layout() {
+            return Err("the backup is from release 0.1.0; restore it, and save a new one".into());
+        }
+        if shards.is_some() != (form == Form::Shards) {
+            if shards.is_some() { Form::Shards } else { Form::Memory }.check(form)?;
+        }
+        let (LogId { term, index }, time, version) =
+            (snapshot.last, snapshot.time, snapshot.membership.version());
+        let head = Head { format: FORMAT, form, cluster: *cluster_id, term, index, time, version, shards };
+        Ok(Source { head, reader })
+    }
+
+    /// Visits each state. Fails if one needs a newer version than `version`, or if the file is damaged.
+    pub(super) fn read(self, version: u32, visit: &mut dyn FnMut(Part<'_>) -> Result<()>) -> Result<()> {
+        let Source { head, mut reader } = self;
+        if head.shards.is_none() {
+            check_version(head.version, version)?;
+            let sessions = read_sessions(&mut reader)?;
+            let mut mark = Vec::new();
+            reader.by_ref().take(STORE_MARK.len() as u64).read_to_end(&mut mark)?;
+            if mark == STORE_MARK { Form::Store } else { Form::Memory }.check(head.form)?;
+            visit(Part {
+                shard: None,
+                sessions,
+                state: &mut BufReader::new(mark.as_slice().chain(&mut reader)),
+            })?;
+        }
+        while let Some(saved) = reader.next_shard()? {
+            let mut read = || {
+                let (head, mut state) = ShardHead::of(&saved)?;
+                check_version(head.version, version)?;
+                let sessions = read_sessions(&mut state)?;
+                visit(Part { shard: Some((saved.shard.0, head)), sessions, state: &mut state })
+            };
+            // An error of standard output keeps its kind.
+            read().map_err(|it| {
+                if it.is::<io::Error>() { it } else { format!("shard {}: {it}", saved.shard).into() }
+            })?;
+        }
+        Ok(reader.verify().map(drop)?)
+    }
+}
+
+fn read_sessions(reader: &mut dyn Read) -> Result<SessionTable> {
+    Ok(SessionTable::read_from(reader).map_err(|error| format!("cannot read the backup: {error}"))?)
+}
+
+pub(super) fn with_sessions(sessions: SessionTable, state: SnapshotView) -> SnapshotView {
+    Box::new(move |writer| sessions.write_to(writer).and_then(|()| state(writer)))
+}
+
+/// The content of a new backup, with the sessions.
+pub(super) enum Content<'a> {
+    Single(SnapshotView),
+    Shards(&'a mut dyn FnMut(u32) -> Result<(ShardHead, SnapshotView)>),
+}
+
+/// Writes a backup. Publishes it if `check` accepts each state that is read back from the file.
+pub(super) fn write(
+    mut output: Output,
+    head: Head,
+    content: Content<'_>,
+    check: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
+) -> Result<()> {
+    // A restore takes nothing but the version from the members, and recognizes its backup by the id.
+    let membership = Box::new(Membership::new([(NodeId(1), String::new())])?.with_version(head.version));
+    let (id, last, time) = (fastrand::u64(1..), LogId::new(head.term, head.index), head.time);
+    let snapshot = SnapshotMeta { id, last, time, membership, membership_log_id: last, ..Default::default() };
+    let header = Header { cluster_id: head.cluster, node_id: NodeId(1), snapshot };
+    output.write(|writer| match content {
+        Content::Single(view) => Ok(write_backup(&header, writer, view)?),
+        Content::Shards(next) => write_sharded_backup(&header, head.shards.unwrap_or(0), writer, next),
+    })?;
+    let written =
+        Source::open(&output.as_input()?, head.form, Progress::new("checking the new backup", true));
+    let checked = written.and_then(|it| it.read(u32::MAX, &mut |part| check(part.state)));
+    checked.map_err(|error| format!("this build can't read the new backup back: {error}"))?;
+    output.publish()
+}
+
+pub(super) fn saved(path: &Path, head: Head) -> String {
+    format!("saved {}: the state of cluster {} up to entry {}", path.display(), head.cluster, head.index)
+}

@@ -1,0 +1,119 @@
+//! The subcommand `export`.
+
+use std::{
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+use raft_actor::{
+    Encoding,
+    offline::{Origin, Recode, SKIPPED, is_serde_snapshot, saved_sessions},
+    sessions::SessionTable,
+};
+
+use super::{
+    Result,
+    backups::{Part, Source},
+    files::{Input, Output, Progress},
+    is_output_redirected,
+    lines::{Lines, inexact, pack},
+    program::{Data, Program, State},
+    rows,
+};
+
+pub(super) fn run(
+    mut program: Program,
+    backup: &Path,
+    file: Option<PathBuf>,
+    is_lossy: bool,
+    out: &mut dyn Write,
+) -> Result<String> {
+    let (output, input) = (file.as_deref().map(Output::create).transpose()?, Input::open(backup)?);
+    let mut export = |out: &mut dyn Write, is_exact: bool, progress: Progress| {
+        let source = Source::open(&input, program.form(), progress)?;
+        write(&mut program, source, &mut Lines::new(out, is_exact))
+    };
+    if let Some(mut output) = output {
+        output.write(|out| export(out, !is_lossy, Progress::new("exporting", true)))?;
+        output.publish()?;
+    } else {
+        // Nothing can take printed lines back, so the first pass only looks for errors.
+        export(&mut io::sink(), !is_lossy, Progress::new("checking", true))?;
+        export(out, false, Progress::new("exporting", is_output_redirected()))?;
+    }
+    Ok(String::new())
+}
+
+fn write(program: &mut Program, source: Source, lines: &mut Lines<'_>) -> Result<()> {
+    let Program { version, encoding, output, data } = program;
+    lines.write(&[("export", &pack(&source.head))])?;
+    source.read(*version, &mut |mut part| {
+        lines.shard = part.shard.map(|(shard, _)| shard);
+        match data {
+            Data::Memory(state) | Data::Shards(state, _) => write_state(&mut **state, &mut part, lines)?,
+            #[cfg(feature = "redb")]
+            Data::Store(tables) => tables.export(part.state, lines)?,
+        }
+        write_sessions(&part.sessions, *encoding, *output, lines)
+    })?;
+    lines.shard = None;
+    lines.write(&[("end", &pack(&true))])
+}
+
+fn write_state(state: &mut dyn State, part: &mut Part<'_>, lines: &mut Lines<'_>) -> Result<()> {
+    state.check_codec()?;
+    let mut stored = Vec::new();
+    part.state.read_to_end(&mut stored)?;
+    state
+        .restore(&mut stored.as_slice())
+        .map_err(|error| format!("this build can't read the state: {error}"))?;
+    let own = if lines.is_exact && !is_serde_snapshot(&stored) { own_snapshot(state)? } else { None };
+    drop(stored);
+    let encoded = state.encode()?;
+    lines.check(&encoded, |imported| state.decode(imported).and_then(|()| state.encode()))?;
+    if own.is_some() && own != own_snapshot(state)? {
+        return Err(inexact(
+            "`snapshot` writes something that `Serialize` lacks, or writes it in another order",
+        ));
+    }
+    match part.shard {
+        Some((_, head)) => {
+            let (index, time, version) = (pack(&head.index), pack(&head.time), pack(&head.version));
+            rows::write(&encoded, &[("index", &index), ("time", &time), ("version", &version)], lines)
+        }
+        None => rows::write(&encoded, &[], lines),
+    }
+}
+
+/// Returns the snapshot if it has a format of the application.
+fn own_snapshot(state: &mut dyn State) -> Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    state.snapshot()?(&mut bytes)?;
+    Ok(Some(bytes).filter(|it| !is_serde_snapshot(it)))
+}
+
+fn write_sessions(
+    table: &SessionTable,
+    encoding: Encoding,
+    recode: Recode,
+    lines: &mut Lines<'_>,
+) -> Result<()> {
+    for (session, outputs) in saved_sessions(table) {
+        lines.write(&[("session", &pack(&session))])?;
+        for (sequence, stored) in outputs {
+            let numbers = [("session", &pack(&session.id)[..]), ("sequence", &pack(sequence))];
+            // To a node of this build, an output that it can't decode is gone, too.
+            let last = match stored == SKIPPED {
+                true => ("skipped", pack(&true)),
+                false => recode(stored, Origin::Output(encoding))
+                    .map_or(("gone", pack(&true)), |it| ("output", it)),
+            };
+            if let ("output", output) = &last {
+                let checked = lines.check(output, |imported| recode(imported, Origin::Text));
+                checked.map_err(|error| format!("output {sequence} of session {}: {error}", session.id))?;
+            }
+            lines.write(&[&numbers[..], &[(last.0, &last.1)]].concat())?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! The subcommand `import`. The lines can come in any order.
+
+use std::{collections::BTreeMap, path::Path};
+
+use raft_actor::{
+    ClusterTime, SnapshotView,
+    offline::{Origin, Recode, SHARDS_MAX, SKIPPED, SavedSession, ShardHead, session_table, with_mark},
+    sessions::SessionTable,
+};
+
+use super::{
+    Result,
+    backups::{self, Content, FORMAT, Head, saved, with_sessions},
+    files::{Input, Output, Progress},
+    lines::{self, Line, in_field, in_line},
+    program::{Data, Form, Program, State, check_version},
+    rows::Rows,
+};
+
+/// A restore refuses higher terms and indexes.
+const NUMBER_MAX: u64 = u64::MAX / 4;
+
+pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
+    let (output, input) = (Output::create(out)?, Input::open(file)?);
+    let Program { version, output: recode, .. } = program;
+    let mut import =
+        Import { form: program.form(), version, recode, head: None, has_end: false, parts: BTreeMap::new() };
+    let text = input.reader(Progress::new("reading", true))?;
+    let head = match program.data {
+        Data::Memory(mut state) | Data::Shards(mut state, _) => {
+            state.check_codec()?;
+            lines::read(text, &mut |line| import.add(&line))?;
+            import.write(output, &mut *state)?
+        }
+        #[cfg(feature = "redb")]
+        Data::Store(tables) => {
+            let mut rows = tables.importer(super::files::folder_of(out))?;
+            lines::read(text, &mut |line| match line
+                .find("export")
+                .or(line.find("session"))
+                .or(line.find("end"))
+            {
+                Some(_) => import.add(&line),
+                None => rows.add(&line),
+            })?;
+            let (head, sessions) = (import.head()?, import.parts.remove(&None).unwrap_or_default().sessions);
+            let view = with_sessions(sessions.join()?, rows.finish()?);
+            backups::write(output, head, Content::Single(view), &mut |state| tables.check(state))?;
+            head
+        }
+    };
+    Ok(saved(out, head))
+}
+
+struct Import {
+    form: Form,
+    version: u32,
+    recode: Recode,
+    head: Option<Head>,
+    has_end: bool,
+    parts: BTreeMap<Option<u32>, Part>,
+}
+
+/// The lines of the only state, or of one shard.
+#[derive(Default)]
+struct Part {
+    first_line: u64,
+    head: Option<ShardHead>,
+    rows: Rows,
+    sessions: Sessions,
+}
+
+impl Import {
+    fn add(&mut self, line: &Line<'_>) -> Result<()> {
+        if line.find("export").is_some() {
+            return self.add_head(line);
+        }
+        if line.find("end").is_some() {
+            self.has_end = line.get("end")?;
+            return line.allow(&["end"]);
+        }
+        let shard: Option<u32> = match self.form {
+            Form::Shards => Some(line.get("shard")?),
+            _ if line.find("shard").is_some() => return Form::Shards.check(self.form),
+            _ => None,
+        };
+        let part =
+            self.parts.entry(shard).or_insert_with(|| Part { first_line: line.number, ..Part::default() });
+        if line.find("session").is_some() {
+            return part.sessions.add(line, self.recode);
+        }
+        let Some(state) = line.find("state") else { return part.rows.add(line) };
+        line.allow(if shard.is_some() {
+            &["shard", "index", "time", "version", "state"]
+        } else {
+            &["state"]
+        })?;
+        if shard.is_some() {
+            let head = ShardHead {
+                index: line.get("index")?,
+                time: line.get("time")?,
+                version: line.get("version")?,
+            };
+            check_position(head.index.0, head.time)?;
+            check_version(head.version, self.version)?;
+            part.head = Some(head);
+        }
+        match part.rows.structs.replace((line.number, state.to_vec())) {
+            Some((earlier, _)) => Err(format!("line {earlier} already has this `state`").into()),
+            None => Ok(()),
+        }
+    }
+
+    fn add_head(&mut self, line: &Line<'_>) -> Result<()> {
+        let format: u32 = Line::new(line.number, line.raw("export")?)?.get("format")?;
+        if format != FORMAT {
+            return Err(
+                format!("the export has format {format}, but this build reads {FORMAT}; upgrade it").into()
+            );
+        }
+        let head: Head = line.get("export")?;
+        head.form.check(self.form)?;
+        check_position(head.index.0.max(head.term.0), head.time)?;
+        match (head.shards, head.form) {
+            _ if head.index.0 == 0 || head.term.0 == 0 || head.version == 0 => {
+                return Err("`term`, `index` and `version` must be at least 1".into());
+            }
+            (Some(1..=SHARDS_MAX), Form::Shards) => {}
+            (None, Form::Memory | Form::Store) => check_version(head.version, self.version)?,
+            _ => return Err(format!("only the form `shards` has `shards`, from 1 to {SHARDS_MAX}").into()),
+        }
+        if self.head.replace(head).is_some() {
+            return Err("this begins a second export; a file can have only one".into());
+        }
+        line.allow(&["export"])
+    }
+
+    fn head(&self) -> Result<Head> {
+        let head = self
+            .head
+            .ok_or("the line with the field `export` is missing; keep the first line of an export")?;
+        match self.has_end {
+            true => Ok(head),
+            false => Err(r#"the last line, {"end":true}, is missing, so the file may be incomplete"#.into()),
+        }
+    }
+
+    fn write(mut self, output: Output, state: &mut dyn State) -> Result<Head> {
+        let head = self.head()?;
+        if let Some((Some(shard), part)) = self.parts.range(head.shards..).next() {
+            return Err(in_line(part.first_line)(format!("the export has no shard {shard}")));
+        }
+        let state = std::cell::RefCell::new(state);
+        let mut join =
+            |shard: Option<u32>| self.parts.remove(&shard).unwrap_or_default().join(*state.borrow_mut());
+        let check = &mut |reader: &mut dyn std::io::Read| state.borrow_mut().check(reader);
+        if head.shards.is_none() {
+            return backups::write(output, head, Content::Single(join(None)?.1), check).map(|()| head);
+        }
+        let next = &mut |shard| {
+            let (head, view) = join(Some(shard)).map_err(|error| format!("{error} (shard {shard})"))?;
+            Ok((head.expect("the line `state` of a shard has its head"), view))
+        };
+        backups::write(output, head, Content::Shards(next), check).map(|()| head)
+    }
+}
+
+fn check_position(number: u64, time: ClusterTime) -> Result<()> {
+    match number <= NUMBER_MAX && time <= ClusterTime::MAX {
+        true => Ok(()),
+        false => Err("`term`, `index` or `time` is higher than a cluster can count".into()),
+    }
+}
+
+impl Part {
+    fn join(self, state: &mut dyn State) -> Result<(Option<ShardHead>, SnapshotView)> {
+        let joined = self.rows.join()?;
+        state.decode(&joined.bytes).map_err(|fault| joined.explain(fault))?;
+        drop(joined);
+        Ok((self.head, with_sessions(self.sessions.join()?, state.snapshot()?)))
+    }
+}
+
+/// The sessions by id, and the outputs by session and sequence number, each with its line.
+#[derive(Default)]
+struct Sessions {
+    sessions: BTreeMap<u64, (u64, SavedSession)>,
+    outputs: BTreeMap<(u64, u64), (u64, Vec<u8>)>,
+}
+
+impl Sessions {
+    fn add(&mut self, line: &Line<'_>, recode: Recode) -> Result<()> {
+        let earlier = if line.find("sequence").is_none() {
+            line.allow(&["shard", "session"])?;
+            let session: SavedSession = line.get("session")?;
+            self.sessions.insert(session.id, (line.number, session)).map(|(earlier, _)| earlier)
+        } else {
+            let (name, stored) = match (line.optional("gone")?, line.optional("skipped")?) {
+                (Some(true), _) => ("gone", Vec::new()),
+                (_, Some(true)) => ("skipped", SKIPPED.to_vec()),
+                _ => (
+                    "output",
+                    with_mark(&recode(line.raw("output")?, Origin::Text).map_err(in_field("output"))?),
+                ),
+            };
+            line.allow(&["shard", "session", "sequence", name])?;
+            let numbers = (line.get("session")?, line.get("sequence")?);
+            self.outputs.insert(numbers, (line.number, stored)).map(|(earlier, _)| earlier)
+        };
+        earlier.map_or(Ok(()), |earlier| Err(format!("line {earlier} has the same numbers").into()))
+    }
+
+    fn join(self) -> Result<SessionTable> {
+        let sessions = self.sessions.into_iter().map(|(id, (_, session))| (id, (session, BTreeMap::new())));
+        let mut sessions = BTreeMap::from_iter(sessions);
+        for ((id, sequence), (line, stored)) in self.outputs {
+            let session = sessions.get_mut(&id).filter(|(session, _)| sequence >= session.forgotten_below);
+            let missing = || in_line(line)(format!("`session` {id} is missing, or has forgotten this write"));
+            session.ok_or_else(missing)?.1.insert(sequence, stored.into());
+        }
+        let table = session_table(sessions.into_values().collect());
+        Ok(table.ok_or("two sessions have the same `name`, or the same `last_use`")?)
+    }
+}

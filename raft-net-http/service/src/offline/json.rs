@@ -1,0 +1,122 @@
+//! Writes MessagePack as JSON. A value that JSON lacks becomes an object with one key that begins with `$`.
+
+use std::fmt::{Display, Write};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use raft_actor::offline::{Fault, Token, Tokens};
+
+/// serde_json reads 128 levels, and a line adds one.
+const DEPTH_MAX: usize = 120;
+
+/// Many programs read each number as a float, and would round larger ones.
+const INTEGER_MAX: u128 = (1 << 53) - 1;
+
+/// Appends a value. With `sorts`, the entries of each map are in the order of their text.
+pub(super) fn write(value: &[u8], sorts: bool, out: &mut String) -> Result<(), Fault> {
+    let mut writer = Writer { all: value, tokens: Tokens(value), sorts };
+    writer.value(0, out)
+}
+
+struct Writer<'a> {
+    all: &'a [u8],
+    tokens: Tokens<'a>,
+    sorts: bool,
+}
+
+impl Writer<'_> {
+    fn value(&mut self, depth: usize, out: &mut String) -> Result<(), Fault> {
+        let somes =
+            self.tokens.peek().map_or(0, |it| if let Token::SomeNull(count) = it { count } else { 0 });
+        if depth + usize::from(somes) > DEPTH_MAX {
+            let problem = format_args!("JSON would be nested more than {DEPTH_MAX} levels deep");
+            return Err(Fault::at(self.all, self.all.len() - self.tokens.0.len(), problem));
+        }
+        match self.tokens.next()? {
+            Token::Null => out.push_str("null"),
+            Token::SomeNull(_) => {
+                put(
+                    out,
+                    format_args!("{}null{}", r#"{"$some":"#.repeat(somes.into()), "}".repeat(somes.into())),
+                );
+            }
+            Token::Bool(value) => put(out, value),
+            Token::U64(number) => integer(out, number, number.into()),
+            Token::I64(number) => integer(out, number, number.unsigned_abs().into()),
+            Token::U128(number) => integer(out, number, number),
+            Token::I128(number) => integer(out, number, number.unsigned_abs()),
+            Token::F32(bits) => float(out, shortest(f32::from_bits(bits))),
+            Token::F64(bits) => float(out, f64::from_bits(bits)),
+            Token::Str(text) => put(out, serde_json::Value::from(text)),
+            Token::Bytes(bytes) => {
+                put(out, format_args!(r#"{{"$bytes":"{}"}}"#, BASE64_STANDARD.encode(bytes)))
+            }
+            Token::Array(count) => {
+                out.push('[');
+                for position in 0..count {
+                    out.push_str(if position == 0 { "" } else { "," });
+                    self.value(depth + 1, out)?;
+                }
+                out.push(']');
+            }
+            Token::Map(count) => self.map(count, depth, out)?,
+        }
+        Ok(())
+    }
+
+    fn map(&mut self, count: usize, depth: usize, out: &mut String) -> Result<(), Fault> {
+        let mut ahead = self.tokens;
+        let is_object = (0..count).all(|_| {
+            matches!(ahead.next(), Ok(Token::Str(key)) if !key.starts_with('$')) && ahead.value().is_ok()
+        });
+        let ([open, before, between, after, close], depth) = match is_object {
+            true => (["{", "", ":", "", "}"], depth + 1),
+            false => ([r#"{"$map":["#, "[", ",", "]", "]}"], depth + 3),
+        };
+        out.push_str(open);
+        let mut entries: Vec<String> = Vec::new();
+        for position in 0..count {
+            out.push_str(if position == 0 || self.sorts { "" } else { "," });
+            let start = out.len();
+            for text in [before, between] {
+                out.push_str(text);
+                self.value(depth, out)?;
+            }
+            out.push_str(after);
+            if self.sorts {
+                entries.push(out.split_off(start));
+            }
+        }
+        entries.sort_unstable();
+        out.push_str(&entries.join(","));
+        out.push_str(close);
+        Ok(())
+    }
+}
+
+fn put(out: &mut String, text: impl Display) {
+    write!(out, "{text}").expect("writing to a string can't fail");
+}
+
+fn integer(out: &mut String, number: impl Display, magnitude: u128) {
+    if magnitude <= INTEGER_MAX {
+        put(out, number)
+    } else {
+        put(out, format_args!(r#"{{"$int":"{number}"}}"#))
+    }
+}
+
+/// Returns 0.1 instead of 0.10000000149011612, if that rounds to the same `f32`.
+fn shortest(number: f32) -> f64 {
+    let short = number.to_string().parse::<f64>().ok();
+    short.filter(|it| (*it as f32).to_bits() == number.to_bits()).unwrap_or(number.into())
+}
+
+fn float(out: &mut String, number: f64) {
+    match number.is_finite() {
+        true => put(out, serde_json::Value::from(number)),
+        false => {
+            let sign = if number.is_sign_negative() { "-" } else { "" };
+            put(out, format_args!(r#"{{"$float":"{sign}{}"}}"#, number.abs()));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The lines of an export. Each is an object whose values are MessagePack here.
+
+use std::{
+    cell::Cell,
+    fmt::Display,
+    io::{self, BufReader, Read, Write},
+};
+
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use raft_actor::{
+    StateMachineError,
+    offline::{Fault, Token, Tokens, decode_edited, difference},
+};
+use raft_actor_client::printable;
+use serde::{Serialize, de::DeserializeOwned};
+
+pub(crate) use super::packing::pack;
+use super::{Result, json, packing::Packed};
+
+/// Writes lines.
+pub(crate) struct Lines<'a> {
+    pub(super) out: &'a mut dyn Write,
+    /// Whether the export must refuse what an import would change.
+    pub(crate) is_exact: bool,
+    /// Each line begins with this shard.
+    pub(super) shard: Option<u32>,
+    pub(super) sorts: bool,
+}
+
+impl<'a> Lines<'a> {
+    pub(super) fn new(out: &'a mut dyn Write, is_exact: bool) -> Lines<'a> {
+        Lines { out, is_exact, shard: None, sorts: false }
+    }
+
+    pub(crate) fn write(&mut self, fields: &[(&str, &[u8])]) -> Result<()> {
+        let mut text = self.shard.map_or(String::new(), |shard| format!(r#","shard":{shard}"#));
+        for (name, value) in fields {
+            text.extend([",\"", name, "\":"]);
+            json::write(value, self.sorts, &mut text)?;
+        }
+        text.replace_range(..1, "{");
+        if !text.bytes().all(|byte| byte < 0x7F) {
+            text = printable(&text);
+        }
+        text.push_str("}\n");
+        Ok(self.out.write_all(text.as_bytes())?)
+    }
+
+    /// Fails if an import would give another value. `import` decodes one, and encodes it again.
+    pub(crate) fn check(
+        &self,
+        value: &[u8],
+        import: impl FnOnce(&[u8]) -> Result<Vec<u8>, Fault>,
+    ) -> Result<()> {
+        if !self.is_exact {
+            return Ok(());
+        }
+        let mut text = String::new();
+        json::write(value, false, &mut text)?;
+        let Packed(packed) = serde_json::from_str(&text)?;
+        drop(text);
+        let changed = |offset| Err(Fault::at(value, offset, "the value would come back as another one"));
+        let same = import(&packed).and_then(|again| difference(value, &again).map_or(Ok(()), changed));
+        same.map_err(inexact)
+    }
+}
+
+/// Returns the error for data that would not survive an export and an import.
+pub(crate) fn inexact(problem: impl Display) -> StateMachineError {
+    format!("an import would not give the same state: {problem}; to see the data anyway, add --lossy").into()
+}
+
+/// Returns a key or another short value as JSON.
+pub(crate) fn shown(value: &[u8]) -> String {
+    let mut text = String::new();
+    // The text then simply ends early.
+    let _ = json::write(value, false, &mut text);
+    format!("{text:.100}")
+}
+
+/// A line that was read.
+pub(crate) struct Line<'a> {
+    pub(crate) number: u64,
+    fields: Vec<(&'a str, &'a [u8])>,
+}
+
+impl<'a> Line<'a> {
+    pub(super) fn new(number: u64, object: &'a [u8]) -> Result<Line<'a>> {
+        let (mut tokens, mut fields) = (Tokens(object), Vec::new());
+        let Token::Map(count) = tokens.next()? else {
+            return Err("this is not an object; to turn an array into lines, use `jq -c '.[]'`".into());
+        };
+        for _ in 0..count {
+            let Token::Str(name) = tokens.next()? else { return Err("this is not an object".into()) };
+            fields.push((name, tokens.value()?));
+        }
+        Ok(Line { number, fields })
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<&'a [u8]> {
+        self.fields.iter().find(|(it, _)| *it == name).map(|(_, value)| *value)
+    }
+
+    pub(crate) fn raw(&self, name: &str) -> Result<&'a [u8]> {
+        Ok(self.find(name).ok_or_else(|| format!("the field `{name}` is missing"))?)
+    }
+
+    pub(crate) fn get<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<T> {
+        decode_edited(self.raw(name)?).map_err(in_field(name))
+    }
+
+    pub(crate) fn optional<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        self.find(name).map(|_| self.get(name)).transpose()
+    }
+
+    /// Fails if a field is not among `names`, or is there twice.
+    pub(crate) fn allow(&self, names: &[&str]) -> Result<()> {
+        for (position, (name, _)) in self.fields.iter().enumerate() {
+            if !names.contains(name) {
+                return Err(
+                    format!("the field `{name:.80}` is unknown; expected {}", names.join(", ")).into()
+                );
+            }
+            if self.fields[..position].iter().any(|(earlier, _)| earlier == name) {
+                return Err(format!("the field `{name}` is there twice").into());
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn in_field<E: Display>(name: &str) -> impl Fn(E) -> StateMachineError {
+    move |error| format!("in `{name}`: {error}").into()
+}
+
+pub(crate) fn in_line<E: Display>(number: u64) -> impl Fn(E) -> StateMachineError {
+    move |error| format!("line {number}: {error}").into()
+}
+
+/// Visits each object. It may span several lines, and the file may be UTF-16 or have a byte order mark.
+pub(super) fn read(file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()>) -> Result<()> {
+    let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(file);
+    let start: Cell<Option<u64>> = Cell::default();
+    let counted = Counted { text: BufReader::with_capacity(1 << 16, text), line: 1, start: &start };
+    for object in serde_json::Deserializer::from_reader(counted).into_iter::<Packed>() {
+        let number = start.take().unwrap_or(1);
+        let Packed(object) = object.map_err(|error| match error.is_io() {
+            true => format!("cannot read the file: {error}"),
+            false => format!("line {number} is not valid JSON: {error}"),
+        })?;
+        Line::new(number, &object).and_then(&mut *visit).map_err(in_line(number))?;
+    }
+    Ok(())
+}
+
+/// Notes the line on which an object begins. serde_json reads one byte at a time, and none after an object.
+struct Counted<'a, R> {
+    text: BufReader<R>,
+    line: u64,
+    start: &'a Cell<Option<u64>>,
+}
+
+impl<R: Read> Read for Counted<'_, R> {
+    #[inline]
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.text.read(buffer)?;
+        for byte in &buffer[..count] {
+            if *byte == b'\n' {
+                self.line += 1;
+            } else if self.start.get().is_none() && !byte.is_ascii_whitespace() {
+                self.start.set(Some(self.line));
+            }
+        }
+        Ok(count)
+    }
+}

@@ -1,0 +1,78 @@
+//! Converts the keys of rows to the MessagePack of an export, and back.
+
+use actix_web::web::Bytes;
+use raft_actor::offline::{Token, Tokens};
+
+use super::key::{Encode, Shape};
+use crate::offline::lines::pack;
+
+impl Shape {
+    /// Takes a key from `stored`. A tuple becomes an array.
+    pub(super) fn export(&self, stored: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
+        match self {
+            &Shape::Integer { bytes, is_signed } => {
+                let number =
+                    stored.split_off(..bytes)?.iter().fold(0, |it, byte| it << 8 | u128::from(*byte));
+                out.extend(if is_signed {
+                    pack(&(number.wrapping_sub(sign_bit(bytes)) as i128))
+                } else {
+                    pack(&number)
+                });
+            }
+            Shape::Text => out.extend(pack(&String::take_from(stored)?)),
+            Shape::Bytes => out.extend(pack(&Bytes::from(Vec::take_from(stored)?))),
+            Shape::Tuple(parts) => {
+                rmp::encode::write_array_len(out, parts.len() as u32).ok()?;
+                parts.iter().try_for_each(|part| part.export(stored, out))?;
+            }
+        }
+        Some(())
+    }
+
+    /// Reverses [`Shape::export`].
+    pub(super) fn import(&self, tokens: &mut Tokens<'_>, stored: &mut Vec<u8>) -> Option<()> {
+        match (self, tokens.next().ok()?) {
+            (&Shape::Integer { bytes, is_signed }, token) => {
+                let number: u128 = match (token, is_signed) {
+                    (Token::U64(number), false) => number.into(),
+                    (Token::U128(number), false) => number,
+                    (Token::U64(number), true) => shifted(number.into(), bytes)?,
+                    (Token::I64(number), true) => shifted(number.into(), bytes)?,
+                    (Token::U128(number), true) => shifted(number.try_into().ok()?, bytes)?,
+                    (Token::I128(number), true) => shifted(number, bytes)?,
+                    _ => return None,
+                };
+                let all = number.to_be_bytes();
+                let (high, low) = all.split_at(all.len() - bytes);
+                high.iter().all(|byte| *byte == 0).then(|| stored.extend(low))
+            }
+            (Shape::Text, Token::Str(text)) => Some(text.append_to(stored)),
+            (Shape::Bytes, Token::Bytes(bytes)) => Some(bytes.append_to(stored)),
+            (Shape::Tuple(parts), Token::Array(count)) if count == parts.len() => {
+                parts.iter().try_for_each(|part| part.import(tokens, stored))
+            }
+            _ => None,
+        }
+    }
+
+    /// Describes the key for an error.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Shape::Integer { bytes, is_signed } => {
+                format!("{}{}", if *is_signed { 'i' } else { 'u' }, bytes * 8)
+            }
+            Shape::Text => "a string".to_owned(),
+            Shape::Bytes => "`$bytes`".to_owned(),
+            Shape::Tuple(parts) => format!("[{}]", Vec::from_iter(parts.iter().map(Shape::name)).join(", ")),
+        }
+    }
+}
+
+fn sign_bit(bytes: usize) -> u128 {
+    1 << (bytes * 8 - 1)
+}
+
+/// A stored signed number counts from the lowest one.
+fn shifted(number: i128, bytes: usize) -> Option<u128> {
+    sign_bit(bytes).checked_add_signed(number)
+}

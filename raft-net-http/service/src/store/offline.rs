@@ -1,0 +1,188 @@
+//! The store without a node: for `export`, `replay` and conversions. Its database is a temporary file.
+
+use std::{
+    env,
+    fs::File,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use raft_actor::{
+    BatchStateMachine, Encoding, NodeId, SnapshotView,
+    offline::{Origin, Replayer, replayer, waiting_events},
+    state_machine::{DatabaseFailure, Records},
+};
+use raft_storage_file::disk::Disk;
+
+use super::{
+    Store, StoreMachine,
+    capacities::CAPACITIES_KEY,
+    database::Database,
+    export::Export,
+    key::Encode,
+    opening::Place,
+    queue::{Head, QueueReader},
+    scratch::ScratchDisk,
+    snapshot::Reader,
+    table::{Kind, Schema},
+    transaction::{Transaction, View},
+};
+use crate::offline::{
+    Result,
+    lines::{Lines, inexact, pack, shown},
+};
+
+const CACHE_BYTES: usize = 64 << 20;
+
+pub(super) type Fill<'a> = Box<dyn FnOnce(&mut Transaction<'_>) -> Result<()> + 'a>;
+
+/// The types of a store.
+#[derive(Clone, Copy)]
+pub(crate) struct Tables {
+    pub(super) schema: Schema,
+    replayer: fn(&Place) -> Result<Replayer>,
+}
+
+impl Tables {
+    pub(crate) fn of<S: Store>() -> Tables {
+        let replayer = |place: &Place| {
+            let machine = StoreMachine::<S>::open(place, None)?;
+            match machine.database_monitor().and_then(|it| it.failure()) {
+                Some(DatabaseFailure::Damaged(reason) | DatabaseFailure::Broken(reason)) => {
+                    Err(format!("cannot read the database ({reason}); copy it while the node is stopped")
+                        .into())
+                }
+                _ => replayer(machine),
+            }
+        };
+        Tables { schema: Schema(S::TABLES), replayer }
+    }
+
+    /// Checks that this build can decode all rows of a snapshot.
+    pub(crate) fn check(self, snapshot: &mut dyn Read) -> Result<()> {
+        let mut rows = Reader::new(snapshot, self.schema)?;
+        while rows.next_row()?.is_some() {}
+        Ok(())
+    }
+
+    /// Writes a line for each row of a snapshot.
+    pub(crate) fn export(self, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()> {
+        let mut rows = Reader::new(snapshot, self.schema)?;
+        while let Some((key, value)) = rows.next_row()? {
+            match key == CAPACITIES_KEY {
+                true => lines.write(&[("capacities", &value)])?,
+                false => self.export_row(&key, &value, lines)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn export_row(self, mut stored: &[u8], value: &[u8], lines: &mut Lines<'_>) -> Result<()> {
+        let name = String::take_from(&mut stored).unwrap_or_default();
+        let Some(table) = self.schema.named(&name) else {
+            let unlisted = || inexact(format_args!("the table `{name}` is not in `Store::TABLES`"));
+            return if lines.is_exact { Err(unlisted()) } else { Ok(()) };
+        };
+        if table.identity().1 != Kind::Map && stored.is_empty() {
+            let Head { dropped, delivered, .. } = Encoding::decode_row_value(value)?;
+            return lines.write(&[
+                ("queue", &pack(&name)),
+                ("dropped", &pack(&dropped)),
+                ("delivered", &pack(&delivered)),
+            ]);
+        }
+        let ((shape, recode), mut key) = (table.types(), Vec::new());
+        shape
+            .export(&mut stored, &mut key)
+            .ok_or_else(|| format!("a key of the table `{name}` has another type"))?;
+        let in_row = |error| format!("the row {} of the table `{name}`: {error}", shown(&key));
+        let value = recode(value, Origin::Row).map_err(|fault| in_row(fault.into()))?;
+        lines.check(&value, |imported| recode(imported, Origin::Text)).map_err(in_row)?;
+        lines.write(&[("table", &pack(&name)), ("key", &key), ("value", &value)])
+    }
+
+    /// Returns a replayer with an empty database in `folder`, or with a copy of the one in `data`.
+    pub(crate) fn replayer(self, folder: &Path, data: Option<&Path>) -> Result<Replayer> {
+        let place = scratch(folder);
+        for name in ["store/state.redb", "store/checksums"] {
+            if let Some(file) = data.map(|data| data.join(name)).filter(|it| it.exists()) {
+                let copied = copy(&file, &*place.disk, &place.data.join(name));
+                copied.map_err(|error| {
+                    format!("cannot copy {} to {}: {error}", file.display(), folder.display())
+                })?;
+            }
+        }
+        (self.replayer)(&place)
+    }
+
+    /// Returns the tables of a snapshot, and the numbers of its waiting events.
+    pub(crate) fn load(self, snapshot: &mut dyn Read) -> Result<(View<'static>, Vec<u64>)> {
+        self.schema.check()?;
+        let (mut rows, directory) =
+            (Reader::new(snapshot, self.schema)?, scratch(&env::temp_dir()).directory(CACHE_BYTES, 0));
+        let database = Arc::new(directory.replace(&Records::new(), (0, true), &mut || rows.next_row())?);
+        database.load_capacities(true)?;
+        Ok((View::current(&database, self.schema), self.waiting(&database)?))
+    }
+
+    /// Returns the snapshot of the tables that `fill` creates, and the numbers of its waiting events.
+    pub(crate) fn fill(
+        self,
+        folder: &Path,
+        version: u32,
+        fill: Fill<'_>,
+    ) -> Result<(SnapshotView, Vec<u64>)> {
+        let database = self.create(folder)?;
+        self.write(
+            &database,
+            Box::new(|tables| {
+                tables.enter_version(version);
+                fill(tables)
+            }),
+        )?;
+        Ok((self.snapshot(&database)?, self.waiting(&database)?))
+    }
+
+    pub(super) fn create(self, folder: &Path) -> Result<Arc<Database>> {
+        self.schema.check()?;
+        scratch(folder).directory(CACHE_BYTES, 0).create()
+    }
+
+    pub(super) fn write(self, database: &Database, fill: Fill<'_>) -> Result<()> {
+        let mut fill = Some(fill);
+        database.write(&mut |write| {
+            let mut tables = Transaction::new(write, database, self.schema)?;
+            fill.take().map_or(Ok(()), |fill| fill(&mut tables))?;
+            tables.confirm(Ok(()))?;
+            database.end_batch(write, tables.change, &tables.capacities)?;
+            Ok(Vec::new())
+        })?;
+        Ok(database.sync()?)
+    }
+
+    pub(super) fn snapshot(self, database: &Arc<Database>) -> Result<SnapshotView> {
+        let export = Export::new(database, View::frozen(database, self.schema)?);
+        Ok(Box::new(move |writer| export.write_to(writer)))
+    }
+
+    fn waiting(self, database: &Arc<Database>) -> Result<Vec<u64>> {
+        let outbox = QueueReader::of(Kind::Outbox, &View::frozen(database, self.schema)?, database)?;
+        Ok(waiting_events(outbox.as_ref().map(QueueReader::view))?)
+    }
+}
+
+fn scratch(folder: &Path) -> Place {
+    let (disk, data): (_, PathBuf) = (Arc::new(ScratchDisk::new(folder)), folder.join("(temporary)"));
+    Place { disk, data, node: NodeId(1), self_repair: false }
+}
+
+fn copy(from: &Path, disk: &dyn Disk, to: &Path) -> io::Result<()> {
+    let (mut from, to, mut buffer, mut offset) = (File::open(from)?, disk.create(to)?, vec![0; 1 << 20], 0);
+    loop {
+        match from.read(&mut buffer)? {
+            0 => return Ok(()),
+            count => to.write_at(offset, &buffer[..count]).map(|()| offset += count as u64)?,
+        }
+    }
+}
