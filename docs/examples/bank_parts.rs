@@ -18,13 +18,15 @@ use raft_service::{
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    serve(Settings::of_this_process()).await.unwrap_or_else(cannot_start)
+    serve().await.unwrap_or_else(cannot_start)
 }
 
-async fn serve(settings: Settings) -> Result<ExitCode, Box<dyn Error>> {
+async fn serve() -> Result<ExitCode, Box<dyn Error>> {
+    let builder = Service::builder(Bank::default()).run_subcommand();
+    let settings = Settings::of_this_process();
     let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
     let options = Options::default().with_segment_bytes(16 << 20);
-    let raft = Service::builder(Bank::default())
+    let raft = builder
         .storage(FileLog::open_with(settings.data.join("raft"), identity, options)?)
         .runtime(TokioRuntime::owned(1)?)
         .settings(settings)

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use raft_actor::{
     LogId, LogIndex,
     entry::{Entries, LogState, LogWrite},
-    storage::{LogStorage, Scrubber, StorageError},
+    storage::{Erasure, LogStorage, Scrubber, StorageError},
 };
 
 /// Records the longest write of another log storage, in microseconds.
@@ -54,6 +54,10 @@ impl<L: LogStorage> LogStorage for Measured<L> {
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.log.purge(through).await
+    }
+
+    async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError> {
+        self.log.erase(step).await
     }
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {

@@ -3,10 +3,12 @@
 
 # `cargo new` creates the directory of the project. `cargo run` starts the program, and waits until it is ready.
 # `cargo run --bin NAME` runs another program of the project to its end. `cargo run -- OPTIONS` passes options.
+# `cargo run -q -- SUBCOMMAND` runs to its end.
 cargo() {
     case "$1 $2" in
     new*) mkdir "$2" ;;
     "build --bins") ;;
+    "run -q") "$PROGRAM" "${@:4}" ;;
     "run --bin") "${BINS:-$PROGRAM}-$3" ;;
     run*)
         # The process of `cargo run 2` or `cargo run -- --config node2.toml` is known as 2.

@@ -12,7 +12,7 @@ use raft_actor::{
     sessions::{SessionCommand, SessionId, SessionOutput},
 };
 use raft_service::{
-    ClusterTime, Feed, FeedEvent, FeedView, Outbox, Position, Queries, Service, Settings, StateMachine,
+    ClusterTime, Feed, FeedEvent, FeedView, Outbox, Position, Queries, Service, ServiceBuilder, StateMachine,
     StateMachineError,
     store::{
         self, AnyTable, FeedTable, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction, View,
@@ -157,8 +157,8 @@ impl StoreQueries for Tables {
     }
 }
 
-/// Opens the data directory of a fixture, and then restores its backup.
-async fn check<S: 'static, M>(name: &str, start: impl AsyncFn(Settings) -> Service<S, M>)
+/// Opens the data directory of a fixture. Then restores its backup, and one that has been exported.
+async fn check<S: 'static, M>(name: &str, builder: fn() -> ServiceBuilder<S, M>)
 where
     M: Queries<Command = Command, Output = Output, Query = (), Answer = Value>,
 {
@@ -168,12 +168,22 @@ where
         fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
     }
     let expected: Value = serde_json::from_slice(&files["/expected.json"]).unwrap();
-    for directory in ["data", "restored"] {
-        let (mut settings, expected) = (orders::settings(&root.path().join(directory)), &expected[directory]);
-        if directory == "restored" {
-            (settings.restore, settings.cluster_id) = (Some(root.path().join("backup")), ClusterId(2));
+    let [data, backup, export, imported] =
+        ["data", "backup", "export", "imported"].map(|name| root.path().join(name).display().to_string());
+    for arguments in [
+        &["export", &backup, "--out", &export][..],
+        &["import", &export, "--out", &imported],
+        &["replay", &data],
+    ] {
+        builder().run_offline(arguments, &mut Vec::new()).unwrap();
+    }
+    for (directory, restore) in [("data", None), ("restored", Some(backup)), ("exported", Some(imported))] {
+        let expected = &expected[if restore.is_some() { "restored" } else { "data" }];
+        let mut settings = orders::settings(&root.path().join(directory));
+        if let Some(backup) = restore {
+            (settings.restore, settings.cluster_id) = (Some(backup.into()), ClusterId(2));
         }
-        let service = start(settings).await;
+        let service = builder().settings(settings).start().await.unwrap();
         let state = service.node().read(|state| state.answer(())).await.unwrap();
         assert_eq!((&state[0], &state[1]), (&expected["answers"][0], &expected["answers"][1]));
         assert_eq!(state[2][1], "later");
@@ -208,18 +218,15 @@ where
 
 #[actix_web::test]
 async fn a_plain_state_opens_with_its_feed_and_its_outbox() {
-    check("fourth-queues", async |settings| {
+    check("fourth-queues", || {
         let (map, profiles, plans, reminders) = Default::default();
         let state = Plain { map, profiles, plans, reminders, feed: Feed::new(100), outbox: Outbox::new(100) };
-        Service::builder(state).settings(settings).start().await.unwrap()
+        Service::builder(state)
     })
     .await;
 }
 
 #[actix_web::test]
 async fn the_store_on_disk_opens_with_its_tables_its_feed_and_its_outbox() {
-    check("fourth-tables", async |settings| {
-        store::builder::<Tables>().settings(settings).start().await.unwrap()
-    })
-    .await;
+    check("fourth-tables", store::builder::<Tables>).await;
 }

@@ -7,7 +7,7 @@ use raft_actor::{
     Position, ShardId, StateMachine,
     sessions::{SessionCommand, SessionId, SessionOutput},
 };
-use raft_service::ShardedService;
+use raft_service::{Conversion, Service, ShardedService};
 use serde_json::{Value, from_value, json};
 
 use super::{
@@ -44,6 +44,20 @@ async fn check_service(name: &str) {
         assert_eq!(service.node().status().await.snapshot.is_some(), has_snapshot);
         service.node().shutdown().await;
     }
+}
+
+/// A snapshot has the format of a backup.
+#[test]
+fn a_snapshot_of_release_0_1_2_is_exported_and_imported() {
+    let (files, root) = (fixture("third-service"), tempfile::tempdir().unwrap());
+    let [old, export, new] =
+        ["old", "export", "new"].map(|name| root.path().join(name).display().to_string());
+    fs::write(&old, below(&files, "/data/snapshots/").next().unwrap().1).unwrap();
+    for arguments in [["export", &old, "--out", &export], ["import", &export, "--out", &new]] {
+        Service::builder(Orders::default()).run_offline(&arguments, &mut Vec::new()).unwrap();
+    }
+    let [before, after] = [old, new].map(|file| Conversion::from_memory(file, Orders::default()).unwrap().0);
+    assert!(before == after && after != Orders::default());
 }
 
 #[actix_web::test]

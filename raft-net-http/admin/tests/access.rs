@@ -4,7 +4,7 @@ use raft_actor_client::{ClientError, Operator, changes::MembersChange};
 
 use crate::support::{Nodes, PATIENCE};
 
-const GUARDED: [&str; 11] = [
+const GUARDED: [&str; 12] = [
     "GET /raft/v1/groups?words=true",
     "GET /raft/v1/backup",
     "GET /raft/v1/backup/error",

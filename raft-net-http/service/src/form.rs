@@ -23,18 +23,23 @@ pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), Box<dyn 
     let (marker, database) = (data.join(MARKER), data.join("store/state.redb"));
     // After an attempt to restore a backup, only its snapshot shows the form.
     let is_open = || FileLog::is_new(data.join("raft")) || (settings.restore.is_some() && !has_entries(data));
-    if has_store && !marker.exists() && !is_open() && !had_store(data) {
+    if has_store && !is_store(data, true) && !is_open() {
         let remedy = format!("if this node has lost its store, create the empty file {}", marker.display());
         return Err(format!("the data in {path} is not that of a store; {ADVICE}; {remedy}").into());
     }
-    // A store that refuses a snapshot can leave an empty database behind.
-    let has_database = || database.exists() && !has_full_snapshot(data);
-    if !has_store && (marker.exists() || has_database()) {
+    if !has_store && is_store(data, false) {
         let file = if marker.exists() { marker } else { database };
         let problem = format!("the data in {path} is that of a store, according to {}", file.display());
         return Err(format!("{problem}, but this program has none; {ADVICE}").into());
     }
     Ok(())
+}
+
+/// Returns whether the directory of a stopped node is that of a store. In doubt, it is what the program has.
+pub(crate) fn is_store(data: &Path, has_store: bool) -> bool {
+    // A store that refuses a snapshot can leave an empty database behind.
+    let has_database = || data.join("store/state.redb").exists() && !has_full_snapshot(data);
+    data.join(MARKER).exists() || if has_store { had_store(data) } else { has_database() }
 }
 
 /// Called after a store has started in this directory.

@@ -19,6 +19,7 @@ mod remote;
 mod remote_commands;
 #[cfg(target_os = "linux")]
 mod scheduling;
+mod second_year;
 mod self_repair;
 mod sharded;
 mod sharded_data;

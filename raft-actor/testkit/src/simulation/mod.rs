@@ -24,6 +24,7 @@
 
 pub mod coverage;
 mod engine;
+mod exchange;
 mod faults;
 #[doc(hidden)]
 pub mod mixed;

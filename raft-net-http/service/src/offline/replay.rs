@@ -22,6 +22,7 @@ use super::{
     lines::{Lines, pack, shown},
     program::{Data, Form, Program, check_version},
 };
+use crate::form;
 
 const READ_BYTES: u64 = 1 << 20;
 
@@ -57,8 +58,9 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
     if groups.iter().any(|it| it.group.is_some()) != (form == Form::Shards) {
         if form == Form::Shards { Form::Memory } else { Form::Shards }.check(form)?;
     }
-    if form == Form::Memory && options.source.join("HAS-STORE").exists() {
-        Form::Store.check(form)?;
+    if form != Form::Shards {
+        let is_store = form::is_store(&options.source, form == Form::Store);
+        if is_store { Form::Store } else { Form::Memory }.check(form)?;
     }
     if has_range && form == Form::Shards {
         return Err("--from and --until need one Raft group, because each group has its own indexes".into());

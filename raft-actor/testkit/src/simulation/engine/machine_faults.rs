@@ -59,6 +59,12 @@ impl<P: Process> Engine<P> {
                 let _ = self.answered(&what, node.transfer_leadership(to)).await;
                 Some(())
             }
+            Fault::Snapshot { target } if self.seed % 4 == 3 => {
+                let node = self.pick_replica(target)?;
+                // An operator may also give up at any step.
+                let purge = async { node.purge_log().await.and(node.erase_purged().await) };
+                timeout(&*self.runtime, Duration::from_secs(5), purge).await.map(drop)
+            }
             Fault::Snapshot { target } => {
                 let node = self.pick_replica(target)?;
                 let _ = self.answered(&format!("a snapshot on node {}", node.id()), node.snapshot()).await;

@@ -17,7 +17,7 @@ use crate::{
     invariants::{Violation, ensure},
     simulation::{
         Call, Chance, Failure, FaultKind, Operation, PlannedFault, Report, Simulation, VERSIONS, WORKLOAD,
-        coverage, monitor::Monitor, seeds::run_seed,
+        coverage, exchange::check_snapshots, monitor::Monitor, seeds::run_seed,
     },
 };
 use raft_actor::{BatchStateMachine, runtime::sleep, shards::ShardMap};
@@ -107,6 +107,7 @@ async fn simulate<'a, W: ShardedWorkload>(
     map.former_groups.iter().for_each(|_| world.monitor.note(coverage::GROUPS_LEFT));
     if has_previous {
         world.monitor.note(coverage::UPGRADES);
+        check_snapshots(&calls, W::Previous::default, W::Current::default)?;
     }
     world.histories.check_routing(&queries)?;
     world.simulation.workload.check(&calls).map_err(|what| Violation { invariant: WORKLOAD, what })?;

@@ -22,6 +22,7 @@ use crate::{
         CONVERGES, Call, Chance, Failure, FaultKind, Operation, PlannedFault, Report, SAME_STATE, Simulation,
         WORKLOAD, Workload,
         engine::{ANSWER_TIMEOUT, Engine, Launch, Machine, Process},
+        exchange::check_snapshots,
         monitor::{CoreObserver, Monitor},
         seeds::run_seed,
     },
@@ -92,7 +93,12 @@ async fn simulate<W: Workload>(run: Arc<Run<W>>, plan: &[PlannedFault]) -> Resul
     let reference = check_answers(&*run.simulation.workload, &committed, &history)?;
     compare_nodes(&run, &reference, &history).await?;
     let calls: Vec<Call<W>> = history.into_iter().map(|observed| observed.call).collect();
-    let checked = run.simulation.workload.check(&calls);
+    let workload = &run.simulation.workload;
+    if run.new_version.is_some() {
+        let previous = || workload.previous_machine().unwrap_or_else(|| workload.machine());
+        check_snapshots(&calls, previous, || workload.machine())?;
+    }
+    let checked = workload.check(&calls);
     checked.map_err(|what| Violation { invariant: WORKLOAD, what })
 }
 

@@ -1,0 +1,175 @@
+//! An export and an import give an equal state, or a refusal that names the value.
+
+use std::{collections::BTreeMap, io};
+
+use raft_harness::shapes::{Shape, Shelf, shapes};
+use raft_service::{
+    Conversion, Position, ShardedService, SnapshotView, StateMachine, StateMachineError,
+    store::{self, AnyTable, Store, StoreResult, Table, Transaction},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{house::*, *};
+
+/// Saves an empty state, from which conversions make backups of any other one.
+async fn empty_backup(folder: &Folder) -> impl Fn() -> Conversion + use<> {
+    let raft = folder.start(Service::builder(Shelf::default()), "empty", &[]).await;
+    let backup = folder.save(&raft, "empty.backup").await;
+    raft.node().shutdown().await;
+    move || Conversion::from_memory(&backup, Shelf::default()).unwrap().1
+}
+
+type Wide = ((i8, i128), (u128, Vec<u8>), (String, ()));
+
+const SHAPES: Table<Wide, Shape> = Table::new("shapes");
+
+struct Rack;
+
+impl Store for Rack {
+    type Command = ();
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = &[&SHAPES];
+
+    fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> {
+        Ok(())
+    }
+}
+
+fn wide_key(random: &mut fastrand::Rng) -> Wide {
+    let signed = [i128::MIN, -1, 0, i128::MAX, random.i128(..)][random.usize(..5)];
+    let unsigned = random.u128(..) >> random.u32(..128);
+    ((random.i8(..), signed), (unsigned, vec![0, random.u8(..)]), (format!("\0{}", random.char(..)), ()))
+}
+
+/// Exports a backup, and imports the result. Returns `None` if a NaN has a payload.
+fn through<P: Program>(folder: &Folder, program: fn() -> P, name: &str, place: &str) -> Option<String> {
+    match program().run(&["export", &folder.path(name)]) {
+        Ok(lines) => Some(folder.import(program(), lines, &format!("{name}.again")).unwrap()),
+        refused => {
+            assert_refused(refused, &["would come back as another one", place, "--lossy"]);
+            assert!(program().run(&["export", &folder.path(name), "--lossy"]).unwrap().contains("NaN"));
+            None
+        }
+    }
+}
+
+#[tokio::test]
+async fn random_states_come_back_equal_in_every_form() {
+    let (folder, mut random, mut equal) = (Folder::new(), fastrand::Rng::with_seed(1), 0);
+    let (empty, all) = (empty_backup(&folder).await, shapes(600));
+    for (round, shapes) in all.chunks(20).enumerate() {
+        let [plain, sharded, stored] = ["plain", "sharded", "stored"].map(|form| format!("{form}-{round}"));
+        let shelf = Shelf(shapes.iter().cloned().enumerate().collect());
+        empty().into_memory(folder.path(&plain), shelf.clone()).unwrap();
+        if let Some(again) = through(&folder, || Service::builder(Shelf::default()), &plain, ", at `[") {
+            assert_eq!(Conversion::from_memory(again, Shelf::default()).unwrap().0, shelf);
+            equal += 1;
+        }
+        let shards = vec![Shelf::default(), shelf];
+        empty().into_shards(folder.path(&sharded), shards.clone()).unwrap();
+        if let Some(again) = through(&folder, ShardedService::<Shelf>::builder, &sharded, "shard 1") {
+            assert_eq!(Conversion::from_shards::<Shelf>(again).unwrap().0, shards);
+        }
+        let rows = BTreeMap::from_iter(shapes.iter().map(|shape| (wide_key(&mut random), shape.clone())));
+        let fill = |tables: &mut Transaction, _| {
+            Ok(rows.iter().try_for_each(|(key, it)| tables.insert(SHAPES, key, it))?)
+        };
+        empty().into_store::<Rack>(folder.path(&stored), fill).unwrap();
+        if let Some(again) = through(&folder, store::builder::<Rack>, &stored, "of the table `shapes`") {
+            let tables = Conversion::from_store::<Rack>(again).unwrap().0;
+            assert_eq!(
+                tables.range(SHAPES, ..).unwrap().collect::<StoreResult<BTreeMap<_, _>>>().unwrap(),
+                rows
+            );
+        }
+    }
+    assert!(equal >= 10, "only {equal} of 30 states were exported");
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Any<T>(T);
+
+impl<T: Serialize + serde::de::DeserializeOwned + Send + 'static> StateMachine for Any<T> {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
+}
+
+/// Its snapshot has a field that serde skips.
+#[derive(Default, Serialize, Deserialize)]
+struct Hidden {
+    #[serde(skip)]
+    secret: u8,
+}
+
+impl StateMachine for Hidden {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
+
+    fn snapshot(&self) -> Option<SnapshotView> {
+        let secret = self.secret;
+        Some(Box::new(move |writer| writer.write_all(&[secret])))
+    }
+
+    fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(reader.read_exact(std::slice::from_mut(&mut self.secret))?)
+    }
+}
+
+#[tokio::test]
+async fn an_export_names_what_it_cannot_keep() {
+    let folder = Folder::new();
+    let empty = empty_backup(&folder).await;
+    fn export<S: StateMachine + Default + Serialize + serde::de::DeserializeOwned>(
+        conversion: Conversion,
+        state: S,
+    ) -> Result<String, String> {
+        let folder = Folder::new();
+        conversion.into_memory(folder.path("backup"), state).unwrap();
+        Service::builder(S::default()).run(&["export", &folder.path("backup")])
+    }
+    let odd = BTreeMap::from([("odd".to_owned(), vec![0.5, f64::from_bits(f64::NAN.to_bits() + 1)])]);
+    assert_refused(export(empty(), Any(odd)), &["at `odd[1]`"]);
+    let deep = (0..150).fold(serde_json::json!(1), |inner, _| serde_json::json!([inner]));
+    assert_refused(export(empty(), Any(deep)), &["120 levels", "[0] ... [0]"]);
+    assert_refused(export(empty(), Hidden { secret: 7 }), &["`snapshot` writes something", "--lossy"]);
+    export(empty(), Hidden { secret: 0 }).unwrap();
+    let text = export(empty(), Any((u64::MAX, 0.1_f32, "\u{1b}\u{9b}é".to_owned(), -f64::NAN))).unwrap();
+    let line = r#"{"state":[{"$int":"18446744073709551615"},0.1,"\u001b\u009bé",{"$float":"-NaN"}]}"#;
+    assert_eq!(text.lines().nth(1), Some(line));
+
+    empty()
+        .into_store::<Disk>(folder.path("stored"), |tables, at| {
+            Ok(tables.publish(CHANGES, at, &Effect::Erased).map(drop)?)
+        })
+        .unwrap();
+    assert_refused(house::<Price>().run(&["export", &folder.path("stored")]), &["needs version 3"]);
+    assert_refused(store::builder::<Disk>().run(&["export", &folder.path("empty.backup")]), &["not a store"]);
+    empty()
+        .into_store::<Rack>(folder.path("rack"), |tables, _| {
+            Ok(tables.insert(SHAPES, &Wide::default(), &Shape::Unit)?)
+        })
+        .unwrap();
+    assert_refused(
+        store::builder::<Disk>().run(&["export", &folder.path("rack")]),
+        &["`shapes` is not in `Store::TABLES`"],
+    );
+    assert_refused(
+        Service::custom(Shelf::default()).run(&["export", &folder.path("empty.backup")]),
+        &["only `replay`"],
+    );
+
+    let mut damaged = fs::read(folder.path("stored")).unwrap();
+    damaged.pop();
+    fs::write(folder.path("damaged"), damaged).unwrap();
+    for out in [&[][..], &["--out", &folder.path("partial")]] {
+        assert_refused(
+            store::builder::<Disk>().run(&[&["export", &folder.path("damaged")], out].concat()),
+            &["is missing"],
+        );
+    }
+    assert!(!Path::new(&folder.path("partial")).exists());
+}

@@ -1,0 +1,176 @@
+//! The subcommand `replay`.
+
+use raft_service::{ShardedService, store};
+use serde_json::json;
+
+use super::{house::*, *};
+
+fn split(parts: u64) -> Command {
+    Command::Split { lot: "vase".to_owned(), parts }
+}
+
+/// Writes the directory `data` and the backup `early`. Returns the index of the second bid.
+async fn record<S: 'static, M: Auction>(
+    folder: &Folder,
+    builder: ServiceBuilder<S, M>,
+    compacts: bool,
+) -> u64 {
+    let raft = folder.start(builder, "data", &[("trailing_entries", "4")]).await;
+    for command in [open("clock", LONG), open("lamp", LONG), open("vase", LONG), bid("vase", "a", 100)] {
+        raft.write(command).await.unwrap();
+    }
+    folder.save(&raft, "early").await;
+    write_as(&raft, 1, bid("vase", "mistake", 900)).await;
+    let mistake = raft.node().status().await.last_log_id.index.0;
+    if compacts {
+        raft.node().snapshot().await.unwrap();
+    }
+    raft.write(split(3)).await.unwrap();
+    let _ = raft.write(split(0)).await;
+    raft.write(split(9)).await.unwrap();
+    raft.node().shutdown().await;
+    mistake
+}
+
+fn outputs(lines: &str) -> Value {
+    values(lines).iter().map(|line| line.get("output").unwrap_or(&line["skipped"]).clone()).collect()
+}
+
+async fn finds_the_bug<S: 'static, M: Auction, P: Program>(
+    good: fn() -> ServiceBuilder<S, M>,
+    bad: fn() -> P,
+) {
+    let folder = Folder::new();
+    let (mistake, data) = (record(&folder, good(), false).await, folder.path("data"));
+    let before = files(Path::new(&data));
+    let lines = good().run(&["replay", &data]).unwrap();
+    assert_eq!(outputs(&lines), json!([null, null, null, null, "a", "300", null, "100"]));
+    assert_eq!(
+        values(&lines)[4],
+        json!({ "index": mistake, "command": bid("vase", "mistake", 900), "output": "a" })
+    );
+
+    let mut out = Vec::new();
+    let failure =
+        [&format!("index {}", mistake + 2), r#"{"Split":{"lot":"vase","parts":0}}"#, "divide by zero"];
+    assert_refused(bad().run_with(&["replay", &data], &mut out), &failure);
+    assert_eq!(values(str::from_utf8(&out).unwrap()), values(&lines)[..6]);
+
+    let until = |index: u64| {
+        good().run(&["replay", &data, "--until", &index.to_string(), "--out", &folder.path("undo")])
+    };
+    assert_refused(until(mistake + 5), &[&format!("at most {}", mistake + 4)]);
+    assert_refused(until(0), &["at least 2"]);
+    until(mistake).unwrap();
+    assert!(files(Path::new(&data)) == before);
+    let raft = folder.restore(good(), "undo").await;
+    assert_eq!(raft.write(bid("vase", "b", 200)).await.unwrap(), Some("a".to_owned()));
+    assert_refused(good().run(&["replay", &folder.path("from-undo")]), &["in use"]);
+    raft.node().shutdown().await;
+    let from = ["replay", &folder.path("from-undo"), "--from", &folder.path("early")];
+    assert_refused(good().run(&from), &["another cluster"]);
+    good().run(&["replay", &folder.path("undo")]).unwrap();
+}
+
+#[tokio::test]
+async fn a_replay_names_the_first_failing_command_and_undoes_a_mistake() {
+    finds_the_bug(house::<u64>, house::<Buggy>).await;
+    finds_the_bug(store::builder::<Disk>, store::builder::<Disk<true>>).await;
+}
+
+async fn begins_at_the_oldest_state<S: 'static, M: Auction>(good: fn() -> ServiceBuilder<S, M>, left: usize) {
+    let folder = Folder::new();
+    let (mistake, data, mut out) = (record(&folder, good(), true).await, folder.path("data"), Vec::new());
+    let summary = good().run_with(&["replay", &data], &mut out).unwrap();
+    assert!(
+        summary.starts_with(&format!("applied {left} commands")) && summary.contains("--from"),
+        "{summary}"
+    );
+    let until = ["replay", &data, "--until", &mistake.to_string(), "--out", &folder.path("undo")];
+    assert_refused(good().run(&until), &["at least", "--from"]);
+    let lines = good().run(&["replay", &data, "--from", &folder.path("early")]).unwrap();
+    assert_eq!(outputs(&lines), json!(["a", "300", null, "100"]));
+    good().run(&[&until[..], &["--from", &folder.path("early")]].concat()).unwrap();
+    assert!(!good().run(&["export", &folder.path("undo")]).unwrap().contains("mistake"));
+}
+
+#[tokio::test]
+async fn after_a_compaction_a_replay_begins_with_the_snapshot_the_database_or_a_backup() {
+    begins_at_the_oldest_state(house::<Price>, 3).await;
+    begins_at_the_oldest_state(store::builder::<Disk>, 0).await;
+}
+
+#[tokio::test]
+async fn a_replay_skips_what_the_cluster_has_skipped() {
+    let folder = Folder::new();
+    record(&folder, house::<Buggy>(), false).await;
+    let lines = house::<Buggy>().run(&["replay", &folder.path("data")]).unwrap();
+    assert_eq!(outputs(&lines), json!([null, null, null, null, "a", "300", true, "100"]));
+    assert_refused(house::<u64>().run(&["replay", &folder.path("data")]), &["needs version 2"]);
+    assert_refused(store::builder::<Disk>().run(&["replay", &folder.path("data")]), &["not a store"]);
+}
+
+/// Its output shows the version in force.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Versioned(u32);
+
+impl raft_service::StateMachine for Versioned {
+    type Command = std::collections::HashMap<u8, u8>;
+    type Output = u32;
+
+    fn apply(&mut self, at: raft_service::Position, _: Self::Command) -> u32 {
+        at.version
+    }
+
+    fn version(&self) -> u32 {
+        self.0
+    }
+}
+
+#[tokio::test]
+async fn a_replay_can_use_the_new_version_and_sorts_maps() {
+    let folder = Folder::new();
+    let raft = folder.start(Service::builder(Versioned(1)), "data", &[]).await;
+    raft.write((0..10).map(|key| (key, 0)).collect()).await.unwrap();
+    raft.node().shutdown().await;
+    let replay = |flags: &[&str]| {
+        Service::builder(Versioned(2)).run(&[&["replay", &folder.path("data")], flags].concat())
+    };
+    let line = &values(&replay(&["--new-version"]).unwrap())[0];
+    assert_eq!(
+        (&line["command"]["$map"], &line["output"]),
+        (&(0..10).map(|key| json!([key, 0])).collect(), &json!(2))
+    );
+    assert_eq!(outputs(&replay(&[]).unwrap()), json!([1]));
+    assert_refused(house::<u64>().run(&["replay", &folder.path("data")]), &["can't decode it"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sharded_replay_applies_each_group_and_decodes_all_data() {
+    let (folder, good) = (Folder::new(), ShardedService::<House<Price>>::builder);
+    let raft = folder.start_sharded(good(), "data", &[]).await;
+    for command in [open("vase", LONG), bid("vase", "a", 100), split(0)] {
+        raft.write(command).await.unwrap();
+    }
+    // The last bid has the new form.
+    while !good().run(&["export", &folder.save_shards(&raft, "backup").await]).unwrap().contains("EUR") {
+        raft.write(bid("vase", "a", 100)).await.unwrap();
+    }
+    raft.groups().shutdown().await;
+    let (data, backup, bad) =
+        (folder.path("data"), folder.path("backup"), ShardedService::<House<Buggy>>::builder);
+    let before = files(Path::new(&data));
+    let mut lines = values(&crate::support::eventually(|| good().run(&["replay", &data]).ok()));
+    // A write can arrive before its shard.
+    lines.retain(|line| line["refused"].is_null());
+    assert!(lines[0]["group"].is_u64() && lines[2]["command"] == json!(split(0)), "{lines:?}");
+    assert_refused(bad().run(&["replay", &data]), &["group ", "divide by zero"]);
+    good().run(&["replay", &backup]).unwrap();
+    assert_refused(bad().run(&["replay", &backup]), &["shard ", "at `lots.vase.price`"]);
+    assert_refused(
+        good().run(&["replay", &data, "--until", "3", "--out", &folder.path("undo")]),
+        &["one Raft group"],
+    );
+    assert_refused(house::<Price>().run(&["replay", &data]), &["has shards"]);
+    assert!(files(Path::new(&data)) == before);
+}
