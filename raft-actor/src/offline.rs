@@ -60,6 +60,11 @@ pub fn waiting_events(outbox: Option<FeedView<'_>>) -> Result<Vec<u64>, String> 
     }
 }
 
+/// Returns the number of the first event that is not above those before it.
+pub fn misplaced_event(queue: FeedView<'_>) -> Option<u64> {
+    queue.misplaced_event()
+}
+
 /// Writes the backup of one group.
 pub fn write_backup(header: &Header, writer: &mut dyn Write, state: SnapshotView) -> io::Result<()> {
     write_file(header, writer, state)

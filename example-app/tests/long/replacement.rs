@@ -175,6 +175,7 @@ fn member_replace_gives_the_new_node_a_vote_that_the_old_one_has_lent() {
     for (old, new, voters) in [(3, 5, [1, 2, 5]), (2, 4, [1, 4, 5])] {
         cluster.signal(old, "TERM");
         assert!(refusal(&cluster, 1, 4).contains(&format!("node 4 is replacing node {old}")));
+        assert!(refusal(&cluster, old, 1).contains("node 1 is already a voter"));
         run(&cluster, &format!("member replace {old} {new} {}", cluster.address(new)));
         assert_eq!(cluster.status(5).unwrap().members.voters, voters.map(raft_actor::NodeId));
     }

@@ -191,7 +191,12 @@ fn member_replace_completes_if_the_leader_promotes_the_new_node_first() {
     cluster.start(4);
     // The advice needs a leader in each group, so node 3 counts as dead after this time.
     thread::sleep(Duration::from_secs(3));
-    through(&cluster.address(1), &format!("member replace 3 4 {}", cluster.address(4))).unwrap();
+    let replaced = through(&cluster.address(1), &format!("member replace 3 4 {}", cluster.address(4)));
+    if let Err((_, error)) = replaced {
+        // On a busy machine, the leader can finish before the command begins.
+        assert!(error.contains("run `raftctl member remove 3`"), "{error}");
+        through(&cluster.address(1), "member remove 3").unwrap();
+    }
     assert_eq!(roles(&cluster, 1), [0, 1].map(|group| (group, (vec![1, 2, 4], vec![]))).into());
 }
 

@@ -1,6 +1,6 @@
 //! The queues of events that a state can contain: a change feed, and an outbox.
 
-use std::{collections::VecDeque, fmt};
+use std::{collections::VecDeque, fmt, mem};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -221,14 +221,28 @@ impl<'a> FeedView<'a> {
     pub(crate) fn is_outbox(self) -> bool {
         self.delivered.is_some()
     }
+
+    pub(crate) fn misplaced_event(self) -> Option<u64> {
+        self.queue.misplaced_event()
+    }
 }
 
 trait Queue {
     fn contains(&self, number: u64) -> bool;
     fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError>;
+
+    /// Returns the first number that does not increase. A table sorts its events itself.
+    fn misplaced_event(&self) -> Option<u64> {
+        None
+    }
 }
 
 impl<E: Serialize> Queue for Feed<E> {
+    fn misplaced_event(&self) -> Option<u64> {
+        let mut previous = self.dropped;
+        self.events.iter().map(|(number, _)| *number).find(|it| *it <= mem::replace(&mut previous, *it))
+    }
+
     fn contains(&self, number: u64) -> bool {
         self.events.binary_search_by_key(&number, |(it, _)| *it).is_ok()
     }

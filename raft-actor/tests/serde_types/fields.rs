@@ -71,11 +71,16 @@ impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> Plain for T {}
 
 fn as_request<Reader: Plain>(value: &impl Plain) -> Result<(), String> {
     let bytes = MessagePack.encode_request(value).unwrap();
-    MessagePack.decode_request::<Reader>(&bytes).map(drop).map_err(|error| error.to_string())
+    MessagePack.decode_request::<Reader>(&bytes).map(drop).map_err(without_place)
+}
+
+/// The place depends on the container.
+fn without_place(error: impl ToString) -> String {
+    error.to_string().split(", at `").next().unwrap().to_owned()
 }
 
 fn as_snapshot<Reader: Plain>(value: &impl Plain) -> Result<(), String> {
-    restored::<Reader>(&snapshot_of(value.clone()).unwrap()).map(drop)
+    restored::<Reader>(&snapshot_of(value.clone()).unwrap()).map(drop).map_err(without_place)
 }
 
 /// Reads a value inside each kind of container, and returns the result, which must always be the same.

@@ -32,6 +32,7 @@ pub(crate) fn run(
     }
     let progress = Progress::new(json);
     let spares: OnceLock<Result<bool, String>> = OnceLock::new();
+    let was_voter: OnceLock<bool> = OnceLock::new();
     let plan = |cluster: &Cluster| {
         let members: &Members = &cluster.members;
         // A spare that takes over is a learner in group 0 until it gets its vote.
@@ -40,7 +41,8 @@ pub(crate) fn run(
             && !members.voters.contains(&new)
             && members.learners.iter().all(|it| *it == new);
         let is_heir: bool = !is_plain && spares.get_or_init(|| check_spares(operator, old, new)).clone()?;
-        plan(cluster, (old, new), &address, is_heir)
+        let is_newcomer: bool = !was_voter.get_or_init(|| members.voters.contains(&new));
+        plan(cluster, (old, new), &address, is_heir || is_newcomer)
     };
     let added = |failure: Failure| {
         failure.after(&format!("node {new} was added, but node {old} is still needed; keep its files"))

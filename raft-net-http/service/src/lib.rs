@@ -5,6 +5,7 @@
 mod axum_server;
 mod builder;
 mod client;
+mod conversion;
 mod defaults;
 mod embedding;
 mod error;
@@ -53,10 +54,10 @@ pub use {
 pub use self::{
     builder::ServiceBuilder,
     client::{Client, Producer, ShardClient, connect, connect_named, connect_sharded},
+    conversion::Conversion,
     error::Error,
     event_stream::{EventStream, LastEventId},
     leading::Leading,
-    offline::Conversion,
     service::{CustomService, Service},
     session::Session,
     sharded::{CustomShardedService, ShardedService},

@@ -1,11 +1,10 @@
-//! The subcommands `export`, `import` and `replay`, and conversions. They work on files, and start no node.
+//! The subcommands `export`, `import` and `replay`. They work on files, and start no node.
 //!
-//! Only [`program`] and [`conversion`] have type parameters. Everything else handles values as MessagePack.
+//! Only [`program`] has type parameters. Everything else handles values as MessagePack.
 
-mod backups;
-mod conversion;
+pub(crate) mod backups;
 mod export;
-mod files;
+pub(crate) mod files;
 mod import;
 mod json;
 pub(crate) mod lines;
@@ -27,7 +26,6 @@ use raft_actor::StateMachineError;
 use raft_actor_client::printable;
 use raft_net_http::run::EXIT_REFUSED;
 
-pub use self::conversion::Conversion;
 use self::program::Program;
 
 pub(crate) type Result<T, E = StateMachineError> = std::result::Result<T, E>;

@@ -59,7 +59,7 @@ pub type StoreService<S> = Service<View<'static>, StoreMachine<S>>;
 pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
     let machine = Machine::OnDisk(|settings, repairs| StoreMachine::open(&Place::of(settings)?, repairs));
     ServiceBuilder::new(machine, StoreMachine::view, |_| {
-        Program::stored::<StoreMachine<S>>(S::VERSION, offline::Tables::of::<S>())
+        Program::stored::<StoreMachine<S>>(S::VERSION, Box::new(offline::Tables::of::<S>()))
     })
 }
 

@@ -288,8 +288,8 @@ table! {
         "Number of intervals whose scheduled backups stay. At least 1. The node deletes older backups of\n\
          its cluster after it has verified a new one. Use the same value on every node.";
     new("drill", "false") => drill: values.flag(name),
-        "Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no leader\n\
-         task, and saves no scheduled backup. Use the same value on every node.";
+        "Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no\n\
+         leader task, and saves no scheduled backup. Use the same value on every node.";
 }
 
 fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTreeMap<NodeId, String> {

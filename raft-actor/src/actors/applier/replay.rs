@@ -149,6 +149,11 @@ impl Replayer {
         Err(ReplayFailure { id, command, reason })
     }
 
+    /// Returns the hash in the digest of the state.
+    pub fn digest(&mut self) -> Result<Option<u64>, String> {
+        guarded(|| self.machine.digest()?.map(|it| Ok(it.compute()?.hash)).transpose())
+    }
+
     /// Returns a view of the state that fails unless this build can read it back.
     pub fn snapshot(&mut self) -> Result<Option<SnapshotView>, String> {
         let view = guarded(|| self.machine.snapshot())?;

@@ -21,40 +21,40 @@ use super::{
 };
 
 /// The version of the format of exports.
-pub(super) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 
 /// What a backup says about itself. Exports contain the names of the fields.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Head {
-    pub(super) format: u32,
-    pub(super) form: Form,
-    pub(super) cluster: ClusterId,
-    pub(super) term: Term,
-    pub(super) index: LogIndex,
-    pub(super) time: ClusterTime,
-    pub(super) version: u32,
+pub(crate) struct Head {
+    pub(crate) format: u32,
+    pub(crate) form: Form,
+    pub(crate) cluster: ClusterId,
+    pub(crate) term: Term,
+    pub(crate) index: LogIndex,
+    pub(crate) time: ClusterTime,
+    pub(crate) version: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) shards: Option<u32>,
+    pub(crate) shards: Option<u32>,
 }
 
 /// The beginning of the state in the snapshot of a store.
 const STORE_MARK: &[u8] = b"\xC1store\xC1";
 
 /// One state in a backup: the only one, or a shard.
-pub(super) struct Part<'a> {
-    pub(super) shard: Option<(u32, ShardHead)>,
-    pub(super) sessions: SessionTable,
-    pub(super) state: &'a mut dyn BufRead,
+pub(crate) struct Part<'a> {
+    pub(crate) shard: Option<(u32, ShardHead)>,
+    pub(crate) sessions: SessionTable,
+    pub(crate) state: &'a mut dyn BufRead,
 }
 
-pub(super) struct Source {
-    pub(super) head: Head,
-    pub(super) reader: BackupReader<BufReader<Reading>>,
+pub(crate) struct Source {
+    pub(crate) head: Head,
+    pub(crate) reader: BackupReader<BufReader<Reading>>,
 }
 
 impl Source {
     /// Opens a backup for a program with this form.
-    pub(super) fn open(input: &Input, form: Form, progress: Progress) -> Result<Source> {
+    pub(crate) fn open(input: &Input, form: Form, progress: Progress) -> Result<Source> {
         let reader = BackupReader::new(BufReader::with_capacity(CHUNK_BYTES, input.reader(progress)?));
         let reader = reader.map_err(|error| format!("cannot read the backup: {error}"))?;
         let (Header { cluster_id, snapshot, .. }, shards) = (reader.header(), reader.shards());
@@ -74,7 +74,7 @@ impl Source {
     }
 
     /// Visits each state. Fails if one needs a newer version than `version`, or if the file is damaged.
-    pub(super) fn read(self, version: u32, visit: &mut dyn FnMut(Part<'_>) -> Result<()>) -> Result<()> {
+    pub(crate) fn read(self, version: u32, visit: &mut dyn FnMut(Part<'_>) -> Result<()>) -> Result<()> {
         let Source { head, mut reader } = self;
         if head.shards.is_none() {
             check_version(head.version, version)?;
@@ -108,18 +108,18 @@ fn read_sessions(reader: &mut dyn Read) -> Result<SessionTable> {
     Ok(SessionTable::read_from(reader).map_err(|error| format!("cannot read the backup: {error}"))?)
 }
 
-pub(super) fn with_sessions(sessions: SessionTable, state: SnapshotView) -> SnapshotView {
+pub(crate) fn with_sessions(sessions: SessionTable, state: SnapshotView) -> SnapshotView {
     Box::new(move |writer| sessions.write_to(writer).and_then(|()| state(writer)))
 }
 
 /// The content of a new backup, with the sessions.
-pub(super) enum Content<'a> {
+pub(crate) enum Content<'a> {
     Single(SnapshotView),
     Shards(&'a mut dyn FnMut(u32) -> Result<(ShardHead, SnapshotView)>),
 }
 
 /// Writes a backup. Publishes it if `check` accepts each state that is read back from the file.
-pub(super) fn write(
+pub(crate) fn write(
     mut output: Output,
     head: Head,
     content: Content<'_>,
@@ -141,6 +141,6 @@ pub(super) fn write(
     output.publish()
 }
 
-pub(super) fn saved(path: &Path, head: Head) -> String {
+pub(crate) fn saved(path: &Path, head: Head) -> String {
     format!("saved {}: the state of cluster {} up to entry {}", path.display(), head.cluster, head.index)
 }

@@ -99,7 +99,7 @@ fn write_sessions(
     lines: &mut Lines<'_>,
 ) -> Result<()> {
     for (session, outputs) in saved_sessions(table) {
-        lines.write(&[("session", &pack(&session))])?;
+        lines.write(&[("session", &pack(&session)), ("outputs", &pack(&outputs.len()))])?;
         for (sequence, stored) in outputs {
             let numbers = [("session", &pack(&session.id)[..]), ("sequence", &pack(sequence))];
             // To a node of this build, an output that it can't decode is gone, too.

@@ -16,7 +16,7 @@ use super::Result;
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
 /// A line on the terminal, which disappears at the end.
-pub(super) struct Progress {
+pub(crate) struct Progress {
     verb: &'static str,
     /// `None` without a terminal.
     next: Option<Instant>,
@@ -24,11 +24,11 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(verb: &'static str, is_wanted: bool) -> Progress {
+    pub(crate) fn new(verb: &'static str, is_wanted: bool) -> Progress {
         Progress { verb, next: (is_wanted && io::stderr().is_terminal()).then(Instant::now), is_shown: false }
     }
 
-    pub(super) fn show(&mut self, done: u64, total: u64) {
+    pub(crate) fn show(&mut self, done: u64, total: u64) {
         if self.next.is_some_and(|next| next <= Instant::now()) {
             (self.next, self.is_shown) = (Some(Instant::now() + PROGRESS_EVERY), true);
             let percent = u128::from(done.min(total)) * 100 / u128::from(total.max(1));
@@ -46,11 +46,11 @@ impl Drop for Progress {
 }
 
 /// A file that can be read several times.
-pub(super) struct Input(File);
+pub(crate) struct Input(File);
 
 impl Input {
     /// Copies a pipe to a temporary file. `-` is standard input.
-    pub(super) fn open(path: &Path) -> Result<Input> {
+    pub(crate) fn open(path: &Path) -> Result<Input> {
         let open = || -> io::Result<File> {
             let mut pipe: Box<dyn Read> = match path == "-" {
                 true => Box::new(io::stdin()),
@@ -63,14 +63,14 @@ impl Input {
         Ok(Input(open().map_err(|error| format!("cannot read {}: {error}", path.display()))?))
     }
 
-    pub(super) fn reader(&self, progress: Progress) -> io::Result<Reading> {
+    pub(crate) fn reader(&self, progress: Progress) -> io::Result<Reading> {
         let mut file = self.0.try_clone()?;
         file.rewind()?;
         Ok(Reading { total: file.metadata()?.len(), file, done: 0, progress })
     }
 }
 
-pub(super) struct Reading {
+pub(crate) struct Reading {
     file: File,
     done: u64,
     total: u64,
@@ -85,13 +85,13 @@ impl Read for Reading {
 }
 
 /// A new file. It has no name until it is published, so even a killed process leaves nothing behind.
-pub(super) struct Output {
+pub(crate) struct Output {
     file: File,
     path: PathBuf,
 }
 
 impl Output {
-    pub(super) fn create(path: &Path) -> Result<Output> {
+    pub(crate) fn create(path: &Path) -> Result<Output> {
         if path.symlink_metadata().is_ok() || path.file_name().is_none() || path == "-" {
             return Err(format!("{} is not a new file; choose another name", path.display()).into());
         }
@@ -101,17 +101,17 @@ impl Output {
         Ok(Output { file, path: path.to_owned() })
     }
 
-    pub(super) fn write(&mut self, write: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<()> {
+    pub(crate) fn write(&mut self, write: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<()> {
         let mut writer = BufWriter::with_capacity(1 << 16, Named(&self.file, &self.path));
         write(&mut writer)?;
         Ok(writer.flush()?)
     }
 
-    pub(super) fn as_input(&self) -> io::Result<Input> {
+    pub(crate) fn as_input(&self) -> io::Result<Input> {
         self.file.try_clone().map(Input)
     }
 
-    pub(super) fn publish(mut self) -> Result<()> {
+    pub(crate) fn publish(mut self) -> Result<()> {
         let (path, folder) = (&self.path, folder_of(&self.path));
         let mut publish = || -> io::Result<()> {
             self.file.sync_all()?;
@@ -143,7 +143,7 @@ impl Write for Named<'_> {
     }
 }
 
-pub(super) fn folder_of(path: &Path) -> &Path {
+pub(crate) fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|it| *it != "").unwrap_or(Path::new("."))
 }
 

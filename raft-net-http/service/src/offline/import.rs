@@ -34,17 +34,17 @@ pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
         }
         #[cfg(feature = "redb")]
         Data::Store(tables) => {
-            let mut rows = tables.importer(super::files::folder_of(out))?;
-            lines::read(text, &mut |line| match line
-                .find("export")
-                .or(line.find("session"))
-                .or(line.find("end"))
-            {
-                Some(_) => import.add(&line),
-                None => rows.add(&line),
-            })?;
+            let read: super::program::ReadRows<'_> = Box::new(|add_row| {
+                let is_general =
+                    |line: &Line<'_>| ["export", "session", "end"].iter().any(|it| line.find(it).is_some());
+                lines::read(text, &mut |line| {
+                    if is_general(&line) { import.add(&line) } else { add_row(&line) }
+                })?;
+                import.head().map(drop)
+            });
+            let rows = tables.import(super::files::folder_of(out), read)?;
             let (head, sessions) = (import.head()?, import.parts.remove(&None).unwrap_or_default().sessions);
-            let view = with_sessions(sessions.join()?, rows.finish()?);
+            let view = with_sessions(sessions.join()?, rows);
             backups::write(output, head, Content::Single(view), &mut |state| tables.check(state))?;
             head
         }
@@ -176,6 +176,11 @@ impl Part {
     fn join(self, state: &mut dyn State) -> Result<(Option<ShardHead>, SnapshotView)> {
         let joined = self.rows.join()?;
         state.decode(&joined.bytes).map_err(|fault| joined.explain(fault))?;
+        if let Some(number) = state.misplaced_event() {
+            let problem =
+                format!("the event {number} needs a higher number than `dropped` and all before it");
+            return Err(in_line(joined.line_of_event(number))(problem));
+        }
         drop(joined);
         Ok((self.head, with_sessions(self.sessions.join()?, state.snapshot()?)))
     }
@@ -185,14 +190,17 @@ impl Part {
 #[derive(Default)]
 struct Sessions {
     sessions: BTreeMap<u64, (u64, SavedSession)>,
+    /// The number of outputs that each session must have.
+    counts: BTreeMap<u64, usize>,
     outputs: BTreeMap<(u64, u64), (u64, Vec<u8>)>,
 }
 
 impl Sessions {
     fn add(&mut self, line: &Line<'_>, recode: Recode) -> Result<()> {
         let earlier = if line.find("sequence").is_none() {
-            line.allow(&["shard", "session"])?;
+            line.allow(&["shard", "session", "outputs"])?;
             let session: SavedSession = line.get("session")?;
+            self.counts.insert(session.id, line.get("outputs")?);
             self.sessions.insert(session.id, (line.number, session)).map(|(earlier, _)| earlier)
         } else {
             let (name, stored) = match (line.optional("gone")?, line.optional("skipped")?) {
@@ -211,12 +219,19 @@ impl Sessions {
     }
 
     fn join(self) -> Result<SessionTable> {
+        let lines = Vec::from_iter(self.sessions.iter().map(|(id, (line, _))| (*id, *line)));
         let sessions = self.sessions.into_iter().map(|(id, (_, session))| (id, (session, BTreeMap::new())));
         let mut sessions = BTreeMap::from_iter(sessions);
         for ((id, sequence), (line, stored)) in self.outputs {
             let session = sessions.get_mut(&id).filter(|(session, _)| sequence >= session.forgotten_below);
             let missing = || in_line(line)(format!("`session` {id} is missing, or has forgotten this write"));
             session.ok_or_else(missing)?.1.insert(sequence, stored.into());
+        }
+        if let Some((id, line)) = lines.into_iter().find(|(id, _)| sessions[id].1.len() != self.counts[id]) {
+            return Err(in_line(line)(format!(
+                "`outputs` is not the number of outputs of session {id}, so a retry could be applied twice; \
+                 to drop an output, keep its line, and replace `output` with \"gone\":true"
+            )));
         }
         let table = session_table(sessions.into_values().collect());
         Ok(table.ok_or("two sessions have the same `name`, or the same `last_use`")?)

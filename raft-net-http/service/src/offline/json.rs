@@ -13,21 +13,26 @@ const INTEGER_MAX: u128 = (1 << 53) - 1;
 
 /// Appends a value. With `sorts`, the entries of each map are in the order of their text.
 pub(super) fn write(value: &[u8], sorts: bool, out: &mut String) -> Result<(), Fault> {
-    let mut writer = Writer { all: value, tokens: Tokens(value), sorts };
-    writer.value(0, out)
+    Writer { all: value, tokens: Tokens(value), sorts, depth_max: usize::MAX }.value(0, out)
+}
+
+/// Fails for a value that is too deep for an import.
+pub(super) fn write_for_import(value: &[u8], out: &mut String) -> Result<(), Fault> {
+    Writer { all: value, tokens: Tokens(value), sorts: false, depth_max: DEPTH_MAX }.value(0, out)
 }
 
 struct Writer<'a> {
     all: &'a [u8],
     tokens: Tokens<'a>,
     sorts: bool,
+    depth_max: usize,
 }
 
 impl Writer<'_> {
     fn value(&mut self, depth: usize, out: &mut String) -> Result<(), Fault> {
         let somes =
             self.tokens.peek().map_or(0, |it| if let Token::SomeNull(count) = it { count } else { 0 });
-        if depth + usize::from(somes) > DEPTH_MAX {
+        if depth + usize::from(somes) > self.depth_max {
             let problem = format_args!("JSON would be nested more than {DEPTH_MAX} levels deep");
             return Err(Fault::at(self.all, self.all.len() - self.tokens.0.len(), problem));
         }

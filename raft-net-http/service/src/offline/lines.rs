@@ -56,7 +56,7 @@ impl<'a> Lines<'a> {
             return Ok(());
         }
         let mut text = String::new();
-        json::write(value, false, &mut text)?;
+        json::write_for_import(value, &mut text).map_err(inexact)?;
         let Packed(packed) = serde_json::from_str(&text)?;
         drop(text);
         let changed = |offset| Err(Fault::at(value, offset, "the value would come back as another one"));

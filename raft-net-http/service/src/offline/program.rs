@@ -1,17 +1,19 @@
 //! What the subcommands know about the types of an application.
 
 use std::io::Read;
+#[cfg(feature = "redb")]
+use std::path::Path;
 
 use raft_actor::{
     BatchStateMachine, Encoding, Sharded, SnapshotView,
-    offline::{self, Fault, Recode, Replayer, recode},
+    offline::{self, Fault, Recode, Replayer, misplaced_event, recode},
     state_machine::{Codec, Records},
 };
 use serde::{Deserialize, Serialize};
 
 use super::Result;
 #[cfg(feature = "redb")]
-use crate::store::offline::Tables;
+use super::lines::{Line, Lines};
 
 const OWN_DATABASE: &str = "this would change the database of the custom service; try a drill instead";
 
@@ -27,13 +29,13 @@ pub(super) enum Data {
     /// One shard, and the state machine of a data group.
     Shards(Box<dyn State>, fn() -> Result<Replayer>),
     #[cfg(feature = "redb")]
-    Store(Tables),
+    Store(Box<dyn Stored>),
 }
 
 /// Exports contain the names of the variants.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Form {
+pub(crate) enum Form {
     Memory,
     Shards,
     Store,
@@ -72,7 +74,7 @@ impl Program {
     }
 
     #[cfg(feature = "redb")]
-    pub(crate) fn stored<M: BatchStateMachine>(version: u32, tables: Tables) -> Program {
+    pub(crate) fn stored<M: BatchStateMachine>(version: u32, tables: Box<dyn Stored>) -> Program {
         Program::new::<M>(version, Data::Store(tables))
     }
 
@@ -92,10 +94,27 @@ impl Program {
 
 /// Fails if data needs a newer build than one with the version `own`.
 pub(super) fn check_version(version: u32, own: u32) -> Result<()> {
-    match version > own {
-        true => Err(format!("the data needs version {version} of the application, but this build has version {own}; use the newer build").into()),
-        false => Ok(()),
+    if version <= own {
+        return Ok(());
     }
+    let problem = format!("the data needs version {version} of the application");
+    Err(format!("{problem}, but this build has version {own}; use the newer build").into())
+}
+
+/// Passes each line with a row or a queue to its argument.
+#[cfg(feature = "redb")]
+pub(crate) type ReadRows<'a> = Box<dyn FnOnce(&mut dyn FnMut(&Line<'_>) -> Result<()>) -> Result<()> + 'a>;
+
+/// The tables of a store. A temporary database goes into `folder`.
+#[cfg(feature = "redb")]
+pub(crate) trait Stored: Send {
+    /// Checks that this build can decode all rows of a snapshot.
+    fn check(&self, snapshot: &mut dyn Read) -> Result<()>;
+    /// Writes a line for each row of a snapshot.
+    fn export(&self, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()>;
+    fn import(&self, folder: &Path, read: ReadRows<'_>) -> Result<SnapshotView>;
+    /// Begins with an empty database, or with a copy of the one in `data`.
+    fn replayer(&self, folder: &Path, data: Option<&Path>) -> Result<Replayer>;
 }
 
 /// A state in memory.
@@ -108,6 +127,8 @@ pub(super) trait State: Send {
     fn check_codec(&self) -> Result<(), Fault>;
     fn encode(&self) -> Result<Vec<u8>, Fault>;
     fn decode(&mut self, bytes: &[u8]) -> Result<(), Fault>;
+    /// Returns the number of an event in the feed or the outbox that is not above those before it.
+    fn misplaced_event(&self) -> Option<u64>;
     fn into_replayer(self: Box<Self>) -> Result<Replayer>;
 }
 
@@ -152,6 +173,10 @@ impl<M: BatchStateMachine> State for Typed<M> {
     fn decode(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         self.machine = (self.codec()?.decode)(bytes)?;
         Ok(())
+    }
+
+    fn misplaced_event(&self) -> Option<u64> {
+        self.machine.change_feed().into_iter().chain(self.machine.outbox_view()).find_map(misplaced_event)
     }
 
     fn into_replayer(mut self: Box<Self>) -> Result<Replayer> {

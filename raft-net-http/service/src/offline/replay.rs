@@ -6,7 +6,7 @@ use std::{
 };
 
 use raft_actor::{
-    GroupId, LogId, LogIndex,
+    GroupId, LogId, LogIndex, StateMachineError,
     entry::{LogState, SnapshotMeta},
     offline::{ReplayFailure, Replayed, Replayer, Token, Tokens, without_mark},
     shards::MAP_GROUP,
@@ -58,30 +58,26 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
     if groups.iter().any(|it| it.group.is_some()) != (form == Form::Shards) {
         if form == Form::Shards { Form::Memory } else { Form::Shards }.check(form)?;
     }
-    if form != Form::Shards {
-        let is_store = form::is_store(&options.source, form == Form::Store);
-        if is_store { Form::Store } else { Form::Memory }.check(form)?;
-    }
     if has_range && form == Form::Shards {
         return Err("--from and --until need one Raft group, because each group has its own indexes".into());
     }
     let output = options.out.as_deref().map(Output::create).transpose()?;
     let lines = Lines { sorts: true, ..Lines::new(out, false) };
-    let mut replay = Replay { options, form, version, output, lines, data: Some(program.data) };
+    let mut replay = Replay { options, form, version, output, lines, commands: 0, data: Some(program.data) };
     runtime::Builder::new_current_thread().build()?.block_on(async {
         let mut summaries = Vec::new();
         for stored in groups.into_iter().filter(|it| it.group != Some(MAP_GROUP)) {
             let place = stored.group.map_or(String::new(), |group| format!("group {group}: "));
-            let summary = replay.group(stored).await;
             // An error of standard output keeps its kind.
-            summaries.push(
-                place.clone()
-                    + &summary.map_err(|it| {
-                        if it.is::<io::Error>() { it } else { format!("{place}{it}").into() }
-                    })?,
-            );
+            let explain =
+                |it: StateMachineError| if it.is::<io::Error>() { it } else { format!("{place}{it}").into() };
+            summaries.push(format!("{place}{}", replay.group(stored).await.map_err(explain)?));
         }
-        Ok(if summaries.is_empty() { "this node has no data group".to_owned() } else { summaries.join("\n") })
+        if replay.commands == 0 && options.until.is_none() {
+            let reasons = summaries.iter().map(|it| format!("; {it}")).collect::<String>();
+            return Err(format!("the replay proves nothing, because it has met no command{reasons}").into());
+        }
+        Ok(summaries.join("\n"))
     })
 }
 
@@ -100,6 +96,8 @@ struct Replay<'a> {
     version: u32,
     output: Option<Output>,
     lines: Lines<'a>,
+    /// The applied commands of all groups so far.
+    commands: u64,
     /// A state in memory serves only one replayer.
     data: Option<Data>,
 }
@@ -113,6 +111,11 @@ impl Replay<'_> {
         };
         let mut versions =
             log.memberships.iter().map(|(_, it)| it).chain(newest.iter().map(|it| &*it.membership));
+        // A witness has no files that show the form.
+        if self.form != Form::Shards && !versions.clone().any(|it| it.is_witness(stored.owner.node_id)) {
+            let is_store = form::is_store(&self.options.source, self.form == Form::Store);
+            if is_store { Form::Store } else { Form::Memory }.check(self.form)?;
+        }
         versions.try_for_each(|it| check_version(it.version(), self.version))?;
         let mut replayer = self.start(&stored, &log, newest.as_ref()).await?;
         let start: LogId = replayer.contained().last;
@@ -123,6 +126,7 @@ impl Replay<'_> {
         let last = self.options.until.map_or(Ok(end), |until| last_before(until, start.index, committed))?;
         log.memberships.iter().for_each(|(_, membership)| replayer.follow(membership));
         let commands = self.apply(&mut replayer, &mut stored, last).await?;
+        self.commands += commands;
         let view = replayer.snapshot()?;
         if let (Some(output), Some(path)) = (self.output.take(), &self.options.out) {
             let head = self.head(&stored, replayer.contained())?;
@@ -131,12 +135,19 @@ impl Replay<'_> {
             return backups::write(output, head, content, &mut |_| Ok(())).map(|()| saved(path, head));
         }
         view.map_or(Ok(()), |view| view(&mut io::sink()))?;
+        // A deadline or a hidden change shows in no output.
+        if let Some(hash) = replayer.digest()? {
+            let fields = [("group", &pack(&stored.group)[..]), ("digest", &pack(&format!("{hash:016x}")))];
+            self.lines.write(&fields[usize::from(stored.group.is_none())..])?;
+        }
         self.check_start(replayer, &stored, newest.as_ref(), start).await?;
         let hint = match start.index > log.purged().index && self.form != Form::Shards {
-            true => format!("; with --from and a backup, it can begin after entry {}", log.purged().index),
+            true => {
+                format!("; to begin earlier, pass a backup from entry {} on with --from", log.purged().index)
+            }
             false => String::new(),
         };
-        Ok(format!("applied {commands} commands after entry {}, and none has failed{hint}", start.index))
+        Ok(format!("applied {commands} commands after entry {}{hint}", start.index))
     }
 
     /// Returns the oldest state from which the log continues.
@@ -293,15 +304,14 @@ async fn restore(replayer: &mut Replayer, stored: &StoppedGroup, snapshot: &Snap
 /// Returns the entry before `until`, if the replay can end there.
 fn last_before(until: u64, start: LogIndex, committed: LogIndex) -> Result<LogIndex> {
     let (first, last) = (start.0.max(1) + 1, committed.0 + 1);
-    match until {
-        _ if until < first => Err(format!(
-            "--until must be at least {first}; for an earlier entry, pass an older backup with --from, or use \
-             another node"
-        )
-        .into()),
-        _ if until > last => Err(format!("--until must be at most {last}, because this node has applied no more").into()),
-        _ => Ok(LogIndex(until - 1)),
+    if until < first {
+        let advice = "for an earlier entry, pass an older backup with --from, or use another node";
+        return Err(format!("--until must be at least {first}; {advice}").into());
     }
+    if until > last {
+        return Err(format!("--until must be at most {last}, because this node has applied no more").into());
+    }
+    Ok(LogIndex(until - 1))
 }
 
 /// Returns the value of an enum's variant.

@@ -14,13 +14,15 @@ use super::{
     packing::{begin, set_count},
 };
 
+type Replace<'a, 'b> = &'b mut dyn FnMut(&str, Tokens<'a>, &mut Vec<u8>) -> Result<bool>;
+
 /// Appends the next value to `out`. `replace` may append something else for a value, and then returns true.
 /// Otherwise, the fields of a struct are visited.
 fn rebuild<'a>(
     tokens: &mut Tokens<'a>,
     path: &str,
     out: &mut Vec<u8>,
-    replace: &mut dyn FnMut(&str, Tokens<'a>, &mut Vec<u8>) -> Result<bool>,
+    replace: Replace<'a, '_>,
 ) -> Result<()> {
     let before = *tokens;
     if replace(path, before, out)? {
@@ -150,6 +152,15 @@ fn check(rows: &[Row], path: &str, is_map: bool) -> Result<()> {
 }
 
 impl Joined {
+    /// Returns the last line with an event of this number, or else that of the `state`.
+    pub(super) fn line_of_event(&self, number: u64) -> u64 {
+        let has_event = |(offset, _): &&(usize, u64)| {
+            let mut tokens = Tokens(&self.bytes[*offset..]);
+            matches!((tokens.next(), tokens.next()), (Ok(Token::Array(2)), Ok(Token::U64(it))) if it == number)
+        };
+        self.lines.iter().rfind(has_event).unwrap_or(&self.lines[0]).1
+    }
+
     pub(super) fn explain(&self, fault: Fault) -> raft_actor::StateMachineError {
         let later = self.lines.partition_point(|(offset, _)| *offset <= fault.offset);
         in_line(self.lines[later - 1].1)(fault)

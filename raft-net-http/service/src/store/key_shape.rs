@@ -46,8 +46,14 @@ impl Shape {
                 let (high, low) = all.split_at(all.len() - bytes);
                 high.iter().all(|byte| *byte == 0).then(|| stored.extend(low))
             }
-            (Shape::Text, Token::Str(text)) => Some(text.append_to(stored)),
-            (Shape::Bytes, Token::Bytes(bytes)) => Some(bytes.append_to(stored)),
+            (Shape::Text, Token::Str(text)) => {
+                text.append_to(stored);
+                Some(())
+            }
+            (Shape::Bytes, Token::Bytes(bytes)) => {
+                bytes.append_to(stored);
+                Some(())
+            }
             (Shape::Tuple(parts), Token::Array(count)) if count == parts.len() => {
                 parts.iter().try_for_each(|part| part.import(tokens, stored))
             }

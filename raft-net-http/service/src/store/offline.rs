@@ -31,6 +31,7 @@ use super::{
 use crate::offline::{
     Result,
     lines::{Lines, inexact, pack, shown},
+    program::{ReadRows, Stored},
 };
 
 const CACHE_BYTES: usize = 64 << 20;
@@ -59,25 +60,6 @@ impl Tables {
         Tables { schema: Schema(S::TABLES), replayer }
     }
 
-    /// Checks that this build can decode all rows of a snapshot.
-    pub(crate) fn check(self, snapshot: &mut dyn Read) -> Result<()> {
-        let mut rows = Reader::new(snapshot, self.schema)?;
-        while rows.next_row()?.is_some() {}
-        Ok(())
-    }
-
-    /// Writes a line for each row of a snapshot.
-    pub(crate) fn export(self, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()> {
-        let mut rows = Reader::new(snapshot, self.schema)?;
-        while let Some((key, value)) = rows.next_row()? {
-            match key == CAPACITIES_KEY {
-                true => lines.write(&[("capacities", &value)])?,
-                false => self.export_row(&key, &value, lines)?,
-            }
-        }
-        Ok(())
-    }
-
     fn export_row(self, mut stored: &[u8], value: &[u8], lines: &mut Lines<'_>) -> Result<()> {
         let name = String::take_from(&mut stored).unwrap_or_default();
         let Some(table) = self.schema.named(&name) else {
@@ -100,20 +82,6 @@ impl Tables {
         let value = recode(value, Origin::Row).map_err(|fault| in_row(fault.into()))?;
         lines.check(&value, |imported| recode(imported, Origin::Text)).map_err(in_row)?;
         lines.write(&[("table", &pack(&name)), ("key", &key), ("value", &value)])
-    }
-
-    /// Returns a replayer with an empty database in `folder`, or with a copy of the one in `data`.
-    pub(crate) fn replayer(self, folder: &Path, data: Option<&Path>) -> Result<Replayer> {
-        let place = scratch(folder);
-        for name in ["store/state.redb", "store/checksums"] {
-            if let Some(file) = data.map(|data| data.join(name)).filter(|it| it.exists()) {
-                let copied = copy(&file, &*place.disk, &place.data.join(name));
-                copied.map_err(|error| {
-                    format!("cannot copy {} to {}: {error}", file.display(), folder.display())
-                })?;
-            }
-        }
-        (self.replayer)(&place)
     }
 
     /// Returns the tables of a snapshot, and the numbers of its waiting events.
@@ -169,6 +137,44 @@ impl Tables {
     fn waiting(self, database: &Arc<Database>) -> Result<Vec<u64>> {
         let outbox = QueueReader::of(Kind::Outbox, &View::frozen(database, self.schema)?, database)?;
         Ok(waiting_events(outbox.as_ref().map(QueueReader::view))?)
+    }
+}
+
+impl Stored for Tables {
+    fn check(&self, snapshot: &mut dyn Read) -> Result<()> {
+        let mut rows = Reader::new(snapshot, self.schema)?;
+        while rows.next_row()?.is_some() {}
+        Ok(())
+    }
+
+    fn export(&self, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()> {
+        let mut rows = Reader::new(snapshot, self.schema)?;
+        while let Some((key, value)) = rows.next_row()? {
+            match key == CAPACITIES_KEY {
+                true => lines.write(&[("capacities", &value)])?,
+                false => self.export_row(&key, &value, lines)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn import(&self, folder: &Path, read: ReadRows<'_>) -> Result<SnapshotView> {
+        let mut rows = self.importer(folder)?;
+        read(&mut |line| rows.add(line))?;
+        rows.finish()
+    }
+
+    fn replayer(&self, folder: &Path, data: Option<&Path>) -> Result<Replayer> {
+        let place = scratch(folder);
+        for name in ["store/state.redb", "store/checksums"] {
+            if let Some(file) = data.map(|data| data.join(name)).filter(|it| it.exists()) {
+                let copied = copy(&file, &*place.disk, &place.data.join(name));
+                copied.map_err(|error| {
+                    format!("cannot copy {} to {}: {error}", file.display(), folder.display())
+                })?;
+            }
+        }
+        (self.replayer)(&place)
     }
 }
 

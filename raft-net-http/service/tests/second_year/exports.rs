@@ -134,7 +134,7 @@ async fn an_export_names_what_it_cannot_keep() {
     let odd = BTreeMap::from([("odd".to_owned(), vec![0.5, f64::from_bits(f64::NAN.to_bits() + 1)])]);
     assert_refused(export(empty(), Any(odd)), &["at `odd[1]`"]);
     let deep = (0..150).fold(serde_json::json!(1), |inner, _| serde_json::json!([inner]));
-    assert_refused(export(empty(), Any(deep)), &["120 levels", "[0] ... [0]"]);
+    assert_refused(export(empty(), Any(deep)), &["120 levels", "[0] ... [0]", "--lossy"]);
     assert_refused(export(empty(), Hidden { secret: 7 }), &["`snapshot` writes something", "--lossy"]);
     export(empty(), Hidden { secret: 0 }).unwrap();
     let text = export(empty(), Any((u64::MAX, 0.1_f32, "\u{1b}\u{9b}é".to_owned(), -f64::NAN))).unwrap();

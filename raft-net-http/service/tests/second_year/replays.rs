@@ -33,7 +33,11 @@ async fn record<S: 'static, M: Auction>(
 }
 
 fn outputs(lines: &str) -> Value {
-    values(lines).iter().map(|line| line.get("output").unwrap_or(&line["skipped"]).clone()).collect()
+    values(lines)
+        .iter()
+        .filter(|line| line["digest"].is_null())
+        .map(|line| line.get("output").unwrap_or(&line["skipped"]).clone())
+        .collect()
 }
 
 async fn finds_the_bug<S: 'static, M: Auction, P: Program>(
@@ -81,15 +85,15 @@ async fn a_replay_names_the_first_failing_command_and_undoes_a_mistake() {
 async fn begins_at_the_oldest_state<S: 'static, M: Auction>(good: fn() -> ServiceBuilder<S, M>, left: usize) {
     let folder = Folder::new();
     let (mistake, data, mut out) = (record(&folder, good(), true).await, folder.path("data"), Vec::new());
-    let summary = good().run_with(&["replay", &data], &mut out).unwrap();
-    assert!(
-        summary.starts_with(&format!("applied {left} commands")) && summary.contains("--from"),
-        "{summary}"
-    );
+    let result = good().run_with(&["replay", &data], &mut out);
+    assert_eq!(result.is_ok(), left > 0, "a replay without a command must not pass");
+    let (Ok(summary) | Err(summary)) = result;
+    assert!(summary.contains(&format!("applied {left} commands")) && summary.contains("--from"), "{summary}");
     let until = ["replay", &data, "--until", &mistake.to_string(), "--out", &folder.path("undo")];
     assert_refused(good().run(&until), &["at least", "--from"]);
     let lines = good().run(&["replay", &data, "--from", &folder.path("early")]).unwrap();
     assert_eq!(outputs(&lines), json!(["a", "300", null, "100"]));
+    assert_eq!(values(&lines).last(), values(str::from_utf8(&out).unwrap()).last(), "the digests are equal");
     good().run(&[&until[..], &["--from", &folder.path("early")]].concat()).unwrap();
     assert!(!good().run(&["export", &folder.path("undo")]).unwrap().contains("mistake"));
 }
@@ -141,7 +145,10 @@ async fn a_replay_can_use_the_new_version_and_sorts_maps() {
         (&line["command"]["$map"], &line["output"]),
         (&(0..10).map(|key| json!([key, 0])).collect(), &json!(2))
     );
-    assert_eq!(outputs(&replay(&[]).unwrap()), json!([1]));
+    let old = replay(&[]).unwrap();
+    assert_eq!(outputs(&old), json!([1]));
+    let other = Service::builder(Versioned(3)).run(&["replay", &folder.path("data")]).unwrap();
+    assert!(outputs(&other) == json!([1]) && other != old, "the digest shows another state");
     assert_refused(house::<u64>().run(&["replay", &folder.path("data")]), &["can't decode it"]);
 }
 
@@ -162,7 +169,7 @@ async fn a_sharded_replay_applies_each_group_and_decodes_all_data() {
     let before = files(Path::new(&data));
     let mut lines = values(&crate::support::eventually(|| good().run(&["replay", &data]).ok()));
     // A write can arrive before its shard.
-    lines.retain(|line| line["refused"].is_null());
+    lines.retain(|line| line["refused"].is_null() && line["digest"].is_null());
     assert!(lines[0]["group"].is_u64() && lines[2]["command"] == json!(split(0)), "{lines:?}");
     assert_refused(bad().run(&["replay", &data]), &["group ", "divide by zero"]);
     good().run(&["replay", &backup]).unwrap();

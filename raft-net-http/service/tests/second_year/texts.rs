@@ -70,7 +70,7 @@ fn lines_can_be_added_and_removed() {
 
 #[test]
 fn an_error_names_the_line_and_the_field() {
-    let edits: [(&str, &str, &[&str]); 17] = [
+    let edits: [(&str, &str, &[&str]); 20] = [
         (r#""bidder":"b""#, r#""bidder":7"#, &["line 4", "expected a string", "`lots.vase.bidder`"]),
         (r#""bidder":"b""#, r#""biddr":"b""#, &["line 4", "the field \"biddr\""]),
         (r#""bidder":null"#, r#""biddr":null"#, &["line 3", "the field \"biddr\""]),
@@ -84,6 +84,9 @@ fn an_error_names_the_line_and_the_field() {
         (r#""output":"a""#, r#""output":1"#, &["line 9", "in `output`"]),
         (r#"{"session":8,"#, r#"{"session":7,"#, &["line 9", "`session` 7 is missing"]),
         (r#"{"$int":"#, r#"{"$bytes":1,"x":"#, &["line 8", "in `session`", "`client`"]),
+        (r#"{"session":8,"sequence":1,"output":"a"}"#, "", &["line 8", "applied twice"]),
+        (r#"[5,"Erased"]"#, r#"[9,"Erased"]"#, &["line 7", "the event 9 needs a higher number"]),
+        (r#""dropped":0"#, r#""dropped":9"#, &["the event 9 needs a higher number"]),
         (r#"{"end":true}"#, "", &["may be incomplete"]),
         (r#""format":1"#, r#""format":2,"more":1"#, &["line 1", "format 2"]),
         (r#""version":2"#, r#""version":3"#, &["line 1", "needs version 3"]),

@@ -2,6 +2,7 @@
 
 mod backup;
 mod delay;
+mod export;
 mod failover;
 mod idle;
 mod json;
@@ -42,6 +43,8 @@ pub enum Command {
     Move(moves::Move),
     /// A backup of the example's shards during writes and moves, and its restore on other nodes
     Backup(backup::Backup),
+    /// The time and the memory of `import` and `export`, compared with ten times the data. Needs prlimit
+    Export(export::Export),
     /// Writes, memory and delays while clients watch a key of the example, compared with etcd. Needs wrk
     Watch(watch::Watches),
     /// How late a lease of the example expires if the leader is killed, compared with etcd
@@ -63,6 +66,7 @@ impl Command {
             Command::Idle(command) => rounds.repeat(async || command.measure()),
             Command::Move(command) => rounds.repeat(async || command.measure().await),
             Command::Backup(command) => rounds.repeat(async || command.measure().await),
+            Command::Export(command) => command.run(rounds),
             Command::Watch(command) => command.run(rounds),
             Command::Leases(command) => command.run(rounds),
         }

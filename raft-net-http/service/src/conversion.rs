@@ -14,7 +14,7 @@ use raft_actor::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
+use crate::offline::{
     Result,
     backups::{self, Content, Head, Source, with_sessions},
     files::{Input, Output, Progress},
@@ -34,8 +34,12 @@ use crate::store::{Store, StoreMachine, Transaction, View, offline::Tables};
 /// # use raft_service::{Position, StateMachine, StateMachineError};
 /// # #[derive(Default, serde::Serialize, serde::Deserialize)] struct Old { euros: u64 }
 /// # #[derive(Default, serde::Serialize, serde::Deserialize)] struct New { cents: u64 }
-/// # impl StateMachine for Old { type Command = (); type Output = (); fn apply(&mut self, _: Position, (): ()) {} }
-/// # impl StateMachine for New { type Command = (); type Output = (); fn apply(&mut self, _: Position, (): ()) {} }
+/// # impl StateMachine for Old {
+/// #     type Command = (); type Output = (); fn apply(&mut self, _: Position, (): ()) {}
+/// # }
+/// # impl StateMachine for New {
+/// #     type Command = (); type Output = (); fn apply(&mut self, _: Position, (): ()) {}
+/// # }
 /// use raft_service::Conversion;
 ///
 /// let (old, conversion) = Conversion::from_memory("old.backup", Old::default())?;
@@ -198,7 +202,7 @@ impl Conversion {
         fill: impl FnOnce(&mut Transaction<'_>, Position) -> Result<(), StateMachineError>,
     ) -> Result<(), StateMachineError> {
         let (output, at) = (Output::create(backup.as_ref())?, self.at().with_version(S::VERSION));
-        let folder = super::files::folder_of(backup.as_ref());
+        let folder = crate::offline::files::folder_of(backup.as_ref());
         let (view, waiting) =
             Tables::of::<S>().fill(folder, S::VERSION, Box::new(|tables| fill(tables, at)))?;
         let state = NewState { view, waiting, version: S::VERSION };
