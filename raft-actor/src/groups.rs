@@ -255,6 +255,13 @@ impl Groups {
         }
     }
 
+    /// Returns the groups that have data on a sharded node. This is public only for the admin routes.
+    #[doc(hidden)]
+    pub async fn stored_groups(&self) -> Result<Vec<GroupId>, String> {
+        let Some(extension) = self.extension() else { return Ok(Vec::new()) };
+        extension.stored_groups().await
+    }
+
     /// Stops all groups cleanly. See [`Node::shutdown`]. If a group has failed, waits for the others, and
     /// then returns that failure. If a group times out, returns at once.
     pub async fn shutdown(&self) -> ShutdownOutcome {

@@ -241,6 +241,11 @@ pub trait GroupStorage: Send + Sync + 'static {
     /// Deletes all data of a group that has stopped.
     fn remove(&self, group: GroupId) -> Result<(), StorageError>;
 
+    /// Returns the groups that have data, even if they no longer run here. A purge needs this. Default: fails.
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Err(StorageError::Contract("`GroupStorage::stored_groups` is not implemented".into()))
+    }
+
     /// From now on, treats a partly missing replica as damage, and keeps the rest of it, unless its group is
     /// one of the `unused` ones. With `self_repair`, the node calls this before it opens a group, and after
     /// each change of the shard map. It must not block. Default: does nothing.

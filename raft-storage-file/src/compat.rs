@@ -57,6 +57,10 @@ impl GroupStorage for FileGroupStorage {
         Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
     }
 
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        crate::SharedGroupStorage::new(self.layout.folder(), self.identity).stored_groups()
+    }
+
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         remove_folder(&self.layout.group(group))
     }

@@ -120,9 +120,9 @@ fn the_queue_of_chapter_8_gets_its_jobs_back_from_a_backup() {
 
 #[test]
 fn the_replay_of_chapter_9_finds_both_bugs() {
-    let more = "$ cargo run -q -- export - <today.backup 2>/dev/null | cargo run -q -- import - --out again\n\
+    let more = "$ cargo run -q -- export - <today.backup | cargo run -q -- import - --out again 2>&1\n\
                 saved again: [..]\n\
                 $ cargo run -q -- replay copy >/dev/null 2>&1; echo $?; ls | grep -c data\n1\n0\n\
-                $ cargo run -q -- --help | grep -c -E '^ +(export|import|replay) '\n3\n";
+                $ cargo run -q -- --help | grep -c 'export, import and replay'\n1\n";
     check_session(program("tutorial-6"), &(session_of(&read("docs/src/tutorial/rehearse.md")) + more));
 }

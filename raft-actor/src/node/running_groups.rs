@@ -38,6 +38,9 @@ pub(crate) trait Extension: Any + Send + Sync {
 
     /// Returns what this layer adds to the statuses of the groups.
     fn evidence(&self) -> Evidence;
+
+    /// Returns the groups that have data on this node.
+    fn stored_groups(&self) -> BoxFuture<'_, Result<Vec<GroupId>, String>>;
 }
 
 /// A running group, with the inbox for its messages.

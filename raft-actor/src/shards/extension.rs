@@ -15,8 +15,9 @@ use crate::{
     groups::Groups,
     message::Envelope,
     node::{Consistency, running_groups::Extension},
-    runtime::{BoxFuture, Watch},
+    runtime::{BoxFuture, Watch, on_worker},
     status::{Alarm, Evidence, Impact, ShardLayout},
+    storage::GroupStorage,
     types::{ClusterId, GroupId},
 };
 
@@ -28,6 +29,8 @@ pub(super) struct ShardExtension {
     layout: Watch<(Arc<ShardLayout>, Option<Alarm>)>,
     /// The router owns the groups, and they own this extension.
     source: Weak<Router>,
+    /// A stopped node must release its files.
+    storage: Weak<dyn GroupStorage>,
 }
 
 impl ShardExtension {
@@ -35,9 +38,10 @@ impl ShardExtension {
     pub(super) fn attach(
         groups: &Groups,
         source: Weak<Router>,
+        storage: Weak<dyn GroupStorage>,
     ) -> (Arc<ShardExtension>, mpsc::Receiver<Envelope>) {
         let (mailbox, messages) = mpsc::channel(SHARD_MESSAGES_MAX);
-        let extension = Arc::new(ShardExtension { mailbox, layout: Watch::default(), source });
+        let extension = Arc::new(ShardExtension { mailbox, layout: Watch::default(), source, storage });
         groups.set_extension(extension.clone());
         (extension, messages)
     }
@@ -70,6 +74,15 @@ impl Extension for ShardExtension {
             if let Some(router) = self.source.upgrade() {
                 router.prepare_stop().await;
             }
+        })
+    }
+
+    fn stored_groups(&self) -> BoxFuture<'_, Result<Vec<GroupId>, String>> {
+        Box::pin(async {
+            const STOPPED: &str = "the node has stopped";
+            let (router, storage) = self.source.upgrade().zip(self.storage.upgrade()).ok_or(STOPPED)?;
+            let groups = on_worker(router.runtime(), "storage", move || storage.stored_groups()).await;
+            groups.ok_or(STOPPED)?.map_err(|error| error.to_string())
         })
     }
 

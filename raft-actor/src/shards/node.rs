@@ -412,7 +412,8 @@ impl Parts {
         });
 
         let router = Arc::new(Router::new(application, groups.clone(), config, map_node.clone()));
-        let (extension, messages) = ShardExtension::attach(&groups, Arc::downgrade(&router));
+        let (extension, messages) =
+            ShardExtension::attach(&groups, Arc::downgrade(&router), Arc::downgrade(&storage));
         let restorer: Arc<Router> = router.clone();
         map_node.while_leading_inline("restore", move |leading| {
             restore_cluster(restorer.clone(), leading, backup.clone())

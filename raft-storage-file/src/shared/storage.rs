@@ -308,6 +308,11 @@ impl GroupStorage for SharedGroupStorage {
         Ok(Storages { log, snapshots: Box::new(snapshots) })
     }
 
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        let names = self.disk().list(self.layout.folder()).map_err(io_error("list", self.layout.folder()))?;
+        Ok(names.iter().filter_map(|name| GroupLayout::parse(name)).collect())
+    }
+
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         match &self.disk {
             None => remove_folder(&self.layout.group(group))?,

@@ -3,19 +3,24 @@
 use std::time::Duration;
 
 use actix_web::web;
-use raft_actor::shards::MAP_GROUP;
-use raft_actor_protocol::{ApiError, NodeStatus, changes::Purged, error::ErrorKind};
+use raft_actor::{NodeId, shards::MAP_GROUP};
+use raft_actor_protocol::{ApiError, NodeStatus, changes::Purged, error::ErrorKind, status::Members};
+use serde::de::IgnoredAny;
+use tokio::time::sleep;
 
 use crate::{answer::Answer, rpc::Question, state::process::Process, target::Target};
 
 /// How long another node may take. It copies its whole state.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(3600);
 
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
 /// One node works after the other, because each pauses.
 pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
     let process = &target.shared.process;
     // Every node of a sharded cluster is a member of this group.
-    target.group = target.group.or(process.groups().map(|_| MAP_GROUP));
+    target.group = target.group.filter(|_| !process.is_sharded()).or(process.groups().map(|_| MAP_GROUP));
     let NodeStatus { leader, members, .. } = target.member().await?;
     let mut nodes = Vec::from_iter(members.addresses.keys().copied());
     nodes.sort_by_key(|node| Some(*node) == leader);
@@ -23,7 +28,10 @@ pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
     for node in nodes {
         let outcome = match node == process.id() {
             true => purge_own(process).await,
-            false => target.ask(node, &members, Question::Purge, PURGE_TIMEOUT).await,
+            false => tokio::select! {
+                outcome = target.ask(node, &members, Question::Purge, PURGE_TIMEOUT) => outcome,
+                error = silence(&target, node, &members) => Err(error),
+            },
         };
         match outcome {
             Ok(()) => answer.purged.push(node),
@@ -32,6 +40,18 @@ pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
     }
     answer.purged.sort();
     Ok(web::Json(answer))
+}
+
+/// Returns once a node has stopped responding, so that the next ones need not wait for it.
+async fn silence(target: &Target, node: NodeId, members: &Members) -> ApiError {
+    loop {
+        sleep(CHECK_EVERY).await;
+        if let Err(error) =
+            target.ask::<IgnoredAny>(node, members, Question::ClientAddress, SILENCE_MAX).await
+        {
+            return error;
+        }
+    }
 }
 
 /// Purges all groups of this process.
@@ -49,5 +69,18 @@ pub(crate) async fn purge_own(process: &Process) -> Result<(), ApiError> {
     for (group, node) in &nodes {
         node.erase_purged().await.map_err(|reason| failed(*group, reason))?;
     }
-    Ok(())
+    // The node can't delete such a replica itself: its group may count on its vote again at any moment.
+    let Some(groups) = process.groups() else { return Ok(()) };
+    let stored = groups.stored_groups().await.map_err(|reason| ApiError::new(ErrorKind::Conflict, reason))?;
+    let left = stored.iter().filter(|group| !nodes.contains_key(group)).map(|it| format!("group{it}"));
+    match Vec::from_iter(left).join(", ") {
+        left if left.is_empty() => Ok(()),
+        left => Err(ApiError::new(
+            ErrorKind::Conflict,
+            format!(
+                "it has files of groups that it does not run; if `raftctl shard list` shows them only on \
+                 other nodes, stop this one, and delete {left} in its data directory"
+            ),
+        )),
+    }
 }

@@ -24,7 +24,11 @@ pub(super) enum Command {
         lot: String,
         parts: u64,
     },
-    Erase(String),
+    /// `key` selects the shard.
+    Erase {
+        user: String,
+        key: String,
+    },
     Delivered(u64),
 }
 
@@ -201,7 +205,7 @@ impl<P: Schema> StateMachine for House<P> {
             }
             Command::Split { lot, parts } => return self.lots.get(&lot)?.split(parts),
             // ANCHOR: erase
-            Command::Erase(user) => {
+            Command::Erase { user, .. } => {
                 for lot in self.lots.values_mut() {
                     lot.bidder.take_if(|bidder| *bidder == user);
                 }
@@ -216,7 +220,7 @@ impl<P: Schema> StateMachine for House<P> {
 
     // ANCHOR: erased_outputs
     fn erased_outputs(command: &Command) -> Option<impl Fn(&Output) -> bool> {
-        let Command::Erase(user) = command else { return None };
+        let Command::Erase { user, .. } = command else { return None };
         Some(move |outbid: &Output| outbid.as_ref() == Some(user))
     }
     // ANCHOR_END: erased_outputs
@@ -261,7 +265,7 @@ impl<P: Schema> Sharded for House<P> {
     fn command_key(command: &Command) -> Option<impl AsRef<[u8]>> {
         match command {
             Command::Open { lot, .. } | Command::Bid { lot, .. } | Command::Split { lot, .. } => Some(lot),
-            Command::Erase(user) => Some(user),
+            Command::Erase { key, .. } => Some(key),
             Command::Delivered(_) => None,
         }
     }
@@ -303,7 +307,7 @@ impl<const HAS_BUG: bool> Store for Disk<HAS_BUG> {
                 assert!(!HAS_BUG || parts > 0, "attempt to divide by zero");
                 return Ok(tables.get(LOTS, &lot)?.and_then(|lot| lot.split(parts)));
             }
-            Command::Erase(user) => {
+            Command::Erase { user, .. } => {
                 for (name, lot) in lots(tables)?.into_iter().filter(|it| it.1.bidder.as_ref() == Some(&user))
                 {
                     tables.insert(LOTS, &name, &Lot { bidder: None, ..lot })?;

@@ -17,7 +17,7 @@ use raft_actor_testkit::{
 use raft_service::{
     Conversion, Queries, SerdeMachine, ServiceBuilder, Settings, ShardedService, StateMachineError,
     raft_actor::{error::SessionError, sessions::SessionOutput, shards::shard_of},
-    raft_actor_client::Operator,
+    raft_actor_client::{Operator, changes::MembersChange},
     store,
     testing::Cluster,
 };
@@ -271,7 +271,7 @@ async fn erase_in<S: Send + 'static, M: Auction>(builder: fn() -> ServiceBuilder
     write_as(raft, 1, bid("vase", "b", 2)).await;
     write_as(raft, 2, bid("vase", "c", 3)).await;
     Operator::new([cluster.address(1)], TIMEOUT).take_snapshots().unwrap();
-    raft.write(Command::Erase(NAME.to_owned())).await.unwrap();
+    raft.write(Command::Erase { user: NAME.to_owned(), key: String::new() }).await.unwrap();
     purge(cluster.address(1), &directories);
     let folder = Folder::new();
     assert!(!has_name(&fs::read(folder.save(raft, "backup").await).unwrap()));
@@ -311,14 +311,32 @@ async fn erase_in_shards() {
         Ok(raft)
     });
     let raft = cluster.node(1);
-    let mut names = (0..).map(|number| format!("lot {number}"));
-    let lot = names.find(|lot| shard_of(lot.as_bytes(), 4) == shard_of(NAME.as_bytes(), 4)).unwrap();
-    for command in [open(&lot, LONG), bid(&lot, NAME, 1), bid(&lot, "b", 2), Command::Erase(NAME.to_owned())]
-    {
-        raft.write(command).await.unwrap();
+    for lot in (0..8).map(|number| format!("lot {number}")) {
+        for command in [open(&lot, LONG), bid(&lot, NAME, 1), bid(&lot, "b", 2)] {
+            raft.write(command).await.unwrap();
+        }
     }
+    let (user, shards) = (NAME.to_owned(), 4);
+    // ANCHOR: each_shard
+    for shard in 0..shards {
+        let mut keys = (0..u64::MAX).map(|number| number.to_string());
+        let key = keys.find(|key| shard_of(key.as_bytes(), shards).0 == shard).unwrap();
+        raft.write(Command::Erase { user: user.clone(), key }).await.unwrap();
+    }
+    // ANCHOR_END: each_shard
     purge(cluster.address(1), &directories);
     assert!(directories.lock().unwrap().iter().all(|it| Path::new(it).join("wal").exists()));
     (1..=3).for_each(|node| cluster.restart(node));
-    assert_eq!(cluster.node(2).query(lot).await.unwrap(), Some(2));
+    assert_eq!(cluster.node(2).query("lot 0".to_owned()).await.unwrap(), Some(2));
+
+    // A replica that has moved away keeps its files.
+    let (group, operator) = (raft_actor::GroupId(1), Operator::new([cluster.address(1)], TIMEOUT));
+    let operator = operator.with_group(group);
+    let change = MembersChange { remove: vec![raft_actor::NodeId(3)], ..MembersChange::default() };
+    eventually(|| {
+        let _ = operator.change_members(&change);
+        (!cluster.node(3).groups().nodes().contains_key(&group)).then_some(())
+    });
+    let failed = operator.purge().unwrap().failed;
+    assert!(failed[&raft_actor::NodeId(3)].contains("delete group1 in"), "{failed:?}");
 }

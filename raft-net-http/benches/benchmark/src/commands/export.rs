@@ -57,7 +57,9 @@ impl Export {
         let mut out = BufWriter::new(File::create(path)?);
         let (form, kind, name) =
             if self.stored { ("store", "table", "map") } else { ("memory", "field", "entries") };
-        let head = json!({ "format": 1, "form": form, "cluster": 1, "term": 1, "index": 1, "time": 0, "version": 1 });
+        let head = json!({
+            "format": 1, "form": form, "cluster": 1, "term": 1, "index": 1, "time": 0, "version": 1,
+        });
         writeln!(out, r#"{{"export":{head}}}"#)?;
         if !self.stored {
             writeln!(out, r#"{{"state":{{"entries":{{}},"writes":0}}}}"#)?;
