@@ -171,7 +171,7 @@ fn member_replace_gives_the_new_node_a_vote_that_the_old_one_has_lent() {
             .unwrap_err()
             .1
     };
-    assert!(refusal(&cluster, 4, 1).contains("already a member"));
+    assert!(refusal(&cluster, 4, 1).contains("already a voter"));
     for (old, new, voters) in [(3, 5, [1, 2, 5]), (2, 4, [1, 4, 5])] {
         cluster.signal(old, "TERM");
         assert!(refusal(&cluster, 1, 4).contains(&format!("node 4 is replacing node {old}")));

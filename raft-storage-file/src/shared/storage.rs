@@ -310,7 +310,15 @@ impl GroupStorage for SharedGroupStorage {
 
     fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
         let names = self.disk().list(self.layout.folder()).map_err(io_error("list", self.layout.folder()))?;
-        Ok(names.iter().filter_map(|name| GroupLayout::parse(name)).collect())
+        // A removed group can leave a mount point behind.
+        let has_files = |folder: PathBuf| match self.disk().list(&folder) {
+            Ok(names) => !names.iter().all(|name| is_foreign(name)),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        let groups = names.iter().filter_map(|name| GroupLayout::parse(name));
+        Ok(groups
+            .filter(|it| has_files(self.layout.log(*it)) || has_files(self.layout.snapshots(*it)))
+            .collect())
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {

@@ -1,12 +1,16 @@
 //! `POST /raft/v1/purge`: removes the history from the files of every node.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use actix_web::web;
-use raft_actor::{NodeId, shards::MAP_GROUP};
+use raft_actor::{GroupId, NodeId, node::AnyNode, shards::MAP_GROUP};
 use raft_actor_protocol::{ApiError, NodeStatus, changes::Purged, error::ErrorKind, status::Members};
 use serde::de::IgnoredAny;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{answer::Answer, rpc::Question, state::process::Process, target::Target};
 
@@ -15,6 +19,9 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// How long a purge waits for groups that are starting, or being deleted.
+const SETTLING_CHECKS_MAX: u32 = 5;
 
 /// One node works after the other, because each pauses.
 pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
@@ -44,12 +51,13 @@ pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
 
 /// Returns once a node has stopped responding, so that the next ones need not wait for it.
 async fn silence(target: &Target, node: NodeId, members: &Members) -> ApiError {
+    let mut responded = Instant::now();
     loop {
         sleep(CHECK_EVERY).await;
-        if let Err(error) =
-            target.ask::<IgnoredAny>(node, members, Question::ClientAddress, SILENCE_MAX).await
-        {
-            return error;
+        match target.ask::<IgnoredAny>(node, members, Question::ClientAddress, SILENCE_MAX).await {
+            Ok(_) => responded = Instant::now(),
+            Err(error) if responded.elapsed() >= SILENCE_MAX => return error,
+            Err(_) => {}
         }
     }
 }
@@ -58,7 +66,14 @@ async fn silence(target: &Target, node: NodeId, members: &Members) -> ApiError {
 pub(crate) async fn purge_own(process: &Process) -> Result<(), ApiError> {
     // The groups can share a log, which handles one erasure at a time.
     let _turn = process.purging.lock().await;
+    for _ in 0..SETTLING_CHECKS_MAX {
+        if other_groups(process, &process.nodes.all()).await?.is_empty() {
+            break;
+        }
+        sleep(CHECK_EVERY).await;
+    }
     let nodes = process.nodes.all();
+    let others: Vec<String> = other_groups(process, &nodes).await?;
     let failed = |group, reason: String| {
         let place = if process.groups().is_some() { format!("group {group}: ") } else { String::new() };
         ApiError::new(ErrorKind::Conflict, place + &reason)
@@ -70,17 +85,24 @@ pub(crate) async fn purge_own(process: &Process) -> Result<(), ApiError> {
         node.erase_purged().await.map_err(|reason| failed(*group, reason))?;
     }
     // The node can't delete such a replica itself: its group may count on its vote again at any moment.
-    let Some(groups) = process.groups() else { return Ok(()) };
-    let stored = groups.stored_groups().await.map_err(|reason| ApiError::new(ErrorKind::Conflict, reason))?;
-    let left = stored.iter().filter(|group| !nodes.contains_key(group)).map(|it| format!("group{it}"));
-    match Vec::from_iter(left).join(", ") {
-        left if left.is_empty() => Ok(()),
-        left => Err(ApiError::new(
-            ErrorKind::Conflict,
-            format!(
-                "it has files of groups that it does not run; if `raftctl shard list` shows them only on \
-                 other nodes, stop this one, and delete {left} in its data directory"
-            ),
-        )),
+    let left = BTreeSet::from_iter(others.into_iter().chain(other_groups(process, &nodes).await?));
+    if left.is_empty() {
+        return Ok(());
     }
+    let problem = format!(
+        "it has files of groups that it does not run; if the next purge says so too, and `raftctl shard \
+         list` shows them only on other nodes, stop this one, and delete {} in its data directory",
+        Vec::from_iter(left).join(", ")
+    );
+    Err(ApiError::new(ErrorKind::Conflict, problem))
+}
+
+/// Returns the directories of the groups that have files here, and are not among `nodes`.
+async fn other_groups(
+    process: &Process,
+    nodes: &BTreeMap<GroupId, Arc<dyn AnyNode>>,
+) -> Result<Vec<String>, ApiError> {
+    let Some(groups) = process.groups() else { return Ok(Vec::new()) };
+    let stored = groups.stored_groups().await.map_err(|reason| ApiError::new(ErrorKind::Conflict, reason))?;
+    Ok(stored.iter().filter(|group| !nodes.contains_key(group)).map(|it| format!("group{it}")).collect())
 }

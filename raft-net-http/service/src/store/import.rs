@@ -120,9 +120,16 @@ impl Importer {
                 for (name, kind) in
                     schema.0.iter().map(|it| it.identity()).filter(|(_, kind)| *kind != Kind::Map)
                 {
+                    let first: Option<u64> = tables.numbers(name, 0)?.next().transpose()?;
                     match self.queues.get(name) {
+                        Some((dropped, _)) if first.is_some_and(|first| first <= *dropped) => {
+                            return Err(format!(
+                                "each event of \"{name}\" needs a higher key than `dropped`"
+                            )
+                            .into());
+                        }
                         Some(numbers) => tables.count_events(name, kind, *numbers)?,
-                        None if tables.numbers(name, 0)?.next().is_none() => {}
+                        None if first.is_none() => {}
                         // Without it, the outbox would deliver all its events again.
                         None => return Err(format!("the line with the `queue` \"{name}\" is missing").into()),
                     }

@@ -326,6 +326,7 @@ async fn erase_in_shards() {
     // ANCHOR_END: each_shard
     purge(cluster.address(1), &directories);
     assert!(directories.lock().unwrap().iter().all(|it| Path::new(it).join("wal").exists()));
+    fs::create_dir_all(cluster.node(1).settings().data.join("group9/lost+found")).unwrap();
     (1..=3).for_each(|node| cluster.restart(node));
     assert_eq!(cluster.node(2).query("lot 0".to_owned()).await.unwrap(), Some(2));
 
@@ -338,5 +339,6 @@ async fn erase_in_shards() {
         (!cluster.node(3).groups().nodes().contains_key(&group)).then_some(())
     });
     let failed = operator.purge().unwrap().failed;
+    assert_eq!(failed.len(), 1, "{failed:?}");
     assert!(failed[&raft_actor::NodeId(3)].contains("delete group1 in"), "{failed:?}");
 }

@@ -96,7 +96,8 @@ fn an_error_names_the_line_and_the_field() {
         assert!(MEMORY.contains(from), "{from}");
         assert_refused(again(house::<Price>, MEMORY.replacen(from, to, 1)), parts);
     }
-    let edits: [(&str, &str, &[&str]); 5] = [
+    let edits: [(&str, &str, &[&str]); 6] = [
+        (r#""dropped":0"#, r#""dropped":9"#, &["\"changes\" needs a higher key"]),
         (r#""bidder":"b""#, r#""bidder":7"#, &["line 8", "in `value`", "`bidder`"]),
         (r#""key":"clock""#, r#""key":7"#, &["line 7", "in `key`", "a string"]),
         (r#""key":"clock""#, r#""key":"vase""#, &["line 8", "the same `table` and `key`"]),
