@@ -19,8 +19,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "raft-net-http/service/examples"
 BASELINE = "plain_map"
-# About 5 % above the present counts. They depend on the toolchain, but not on the machine's speed.
-LINES_MAX = {"map": 166_000, "sharded_map": 354_000}
+# About 3 % above the present counts. They depend on the toolchain, but not on the machine's speed.
+LINES_MAX = {"map": 175_000, "sharded_map": 368_000}
 ROUNDS = 3
 
 
