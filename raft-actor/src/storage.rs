@@ -241,7 +241,8 @@ pub trait GroupStorage: Send + Sync + 'static {
     /// Deletes all data of a group that has stopped.
     fn remove(&self, group: GroupId) -> Result<(), StorageError>;
 
-    /// Returns the groups that have data, even if they no longer run here. A purge needs this. Default: fails.
+    /// Returns the groups that have data, even if they no longer run here. A purge needs this. Default:
+    /// fails.
     fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
         Err(StorageError::Contract("`GroupStorage::stored_groups` is not implemented".into()))
     }

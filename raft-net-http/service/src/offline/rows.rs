@@ -156,7 +156,7 @@ impl Joined {
     pub(super) fn line_of_event(&self, number: u64) -> u64 {
         let has_event = |(offset, _): &&(usize, u64)| {
             let mut tokens = Tokens(&self.bytes[*offset..]);
-            matches!((tokens.next(), tokens.next()), (Ok(Token::Array(2)), Ok(Token::U64(it))) if it == number)
+            [Token::Array(2), Token::U64(number)].into_iter().all(|it| tokens.next().ok() == Some(it))
         };
         self.lines.iter().rfind(has_event).unwrap_or(&self.lines[0]).1
     }
