@@ -49,7 +49,10 @@ async fn drill() {
         let copy = folder.start(store::builder::<Disk>(), "copy", &flags).await;
         deliver(&copy, &received);
         let noted = has_led.clone();
-        copy.while_leading("mails", move |_| std::future::ready(noted.store(true, Ordering::Relaxed)));
+        copy.while_leading("mails", move |_| {
+            noted.store(true, Ordering::Relaxed);
+            async {}
+        });
         let server = tokio::spawn(copy.clone().serve(|_| {}));
         let has_acted = || {
             let has_backup = fs::read_dir(&backups).is_ok_and(|mut it| it.next().is_some());
