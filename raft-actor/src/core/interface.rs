@@ -96,8 +96,6 @@ pub enum Input {
     PeerDisconnected { peer: NodeId },
     /// The process of a peer is gone: it closed its connection, and nothing listens at its address.
     PeerExited { peer: NodeId },
-    /// The entries up to this one must leave the log as soon as a snapshot covers them.
-    DropTrailing { through: LogIndex },
     /// The application wants a snapshot now. The core answers with [`Effect::TakeSnapshot`] or
     /// [`Effect::SnapshotRefused`].
     TakeSnapshot,
@@ -227,6 +225,8 @@ pub enum Input {
     /// The node `new` succeeds `old` in this data group. Repeat this until `old` has left.
     #[doc(hidden)]
     TakeOver { old: NodeId, new: NodeId, address: String },
+    /// The entries up to this one must leave the log as soon as a snapshot covers them.
+    DropTrailing { through: LogIndex },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.
