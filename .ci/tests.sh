@@ -6,7 +6,10 @@ older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
 # Each takes minutes, and a shorter test in the pool covers the same feature in another form of state.
 longest='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
-    or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)'
+    or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)
+    or test(lost_disks_heal_during_a_sharded_rolling_upgrade) or test(each_sharded_node_heals_under_load)
+    or test(a_rolling_upgrade_loses_no_write) or test(a_store_survives_crashes_and_a_lost_disk)
+    or test(a_plain_state_survives_asymmetric_partitions) or test(three_machines_grow_to_six)'
 
 # Like `cargo test`, but fails if the arguments select no test.
 cargo_test() {

@@ -226,6 +226,7 @@ pub enum Input {
     #[doc(hidden)]
     TakeOver { old: NodeId, new: NodeId, address: String },
     /// The entries up to this one must leave the log as soon as a snapshot covers them.
+    #[doc(hidden)]
     DropTrailing { through: LogIndex },
 }
 
