@@ -40,6 +40,7 @@ step_features() {
     cargo clippy --locked --package raft-actor --no-default-features --features tokio -- -D warnings
     cargo clippy --locked --package raft-service --no-default-features -- -D warnings
     cargo clippy --locked --package raft-service --no-default-features --features redb -- -D warnings
+    cargo clippy --locked --package raft-service --no-default-features --features openapi -- -D warnings
 }
 
 step_workspaces() {

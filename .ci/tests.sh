@@ -1,9 +1,10 @@
-# The steps that run tests. Together, `tests` and `slow_tests` run all but those of three release steps.
+# The steps that run tests. Together, `tests` and `slow_tests` run all but those of four release steps.
 
 # What the README's command omits.
 slow_targets=(--test slow --test docs --bin template)
 older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
+other_languages='test(other_languages::)'
 # Each takes minutes, and a shorter test in the pool covers the same feature in another form of state.
 longest='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
     or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)
@@ -80,7 +81,7 @@ step_slow_tests() {
     need_etcd_clients
     need_rclone
     need_releases "$baseline"
-    with_releases in_pool "not ($older_upgrades or $shrinking or $longest)"
+    with_releases in_pool "not ($older_upgrades or $shrinking or $other_languages or $longest)"
 }
 
 step_longest_tests() {
@@ -93,6 +94,13 @@ step_longest_tests() {
 
 step_shrinking() {
     in_pool "$shrinking"
+}
+
+step_other_languages() {
+    need_program chromedriver chromium chromium-driver
+    need_program firefox-esr firefox-esr
+    need_openapi_tools
+    in_pool "$other_languages"
 }
 
 step_counts() {
@@ -115,6 +123,7 @@ step_seeds() { run_seeds 1500 0 1500; }
 step_panic_seeds() { run_seeds 1000 1000000 1001000; }
 step_store_seeds() { run_seeds 500 2000000 2000500; }
 step_change_seeds() { run_seeds 500 3000000 3000500; }
+step_key_seeds() { run_seeds 250 4000000 4000250; }
 
 step_torture() {
     need_program ip iproute2

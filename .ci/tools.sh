@@ -2,6 +2,8 @@
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/raft-actor
 python_packages=(etcd3gw==2.8.0 tooz==9.2.0 etcd3-py==0.1.6 'patroni[etcd3]==4.1.5' 'psycopg[binary]')
+openapi_packages=(openapi-python-client==0.29.1 schemathesis==4.32.5)
+node_packages=(openapi-typescript@7.13.0 typescript@5.9.3)
 
 # cached DIRECTORY COMMAND...: fills the directory with the command, unless an earlier run has completed it.
 cached() {
@@ -45,18 +47,31 @@ need_program() {
     DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends "${@:2}" >/dev/null
 }
 
-# Sets `PYTHON` to an interpreter that has the clients of etcd.
-need_etcd_clients() {
+# need_python PACKAGES...: sets `PYTHON` to an interpreter that has these packages.
+need_python() {
     local key
-    key=$({ python3 -VV; echo "${python_packages[*]}"; } | cksum)
+    key=$({ python3 -VV; echo "$*"; } | cksum)
     local root=$cache/python-${key%% *}
     export PYTHON=$root/bin/python
-    cached "$root" install_etcd_clients "$root"
+    cached "$root" install_python "$root" "$@"
 }
 
-install_etcd_clients() {
+install_python() {
     python3 -m venv "$1"
-    "$PYTHON" -m pip install --quiet --disable-pip-version-check "${python_packages[@]}"
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check "${@:2}"
+}
+
+need_etcd_clients() {
+    need_python "${python_packages[@]}"
+}
+
+# Puts the generators, `tsc` and `schemathesis` on the path.
+need_openapi_tools() {
+    need_python "${openapi_packages[@]}"
+    need_program npm npm
+    local root=$cache/npm-${node_packages[0]}-${node_packages[1]}
+    cached "$root" npm install --silent --no-audit --no-fund --prefix "$root" "${node_packages[@]}"
+    PATH=${PYTHON%/*}:$root/node_modules/.bin:$PATH
 }
 
 # need_conda_package NAME VERSION: puts the programs of a package from conda-forge on the path.

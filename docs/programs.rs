@@ -34,6 +34,7 @@ programs! {
     shards: "examples/shards.rs",
     shards_client: "examples/shards/client.rs",
     store: "examples/store.rs",
+    tickets: "examples/tickets.rs",
     tutorial_1: "tutorial/1/src/main.rs",
     tutorial_2: "tutorial/2/src/main.rs",
     tutorial_4: "tutorial/4/src/main.rs",

@@ -1,6 +1,7 @@
 //! The code that the guides show. Each file belongs to the page of the same name and runs as a test.
 
 mod custom_storage;
+mod dates;
 mod feed;
 mod frameworks;
 mod reads;

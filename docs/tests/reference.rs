@@ -116,9 +116,9 @@ fn name_in_json(variant: &impl serde::Serialize) -> String {
 /// Returns the errors of the routes that every application has.
 fn http_errors() -> String {
     let kinds = documented(&read("raft-net-http/protocol/src/error.rs"), "pub enum ErrorKind");
-    assert_eq!(kinds.len(), ErrorKind::ALL.len(), "`ErrorKind::ALL` is complete");
-    let rows = ErrorKind::ALL.iter().zip(kinds).map(|(kind, (variant, doc))| {
-        assert_eq!(format!("{kind:?}"), variant, "`ErrorKind::ALL` has the order of the variants");
+    assert_eq!(kinds.len(), ErrorKind::KINDS.len(), "`ErrorKind::KINDS` is complete");
+    let rows = ErrorKind::KINDS.iter().map(|kind| {
+        let (_, doc) = kinds.iter().find(|(variant, _)| *variant == format!("{kind:?}")).unwrap();
         let (happened, advice) = doc.split_once("What to do: ").expect("the variant has an advice");
         let happened = happened.trim().trim_end_matches('.');
         [

@@ -1,7 +1,7 @@
 //! The settings of a node, as plain data. This crate reads neither files nor environment variables.
 //! [`Config`] implements `Deserialize`, so your program can read it from a file.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -142,6 +142,19 @@ pub struct Config {
     /// Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no leader
     /// task, and saves no scheduled backup. Use the same value on every node. Default: false.
     pub drill: bool,
+    /// How long the cluster remembers an idempotency key, from 1 s to 90 days. Only the time with a leader
+    /// counts. `None` means an hour in the routes of the application, and that `/raft/v1/write` ignores the
+    /// header `Idempotency-Key`. Default: None.
+    pub idempotency_key_lifetime: Option<Duration>,
+    /// Maximum number of idempotency keys. Writes with further keys are refused. At least 1. With shards, the
+    /// limit applies to each shard. `None` means 500,000, or 20,000 per shard. Default: None.
+    pub idempotency_keys_max: Option<u64>,
+    /// The same limit for the keys of one user. `None` means 10,000, or 1,000 per shard. Default: None.
+    pub idempotency_user_keys_max: Option<u64>,
+    /// The directory with a certificate of a public CA, which the server of `raft-net-http` presents to
+    /// callers that ask for one of its names. The node itself ignores this. The server gets it only from
+    /// `Settings`. Default: None.
+    pub public_certs: Option<PathBuf>,
 }
 
 impl Default for Config {
@@ -187,6 +200,10 @@ impl Default for Config {
             backup_interval: Duration::from_secs(86_400),
             backup_keep: 7,
             drill: false,
+            idempotency_key_lifetime: None,
+            idempotency_keys_max: None,
+            idempotency_user_keys_max: None,
+            public_certs: None,
         }
     }
 }
@@ -274,6 +291,16 @@ impl Config {
             "voter_timeout must be at least election_timeout_max",
         );
         rule(self.backup_keep > 0, "backup_keep must be at least 1");
+        self.check_keys(&mut rule);
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
+    }
+
+    fn check_keys(&self, rule: &mut dyn FnMut(bool, &str)) {
+        rule(
+            self.idempotency_key_lifetime.is_none_or(|it| (1..=90 * 86_400).contains(&it.as_secs())),
+            "idempotency_key_lifetime must be from one second to 90 days",
+        );
+        rule(self.idempotency_keys_max != Some(0), "idempotency_keys_max must be at least 1");
+        rule(self.idempotency_user_keys_max != Some(0), "idempotency_user_keys_max must be at least 1");
     }
 }

@@ -267,6 +267,18 @@ pub enum SessionError {
     /// What to do: Retry later, or write without a session.
     #[error("too many sessions are in use; try again later")]
     TooManySessions,
+    /// The write was rejected: its idempotency key belongs to another request.
+    /// What to do: Use a new key for each new request, and repeat a request unchanged.
+    #[error("the idempotency key belongs to another request; use a new key for each new request")]
+    KeyReused,
+    /// The write was rejected: the cluster or the shard has `idempotency_keys_max` keys, and this one is new.
+    /// What to do: Retry when keys have expired, or raise the limit.
+    #[error("the cluster has too many idempotency keys; try again later")]
+    TooManyKeys,
+    /// The write was rejected: its user has `idempotency_user_keys_max` keys, and this one is new.
+    /// What to do: Retry when keys have expired, or raise the limit.
+    #[error("this user has too many idempotency keys; try again later")]
+    TooManyKeysOfUser,
 }
 
 /// Why a write of a [`Client`](crate::client::Client) failed.

@@ -138,6 +138,9 @@ pub enum EventKind {
         /// What the node does and why, beginning with a verb.
         action: String,
     },
+    /// The node has given up its leader after an election timeout without a message. A
+    /// [`RoleChanged`](EventKind::RoleChanged) follows.
+    LeaderSilent { leader: NodeId, silent_for: Duration },
 }
 
 /// The events of a node, in order. To unsubscribe, drop this value.
@@ -299,6 +302,8 @@ struct Reported {
     committed: (LogIndex, Time),
     /// When this node became the leader, if it leads.
     led_since: Option<Time>,
+    /// The leader, and the time of its last message.
+    heard: Option<(NodeId, Time)>,
     unresponsive: BTreeSet<NodeId>,
     /// The snapshot that the node is receiving.
     receiving: Option<u64>,
@@ -358,6 +363,7 @@ impl EventPublisher {
         if self.subscribers.is_empty() {
             return;
         }
+        self.report_silence(now, inputs, raft);
         for input in inputs {
             if let Some(event) = self.event_of_input(input) {
                 self.publish(now, event);
@@ -390,6 +396,19 @@ impl EventPublisher {
         }
         self.reported.last_index = raft.last_log_id().index;
         self.reported.commit_index = raft.commit_index();
+    }
+
+    fn report_silence(&mut self, now: Time, inputs: &[Input], raft: &Raft) {
+        if let Some((leader, heard)) =
+            self.reported.heard.take_if(|(leader, _)| raft.leader() != Some(*leader))
+            && now.since(heard) >= raft.election_timeout_min()
+        {
+            self.publish(now, EventKind::LeaderSilent { leader, silent_for: now.since(heard) });
+        }
+        let has_sent =
+            |node: &NodeId| inputs.iter().any(|it| matches!(it, Input::Receive { from, .. } if from == node));
+        self.reported.heard =
+            raft.leader().filter(has_sent).map(|leader| (leader, now)).or(self.reported.heard);
     }
 
     fn event_of_input(&mut self, input: &Input) -> Option<EventKind> {

@@ -76,8 +76,8 @@ pub use {
     sessions::Sessions,
     shards::{ShardClient, Sharded, ShardedNode},
     state_machine::{
-        Batch, BatchStateMachine, Digest, Encoding, Feed, FeedView, Outbox, OutboxFull, Position, Queries,
-        SerdeMachine, StateMachine, StateMachineError,
+        Batch, BatchStateMachine, Digest, Encoding, Feed, FeedView, NamedOutbox, Outbox, OutboxFull,
+        Position, Queries, SerdeMachine, StateMachine, StateMachineError,
     },
     status::Status,
     types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term},

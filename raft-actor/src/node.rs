@@ -7,10 +7,7 @@ use std::{
     collections::BTreeSet,
     fmt,
     marker::PhantomData,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64},
-    },
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use async_trait::async_trait;
@@ -55,6 +52,7 @@ mod database;
 mod feed;
 #[doc(hidden)]
 pub mod joining;
+mod keys;
 mod launch;
 mod leading;
 mod outbox;
@@ -72,10 +70,12 @@ pub use crate::actors::messages::Consistency;
 pub use any::AnyNode;
 pub(crate) use any::Untyped;
 pub use builder::NodeBuilder;
+#[doc(hidden)]
+pub use feed::event_key;
 pub use feed::{FeedError, FeedEvent, FeedReader};
 pub(crate) use feed::{Fetch, Sources};
 pub use leading::Leading;
-pub(crate) use outbox::{Delivery, Outboxes};
+pub(crate) use outbox::{Delivery, Outboxes, declared_outboxes};
 
 /// A handle to a running node.
 ///
@@ -182,11 +182,22 @@ pub(crate) struct Shared {
     /// The id of the next call of [`Node::wait_for`].
     next_condition: AtomicU64,
     feeds: Sources,
-    /// Whether `deliver` has been called.
-    has_delivery: AtomicBool,
+    outboxes: outbox::Registry,
+    key_refusals: keys::Refusals,
     failures: retry::Failures,
     pub(crate) turns: Arc<TurnSignals>,
     shutdown: Arc<ShutdownState>,
+}
+
+impl Shared {
+    /// Adds what the consensus actor does not know.
+    fn complete(&self, status: Status) -> Status {
+        let now = self.runtime.now();
+        let mut failing_tasks = self.failures.by_name(now);
+        failing_tasks.extend(self.outboxes.undelivered(now).map(|reason| ("outbox".to_owned(), reason)));
+        let (outboxes, lacks_room_for_keys) = (self.outboxes.backlogs(), self.has_refused_keys());
+        Status { failing_tasks, outboxes, lacks_room_for_keys, ..status }
+    }
 }
 
 impl<S: BatchStateMachine> Node<S> {
@@ -347,7 +358,7 @@ impl<S: BatchStateMachine> Node<S> {
         let (reply, status) = oneshot::channel();
         self.0.consensus.send(ToConsensus::Status(reply));
         if let Ok(status) = status.await {
-            return Status { failing_tasks: self.0.failures.by_name(self.0.runtime.now()), ..status };
+            return self.0.complete(status);
         }
         // The consensus actor has stopped, usually after it left a final status. Other actors may still be
         // waiting for the disk.

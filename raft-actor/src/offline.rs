@@ -1,6 +1,9 @@
 //! What the subcommands and conversions of `raft-service` need. This module is no part of the stable API.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use bytes::Bytes;
 
@@ -12,14 +15,15 @@ use crate::{
     runtime::system_unix_time,
     sessions::Sessions,
     shards::{Sharded, group_machine},
-    state_machine::{BatchStateMachine, FeedView, Page, StateMachineError},
+    state_machine::{BatchStateMachine, FeedView, Page, StateMachineError, outbox_of},
     types::{ClusterTime, LogIndex, ShardId},
 };
 pub use crate::{
     actors::applier::replay::{ReplayFailure, Replayed, Replayer},
+    node::event_key,
     sessions::table::{
         SKIPPED,
-        saved::{SavedSession, saved_sessions, session_table},
+        saved::{SavedKey, SavedSession, saved_keys, saved_sessions, session_table, with_keys},
     },
     state_machine::message_pack::{
         Fault,
@@ -48,16 +52,25 @@ pub fn unused_index(last: LogIndex) -> LogIndex {
     counter_floor(last, system_unix_time())
 }
 
-/// Returns the numbers of the events that an outbox has not delivered.
-pub fn waiting_events(outbox: Option<FeedView<'_>>) -> Result<Vec<u64>, String> {
-    let mut numbers = Vec::new();
-    let Some(mut outbox) = outbox.filter(|it| it.is_outbox()) else { return Ok(numbers) };
-    loop {
-        let events = Page::undelivered(Some(outbox))?.events;
-        let Some((last, _)) = events.last() else { return Ok(numbers) };
-        outbox.delivered = Some(*last);
-        numbers.extend(events.iter().map(|(number, _)| *number));
+/// The name with which the keys of an outbox begin, if any, and the number of an event.
+pub type EventKey = (Option<&'static str>, u64);
+
+/// Returns the views of all outboxes of a state.
+pub fn outboxes<M: BatchStateMachine>(machine: &M) -> Vec<FeedView<'_>> {
+    let names = M::outbox_names().into_iter().map(Some);
+    names.chain([None]).filter_map(|name| outbox_of(machine, name)).filter(|it| it.is_outbox()).collect()
+}
+
+/// Returns the events that these outboxes have not delivered.
+pub fn waiting_events(outboxes: Vec<FeedView<'_>>) -> Result<BTreeSet<EventKey>, String> {
+    let mut keys = BTreeSet::new();
+    for mut outbox in outboxes {
+        while let events @ [.., (last, _)] = &Page::undelivered(Some(outbox))?.events[..] {
+            outbox.delivered = Some(*last);
+            keys.extend(events.iter().map(|(number, _)| (outbox.key_prefix, *number)));
+        }
     }
+    Ok(keys)
 }
 
 /// Returns the number of the first event that is not above those before it.

@@ -64,21 +64,26 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    compat::state_machine::Layout,
     entry::SnapshotView,
     error::SessionError,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, FeedView, Position, Queries,
-        RecordChange, Records, SharedMonitor, StateMachine, StateMachineError, encode, fire_if_due,
-        position_in,
+        Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Queries, Records, SharedMonitor,
+        StateMachine, StateMachineError, encode, fire_if_due, position_in,
     },
     types::ClusterTime,
 };
 
+pub(crate) mod built_in;
+pub(crate) mod keys;
+mod new_commands;
 pub(crate) mod table;
 
+use built_in::BuiltIn;
+#[doc(hidden)]
+pub use keys::KeyedRequest;
+use new_commands::NewCommands;
+use table::Admission;
 pub use table::SessionTable;
-use table::{Admission, WriteId};
 
 /// Maximum size of the outputs that all sessions together keep, in bytes. Each output counts for its encoded
 /// size plus 64 bytes.
@@ -234,9 +239,21 @@ impl SessionCommand<()> {
         encode(self, command)
     }
 
-    /// Also returns the command that follows.
-    fn take(bytes: &[u8]) -> postcard::Result<(SessionCommand<()>, &[u8])> {
-        postcard::take_from_bytes(bytes)
+    /// Also returns the command that follows. A built-in command becomes a stand-in that can't apply the
+    /// application's command, because only its bytes have the key.
+    fn take(
+        bytes: &[u8],
+        outboxes: fn() -> Vec<&'static str>,
+    ) -> Result<(SessionCommand<()>, &[u8]), StateMachineError> {
+        if !BuiltIn::begins(bytes) {
+            return Ok(postcard::take_from_bytes(bytes)?);
+        }
+        let write =
+            SessionCommand::InSession { session: SessionId(0), sequence: 0, lowest_awaited: 0, command: () };
+        Ok(match BuiltIn::check(bytes, outboxes)? {
+            Some(command) => (write, command),
+            None => (SessionCommand::Open(SessionLimits::default()), &[]),
+        })
     }
 
     /// Adds the command to the part that concerns sessions. The inverse of [`SessionCommand::parts`].
@@ -392,8 +409,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Sessions<S>>) -> Result<(), StateMachineError> {
         let budget: u64 = self.budget();
-        let mut commands =
-            NewCommands { batch, table: &mut self.table, budget, write: None, first_layout: None };
+        let mut commands = NewCommands::new(batch, &mut self.table, budget);
         self.machine.apply_batch(&mut Batch::new(&mut commands))?;
         self.table.end_batch();
         Ok(())
@@ -405,6 +421,14 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         self.machine.outbox_view()
+    }
+
+    fn outbox_names() -> Vec<&'static str> {
+        S::outbox_names()
+    }
+
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        self.machine.named_outbox(name)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
@@ -436,8 +460,12 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     }
 
     fn application_part(command: &[u8]) -> Option<&[u8]> {
-        let (head, command) = SessionCommand::take(command).ok()?;
+        let (head, command) = SessionCommand::take(command, S::outbox_names).ok()?;
         head.parts().1.and(S::application_part(command))
+    }
+
+    fn is_built_in(command: &[u8]) -> bool {
+        BuiltIn::begins(command)
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
@@ -461,7 +489,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     }
 
     fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
-        let (head, command) = SessionCommand::take(bytes)?;
+        let (head, command) = SessionCommand::take(bytes, S::outbox_names)?;
         head.around(|| S::decode_command(&bytes.slice_ref(command)))
     }
 
@@ -509,7 +537,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
 /// Puts a copy of the table before the snapshot of the state machine.
 fn with_table(table: &SessionTable, machine: SnapshotView) -> SnapshotView {
-    let table = table.clone();
+    let table = table.for_snapshot();
     Box::new(move |writer| {
         table.write_to(writer)?;
         machine(writer)
@@ -539,68 +567,5 @@ impl<S: Queries> Queries for Sessions<S> {
 
     fn answer_at(&self, now: ClusterTime, query: S::Query) -> S::Answer {
         self.machine.answer_at(now, query)
-    }
-}
-
-/// The entries of a batch for the wrapped state machine. The sessions answer some commands themselves. Of
-/// these, the state machine receives only the time.
-struct NewCommands<'a, 'b, S: BatchStateMachine> {
-    batch: &'a mut Batch<'b, Sessions<S>>,
-    table: &'a mut SessionTable,
-    budget: u64,
-    /// The session and the sequence number of the last command.
-    write: Option<WriteId>,
-    /// The position of the last command, if it is in the first layout.
-    first_layout: Option<Position>,
-}
-
-#[allow(deprecated, reason = "old releases need these members")]
-impl<S: BatchStateMachine> BatchSource<S> for NewCommands<'_, '_, S> {
-    fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
-        let Some((at, command)) = self.batch.next_entry()? else { return Ok(None) };
-        if at.layout == Layout::EndOfFirst {
-            self.table.end_first_layout(|output| S::convert_first_layout_output(output).unwrap_or_default());
-        }
-        let Some(command) = command else { return Ok(Some((at, None))) };
-        match self.table.admit(at, S::ENCODING, command) {
-            Admission::Apply { write, .. } if at.is_skipped => {
-                write.into_iter().for_each(|write| self.table.skipped(write));
-                self.batch.refuse(write.is_some());
-                Ok(Some((at, None)))
-            }
-            Admission::Skipped => {
-                self.batch.refuse(true);
-                Ok(Some((at, None)))
-            }
-            Admission::Apply { command, write } => {
-                if let Some(is_erased) = S::erased_outputs(&command) {
-                    self.table.erase_outputs(S::ENCODING, is_erased);
-                }
-                self.write = write;
-                self.first_layout = at.is_first_layout().then_some(at);
-                Ok(Some((at, Some(command))))
-            }
-            Admission::Answered(output) => {
-                self.batch.reply(output);
-                Ok(Some((at, None)))
-            }
-        }
-    }
-
-    fn reply(&mut self, output: S::Output) {
-        match (self.write.take(), self.first_layout) {
-            (Some(write), Some(at)) => {
-                let answer = S::encode_first_layout_output(at, &output).unwrap_or_default();
-                self.table.applied_first_layout(write, answer);
-            }
-            (write, _) => self.table.applied(write, &output, self.budget),
-        }
-        self.batch.reply(SessionOutput::Output(output));
-    }
-
-    fn records(&mut self) -> Vec<RecordChange> {
-        let mut records: Vec<RecordChange> = self.batch.records().collect();
-        records.append(&mut self.table.changed_records());
-        records
     }
 }

@@ -37,6 +37,7 @@ mod encodings;
 mod extension;
 mod feed;
 mod forwarding;
+mod keys;
 mod map;
 mod migration;
 mod node;

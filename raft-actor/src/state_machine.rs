@@ -22,11 +22,13 @@ mod feed;
 mod guard;
 mod machine_type;
 pub(crate) mod message_pack;
+mod named_outbox;
 mod records;
 mod serde_machine;
 
 #[doc(hidden)]
 pub use allowance::Allowance;
+pub(crate) use batch::outbox_of;
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 #[doc(hidden)]
 pub use blame::outside_command;
@@ -35,9 +37,9 @@ pub(crate) use budget::with_budget;
 #[doc(hidden)]
 pub use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor};
 pub use digest::Digest;
-#[doc(hidden)]
-pub use digest::build_of;
 pub(crate) use digest::executable_id;
+#[doc(hidden)]
+pub use digest::{build_of, request_fingerprint};
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{
     cannot_decode, check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding,
@@ -49,6 +51,9 @@ pub(crate) use machine_type::{CheckSnapshot, MachineType};
 #[doc(hidden)]
 pub use message_pack::command_text;
 pub(crate) use message_pack::fingerprint;
+pub use named_outbox::NamedOutbox;
+#[doc(hidden)]
+pub use named_outbox::outbox_name;
 #[doc(hidden)]
 pub use records::position_in;
 pub(crate) use records::position_record;
@@ -130,8 +135,8 @@ pub type StateMachineError = Box<dyn std::error::Error + Send + Sync>;
 /// Deadlines:
 ///
 /// * `next_deadline` depends only on the state. A snapshot contains everything that it needs.
-/// * `fire` follows the rules of `apply`. After it has returned, `next_deadline` returns a later time than
-///   `at.time`, or `None`.
+/// * `fire` follows the rules of `apply`. If it leaves something due, for example because an outbox is full,
+///   the node calls it again at each later entry, and at least once per second.
 ///
 /// Encoding and files:
 ///
@@ -193,6 +198,11 @@ pub trait StateMachine: Send + 'static {
     /// machine that wraps another one must forward it.
     const ENCODING: Encoding = Encoding::Postcard;
 
+    /// The outboxes that [`Node::deliver_outbox`](crate::Node::deliver_outbox) delivers, each from the macro
+    /// [`outbox!`](crate::outbox). The log contains their names, so keep each name in later releases.
+    /// Default: none.
+    const OUTBOXES: &'static [NamedOutbox<Self>] = &[];
+
     /// Applies a committed command, and returns its output.
     fn apply(&mut self, at: Position, command: Self::Command) -> Self::Output;
 
@@ -235,14 +245,22 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// For a command that erases personal data, returns a test for the outputs that contain it. Before the
-    /// command is applied, the [sessions](crate::sessions) drop each stored output that passes the test. A
-    /// retry of its write then gets `AnswerGone`. Default: `None`.
+    /// command is applied, the [sessions](crate::sessions) and the idempotency keys drop each stored output
+    /// that passes the test. A retry of its write then gets `AnswerGone`. Default: `None`.
     ///
     /// With postcard, the stored outputs decide which writes a session accepts. So there, use this only for
     /// a command with a new [`since`](StateMachine::since).
     fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
         let _ = command;
         None::<fn(&Self::Output) -> bool>
+    }
+
+    /// Returns whether an output says that the command has changed nothing, and can succeed later, as with a
+    /// full outbox. The cluster then does not record the idempotency key of the write, so a retry runs the
+    /// command again. Like `apply`, this must give the same result on every node. Default: `false`.
+    fn is_retryable(output: &Self::Output) -> bool {
+        let _ = output;
+        false
     }
 
     /// Encodes a command for the log and for other nodes. Default: uses [`StateMachine::ENCODING`].
@@ -373,6 +391,22 @@ pub trait StateMachine: Send + 'static {
     /// if readers follow another queue. Default: [`change_feed`](StateMachine::change_feed).
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         StateMachine::change_feed(self)
+    }
+
+    /// Returns the names in `OUTBOXES`. Our wrappers forward this method and the next two.
+    #[doc(hidden)]
+    fn outbox_names() -> Vec<&'static str> {
+        Self::OUTBOXES.iter().map(|it| it.name).collect()
+    }
+
+    #[doc(hidden)]
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        Self::OUTBOXES.iter().find(|it| it.name == name).map(|it| (it.view)(self))
+    }
+
+    #[doc(hidden)]
+    fn acknowledge_outbox(&mut self, name: &str, number: u64) {
+        Self::OUTBOXES.iter().filter(|it| it.name == name).for_each(|it| (it.acknowledge)(self, number));
     }
 
     // The other members serve the programs and the data of old releases.

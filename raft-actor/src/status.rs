@@ -1,6 +1,7 @@
 //! The status of a node: its role, its log, its members, and problems that need attention. [`Health`]
 //! combines the statuses of all nodes.
 
+mod application_alarms;
 mod cause;
 mod comparison;
 mod evidence;
@@ -128,6 +129,12 @@ pub struct Status {
     /// error. The node retries them with backoff.
     #[serde(default)]
     pub failing_tasks: BTreeMap<String, String>,
+    /// The waiting events of each outbox that has a delivery, by name. The numbers can be a second old.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub outboxes: BTreeMap<String, Backlog>,
+    /// Whether a write through this node has met `idempotency_keys_max` within the last minute.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_room_for_keys: bool,
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]
     pub digests: Vec<StateDigest>,
@@ -175,6 +182,18 @@ pub struct Status {
     pub recent_apply_failure: Option<String>,
     /// The error after which the node has stopped.
     pub failure: Option<String>,
+}
+
+/// The events that wait in an outbox. In a data group, this covers the outboxes of all its shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// The number of events.
+    pub waiting: u64,
+    /// How much of the capacity they use. With shards, the fullest outbox counts.
+    pub full_percent: u64,
+    /// How long this node has seen the oldest event wait. A restart or a move of its shard resets this.
+    pub age: Duration,
 }
 
 /// The leader's view of one other node.

@@ -12,7 +12,9 @@ pub(crate) fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 
 /// Like [`decode_exact`], with an error that names the value.
 pub(crate) fn decode_stored<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
-    decode_exact(bytes).ok_or_else(|| {
-        format!("cannot decode {what}: it has an unknown format; start the program version that wrote it")
-    })
+    decode_exact(bytes).ok_or_else(|| unknown_format(what))
+}
+
+pub(crate) fn unknown_format(what: &str) -> String {
+    format!("cannot decode {what}: it has an unknown format; start the program version that wrote it")
 }

@@ -10,10 +10,12 @@ mod call;
 mod check;
 mod format;
 mod json_fields;
+mod key;
 mod route;
 mod session;
 mod shard_write;
 mod shards;
+mod whole_floats;
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -36,14 +38,18 @@ use raft_actor_protocol::{
 };
 use serde::Serialize;
 
-#[doc(hidden)]
-pub use self::check::CommandCheck;
 use self::{
     budget::Budget,
     call::{Call, Operation, Replied, Reply, operation},
     format::Format,
     route::{AllowsBatches, Routes, handler},
     session::{LimitsMax, header},
+};
+#[doc(hidden)]
+pub use self::{
+    check::CommandCheck,
+    key::{KeyHeader, fingerprint, submit_keyed, submit_keyed_to_shard},
+    whole_floats::WholeFloats,
 };
 pub use self::{
     format::from_json,
@@ -246,7 +252,12 @@ fn invalid(message: impl Into<String>) -> ApiError {
 
 async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
     let (node, command) = (shared.select(&call.request)?, call.command::<S>(body)?);
-    let output = output_of(&call.request, write_in(&node, call.session()?, command).await?)?;
+    let output = match call.key(node.config())? {
+        Some(key) => {
+            Box::pin(submit_keyed(&node, key.request(None, fingerprint(&command)?), command)).await?
+        }
+        None => output_of(&call.request, write_in(&node, call.session()?, command).await?)?,
+    };
     Ok(Reply { body: encode_output(call.format, &output)?, leader: None })
 }
 

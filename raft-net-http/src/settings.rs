@@ -153,12 +153,22 @@ impl Settings {
             values.report(format!("members: this node ({node_id}) is missing"));
         }
         settings.check_roles(values);
+        settings.load_public_certificate(values);
         if settings.peer_address.as_deref().is_some_and(|peers| ports::collide(&settings.address, peers)) {
             values.report(
                 "peer_address: `address` already uses this port; choose another one, or remove the setting",
             );
         }
         settings
+    }
+
+    fn load_public_certificate(&self, values: &mut Values) {
+        let Some(directory) = &self.raft.public_certs else { return };
+        match self.tls.as_ref().map(|tls| tls.load_public(directory)) {
+            Some(Ok(())) => {}
+            Some(Err(error)) => values.report(format!("public_certs: {error}")),
+            None => values.report("public_certs needs valid `certs`, because the peers use the same server"),
+        }
     }
 
     /// Checks that all witnesses and all nodes with a priority are initial members.

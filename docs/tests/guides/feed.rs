@@ -1,4 +1,4 @@
-//! Orders with an outbox, which code and browsers follow.
+//! Orders with outboxes, and a feed that code and browsers follow.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -6,38 +6,33 @@ use std::{
 };
 
 // ANCHOR: machine
-use raft_service::{FeedView, Outbox, Position, StateMachine};
+use raft_service::{Feed, FeedView, NamedOutbox, Outbox, Position, StateMachine, outbox};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Shop {
     orders: Vec<String>,
-    events: Outbox<Ordered>,
+    events: Feed<Ordered>,
+    shipments: Outbox<Ordered>,
+    mails: Outbox<String>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Ordered {
     item: String,
 }
 
-#[derive(Serialize, Deserialize)]
-enum Command {
-    Order(String),
-    Delivered(u64),
-}
-
 impl StateMachine for Shop {
-    type Command = Command;
+    type Command = Ordered;
     type Output = Result<(), String>;
+    const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("shipments" => shipments), outbox!("mails" => mails)];
 
-    fn apply(&mut self, at: Position, command: Command) -> Result<(), String> {
-        match command {
-            Command::Order(item) => {
-                self.events.push(at, Ordered { item: item.clone() }).map_err(|full| full.to_string())?;
-                self.orders.push(item);
-            }
-            Command::Delivered(number) => self.events.acknowledge(number),
-        }
+    fn apply(&mut self, at: Position, order: Ordered) -> Result<(), String> {
+        self.shipments.push(at, order.clone()).map_err(|full| full.to_string())?;
+        // If the mail server has been down for long, the order matters more than its mail.
+        let _ = self.mails.push(at, format!("Thank you for ordering {}.", order.item));
+        self.orders.push(order.item.clone());
+        self.events.push(at, order);
         Ok(())
     }
 
@@ -53,8 +48,7 @@ use tokio::sync::mpsc;
 async fn copy_orders(raft: &Service<Shop>, count: usize) -> Result<Vec<String>, Error> {
     // ANCHOR: follow
     loop {
-        let (mut orders, last) =
-            raft.read(|shop| (shop.orders.clone(), shop.events.feed().last_number())).await?;
+        let (mut orders, last) = raft.read(|shop| (shop.orders.clone(), shop.events.last_number())).await?;
         let mut reader = raft.follow::<Ordered>(Some(last)).await?;
         loop {
             if orders.len() >= count {
@@ -87,7 +81,7 @@ impl Warehouse {
 
 fn ship_orders(raft: &Service<Shop>, warehouse: Warehouse) {
     // ANCHOR: deliver
-    raft.deliver("warehouse", Command::Delivered, move |event: FeedEvent<Ordered>| {
+    raft.deliver_outbox("shipments", move |event: FeedEvent<Ordered>| {
         let warehouse = warehouse.clone();
         async move { Ok(warehouse.ship(event.idempotency_key(), event.value.item).await?) }
     });
@@ -108,7 +102,7 @@ async fn an_order_reaches_a_reader_a_browser_and_the_warehouse() {
     });
     let leader = cluster.node(cluster.leader().await);
     let (copy, written) =
-        tokio::join!(copy_orders(cluster.node(2), 1), leader.write(Command::Order("tea".into())));
+        tokio::join!(copy_orders(cluster.node(2), 1), leader.write(Ordered { item: "tea".into() }));
     assert_eq!((copy.unwrap(), written.unwrap()), (vec!["tea".to_owned()], Ok(())));
     let (key, item) = shipments.recv().await.unwrap();
     assert_eq!(item, "tea");
@@ -116,6 +110,6 @@ async fn an_order_reaches_a_reader_a_browser_and_the_warehouse() {
     let mut browser = TcpStream::connect(cluster.address(3)).unwrap();
     browser.write_all(b"GET /events?after=0 HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(browser).lines().map(Result::unwrap);
-    lines.find(|line| *line == format!("id: {key}")).unwrap();
+    lines.find(|line| *line == key.replace("shipments-", "id: ")).unwrap();
     assert_eq!(lines.next().unwrap(), r#"data: "tea""#);
 }

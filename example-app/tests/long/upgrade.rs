@@ -461,3 +461,28 @@ fn lost_disks_heal_during_a_sharded_rolling_upgrade() {
         Upgrade::run_with_lost_disks,
     );
 }
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
+fn keys_are_refused_until_every_node_has_this_release() {
+    let mut upgrade = Upgrade::start(BASELINE, Application::Counter);
+    upgrade.cluster.flags.push("--idempotency-key-lifetime=1h".to_owned());
+    [1, 2].into_iter().for_each(|node| upgrade.restart(node, "TERM", Release::New));
+    for leader in [3, 1] {
+        upgrade.write_with_leader(leader);
+        let url = format!("http://{}/raft/v1/write", upgrade.cluster.address(2));
+        wait_until(TIMEOUT, "a refusal", || {
+            let response = upgrade.cluster.agent.post(&url).header("idempotency-key", "a").send_json(1);
+            let error: Value = response.unwrap().body_mut().read_json().unwrap();
+            assert!(error.is_object(), "the write was applied");
+            error["done"] == "no" && error["message"].to_string().contains("node 3")
+        });
+    }
+    upgrade.write_with_leader(3);
+    upgrade.restart(3, "TERM", Release::New);
+    let sum = upgrade.revisions.len() + 1;
+    for node in upgrade.cluster.nodes() {
+        let key = [("idempotency-key", "a".to_owned())];
+        assert_eq!(upgrade.post(node, "/raft/v1/write", &key, &json!(1)), sum);
+    }
+}

@@ -12,6 +12,10 @@ use super::state::Raft;
 use crate::types::{LogIndex, Time};
 
 impl Raft {
+    pub(crate) fn election_timeout_min(&self) -> Duration {
+        self.config.election_timeout_min
+    }
+
     /// Returns how long the state machine has been hanging, or `None` if it works. It hangs if it has work,
     /// and makes no progress for three quarters of `request_timeout`.
     pub fn apply_stalled_for(&self, now: Time) -> Option<Duration> {

@@ -16,8 +16,18 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// This drops the command, so that it takes no memory while the caller waits for the result.
     pub(crate) fn submit(&self, term: Option<Term>, command: S::Command) -> Pending<S::Output> {
+        self.submit_encoded(term, S::since(&command), S::encode_command(&command))
+    }
+
+    #[inline]
+    pub(crate) fn submit_encoded(
+        &self,
+        term: Option<Term>,
+        since: u32,
+        command: Result<Bytes, StateMachineError>,
+    ) -> Pending<S::Output> {
         let (reply, pending) = Reply::new(S::ENCODING);
-        self.0.submit(term, S::since(&command), S::encode_command(&command), reply);
+        self.0.submit(term, since, command, reply);
         pending
     }
 

@@ -5,7 +5,7 @@ use std::{marker::PhantomData, sync::Arc};
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
-use super::{Consistency, Node, ShutdownOutcome, purge};
+use super::{Consistency, Node, ShutdownOutcome, outbox, purge};
 use crate::{
     actors::messages::{DigestReply, ToConsensus},
     backup::Backup,
@@ -74,6 +74,17 @@ pub trait AnyNode: Send + Sync {
     #[doc(hidden)]
     fn erase_purged(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async { Err("this kind of node can't erase its log".to_owned()) })
+    }
+    /// Returns the key and the text of the oldest events in an outbox. This and the next method are public
+    /// only for the admin routes.
+    #[doc(hidden)]
+    fn waiting_events(&self, _outbox: String) -> BoxFuture<'_, Result<Vec<(String, String)>, String>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+    /// Returns `false` unless the key is that of the oldest event, in the state or in a shard.
+    #[doc(hidden)]
+    fn skip_event(&self, _outbox: String, _key: String) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async { Ok(false) })
     }
 }
 
@@ -199,6 +210,14 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
 
     fn erase_purged(&self) -> BoxFuture<'_, Result<(), String>> {
         purge::erase_purged(self.cast())
+    }
+
+    fn waiting_events(&self, outbox: String) -> BoxFuture<'_, Result<Vec<(String, String)>, String>> {
+        outbox::waiting_events(self.cast(), outbox)
+    }
+
+    fn skip_event(&self, outbox: String, key: String) -> BoxFuture<'_, Result<bool, String>> {
+        outbox::skip_event(self.cast(), outbox, key)
     }
 }
 

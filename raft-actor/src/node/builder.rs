@@ -220,11 +220,9 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     ///
     /// See [`StartError`]. After an error, the storage is unchanged.
     pub async fn start(self) -> Result<Node<S>, StartError> {
-        let has_outbox = self.state_machine.outbox_view().is_some_and(|view| view.is_outbox());
+        let outboxes = super::declared_outboxes(&self.state_machine);
         let node = self.parts.start(erase(self.state_machine)).await?;
-        if has_outbox {
-            node.expect_delivery();
-        }
+        node.expect_deliveries(outboxes);
         Ok(node.cast())
     }
 }

@@ -40,25 +40,35 @@ pub struct FeedEvent<E> {
     pub number: u64,
     /// What `apply` has pushed.
     pub value: E,
+    pub(super) key_prefix: Option<&'static str>,
 }
 
 impl<E> FeedEvent<E> {
-    /// Returns a text that only this event of the cluster has: `NUMBER`, or `SHARD-NUMBER`. Another cluster
-    /// has the same keys, so add a prefix if they share a receiver. After a restore from a backup, a command
-    /// or a deadline that happens again gives an event with a new key.
+    /// Returns a text that only this event of the cluster has: `NUMBER`, or `SHARD-NUMBER`. In
+    /// [`Node::deliver_outbox`], the name of the outbox and a hyphen come first, unless
+    /// [`outbox_view`](crate::StateMachine::outbox_view) returns that outbox, too.
+    ///
+    /// Another cluster has the same keys, so add a prefix if they share a receiver. After a restore from a
+    /// backup, a command or a deadline that happens again gives an event with a new key.
     pub fn idempotency_key(&self) -> String {
-        match self.shard {
-            Some(shard) => format!("{shard}-{}", self.number),
-            None => self.number.to_string(),
-        }
+        event_key(self.key_prefix, self.shard, self.number)
+    }
+}
+
+/// Returns the idempotency key of an event. This is public only for `raft-service`.
+pub fn event_key(prefix: Option<&str>, shard: Option<ShardId>, number: u64) -> String {
+    let prefix = prefix.map(|name| format!("{name}-")).unwrap_or_default();
+    match shard {
+        Some(shard) => format!("{prefix}{shard}-{number}"),
+        None => format!("{prefix}{number}"),
     }
 }
 
 impl FeedEvent<Bytes> {
     pub(super) fn decode<E: Serialize + DeserializeOwned>(&self) -> Result<FeedEvent<E>, String> {
-        let FeedEvent { shard, number, .. } = *self;
+        let FeedEvent { shard, number, key_prefix, .. } = *self;
         match Encoding::MessagePack.decode(&self.value) {
-            Ok(value) => Ok(FeedEvent { shard, number, value }),
+            Ok(value) => Ok(FeedEvent { shard, number, value, key_prefix }),
             Err(error) => Err(format!("cannot decode event {number} as {}: {error}", type_name::<E>())),
         }
     }
@@ -105,7 +115,7 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
                 return Err(FeedError::Behind);
             }
             if let Some((number, value)) = self.events.front().cloned() {
-                let event = FeedEvent { shard: self.shard, number, value }.decode();
+                let event = FeedEvent { shard: self.shard, number, value, key_prefix: None }.decode();
                 let event = event.map_err(|reason| ReadError::Rejected { reason })?;
                 self.events.pop_front();
                 (self.last, self.after) = (number, number);

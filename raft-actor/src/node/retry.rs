@@ -34,15 +34,6 @@ impl Failures {
         failing.map(|(name, reason, _)| ((*name).to_owned(), reason.clone())).collect()
     }
 
-    /// Reports from this time on that nothing delivers the outbox. `None` ends the report.
-    pub(super) fn expect_delivery(&self, by: Option<Time>) {
-        let reason = "the state has an `Outbox`, but the program has not called `deliver`";
-        match by {
-            Some(by) => self.lock().insert(u64::MAX, ("outbox", reason.to_owned(), by)),
-            None => self.lock().remove(&u64::MAX),
-        };
-    }
-
     fn lock(&self) -> MutexGuard<'_, Reports> {
         // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)

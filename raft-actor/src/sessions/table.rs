@@ -8,16 +8,20 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{ALL_ANSWER_BYTES_MAX, ANSWER_OVERHEAD, SessionCommand, SessionId, SessionLimits, SessionOutput};
+use super::{
+    ALL_ANSWER_BYTES_MAX, ANSWER_OVERHEAD, SessionCommand, SessionId, SessionLimits, SessionOutput,
+    keys::KeyTable,
+};
 use crate::{
     compat::state_machine::Layout,
     error::SessionError,
     state_machine::{Encoding, Position, RecordChange, Records, StateMachineError},
-    stored::decode_stored,
+    stored::{decode_stored, unknown_format},
     types::{ClusterTime, LogIndex},
 };
 
 mod erasure;
+pub(super) mod keyed;
 mod output_cache;
 pub(crate) mod saved;
 
@@ -51,8 +55,8 @@ enum Earlier<O> {
 /// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
 pub const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
 
-/// All open sessions, with the outputs that they keep. The table is part of the replicated state, so every
-/// node must change it in the same way.
+/// All open sessions and idempotency keys, with the outputs that they keep. The table is part of the
+/// replicated state, so every node must change it in the same way.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionTable {
     pub(crate) sessions: BTreeMap<SessionId, Session>,
@@ -60,6 +64,7 @@ pub struct SessionTable {
     pub(crate) by_expiry: BTreeMap<(ClusterTime, LogIndex), SessionId>,
     by_name: BTreeMap<String, SessionId>,
     usage: Usage,
+    pub(super) keys: KeyTable,
     /// The records that the current batch has changed. Can contain duplicates.
     changed: Vec<RecordId>,
 }
@@ -127,8 +132,15 @@ fn record_key((session, sequence): RecordId) -> Vec<u8> {
     RECORD_PREFIX.iter().copied().chain(numbers).collect()
 }
 
-/// Reads the length of an encoded table, and then the table.
 pub(crate) fn read_encoded<T: DeserializeOwned>(reader: &mut dyn io::Read) -> io::Result<T> {
+    decode_stored(IN_SNAPSHOT, &read_section(reader)?)
+        .map_err(|words| io::Error::new(io::ErrorKind::InvalidData, words))
+}
+
+const IN_SNAPSHOT: &str = "the session table in the snapshot";
+
+/// Reads the length of an encoded table, and then the table.
+fn read_section(reader: &mut dyn io::Read) -> io::Result<Vec<u8>> {
     let mut length = [0; 8];
     reader.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
@@ -140,8 +152,7 @@ pub(crate) fn read_encoded<T: DeserializeOwned>(reader: &mut dyn io::Read) -> io
             "the session table in the snapshot is incomplete",
         ));
     }
-    decode_stored("the session table in the snapshot", &encoded)
-        .map_err(|words| io::Error::new(io::ErrorKind::InvalidData, words))
+    Ok(encoded)
 }
 
 /// Decodes a stored output. The error contains the reason, unless the session has not kept the output.
@@ -191,6 +202,7 @@ impl SessionTable {
     pub fn write_to(&self, writer: &mut dyn io::Write) -> io::Result<()> {
         let sessions = self.sessions.iter().map(|(id, session)| (id, session, &session.answers));
         let encoded = postcard::to_allocvec(&sessions.collect::<Vec<_>>()).map_err(io::Error::other)?;
+        let encoded = keyed::append_keys(&self.keys, encoded)?;
         writer.write_all(&(encoded.len() as u64).to_le_bytes())?;
         writer.write_all(&encoded)
     }
@@ -201,7 +213,18 @@ impl SessionTable {
     ///
     /// Fails if the data ends too early, or is not a consistent table.
     pub fn read_from(reader: &mut dyn io::Read) -> io::Result<SessionTable> {
-        SessionTable::of_snapshot(read_encoded(reader)?)
+        let encoded = read_section(reader)?;
+        let decoded = postcard::take_from_bytes(&encoded).ok();
+        let (sessions, keys) = decoded
+            .and_then(|(sessions, rest)| Some((sessions, keyed::decode_keys(rest)?)))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, unknown_format(IN_SNAPSHOT)))?;
+        Ok(SessionTable { keys, ..SessionTable::of_snapshot(sessions)? })
+    }
+
+    /// Returns a copy that has only what [`SessionTable::write_to`] needs.
+    pub(super) fn for_snapshot(&self) -> SessionTable {
+        let (sessions, keys) = (self.sessions.clone(), self.keys.without_indexes());
+        SessionTable { sessions, keys, ..SessionTable::default() }
     }
 
     pub(crate) fn of_snapshot(sessions: Vec<(SessionId, Session, Answers)>) -> io::Result<SessionTable> {
@@ -232,7 +255,7 @@ impl SessionTable {
     pub(super) fn from_records(records: &Records) -> Result<SessionTable, StateMachineError> {
         const WRONG: &str = "the sessions in the database are inconsistent";
         let mut sessions: Vec<(SessionId, Session, Answers)> = Vec::new();
-        for (key, record) in records.range(RECORD_PREFIX.to_vec()..) {
+        for (key, record) in records.range(RECORD_PREFIX.to_vec()..keyed::RECORD_PREFIX.to_vec()) {
             let Some(numbers) = key.strip_prefix(RECORD_PREFIX) else { break };
             let (id, sequence) = numbers.split_first_chunk().ok_or(WRONG)?;
             let id = SessionId(u64::from_be_bytes(*id));
@@ -243,19 +266,25 @@ impl SessionTable {
             let (_, _, answers) = sessions.last_mut().filter(|(last, _, _)| *last == id).ok_or(WRONG)?;
             answers.insert(u64::from_be_bytes(sequence.try_into()?), Bytes::copy_from_slice(record));
         }
-        SessionTable::with(sessions).ok_or_else(|| WRONG.into())
+        let later = records.range(keyed::RECORD_PREFIX.to_vec()..);
+        let receipts = later.take_while(|(key, _)| key.starts_with(keyed::RECORD_PREFIX));
+        let keys = keyed::table_of(receipts.map(|(_, receipt)| receipt)).ok_or(WRONG)?;
+        Ok(SessionTable { keys, ..SessionTable::with(sessions).ok_or(WRONG)? })
     }
 
     /// Returns the records of all sessions.
     pub(super) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         let ids = self.sessions.iter().flat_map(|(id, session)| session.record_ids(*id));
-        ids.filter_map(|id| Some((record_key(id), self.record(id)?)))
+        let keys = self.keys.receipts.iter().map(|it| (keyed::record_key(it.id()), it.bytes().to_vec()));
+        ids.filter_map(|id| Some((record_key(id), self.record(id)?))).chain(keys)
     }
 
     /// Returns the records that the current batch has changed.
     pub(super) fn changed_records(&self) -> Vec<RecordChange> {
         let changed: BTreeSet<RecordId> = self.changed.iter().copied().collect();
-        changed.into_iter().map(|id| (record_key(id), self.record(id))).collect()
+        let keys = BTreeSet::from_iter(&self.keys.changed).into_iter();
+        let keys = keys.map(|id| (keyed::record_key(*id), self.keys.get(*id).map(|it| it.bytes().to_vec())));
+        changed.into_iter().map(|id| (record_key(id), self.record(id))).chain(keys).collect()
     }
 
     fn record(&self, (session, sequence): RecordId) -> Option<Vec<u8>> {
@@ -270,6 +299,7 @@ impl SessionTable {
     /// Forgets which records the current batch has changed.
     pub(super) fn end_batch(&mut self) {
         self.changed.clear();
+        self.keys.changed.clear();
     }
 
     /// Decides whether the state machine applies a command. `encoding` is that of the state machine.

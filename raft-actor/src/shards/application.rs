@@ -15,14 +15,15 @@ use super::{
     shard::Shard,
 };
 use crate::{
+    actors::messages::Pending,
     error::StartError,
     node::{ImpairmentWatch, Node, NodeBuilder, Untyped, downcast},
     runtime::BoxFuture,
     sessions::{SessionCommand, Sessions},
     state_machine::{
-        BatchStateMachine, Encoding, StateMachineError, build_of, check_decodable, encode_or_explain,
+        BatchStateMachine, Encoding, StateMachineError, build_of, check_decodable, encode, encode_or_explain,
     },
-    types::{LogIndex, NodeId, Term},
+    types::{LogIndex, NodeId, ShardId, Term},
 };
 
 const OWN_TYPES: &str = "a node handles only the types of its application";
@@ -106,6 +107,15 @@ pub(super) trait Application: Send + Sync {
         term: Option<Term>,
         command: GroupCommand<SessionCommand<Input>>,
     ) -> BoxFuture<'static, Outcome>;
+    /// Does the same with an encoded write. A built-in command has no other form.
+    fn submit_encoded(
+        &self,
+        replica: &Node<Untyped>,
+        term: Option<Term>,
+        shard: ShardId,
+        since: u32,
+        write: &[u8],
+    ) -> BoxFuture<'static, Outcome>;
 
     fn encode_write(&self, write: SessionCommand<Input>) -> Result<EncodedWrite, String>;
     fn decode_write(&self, bytes: &Bytes) -> Result<SessionCommand<Input>, StateMachineError>;
@@ -117,6 +127,12 @@ pub(super) trait Application: Send + Sync {
 
 pub(super) fn application<S: Sharded>() -> &'static dyn Application {
     const { &Typed::<S>(PhantomData) }
+}
+
+fn untyped<O: Send + 'static, A: Send + 'static>(
+    pending: Pending<Reply<O, A>>,
+) -> BoxFuture<'static, Outcome> {
+    Box::pin(async { Ok(pending.result().await?.1.map(Output::new, Output::new)) })
 }
 
 struct Typed<S>(PhantomData<fn() -> S>);
@@ -171,11 +187,19 @@ impl<S: Sharded> Application for Typed<S> {
             GroupCommand::Create(shards) => GroupCommand::Create(shards),
             GroupCommand::Step(shard, generation, step) => GroupCommand::Step(shard, generation, step),
         };
-        let pending = replica.cast::<Shards<S>>().submit(term, command);
-        Box::pin(async {
-            let (_, reply) = pending.result().await?;
-            Ok(reply.map(Output::new, Output::new))
-        })
+        untyped(replica.cast::<Shards<S>>().submit(term, command))
+    }
+
+    fn submit_encoded(
+        &self,
+        replica: &Node<Untyped>,
+        term: Option<Term>,
+        shard: ShardId,
+        since: u32,
+        write: &[u8],
+    ) -> BoxFuture<'static, Outcome> {
+        let command = encode(&GroupCommand::Write(shard, ()), write);
+        untyped(replica.cast::<Shards<S>>().submit_encoded(term, since, command))
     }
 
     fn encode_write(&self, write: SessionCommand<Input>) -> Result<EncodedWrite, String> {

@@ -23,7 +23,7 @@ use crate::{
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
         Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Records,
-        StateMachineError, discard, encode, guarded, outside_command,
+        StateMachineError, discard, encode, guarded, outbox_of, outside_command,
     },
     types::{ClusterTime, GroupId, LogIndex, ShardId},
 };
@@ -198,8 +198,8 @@ pub(super) trait AnyShards {
     /// Returns the index and the feed of a shard, or else the reply that explains why the group has none.
     fn changes(&self, shard: ShardId) -> Result<(LogIndex, Option<FeedView<'_>>), Reply>;
 
-    /// Returns the outbox of each shard that the group serves.
-    fn outboxes(&self) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)>;
+    /// Returns an outbox of each shard that the group serves.
+    fn outboxes(&self, name: Option<&'static str>) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)>;
 
     fn sessions(&self, shard: ShardId) -> Option<&SessionTable>;
 }
@@ -291,11 +291,11 @@ impl<S: Sharded> AnyShards for Shards<S> {
         }
     }
 
-    fn outboxes(&self) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)> {
+    fn outboxes(&self, name: Option<&'static str>) -> Vec<(Option<ShardId>, Option<FeedView<'_>>)> {
         let mut feeds = Vec::with_capacity(self.slots.len());
         for (id, slot) in &self.slots {
             if let Content::Serving(shard) = &slot.content {
-                feeds.push((Some(*id), shard.machine.outbox_view()));
+                feeds.push((Some(*id), outbox_of(&shard.machine, name)));
             }
         }
         feeds
@@ -330,6 +330,7 @@ impl<S: Sharded> Shards<S> {
         id: ShardId,
         at: Position,
         command: Option<SessionCommand<S::Command>>,
+        encoded: &[u8],
     ) -> Result<Option<Applied<SessionOutput<S::Output>>>, StateMachineError> {
         let shards = self.slots.len() as u64;
         let Some(Slot { generation, content: Content::Serving(shard) }) = self.slots.get_mut(&id) else {
@@ -340,7 +341,7 @@ impl<S: Sharded> Shards<S> {
             self.deadlines.remove(&(deadline, id));
         }
         let needs_output = command.is_some();
-        let output = shard.apply(*generation, at, command)?;
+        let output = shard.apply(*generation, at, command, encoded)?;
         if needs_output && output.is_none() {
             return Err("`apply_batch` has not called `Batch::reply`".into());
         }
@@ -450,6 +451,14 @@ impl<S: Sharded> Shards<S> {
     }
 }
 
+/// Returns the part of an encoded command that goes to a shard.
+fn write_in(command: &[u8]) -> Option<&[u8]> {
+    match postcard::take_from_bytes(command).ok()? {
+        (GroupCommand::Write(_, ()), write) => Some(write),
+        _ => None,
+    }
+}
+
 /// Logs and returns why a shard is unreadable.
 fn log_unreadable(shard: ShardId, cause: &str) -> String {
     let reason: String = format!(
@@ -506,11 +515,12 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
             self.time = at.time;
             let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= at.time);
             for shard in due.map(|(_, shard)| *shard).collect::<Vec<_>>() {
-                outside_command(|| self.apply_to(shard, at, None))?;
+                outside_command(|| self.apply_to(shard, at, None, &[]))?;
             }
             let Some(command) = command else { continue };
+            let encoded = write_in(batch.encoded_command()).unwrap_or_default();
             let reply = match command {
-                GroupCommand::Write(shard, write) => match self.apply_to(shard, at, Some(write))? {
+                GroupCommand::Write(shard, write) => match self.apply_to(shard, at, Some(write), encoded)? {
                     Some(Applied::Output(output)) => Reply::Output(output),
                     Some(Applied::Skipped { is_in_session }) => {
                         batch.refuse(is_in_session);
@@ -535,10 +545,11 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     }
 
     fn application_part(command: &[u8]) -> Option<&[u8]> {
-        match postcard::take_from_bytes(command).ok()? {
-            (GroupCommand::Write(_, ()), write) => Sessions::<S>::application_part(write),
-            _ => None,
-        }
+        Sessions::<S>::application_part(write_in(command)?)
+    }
+
+    fn is_built_in(command: &[u8]) -> bool {
+        write_in(command).is_some_and(Sessions::<S>::is_built_in)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

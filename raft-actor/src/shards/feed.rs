@@ -18,7 +18,7 @@ use crate::{
     error::{ReadError, WriteError},
     node::{AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped},
     runtime::{BoxFuture, Runtime as _, sleep, timeout},
-    sessions::SessionCommand,
+    sessions::{SessionCommand, built_in::BuiltIn},
     state_machine::{FeedView, Page, StateMachineError},
     types::{LogIndex, ShardId, Term},
 };
@@ -86,15 +86,42 @@ impl<S: Sharded> ShardedNode<S> {
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        self.0.map_node.claim_outbox();
-        if self.0.map_node.holds_back(name) {
-            return;
-        }
-        let acknowledgement = Box::new(move |number| Input::new(acknowledgement(number)));
-        let outboxes = ShardOutboxes { application: self.0.application, acknowledgement };
-        let task = deliver_all(self.0.clone(), Delivery::new(name, outboxes, send));
-        self.0.runtime().spawn_apart(name, task);
+        let application = self.0.application;
+        let acknowledge = Box::new(move |node: &Node<Untyped>, term, shard, number| {
+            let write = SessionCommand::WithoutSession(Input::new(acknowledgement(number)));
+            application.submit(node, term, GroupCommand::Write(shard, write))
+        });
+        start_delivery(&self.0, Delivery::new(name, None, ShardOutboxes { application, acknowledge }, send));
     }
+
+    /// Does the same as [`ShardedNode::deliver`] for a named outbox, like [`Node::deliver_outbox`].
+    ///
+    /// # Panics
+    ///
+    /// The same as [`Node::deliver_outbox`].
+    pub fn deliver_outbox<E, F>(
+        &self,
+        name: &'static str,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        start_delivery(&self.0, Delivery::new(name, Some(name), named(self.0.application, name), send));
+    }
+}
+
+fn named(application: &'static dyn Application, name: &'static str) -> ShardOutboxes {
+    let acknowledge = Box::new(move |node: &Node<Untyped>, term, shard, number| {
+        let command = BuiltIn::Acknowledge { outbox: name.to_owned(), number }.encode_before(&[]);
+        application.submit_encoded(node, term, shard, 1, &command.expect("postcard encodes text and numbers"))
+    });
+    ShardOutboxes { application, acknowledge }
+}
+
+fn start_delivery(router: &Arc<Router>, delivery: Delivery) {
+    let (name, delivery) = (delivery.name, router.map_node.0.claim_outbox(delivery));
+    router.runtime().spawn_apart(name, deliver_all(router.clone(), delivery));
 }
 
 fn fetch_from(router: Arc<Router>, shard: ShardId) -> Fetch {
@@ -166,27 +193,33 @@ impl Replica {
     }
 }
 
+type Acknowledge =
+    Box<dyn Fn(&Node<Untyped>, Option<Term>, ShardId, u64) -> BoxFuture<'static, Outcome> + Send + Sync>;
+
 struct ShardOutboxes {
     application: &'static dyn Application,
-    acknowledgement: Box<dyn Fn(u64) -> Input + Send + Sync>,
+    acknowledge: Acknowledge,
 }
 
 impl Outboxes for ShardOutboxes {
-    fn feeds<'a>(&self, state: &'a dyn Any) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)> {
-        self.application.shards(state).outboxes()
+    fn feeds<'a>(
+        &self,
+        state: &'a dyn Any,
+        name: Option<&'static str>,
+    ) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)> {
+        self.application.shards(state).outboxes(name)
     }
 
     /// If the shard has left, the group ignores the command, and the next group repeats the events.
     fn acknowledge(
         &self,
         node: &Node<Untyped>,
-        term: Term,
+        term: Option<Term>,
         shard: Option<ShardId>,
         number: u64,
-    ) -> BoxFuture<'static, Result<(), WriteError>> {
-        let write = SessionCommand::WithoutSession((self.acknowledgement)(number));
-        let command = GroupCommand::Write(shard.expect("`feeds` names each shard"), write);
-        Box::pin(self.application.submit(node, Some(term), command).map(|outcome| outcome.map(drop)))
+    ) -> BoxFuture<'static, Result<bool, WriteError>> {
+        let outcome = (self.acknowledge)(node, term, shard.expect("`feeds` names each shard"), number);
+        Box::pin(outcome.map(|outcome| outcome.map(|reply| matches!(reply, Reply::Output(_)))))
     }
 }
 
@@ -198,7 +231,7 @@ fn deliver_all(router: Arc<Router>, delivery: Arc<Delivery>) -> BoxFuture<'stati
             let replicas = router.routes().replicas.clone();
             for (group, replica) in replicas {
                 if !replica.has_stopped() && running.insert(group) {
-                    tasks.push(delivery.clone().while_leading(&replica).map(move |()| group));
+                    tasks.push(delivery.clone().run(&replica).map(move |()| group));
                 }
             }
             let stopped = async {

@@ -20,7 +20,7 @@ use crate::{
     message::{Envelope, ShardMessage},
     node::AnyNode,
     runtime::{Affinity, Permit, timeout},
-    sessions::{SessionCommand, SessionOutput},
+    sessions::{SessionCommand, SessionOutput, built_in::BuiltIn},
     state_machine::{Allowance, Encoding, StateMachineError, cannot_decode, reason_of},
     types::{GroupId, NodeId},
 };
@@ -196,7 +196,11 @@ impl Router {
             Ok(write) => write,
             Err(error) => return Ok(Reply::Undecodable(cannot_decode(self.groups.id(), &error.to_string()))),
         };
-        match routing::write(replica, target.shard, write).await {
+        let outcome = match BuiltIn::begins(&command) {
+            true => self.application.submit_encoded(replica, None, target.shard, since, &command).await,
+            false => routing::write(replica, target.shard, write).await,
+        };
+        match outcome {
             Err(error @ WriteError::Malformed) => {
                 Ok(Reply::Undecodable(format!("node {}: {error}", self.groups.id())))
             }

@@ -27,7 +27,7 @@ use crate::{
     config::{Config, ConfigError},
     error::{ReadError, StartError, WriteError},
     groups::Groups,
-    node::{Consistency, Leading, Node},
+    node::{Consistency, Leading, Node, declared_outboxes},
     runtime::{Affinity, BoxFuture, until},
     sessions::{SessionCommand, SessionOutput},
     state_machine::StateMachineError,
@@ -225,7 +225,7 @@ impl<S: Sharded> ShardedNode<S> {
 
 /// The futures are boxed, because an application would otherwise compile them again.
 impl Router {
-    fn shard_count(&self) -> BoxFuture<'_, Result<u32, WriteError>> {
+    pub(super) fn shard_count(&self) -> BoxFuture<'_, Result<u32, WriteError>> {
         Box::pin(async move { Ok(self.known_map().await?.shard_count()) })
     }
 
@@ -357,11 +357,9 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
     /// See [`StartError`].
     pub async fn start(self) -> Result<ShardedNode<S>, StartError> {
         self.parts.validate(Shard::<S>::check())?;
-        let has_outbox = S::default().outbox_view().is_some_and(|view| view.is_outbox());
+        let outboxes = declared_outboxes(&S::default());
         let router = self.parts.start(application::<S>()).await?;
-        if has_outbox {
-            router.map_node.expect_delivery();
-        }
+        router.map_node.expect_deliveries(outboxes);
         Ok(ShardedNode(router, PhantomData))
     }
 }

@@ -28,17 +28,19 @@ pub(super) struct Shard<S> {
 
 impl<S: Sharded> Shard<S> {
     /// Applies an entry of the group. An entry without a command only advances the time, and has no output.
+    /// `encoded` has the bytes of the command.
     pub(super) fn apply(
         &mut self,
         generation: u64,
         at: Position,
         command: Option<SessionCommand<S::Command>>,
+        encoded: &[u8],
     ) -> Result<Option<Applied<SessionOutput<S::Output>>>, StateMachineError> {
         self.advance(at.time);
         self.index = self.index.next();
         self.idle_entries = if command.is_some() { 0 } else { self.idle_entries + 1 };
         let at = Position { id: LogId::new(Term(generation), self.index), time: self.time, ..at };
-        let mut single = SingleEntry { entry: Some((at, command)), output: None };
+        let mut single = SingleEntry { entry: Some((at, command)), encoded, output: None };
         self.machine.apply_batch(&mut Batch::new(&mut single))?;
         Ok(single.output)
     }
@@ -136,12 +138,13 @@ pub(super) enum Applied<O> {
 }
 
 /// A batch with one entry.
-struct SingleEntry<M: BatchStateMachine> {
+struct SingleEntry<'a, M: BatchStateMachine> {
     entry: Option<BatchEntry<M>>,
+    encoded: &'a [u8],
     output: Option<Applied<M::Output>>,
 }
 
-impl<M: BatchStateMachine> BatchSource<M> for SingleEntry<M> {
+impl<M: BatchStateMachine> BatchSource<M> for SingleEntry<'_, M> {
     fn next_entry(&mut self) -> Result<Option<BatchEntry<M>>, StateMachineError> {
         Ok(self.entry.take())
     }
@@ -152,6 +155,10 @@ impl<M: BatchStateMachine> BatchSource<M> for SingleEntry<M> {
 
     fn refuse(&mut self, is_in_session: bool) {
         self.output = Some(Applied::Skipped { is_in_session });
+    }
+
+    fn encoded_command(&self) -> &[u8] {
+        self.encoded
     }
 
     fn records(&mut self) -> Vec<RecordChange> {

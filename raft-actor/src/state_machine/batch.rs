@@ -142,6 +142,13 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Some(command)
     }
 
+    /// Returns whether an encoded command is one of the framework that older releases can't decode.
+    #[doc(hidden)]
+    fn is_built_in(command: &[u8]) -> bool {
+        let _ = command;
+        false
+    }
+
     /// Returns when all commits would survive a power failure. Default: returns immediately, because the
     /// state lives only in memory, or because each commit is flushed.
     ///
@@ -167,6 +174,12 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
         let _ = command;
         None::<fn(&Self::Output) -> bool>
+    }
+
+    /// See [`StateMachine::is_retryable`]. A state machine that wraps another one must forward it.
+    fn is_retryable(output: &Self::Output) -> bool {
+        let _ = output;
+        false
     }
 
     /// See [`StateMachine::encode_command`].
@@ -239,6 +252,18 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         self.change_feed()
     }
 
+    /// Returns the names of the outboxes whose [acknowledgements](Batch::acknowledgement) `apply_batch` applies.
+    #[doc(hidden)]
+    fn outbox_names() -> Vec<&'static str> {
+        Vec::new()
+    }
+
+    #[doc(hidden)]
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        let _ = name;
+        None
+    }
+
     /// See [`StateMachine::raise_counters`]. After a crash, a database can receive the same call again, so
     /// the method must be idempotent. A state machine that wraps another one must forward it.
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
@@ -267,6 +292,18 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
         Some(output.clone())
     }
+}
+
+/// Returns a named outbox, or else the result of `outbox_view`. The keys of the latter begin with no name,
+/// even if it has one, so that an outbox can get a name while events wait in it.
+pub(crate) fn outbox_of<'a, M: BatchStateMachine>(
+    machine: &'a M,
+    name: Option<&'static str>,
+) -> Option<FeedView<'a>> {
+    let main = machine.outbox_view();
+    let Some(name) = name else { return main };
+    let named = machine.named_outbox(name)?;
+    Some(if main.is_some_and(|it| it.is_same_queue(named)) { named } else { named.with_key_prefix(name) })
 }
 
 #[allow(deprecated, reason = "old releases need these members")]
@@ -298,6 +335,9 @@ impl<M: StateMachine> BatchStateMachine for M {
                 // Before the reply, so that a panic here fails the command that has caused it.
                 deadline = <M as StateMachine>::next_deadline(self);
                 batch.reply(output);
+            } else if let Some((outbox, number)) = batch.acknowledgement() {
+                self.acknowledge_outbox(&outbox, number);
+                deadline = <M as StateMachine>::next_deadline(self);
             }
         }
         Ok(())
@@ -317,6 +357,10 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
         <M as StateMachine>::erased_outputs(command)
+    }
+
+    fn is_retryable(output: &Self::Output) -> bool {
+        <M as StateMachine>::is_retryable(output)
     }
 
     fn encode_command(command: &<M as StateMachine>::Command) -> Result<Bytes, StateMachineError> {
@@ -366,6 +410,14 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         <M as StateMachine>::outbox_view(self)
+    }
+
+    fn outbox_names() -> Vec<&'static str> {
+        <M as StateMachine>::outbox_names()
+    }
+
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        <M as StateMachine>::named_outbox(self, name)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
@@ -431,6 +483,17 @@ impl<'a, M: BatchStateMachine> Batch<'a, M> {
         self.source.reply(output);
     }
 
+    /// See [`BatchSource::acknowledgement`].
+    #[doc(hidden)]
+    pub fn acknowledgement(&mut self) -> Option<(String, u64)> {
+        self.source.acknowledgement()
+    }
+
+    /// See [`BatchSource::encoded_command`].
+    pub(crate) fn encoded_command(&self) -> &[u8] {
+        self.source.encoded_command()
+    }
+
     /// See [`BatchSource::refuse`].
     pub(crate) fn refuse(&mut self, is_in_session: bool) {
         self.source.refuse(is_in_session);
@@ -458,6 +521,18 @@ pub trait BatchSource<M: BatchStateMachine> {
     #[doc(hidden)]
     fn refuse(&mut self, is_in_session: bool) {
         let _ = is_in_session;
+    }
+
+    /// After an entry without a command, returns the outbox and the number that it acknowledges, if any.
+    #[doc(hidden)]
+    fn acknowledgement(&mut self) -> Option<(String, u64)> {
+        None
+    }
+
+    /// Returns the bytes of the last command, if the source has them.
+    #[doc(hidden)]
+    fn encoded_command(&self) -> &[u8] {
+        &[]
     }
 
     /// See [`Batch::records`].

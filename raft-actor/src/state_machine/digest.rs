@@ -10,6 +10,7 @@ use serde::Serialize;
 
 pub(crate) use self::executable::executable_id;
 pub(super) use self::hasher::mix;
+pub use self::hasher::request_fingerprint;
 use self::hasher::{hash_of, hash_of_bytes};
 use super::StateMachineError;
 use crate::status::DigestValue;

@@ -1,6 +1,6 @@
 //! The queues of events that a state can contain: a change feed, and an outbox.
 
-use std::{collections::VecDeque, fmt, mem};
+use std::{collections::VecDeque, fmt, mem, ptr};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -107,7 +107,7 @@ impl<E> Feed<E> {
     where
         E: Serialize,
     {
-        FeedView { queue: self, last: self.last_number(), dropped: self.dropped, delivered: None }
+        FeedView::new(self, self.last_number(), self.dropped, None)
     }
 
     fn count_through(&self, number: u64) -> usize {
@@ -121,8 +121,8 @@ impl<E> Default for Feed<E> {
     }
 }
 
-/// A [`Feed`] that keeps each event until [`Node::deliver`](crate::Node::deliver) has delivered it. Readers
-/// can follow it like any feed.
+/// A [`Feed`] that keeps each event until [`Node::deliver_outbox`](crate::Node::deliver_outbox) or
+/// [`Node::deliver`](crate::Node::deliver) has delivered it. Readers can follow it like any feed.
 // The snapshots of applications contain the names and the order of these fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Outbox<E> {
@@ -158,7 +158,11 @@ impl<E> Outbox<E> {
 
     /// Returns how many more events fit.
     pub fn room(&self) -> usize {
-        self.feed.capacity.saturating_sub(self.feed.events.len() - self.feed.count_through(self.delivered))
+        self.feed.capacity.saturating_sub(self.waiting())
+    }
+
+    fn waiting(&self) -> usize {
+        self.feed.events.len() - self.feed.count_through(self.delivered)
     }
 
     /// Records that the events through `number` are delivered. Call this when you apply the command that you
@@ -188,6 +192,7 @@ impl<E> Outbox<E> {
         E: Serialize,
     {
         FeedView { delivered: Some(self.delivered), ..self.feed.view() }
+            .with_backlog(self.waiting() as u64, self.feed.capacity as u64)
     }
 }
 
@@ -205,6 +210,10 @@ pub struct FeedView<'a> {
     dropped: u64,
     /// `None` unless this is an outbox.
     pub(crate) delivered: Option<u64>,
+    pub(crate) waiting: u64,
+    pub(crate) capacity: u64,
+    /// The name with which the idempotency keys of the events begin.
+    pub(crate) key_prefix: Option<&'static str>,
 }
 
 impl<'a> FeedView<'a> {
@@ -215,7 +224,31 @@ impl<'a> FeedView<'a> {
     where
         F: Fn(u64, &mut dyn FnMut(u64, Vec<u8>) -> bool) -> Result<(), StateMachineError>,
     {
-        FeedView { queue: read, last, dropped, delivered }
+        FeedView::new(read, last, dropped, delivered)
+    }
+
+    fn new(queue: &'a dyn Queue, last: u64, dropped: u64, delivered: Option<u64>) -> FeedView<'a> {
+        FeedView { queue, last, dropped, delivered, waiting: 0, capacity: 1, key_prefix: None }
+    }
+
+    /// Sets the number of undelivered events. This and the next method are public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn with_backlog(self, waiting: u64, capacity: u64) -> FeedView<'a> {
+        FeedView { waiting, capacity, ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn with_key_prefix(self, name: &'static str) -> FeedView<'a> {
+        FeedView { key_prefix: Some(name), ..self }
+    }
+
+    /// Also works if the event can't be encoded.
+    pub(crate) fn first_waiting(self) -> Option<u64> {
+        self.queue.first_after(self.delivered?)
+    }
+
+    pub(super) fn is_same_queue(self, other: FeedView<'_>) -> bool {
+        ptr::addr_eq(self.queue, other.queue)
     }
 
     pub(crate) fn is_outbox(self) -> bool {
@@ -231,6 +264,11 @@ trait Queue {
     fn contains(&self, number: u64) -> bool;
     fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError>;
 
+    /// A table knows no number of an event that it can't decode.
+    fn first_after(&self, _: u64) -> Option<u64> {
+        None
+    }
+
     /// Returns the first number that does not increase. A table sorts its events itself.
     fn misplaced_event(&self) -> Option<u64> {
         None
@@ -238,6 +276,10 @@ trait Queue {
 }
 
 impl<E: Serialize> Queue for Feed<E> {
+    fn first_after(&self, number: u64) -> Option<u64> {
+        self.events.get(self.count_through(number)).map(|(number, _)| *number)
+    }
+
     fn misplaced_event(&self) -> Option<u64> {
         let mut previous = self.dropped;
         self.events.iter().map(|(number, _)| *number).find(|it| *it <= mem::replace(&mut previous, *it))

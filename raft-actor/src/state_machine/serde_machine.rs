@@ -167,6 +167,10 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
         S::erased_outputs(command)
     }
 
+    fn is_retryable(output: &S::Output) -> bool {
+        S::is_retryable(output)
+    }
+
     fn decode_command(bytes: &Bytes) -> Result<S::Command, StateMachineError> {
         match Self::ENCODING.of(bytes) {
             Encoding::MessagePack => Self::ENCODING.decode_request(bytes),
@@ -219,6 +223,18 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         self.state.outbox_view()
+    }
+
+    fn outbox_names() -> Vec<&'static str> {
+        S::outbox_names()
+    }
+
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        self.state.named_outbox(name)
+    }
+
+    fn acknowledge_outbox(&mut self, name: &str, number: u64) {
+        self.state.acknowledge_outbox(name, number);
     }
 
     fn raise_counters(&mut self, floor: u64) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Alarm, Cause, Evidence, GroupHealth, Impact, log_alarms};
+use super::{Alarm, Cause, Evidence, GroupHealth, Impact, application_alarms, log_alarms};
 use crate::types::{GroupId, NodeId, ShardId};
 
 /// The health of a cluster. Tools, probes and metrics all derive from it.
@@ -54,12 +54,6 @@ impl Health {
                 Some(alarms.map(|alarm| alarm(status, group)))
             });
             let of_logs = of_logs.flatten().flatten();
-            // One alarm per task, however many groups run it.
-            let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
-            let of_tasks = tasks.into_iter().map(|(name, reason)| {
-                let message = format!("The task `{name}` fails: {reason}");
-                Alarm::new(Impact::Warning, "task_failing", message)
-            });
             // The releases before 0.1.3 report no version.
             let is_old = evidence.framework_version.as_ref().map_or(has_versions, |it| it == "0.1.3");
             let has_decision =
@@ -71,7 +65,7 @@ impl Health {
                                nothing is delivered. Use the same value on every node.";
                 Alarm::new(Impact::Warning, "partial_drill", message)
             });
-            let of_node = of_tasks.chain(of_release).chain(of_drill);
+            let of_node = application_alarms::of(evidence).into_iter().chain(of_release).chain(of_drill);
             for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_node) {
                 health.alarms.entry(alarm).or_default().insert(*node);
             }

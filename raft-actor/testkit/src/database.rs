@@ -141,6 +141,18 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         StateMachine::outbox_view(&self.machine)
     }
 
+    fn outbox_names() -> Vec<&'static str> {
+        <M as StateMachine>::outbox_names()
+    }
+
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        StateMachine::named_outbox(&self.machine, name)
+    }
+
+    fn is_retryable(output: &Self::Output) -> bool {
+        <M as StateMachine>::is_retryable(output)
+    }
+
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
         self.machine.raise_counters(floor);
         Ok(())
@@ -225,6 +237,10 @@ impl<M: StateMachine> BatchSource<M> for StoredBatch<'_, '_, M> {
 
     fn reply(&mut self, output: M::Output) {
         self.0.reply(output);
+    }
+
+    fn acknowledgement(&mut self) -> Option<(String, u64)> {
+        self.0.acknowledgement()
     }
 
     fn records(&mut self) -> Vec<RecordChange> {

@@ -62,6 +62,28 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         }
     }
 
+    fn outbox_names() -> Vec<&'static str> {
+        Current::outbox_names()
+    }
+
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        match self {
+            Release::Previous(machine) => machine.named_outbox(name),
+            Release::Current(machine) => machine.named_outbox(name),
+        }
+    }
+
+    fn acknowledge_outbox(&mut self, name: &str, number: u64) {
+        match self {
+            Release::Previous(machine) => machine.acknowledge_outbox(name, number),
+            Release::Current(machine) => machine.acknowledge_outbox(name, number),
+        }
+    }
+
+    fn is_retryable(output: &Self::Output) -> bool {
+        Current::is_retryable(output)
+    }
+
     fn raise_counters(&mut self, floor: u64) {
         match self {
             Release::Previous(machine) => machine.raise_counters(floor),

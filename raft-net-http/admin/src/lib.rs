@@ -26,7 +26,7 @@ use self::{
         backup::{self, BACKUPS_MAX},
         cluster, compare,
         events::{self, LISTENERS_MAX},
-        faults, groups, health, leadership, members, page, purge, size, skip, snapshots,
+        faults, groups, health, leadership, members, outboxes, page, purge, size, skip, snapshots,
     },
     state::{
         process::Process,
@@ -34,6 +34,9 @@ use self::{
         shared::{LastBackup, Shared},
     },
 };
+#[doc(no_inline)]
+pub use prometheus_client;
+
 pub use self::{routes::metrics, state::client_address::ClientAddress};
 
 /// The routes that observe and control a node and its cluster. See the [first page](crate) for a list.
@@ -73,6 +76,7 @@ impl Admin {
             client_addresses: Default::default(),
             last_overview: Default::default(),
             comparing: Once::new(),
+            own_metrics: Default::default(),
         };
         Admin { shared: web::Data::new(shared), guard: RequestGuard::local() }
     }
@@ -96,6 +100,17 @@ impl Admin {
         check: impl Fn() -> F + Send + Sync + 'static,
     ) -> Admin {
         self.shared.process.alarms.add(Arc::new(move || Box::pin(check())));
+        self
+    }
+
+    /// Adds metrics of your application to `GET /metrics`. `read` runs for each request. Register clones of
+    /// your counters in its result, and gauges with what you have read from the state. If it takes more than
+    /// 2 s, the response lacks these metrics.
+    pub fn with_metrics<F: Future<Output = prometheus_client::registry::Registry> + 'static>(
+        self,
+        read: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Admin {
+        self.shared.own_metrics.add(Arc::new(move || Box::pin(read())));
         self
     }
 
@@ -126,6 +141,9 @@ impl Admin {
                 .service(guarded("/raft/v1/cluster", |route| route.get(cluster::cluster)))
                 .service(guarded("/raft/v1/groups", |route| route.get(groups::overview)))
                 .service(guarded("/raft/v1/status", |route| route.get(cluster::status)))
+                .service(guarded("/raft/v1/outboxes", |route| route.get(outboxes::backlogs)))
+                .service(for_operators("/raft/v1/outboxes/events", |route| route.post(outboxes::events)))
+                .service(for_operators("/raft/v1/outboxes/skip", |route| route.post(outboxes::skip)))
                 .service(guarded("/metrics", |route| route.get(metrics::metrics)))
                 .service(guarded("/raft/v1/events", |route| route.get(events::listen)))
                 .service(for_operators("/raft/v1/members", |route| route.post(members::change)))

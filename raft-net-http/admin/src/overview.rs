@@ -8,7 +8,7 @@ use raft_actor::{
     types::{ClusterId, GroupId, NodeId, ShardId},
 };
 use raft_actor_protocol::{
-    Finding, HealthReport,
+    Finding, HealthReport, OutboxBacklog,
     groups::{NodeTotals, describe_cause},
 };
 use serde::Serialize;
@@ -32,6 +32,7 @@ pub(crate) struct OverviewWords {
     shards: Option<Vec<GroupId>>,
     unavailable_shards: BTreeSet<ShardId>,
     moves: Vec<Move>,
+    outboxes: BTreeMap<String, OutboxBacklog>,
 }
 
 #[derive(Serialize)]
@@ -124,6 +125,7 @@ impl OverviewWords {
             shards: survey.layout().map(|_| owners.values().copied().collect()),
             unavailable_shards: health.unavailable_shards.clone(),
             moves: moves(layout, &owners, health),
+            outboxes: survey.backlogs(),
             groups,
             health: report,
         }

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     answer::json,
-    routes::{events, faults, members, purge},
+    routes::{events, faults, members, outboxes, purge},
     rpc::Question,
     state::process::Process,
     survey::narrow,
@@ -62,6 +62,8 @@ async fn answer(
         Question::TransferLeadership { to } => json(&local?.transfer_leadership(to).await),
         Question::WantVoters(count) => json(&local?.want_voters(count).await),
         Question::SkipCommand(index) => json(&local?.skip_command(index).await),
+        Question::WaitingEvents(outbox) => json(&outboxes::own_events(&local?, outbox).await),
+        Question::SkipEvent { outbox, key } => json(&outboxes::skip_own(&local?, outbox, key).await),
         Question::Fault(kind) => json(&faults::stop_this_process(kind)),
         Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),
         Question::TakeSnapshot => json(&local?.take_snapshot().await),

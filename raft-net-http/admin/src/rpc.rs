@@ -39,6 +39,10 @@ pub(crate) enum Question {
     SkipCommand(LogIndex),
     /// Asks the leader to record a size. The answer is the same as for `ChangeMembers`.
     WantVoters(u64),
+    /// The answer lists [events](raft_actor_protocol::WaitingEvent) of the outbox with this name.
+    WaitingEvents(String),
+    /// The answer says whether the group had the event.
+    SkipEvent { outbox: String, key: String },
     /// Stops the node, if it belongs to a cluster for development.
     Fault(FaultKind),
     /// The answers are server-sent events.

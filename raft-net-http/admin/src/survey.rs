@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
-    status::{Cause, Evidence, Health, ShardLayout, StateDigest, Status},
+    status::{Cause, Evidence, GroupHealth, Health, ShardLayout, StateDigest, Status},
     types::{ClusterTime, GroupId, LogId, NodeId},
 };
 use raft_actor_protocol::{
@@ -68,6 +68,21 @@ impl Survey {
         }
         let report = state.judge(&self.evidence);
         Some(Judged { health: self.complete(report, &mut state.summary), state })
+    }
+
+    /// Returns the status of each group's leader, or else of the member that has applied the most.
+    pub(crate) fn newest_statuses(&self) -> BTreeMap<GroupId, &Status> {
+        let newest = |(id, group): (&GroupId, &GroupHealth)| {
+            let statuses = self.evidence.values().filter_map(|node| node.groups.get(id));
+            let members =
+                statuses.filter(|it| group.members.contains(it.id) && !group.members.is_witness(it.id));
+            Some((*id, members.max_by_key(|it| (group.leader == Some(it.id), it.applied_index))?))
+        };
+        self.health.groups.iter().filter_map(newest).collect()
+    }
+
+    pub(crate) fn address(&self, node: NodeId) -> String {
+        self.addresses.get(&node).cloned().unwrap_or_default()
     }
 
     /// Adds what the health model does not know.

@@ -37,5 +37,6 @@ pub use raft_actor_protocol::{
     ApiError, CallerRole, Cluster, Compared, Finding, HealthReport, NodeStatus, Outcome, Placeholder, Reason,
     certificates, changes, cluster, error, events, groups, requests, status, story, summary, tokens, words,
 };
+pub use raft_actor_protocol::{OutboxBacklog, WaitingEvent};
 #[cfg(feature = "http")]
 pub use remote::{ConnectOptions, connect, connect_named, connect_sharded};

@@ -1,6 +1,7 @@
 //! Observes and controls a cluster.
 
 mod health;
+mod outboxes;
 mod recovery;
 
 use std::{

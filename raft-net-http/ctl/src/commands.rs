@@ -13,7 +13,8 @@ use crate::{
         CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
         optional_path, parent, path, switch,
     },
-    leader, members, placement, recover, resize, shards, skip, snapshot, status, tokens, trace, watch,
+    leader, members, outbox, placement, recover, resize, shards, skip, snapshot, status, tokens, trace,
+    watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -31,6 +32,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
         (command, flags.subcommand_name()),
         ("member" | "resize" | "leader" | "skip" | "snapshot" | "purge" | "write" | "certs", _)
             | ("backup", Some("save"))
+            | ("outbox", Some("skip"))
             | ("shard", Some("join" | "leave" | "move" | "balance" | "recover"))
     );
     run_command(command, flags, &mut Printable::new(out)).map_err(|failure| match failure {
@@ -90,6 +92,7 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             let to = flags.subcommand().and_then(|(_, flags)| flags.get_one::<u64>("id").copied());
             leader::transfer(&operator, to.map(NodeId), json, out)
         }
+        "outbox" => outbox::run(&operator, flags, json, out),
         "skip" => skip::run(&operator, flags, json, out),
         // A snapshot of a large state takes minutes.
         "snapshot" => snapshot::take(&self::operator(flags, 60 * TIMEOUT)?, json, out),
@@ -146,6 +149,7 @@ pub fn command_line() -> Command {
         .subcommand(Command::new("purge").about("Remove deleted data from the files of every node"))
         .subcommand(Command::new("compare").about("Check that all replicas have the same state"))
         .subcommand(skip::command())
+        .subcommand(outbox::command())
         .subcommand(backup::command())
         .subcommands(application::commands())
         .subcommand(certs::command())

@@ -14,6 +14,7 @@ mod groups;
 mod leader;
 mod members;
 mod meter;
+mod outbox;
 mod placement;
 mod preflight;
 mod progress;

@@ -67,8 +67,14 @@ pub enum ErrorKind {
     /// What to do: Repeat the request after a moment.
     Unavailable,
     /// The outcome is unknown.
-    /// What to do: Repeat a write if it is in a session. Otherwise, look at the state before you repeat it.
+    /// What to do: Repeat a write that has a key or a session. Otherwise, look at the state first.
     Unknown,
+    /// The application does not have what the request names.
+    /// What to do: Correct the name or the id.
+    NotFound,
+    /// The idempotency key belongs to another request.
+    /// What to do: Use a new key for each new request, and repeat a request unchanged.
+    KeyReused,
 }
 
 /// Whether the cluster has carried out a request.
@@ -85,6 +91,26 @@ pub enum Done {
 
 impl ErrorKind {
     /// All kinds, sorted by their HTTP status.
+    pub const KINDS: &[ErrorKind] = &[
+        ErrorKind::Invalid,
+        ErrorKind::Unauthenticated,
+        ErrorKind::Forbidden,
+        ErrorKind::NotFound,
+        ErrorKind::Conflict,
+        ErrorKind::Forgotten,
+        ErrorKind::SessionExpired,
+        ErrorKind::AnswerGone,
+        ErrorKind::TooLarge,
+        ErrorKind::ContentType,
+        ErrorKind::WrongCluster,
+        ErrorKind::KeyReused,
+        ErrorKind::Overloaded,
+        ErrorKind::Unsupported,
+        ErrorKind::Unavailable,
+        ErrorKind::Unknown,
+    ];
+
+    /// The kinds of release 0.1.3. The length is a part of the type, so use [`ErrorKind::KINDS`] instead.
     pub const ALL: [ErrorKind; 14] = [
         ErrorKind::Invalid,
         ErrorKind::Unauthenticated,
@@ -108,11 +134,13 @@ impl ErrorKind {
             ErrorKind::Invalid => 400,
             ErrorKind::Unauthenticated => 401,
             ErrorKind::Forbidden => 403,
+            ErrorKind::NotFound => 404,
             ErrorKind::Conflict | ErrorKind::Forgotten => 409,
             ErrorKind::SessionExpired | ErrorKind::AnswerGone => 410,
             ErrorKind::TooLarge => 413,
             ErrorKind::ContentType => 415,
             ErrorKind::WrongCluster => 421,
+            ErrorKind::KeyReused => 422,
             ErrorKind::Overloaded => 429,
             ErrorKind::Unsupported => 501,
             ErrorKind::Unavailable => 503,
@@ -166,7 +194,11 @@ impl From<SessionError> for ApiError {
             SessionError::SessionExpired => ErrorKind::SessionExpired,
             SessionError::Forgotten => ErrorKind::Forgotten,
             SessionError::AnswerGone => ErrorKind::AnswerGone,
-            SessionError::TooFarAhead | SessionError::TooManySessions => ErrorKind::Overloaded,
+            SessionError::KeyReused => ErrorKind::KeyReused,
+            SessionError::TooFarAhead
+            | SessionError::TooManySessions
+            | SessionError::TooManyKeys
+            | SessionError::TooManyKeysOfUser => ErrorKind::Overloaded,
             _ => ErrorKind::Unknown,
         };
         ApiError::new(kind, error.to_string())

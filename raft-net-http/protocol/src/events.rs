@@ -90,6 +90,9 @@ fn words(node: NodeId, change: &EventKind) -> String {
         EventKind::DiskStalled { silent_for } => {
             format!("has a disk that has not responded for {silent_for:.1?}")
         }
+        EventKind::LeaderSilent { leader, silent_for } => {
+            format!("has received nothing from its leader, node {leader}, for {silent_for:.1?}")
+        }
         EventKind::DiskRecovered => "has a disk that responds again".to_owned(),
         EventKind::FenceLifted { fence } => {
             format!("has a complete log and votes again: the fence of term {fence} is gone")

@@ -20,6 +20,7 @@ mod describe;
 pub mod error;
 pub mod events;
 pub mod groups;
+mod outboxes;
 mod outcome;
 mod parse;
 mod placeholder;
@@ -38,6 +39,7 @@ pub use describe::{
     words,
 };
 pub use error::ApiError;
+pub use outboxes::{OutboxBacklog, WaitingEvent};
 pub use outcome::Outcome;
 #[doc(hidden)]
 pub use parse::text::decode_text;

@@ -3,11 +3,11 @@
 use std::{collections::BTreeSet, fmt, io::Read, path::Path};
 
 use raft_actor::{
-    BatchStateMachine, ClusterTime, Encoding, FeedView, LogId, Position, SerdeMachine, Sharded, SnapshotView,
+    BatchStateMachine, ClusterTime, Encoding, LogId, Position, SerdeMachine, ShardId, Sharded, SnapshotView,
     StateMachine, StateMachineError,
     offline::{
-        Origin, Recode, SHARDS_MAX, SKIPPED, ShardHead, recode, saved_sessions, session_table, unused_index,
-        waiting_events,
+        EventKey, Origin, Recode, SHARDS_MAX, SKIPPED, ShardHead, event_key, outboxes, recode, saved_keys,
+        saved_sessions, session_table, unused_index, waiting_events, with_keys,
     },
     sessions::SessionTable,
     state_machine::Codec,
@@ -27,8 +27,8 @@ use crate::store::{Store, StoreMachine, Transaction, View, offline::Tables};
 ///
 /// Read the backup with a `from_` function, build the new state, and write it with an `into_` method. The
 /// time of the cluster continues, and no event key or fencing token repeats. The new backup has the
-/// sessions and the waiting events of the old one, or the method fails and says what to do. It has the
-/// version of the new state machine. No method changes the input, or leaves a partial file.
+/// sessions, the idempotency keys and the waiting events of the old one, or the method fails and says what to
+/// do. It has the version of the new state machine. No method changes the input, or leaves a partial file.
 ///
 /// ```no_run
 /// # use raft_service::{Position, StateMachine, StateMachineError};
@@ -55,11 +55,11 @@ pub struct Conversion {
     drops_outputs: bool,
 }
 
-/// The idempotency keys of events: the shard and the number.
-type Keys = BTreeSet<(Option<u32>, u64)>;
+/// The idempotency keys of events, with their shards.
+type Keys = BTreeSet<(Option<u32>, EventKey)>;
 
-/// Reads one state, and returns the numbers of its waiting events.
-type ReadState<'a> = &'a mut dyn FnMut(&mut dyn Read) -> Result<Vec<u64>>;
+/// Reads one state, and returns its waiting events.
+type ReadState<'a> = &'a mut dyn FnMut(&mut dyn Read) -> Result<BTreeSet<EventKey>>;
 
 impl Conversion {
     /// Reads the backup of a [`Service`](crate::Service). `state` is the state before the first command.
@@ -117,7 +117,7 @@ impl Conversion {
         let mut last = head.index;
         source.read(version, &mut |part| {
             let (shard, own) = part.shard.unzip();
-            waiting.extend(read(part.state)?.into_iter().map(|number| (shard, number)));
+            waiting.extend(read(part.state)?.into_iter().map(|key| (shard, key)));
             parts.push((part.sessions, own.map_or(head.time, |it| it.time)));
             last = own.map_or(last, |it| last.max(it.index));
             Ok(())
@@ -140,7 +140,8 @@ impl Conversion {
         self.parts.get(shard).map(|(_, time)| *time)
     }
 
-    /// Leaves out all sessions. A named producer then begins anew, so it must have finished its work.
+    /// Leaves out all sessions and idempotency keys. A named producer then begins anew, and a retry is applied
+    /// again, so the clients must have finished their work.
     pub fn without_sessions(mut self) -> Conversion {
         self.parts.iter_mut().for_each(|(sessions, _)| *sessions = SessionTable::default());
         self
@@ -215,7 +216,7 @@ impl Conversion {
         let shards = (form == Form::Shards).then_some(count);
         let numbered = (0..).map(|shard| shards.and(Some(shard))).zip(&states);
         self.check_events(
-            numbered.flat_map(|(shard, it)| it.waiting.iter().map(move |number| (shard, *number))).collect(),
+            numbered.flat_map(|(shard, it)| it.waiting.iter().map(move |key| (shard, *key))).collect(),
         )?;
         if shards != self.head.shards {
             if let Some(count) =
@@ -224,6 +225,13 @@ impl Conversion {
                 return Err(format!(
                     "the backup has {count} sessions, which can't move to other shards; let named producers \
                      finish before the backup, and call `without_sessions`"
+                )
+                .into());
+            }
+            if let count @ 1.. = self.parts.iter().map(|it| saved_keys(&it.0).len()).sum::<usize>() {
+                return Err(format!(
+                    "the backup has {count} idempotency keys, which can't move to other shards; let clients \
+                     finish their retries before the backup, and call `without_sessions`"
                 )
                 .into());
             }
@@ -243,18 +251,18 @@ impl Conversion {
     }
 
     fn check_events(&self, new: Keys) -> Result<()> {
-        let text = |(shard, number): &(Option<u32>, u64)| {
-            shard.map_or(format!("{number}"), |it| format!("{it}-{number}"))
+        let text = |(shard, (prefix, number)): &(Option<u32>, EventKey)| {
+            event_key(*prefix, shard.map(ShardId), *number)
         };
         if let Some(lost) = self.waiting.difference(&new).next() {
             return Err(format!(
                 "the event with the key {} waits for its delivery, but the new outbox has no such key; move \
-                 the outbox as a whole; for another number of shards, let it drain before the backup",
+                 the outbox as a whole, with its name; for another number of shards, let it drain before the backup",
                 text(lost)
             )
             .into());
         }
-        match new.difference(&self.waiting).find(|(_, number)| *number < self.head.index.0) {
+        match new.difference(&self.waiting).find(|(_, (_, number))| *number < self.head.index.0) {
             Some(key) => Err(format!(
                 "the new outbox would deliver an event with the key {}, which the old cluster may have used; \
                  push new events with the position from `Conversion::at`",
@@ -266,24 +274,20 @@ impl Conversion {
     }
 }
 
-fn restore<M: StateMachine>(machine: &mut M, reader: &mut dyn Read) -> Result<Vec<u64>> {
+fn restore<M: StateMachine>(machine: &mut M, reader: &mut dyn Read) -> Result<BTreeSet<EventKey>> {
     StateMachine::restore(machine, reader).map_err(|error| format!("cannot read the state: {error}"))?;
-    waiting(StateMachine::outbox_view(machine))
-}
-
-fn waiting(outbox: Option<FeedView<'_>>) -> Result<Vec<u64>> {
-    Ok(waiting_events(outbox)?)
+    Ok(waiting_events(outboxes(machine))?)
 }
 
 struct NewState {
     view: SnapshotView,
-    waiting: Vec<u64>,
+    waiting: BTreeSet<EventKey>,
     version: u32,
 }
 
 impl NewState {
     fn of<S: StateMachine + Serialize + DeserializeOwned>(state: S) -> Result<NewState> {
-        let (waiting, version) = (waiting(StateMachine::outbox_view(&state))?, StateMachine::version(&state));
+        let (waiting, version) = (waiting_events(outboxes(&state))?, StateMachine::version(&state));
         let view: SnapshotView = Box::new(move |writer| {
             StateMachine::snapshot(&SerdeMachine::new(state)).map_or(Ok(()), |view| view(writer))
         });
@@ -303,25 +307,34 @@ impl Target {
     }
 
     fn convert(&self, table: &SessionTable, drops_outputs: bool) -> Result<SessionTable> {
+        let is_kept = |stored: &[u8], owner: fmt::Arguments<'_>| -> Result<bool> {
+            let has_content = !stored.is_empty() && stored != SKIPPED;
+            match has_content.then(|| (self.output)(stored, Origin::Output(Encoding::MessagePack))) {
+                Some(Err(_)) if drops_outputs => Ok(false),
+                Some(Err(fault)) => Err(format!(
+                    "the new type can't decode {owner} ({fault}); keep the type of the outputs, or call \
+                     `without_old_outputs`"
+                )
+                .into()),
+                _ => Ok(true),
+            }
+        };
         let mut sessions =
             Vec::from_iter(saved_sessions(table).map(|(session, outputs)| (session, outputs.clone())));
         for (session, outputs) in &mut sessions {
-            for (sequence, stored) in outputs.iter_mut().filter(|(_, it)| !it.is_empty() && *it != SKIPPED) {
-                match (self.output)(stored, Origin::Output(Encoding::MessagePack)) {
-                    Ok(_) => {}
-                    Err(_) if drops_outputs => stored.clear(),
-                    Err(fault) => {
-                        return Err(format!(
-                            "the new type can't decode output {sequence} of session {} ({fault}); keep the \
-                             type of the outputs, or call `without_old_outputs`",
-                            session.id
-                        )
-                        .into());
-                    }
+            for (sequence, stored) in outputs {
+                if !is_kept(stored, format_args!("output {sequence} of session {}", session.id))? {
+                    stored.clear();
                 }
             }
         }
-        Ok(session_table(sessions).ok_or("the sessions in the backup are inconsistent")?)
+        let mut keys = Vec::new();
+        for (key, stored) in saved_keys(table) {
+            let is_kept = is_kept(stored, format_args!("the output of an idempotency key"))?;
+            keys.extend(key.with_output(if is_kept { stored } else { &[] }));
+        }
+        let table = session_table(sessions).and_then(|table| with_keys(table, keys));
+        Ok(table.ok_or("the sessions in the backup are inconsistent")?)
     }
 }
 

@@ -41,8 +41,8 @@ impl Error {
         self.failure.0.error
     }
 
-    /// Returns whether the write was applied. After [`Done::Maybe`], retry only in a session. A failed read
-    /// also has that value. The result says nothing about earlier writes of a handler.
+    /// Returns whether the write was applied. After [`Done::Maybe`], retry only with a key or in a session. A
+    /// failed read also has that value. The result says nothing about earlier writes of a handler.
     pub fn done(&self) -> Done {
         self.failure.0.done
     }

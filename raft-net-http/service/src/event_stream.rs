@@ -20,8 +20,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::Error;
 
-/// Proxies close idle connections, and only a write reveals that a client is gone.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// A page can notice a frozen node only by its silence. Proxies also close idle connections, and only a write
+/// reveals that a client is gone.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// How long after a skipped event the client gets its number. A client that reconnects with an old number can
 /// be behind the feed, although it has missed nothing.
@@ -84,6 +85,7 @@ impl FromRequest for LastEventId {
 /// | Type of the message | Data | The client |
 /// |---|---|---|
 /// | `message`, the default | An event as JSON. The `id` is its number | Handles it |
+/// | `position` | The current number, at the start, after skipped events, and every 5 s | Notes it |
 /// | `behind` | The number after which the stream continues | Has missed events, and reads the state again |
 /// | `failure` | The reason, as a JSON string. The stream ends | Reconnects, as an `EventSource` does |
 ///
@@ -106,7 +108,9 @@ impl EventStream {
         T: Serialize,
     {
         let (first, state) = match reader {
-            Ok(reader) => (format!("{RETRY}id: {}\n\n", reader.last_number()), Some((reader, select))),
+            Ok(reader) => {
+                (RETRY.to_owned() + &numbered("position", reader.last_number()), Some((reader, select)))
+            }
             Err(error) => (RETRY.to_owned() + &failure(&error), None),
         };
         let later = stream::unfold(state, |state| async move {
@@ -127,13 +131,11 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
     let mut deadline = Instant::now() + KEEP_ALIVE;
     loop {
         let Ok(next) = timeout_at(deadline, reader.next()).await else {
-            return Ok(format!("id: {}\n\n", reader.last_number()));
+            return Ok(numbered("position", reader.last_number()));
         };
         let event = match next {
             Ok(event) => event,
-            Err(FeedError::Behind) => {
-                return Ok(format!("event: behind\nid: {0}\ndata: {0}\n\n", reader.last_number()));
-            }
+            Err(FeedError::Behind) => return Ok(numbered("behind", reader.last_number())),
             Err(error) => return Err(error.into()),
         };
         let number = event.number;
@@ -146,6 +148,11 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
         }
         deadline = deadline.min(Instant::now() + SKIP_DELAY);
     }
+}
+
+/// Scripts never see a message without data, and Firefox ignores its id.
+fn numbered(kind: &str, number: u64) -> String {
+    format!("event: {kind}\nid: {number}\ndata: {number}\n\n")
 }
 
 fn failure(error: &Error) -> String {

@@ -11,9 +11,12 @@ mod embedding;
 mod error;
 mod event_stream;
 mod form;
+mod idempotency_key;
 mod leading;
 mod logging;
 mod offline;
+#[cfg(feature = "openapi")]
+mod openapi;
 mod server;
 mod server_parts;
 mod service;
@@ -36,10 +39,10 @@ pub use {
     actix_web::{self, web},
     raft_actor::{
         self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Feed, FeedError, FeedEvent,
-        FeedReader, FeedView, Outbox, OutboxFull, Position, Queries, SerdeMachine, Sharded, SnapshotView,
-        StateMachine, StateMachineError,
+        FeedReader, FeedView, NamedOutbox, Outbox, OutboxFull, Position, Queries, SerdeMachine, Sharded,
+        SnapshotView, StateMachine, StateMachineError, outbox,
     },
-    raft_actor_admin,
+    raft_actor_admin::{self, prometheus_client},
     raft_actor_client::{
         self, ConnectOptions,
         error::{Done, ErrorKind},
@@ -57,6 +60,7 @@ pub use self::{
     conversion::Conversion,
     error::Error,
     event_stream::{EventStream, LastEventId},
+    idempotency_key::IdempotencyKey,
     leading::Leading,
     service::{CustomService, Service},
     session::Session,

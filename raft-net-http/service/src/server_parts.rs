@@ -70,6 +70,8 @@ pub(crate) struct ServerParts {
     pub(crate) api: Routes,
     /// The application's replacement for `api`.
     pub(crate) own_api: Option<Routes>,
+    /// The route that describes `api`.
+    pub(crate) description: Option<Routes>,
     pub(crate) command_check: CommandCheck,
     pub(crate) admin: Admin,
     pub(crate) public: PublicPaths,
@@ -86,7 +88,19 @@ impl ServerParts {
     ) -> ServerParts {
         let (public, embedded) = (PublicPaths::default(), Embedded::new((&settings).into()));
         let command_check = CommandCheck::default();
-        ServerParts { nodes, settings, endpoint, api, own_api: None, command_check, admin, public, embedded }
+        let (own_api, description) = (None, None);
+        ServerParts {
+            nodes,
+            settings,
+            endpoint,
+            api,
+            own_api,
+            description,
+            command_check,
+            admin,
+            public,
+            embedded,
+        }
     }
 
     /// Keeps the code that clones the parts out of the application's crate.
@@ -132,7 +146,10 @@ impl ServerParts {
         match &self.own_api {
             // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.
             Some(own_api) => app.configure(self.admin.routes()).configure(&**own_api),
-            None => app.configure(&*self.api).configure(self.admin.routes()),
+            None => {
+                self.description.iter().for_each(|route| route(app));
+                app.configure(&*self.api).configure(self.admin.routes())
+            }
         };
         app.app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max))
             // The guard requires a lower role for these paths. A route of the application with a wildcard

@@ -6,12 +6,16 @@ use raft_actor::{
     BatchStateMachine, ClusterTime, Consistency, FeedEvent, FeedReader, Node, Queries, SerdeMachine,
     Sessions, StateMachineError, sessions::SessionCommand, status::Alarm,
 };
-use raft_actor_admin::Admin;
-use raft_net_http::{Api, Endpoint, Settings, api::submit_in};
+use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
+use raft_net_http::{
+    Api, Endpoint, Settings,
+    api::{submit_in, submit_keyed},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
+    idempotency_key::IdempotencyKey,
     leading::Leading,
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
@@ -66,6 +70,15 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         self
     }
 
+    /// Adds metrics of your application to `GET /metrics`. See [`Admin::with_metrics`].
+    pub fn with_metrics<F: Future<Output = Registry> + 'static>(
+        self,
+        read: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Service<S, M> {
+        self.server.admin.clone().with_metrics(read);
+        self
+    }
+
     /// Submits a command, and returns its output once it is committed and applied. Every node accepts writes.
     ///
     /// # Errors
@@ -85,6 +98,29 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// The same as [`Service::write`], or the session has expired or no longer has the output.
     pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
         Ok(submit_in(&self.node, session.0, command).await?)
+    }
+
+    /// Does the same as [`Service::write`] once for each idempotency key of a user. A retry gets the first
+    /// output, on any node, for as long as the setting `idempotency_key_lifetime` says. Default: one hour.
+    ///
+    /// `user` identifies the caller that you have authenticated. Each user has separate keys, so none can get
+    /// the output of another. A retry must have the same method, path, query and command, or else the same
+    /// [content](IdempotencyKey::for_content). Call this at most once per request.
+    ///
+    /// The first key needs release 0.1.4 on every member, and ends downgrades to earlier ones.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Service::write`], but the client may always retry. Also `KeyReused` for another request
+    /// with the key, `Overloaded` at a limit for keys, and `AnswerGone` if a large output was dropped.
+    pub async fn write_once(
+        &self,
+        key: IdempotencyKey,
+        user: impl AsRef<[u8]>,
+        command: M::Command,
+    ) -> Result<M::Output, Error> {
+        let request = key.request(user.as_ref(), &command)?;
+        Ok(submit_keyed(&self.node, request, command).await?)
     }
 
     /// Reads the state, including every write that succeeded before the read began (a linearizable read). The
@@ -153,6 +189,23 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         after: Option<u64>,
     ) -> Result<FeedReader<E>, Error> {
         Ok(self.node.follow(after).await?)
+    }
+
+    /// Delivers each event of a named outbox from the leader, at least once and in order. Call this on every
+    /// node, once for each outbox. See [`Node::deliver_outbox`].
+    ///
+    /// # Panics
+    ///
+    /// The state has no outbox with this name, or it has a delivery already.
+    pub fn deliver_outbox<E, F>(
+        &self,
+        name: &'static str,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.node.deliver_outbox(name, send);
     }
 
     /// Delivers each event of the state's [`Outbox`](crate::Outbox) from the leader, at least once and in

@@ -8,12 +8,16 @@ use raft_actor::{
     shards::{shard_of, shard_of_query},
     status::Alarm,
 };
-use raft_actor_admin::Admin;
-use raft_net_http::{Endpoint, Settings, ShardApi, api::submit_sharded};
+use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
+use raft_net_http::{
+    Endpoint, Settings, ShardApi,
+    api::{submit_keyed_to_shard, submit_sharded},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
+    idempotency_key::IdempotencyKey,
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
 };
@@ -58,6 +62,15 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         self
     }
 
+    /// Adds metrics of your application to `GET /metrics`. See [`Admin::with_metrics`].
+    pub fn with_metrics<F: Future<Output = Registry> + 'static>(
+        self,
+        read: impl Fn() -> F + Send + Sync + 'static,
+    ) -> ShardedService<S, M> {
+        self.server.admin.clone().with_metrics(read);
+        self
+    }
+
     /// Submits a command to its shard, and returns its output once it is committed and applied.
     ///
     /// # Errors
@@ -80,6 +93,23 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     /// has expired or no longer has the output.
     pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
         Ok(submit_sharded(&self.node, session.0, session.1, command).await?)
+    }
+
+    /// Does the same as [`Service::write_once`](crate::Service::write_once), also if the shard moves. This
+    /// usually takes two writes, because the key has a shard of its own. A retry must have the same routing
+    /// key, so derive a new id from the request or [its key](IdempotencyKey::as_str).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedService::write`] and [`Service::write_once`](crate::Service::write_once).
+    pub async fn write_once(
+        &self,
+        key: IdempotencyKey,
+        user: impl AsRef<[u8]>,
+        command: M::Command,
+    ) -> Result<M::Output, Error> {
+        let request = key.request(user.as_ref(), &command)?;
+        Ok(submit_keyed_to_shard(&self.node, request, command).await?)
     }
 
     /// Sends a query to its shard, and returns the answer. The read is linearizable.
@@ -140,6 +170,23 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     ) -> Result<FeedReader<E>, Error> {
         let shard = shard_of(routing_key, self.node.shard_count().await?);
         Ok(self.node.follow(shard, after).await?)
+    }
+
+    /// Delivers each event of a named outbox at least once, in order within its shard. Call this on every
+    /// node, once for each outbox. See [`ShardedNode::deliver_outbox`].
+    ///
+    /// # Panics
+    ///
+    /// The state has no outbox with this name, or it has a delivery already.
+    pub fn deliver_outbox<E, F>(
+        &self,
+        name: &'static str,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.node.deliver_outbox(name, send);
     }
 
     /// Delivers each event of each shard's [`Outbox`](crate::Outbox) at least once, in order within the

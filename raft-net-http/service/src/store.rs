@@ -19,6 +19,7 @@ pub(crate) mod offline;
 mod opening;
 mod queue;
 mod queue_copies;
+mod queue_readers;
 mod scratch;
 mod scrub;
 #[cfg(feature = "simulator")]
@@ -74,7 +75,8 @@ pub trait Store: 'static {
     /// The result of a command, including any mistake of the client.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// All tables, with at most one [`FeedTable`] and one [`OutboxTable`]. An access to another one fails.
+    /// All tables, with at most one [`FeedTable`], and one outbox from [`OutboxTable::new`]. An access to
+    /// another one fails.
     const TABLES: &[&dyn AnyTable];
 
     /// See [`StateMachine::version`](crate::StateMachine::version). Default: 1.
@@ -102,6 +104,12 @@ pub trait Store: 'static {
     fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
         let _ = command;
         None::<fn(&Self::Output) -> bool>
+    }
+
+    /// See [`StateMachine::is_retryable`](crate::StateMachine::is_retryable).
+    fn is_retryable(output: &Self::Output) -> bool {
+        let _ = output;
+        false
     }
 
     /// See [`StateMachine::next_deadline`](crate::StateMachine::next_deadline). Keep the deadlines in a table

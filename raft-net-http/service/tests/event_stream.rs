@@ -65,6 +65,10 @@ fn event(number: u64, text: &str) -> String {
 
 struct Messages(Lines<Box<dyn BufRead>>);
 
+fn position(number: u64) -> String {
+    format!("event: position\nid: {number}\ndata: {number}")
+}
+
 impl Messages {
     /// Checks that the stream begins after the number `begins`.
     #[track_caller]
@@ -79,7 +83,7 @@ impl Messages {
         assert_eq!(response.headers()["cache-control"], "no-store");
         let body: Box<dyn BufRead> = Box::new(BufReader::new(response.into_body().into_reader()));
         let mut messages = Messages(body.lines());
-        assert_eq!(messages.block(), format!("retry: 1000\nid: {begins}"));
+        assert_eq!(messages.block(), format!("retry: 1000\n{}", position(begins)));
         messages
     }
 
@@ -88,10 +92,10 @@ impl Messages {
         Vec::from_iter(self.0.by_ref().map(Result::unwrap).take_while(|line| !line.is_empty())).join("\n")
     }
 
-    /// Skips keep-alive messages, which have only an id.
+    /// Skips positions.
     fn next(&mut self) -> String {
         let block = self.block();
-        if block.starts_with("id: ") && !block.contains('\n') { self.next() } else { block }
+        if block.starts_with("event: position\n") { self.next() } else { block }
     }
 }
 
@@ -167,7 +171,7 @@ async fn an_empty_number_counts_as_absent() {
         for (query, begins) in [(String::new(), b), (format!("?after={a}"), a)] {
             let request = agent(TIMEOUT).get(format!("http://{address}/feed{query}"));
             let body = request.header("Last-Event-ID", "").call().unwrap().into_body().into_reader();
-            assert_eq!(BufReader::new(body).lines().nth(1).unwrap().unwrap(), format!("id: {begins}"));
+            assert_eq!(BufReader::new(body).lines().nth(2).unwrap().unwrap(), format!("id: {begins}"));
         }
     }
 }
@@ -177,13 +181,13 @@ async fn the_id_passes_skipped_events_without_waiting_for_a_keep_alive() {
     let cluster = start().await;
     let first = post(&cluster, "a").await;
     let mut stream = Messages::open(&cluster.address(2), "", None, first);
-    // With a keep-alive of 15 s in each round, the request would time out.
-    for round in 0..TIMEOUT.as_secs() / 15 + 2 {
-        let expected = format!("id: {}", post(&cluster, &format!("private {round}")).await);
+    // With a keep-alive of 5 s in each round, the request would time out.
+    for round in 0..TIMEOUT.as_secs() / 5 + 2 {
+        let expected = position(post(&cluster, &format!("private {round}")).await);
         let mut block = String::new();
         while block != expected {
             block = stream.block();
-            assert!(block.starts_with("id: ") && !block.contains('\n'), "{block:?}");
+            assert!(block.starts_with("event: position\n"), "{block:?}");
         }
     }
 }

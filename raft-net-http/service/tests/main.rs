@@ -13,7 +13,9 @@ mod housekeeping;
 mod isolation;
 mod large_results;
 mod migration;
+mod openapi;
 mod panics_and_stops;
+mod public_certificate;
 mod public_routes;
 mod remote;
 mod remote_commands;
@@ -28,6 +30,7 @@ mod store;
 mod support;
 mod testing;
 mod threads;
+mod till;
 mod webhooks;
 
 use raft_harness::ports;

@@ -14,8 +14,12 @@ use raft_actor_protocol::{
     parse_consistency,
     requests::{CONSISTENCY_HEADER, LEADER_HEADER, SHARD_HEADER},
 };
+use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Body, Budget, Failure, Format, SessionHeaders, check, header, invalid};
+use super::{
+    Body, Budget, Failure, Format, SessionHeaders, WholeFloats, check, header, invalid,
+    whole_floats::as_integers,
+};
 
 pub(super) struct Call {
     pub(super) request: HttpRequest,
@@ -28,12 +32,26 @@ pub(super) struct Call {
 impl Call {
     /// Decodes the command, and passes it to the check of the application.
     pub(super) fn command<S: BatchStateMachine>(&self, body: Body) -> Result<S::Command, Failure> {
-        let command = self.format.decode_for::<S, _>(body, &self.budget)?;
+        let command = self.decode::<S, _>(body)?;
         check::admit(&self.request, &command).map(|()| command)
     }
 
     pub(super) fn query<S: Queries>(&self, body: Body) -> Result<S::Query, Failure> {
-        self.format.decode_for::<S, _>(body, &self.budget)
+        self.decode::<S, _>(body)
+    }
+
+    fn decode<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
+        &self,
+        body: Body,
+    ) -> Result<T, Failure> {
+        let is_lenient =
+            matches!(self.format, Format::Json) && self.request.app_data::<WholeFloats>().is_some();
+        let copy = body.as_ref().ok().filter(|_| is_lenient).cloned();
+        // Only after a failure, because a type such as `serde_json::Value` tells 2 from 2.0.
+        self.format.decode_for::<S, _>(body, &self.budget).or_else(|failure| {
+            let body = copy.as_deref().and_then(as_integers).ok_or(failure)?;
+            self.format.decode_for::<S, _>(Ok(body), &self.budget)
+        })
     }
 
     pub(super) fn session(&self) -> Result<SessionHeaders, ApiError> {

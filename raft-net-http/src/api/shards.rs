@@ -20,8 +20,8 @@ use serde::Deserialize;
 
 use super::{
     Answer, Body, Call, CommandCheck, Failure, Format, LimitsMax, Replied, Reply, Routes, check, checked,
-    encode_answer, encode_output, handler, header, invalid, open_request, operation, output_of, query_answer,
-    session_answer,
+    encode_answer, encode_output, fingerprint, handler, header, invalid, open_request, operation, output_of,
+    query_answer, session_answer, submit_keyed_to_shard,
 };
 use crate::{Endpoint, RequestGuard};
 
@@ -134,6 +134,11 @@ impl<S: Sharded> Shared<S> {
 async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
     let (shard, session) = (call.shard()?, call.session()?);
     let command = checked::<S>(call.command::<S>(body)?)?;
+    if let Some(key) = call.key(shared.node.config())? {
+        let request = key.request(None, fingerprint(&command)?);
+        let output = Box::pin(submit_keyed_to_shard(&shared.node, request, command)).await?;
+        return Ok(Reply { body: encode_output(call.format, &output)?, leader: None });
+    }
     let shard = match shard {
         None if !session.is_in_session() => shared.shard_of(&command).await?,
         _ => shard.ok_or_else(ApiError::shard_required)?,

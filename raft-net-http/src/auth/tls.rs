@@ -2,6 +2,7 @@
 
 mod expiry;
 mod names;
+mod public;
 
 use std::{
     fmt, io,
@@ -13,6 +14,7 @@ use std::{
 
 use actix_web::rt::net::TcpStream;
 use raft_actor::{
+    status::Alarm,
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
@@ -21,12 +23,14 @@ use rustls::{
     CertificateError as Invalid, ClientConfig, ExtendedKeyPurpose, ServerConfig,
     client::verify_server_cert_signed_by_trust_anchor,
     pki_types::{ServerName, UnixTime},
-    server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{
+        Acceptor, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier,
+    },
 };
 use tokio::{io::AsyncWriteExt, time::timeout};
-use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector, server::TlsStream};
 
-use self::names::Names;
+use self::{names::Names, public::Public};
 use crate::{
     auth::{caller::Caller, expiry::Expiry},
     common::{
@@ -58,6 +62,7 @@ struct Shared {
     node: NodeId,
     folder: PathBuf,
     current: RwLock<Current>,
+    public: RwLock<Option<Arc<Public>>>,
     log_limit: Mutex<LogLimit>,
     /// A link holds this lock while it is opened again.
     turn: tokio::sync::Mutex<()>,
@@ -87,7 +92,8 @@ impl Tls {
         let current = Current::new(Certificates::read(&folder)?, 0, cluster, node);
         let current = RwLock::new(current.map_err(|error| invalid(&folder, error))?);
         let (log_limit, turn) = (Mutex::default(), tokio::sync::Mutex::default());
-        let shared = Arc::new(Shared { cluster, node, folder, current, log_limit, turn });
+        let shared =
+            Arc::new(Shared { cluster, node, folder, current, public: RwLock::default(), log_limit, turn });
         let watched = Arc::downgrade(&shared);
         let thread = thread::Builder::new().name("certificates".to_owned()).spawn(move || watch(&watched));
         let cannot_start =
@@ -103,6 +109,36 @@ impl Tls {
     ///
     /// The same as [`Tls::load`]. The node then keeps the old certificates.
     pub fn reload(&self) -> Result<bool, CredentialError> {
+        let (own, public) = (self.reload_own(), self.reload_public());
+        Ok(own? | public?)
+    }
+
+    /// Also presents the certificate in this directory, to callers that ask for one of its names.
+    pub(crate) fn load_public(&self, folder: &Path) -> Result<(), CredentialError> {
+        let public =
+            Public::new(folder, Certificates::read_public(folder)?, &self.current().certificates.chain)?;
+        *self.0.public.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(public));
+        Ok(())
+    }
+
+    fn public(&self) -> Option<Arc<Public>> {
+        self.0.public.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn public_alarm(&self) -> Option<Alarm> {
+        self.public()?.alarm(SystemTime::now())
+    }
+
+    fn reload_public(&self) -> Result<bool, CredentialError> {
+        match self.public() {
+            Some(public) if Certificates::read_public(&public.folder)? != public.certificates => {
+                self.load_public(&public.folder).map(|()| true)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    fn reload_own(&self) -> Result<bool, CredentialError> {
         let Shared { cluster, node, folder, .. } = &*self.0;
         let certificates = Certificates::read(folder)?;
         let current = self.current();
@@ -176,10 +212,10 @@ impl Tls {
     /// Accepts a connection. If the caller has a certificate, it is valid.
     pub(crate) async fn accept(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, ()> {
         let address = stream.peer_addr().ok();
-        let accepting = TlsAcceptor::from(self.current().server).accept(stream).into_fallible();
-        let error = match timeout(HANDSHAKE_TIMEOUT, accepting).await {
+        let error = match timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err((error, mut stream))) => {
+            Ok(Err((error, None))) => error,
+            Ok(Err((error, Some(mut stream)))) => {
                 // The caller has received the reason. If the connection were closed with unread data, the
                 // system of the caller would discard it.
                 let end = async {
@@ -205,6 +241,20 @@ impl Tls {
             );
         }
         Err(())
+    }
+
+    async fn handshake(
+        &self,
+        stream: TcpStream,
+    ) -> Result<TlsStream<TcpStream>, (io::Error, Option<TcpStream>)> {
+        let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), stream);
+        let begun = (&mut acceptor).await.map_err(|error| (error, acceptor.take_io()))?;
+        let (own, hello) = (self.current(), begun.client_hello());
+        let is_asked_for = |it: &Arc<Public>| {
+            hello.server_name().is_some_and(|name| it.serves(name, &own.certificates.chain))
+        };
+        let server = self.public().filter(is_asked_for).map_or(own.server, |public| public.server.clone());
+        begun.into_stream(server).into_fallible().await.map_err(|(error, stream)| (error, Some(stream)))
     }
 
     /// Returns the caller at the other end of a connection.

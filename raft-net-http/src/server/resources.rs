@@ -57,6 +57,7 @@ impl Resources {
             last_backup: self.backups.newest(),
             alarms: [
                 expiring,
+                self.tls.get().and_then(Tls::public_alarm),
                 disk.and_then(|(volume, bytes)| disk_alarm(&volume, bytes)),
                 self.backups.alarm(),
             ]

@@ -12,7 +12,7 @@ use raft_actor::{
     config::Config,
     types::{ClusterId, NodeId},
 };
-use raft_actor_protocol::{parse_bool, parse_duration, parse_list};
+use raft_actor_protocol::{parse_bool, parse_duration, parse_integer, parse_list};
 
 use super::{
     Definition, Settings, Values,
@@ -39,9 +39,13 @@ const ADDED: &[&str] = &[
     "client_batches",
     "drain_period_ms",
     "drill",
+    "idempotency_key_lifetime",
+    "idempotency_keys_max",
+    "idempotency_user_keys_max",
     "idle_timeout_ms",
     "interrupt_leader_tasks",
     "large_state_bytes",
+    "public_certs",
     "self_repair",
     "skip_panics",
     "voter_timeout",
@@ -290,6 +294,20 @@ table! {
     new("drill", "false") => drill: values.flag(name),
         "Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no\n\
          leader task, and saves no scheduled backup. Use the same value on every node.";
+    optional("idempotency_key_lifetime", "1h") => idempotency_key_lifetime: read_any_long_duration(values, name),
+        "How long the cluster remembers an idempotency key, from 1s to 90d. Without this setting,\n\
+         /raft/v1/write ignores the header Idempotency-Key, and the application's routes use 1h.";
+    optional("idempotency_keys_max", "500000") => idempotency_keys_max: values.parse(name, parse_integer),
+        "Maximum number of idempotency keys. A write with a further key gets status 429. With shards, the\n\
+         limit applies to each shard. By default, it is 500000, or 20000 per shard.";
+    optional("idempotency_user_keys_max", "10000")
+        => idempotency_user_keys_max: values.parse(name, parse_integer),
+        "The same limit for the keys of one user in the application's routes. By default, it is 10000, or\n\
+         1000 per shard.";
+    optional("public_certs", "/etc/letsencrypt/live/api.example.com") => public_certs: values.path(name),
+        "Directory with a certificate of a public CA, for browsers: fullchain.pem and privkey.pem, or files\n\
+         named as in `certs`. The node presents it to callers that ask for one of its names, unless the\n\
+         node's own certificate has that name. It grants no role. This needs `certs`.";
 }
 
 fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTreeMap<NodeId, String> {
@@ -306,18 +324,21 @@ fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTr
 
 /// Also reads `daily` and the like. Refuses `1M`, which can mean a month here.
 fn read_long_duration(values: &mut Values, name: &str) -> Duration {
+    read_any_long_duration(values, name).unwrap_or_default()
+}
+
+fn read_any_long_duration(values: &mut Values, name: &str) -> Option<Duration> {
     let is_month = |text: &str| text.matches(char::is_alphabetic).eq(["M"]);
     if let Some(text) = values.take_text_if(name, is_month) {
         values
             .report(format!("{name}: {text:?} can mean minutes or months; use m for minutes, or d for days"));
-        return Duration::ZERO;
+        return None;
     }
     let words = [("hourly", "1h"), ("daily", "1d"), ("weekly", "1w")];
-    let duration = values.parse(name, |text| {
+    values.parse(name, |text| {
         let word: String = parse_list(text).concat().trim_start_matches('@').to_ascii_lowercase();
         parse_duration(words.iter().find(|it| it.0 == word).map_or(text, |it| it.1))
-    });
-    duration.unwrap_or_default()
+    })
 }
 
 fn read_workers(values: &mut Values, name: &str) -> usize {

@@ -1,4 +1,4 @@
-//! The test application. Each increment of a counter appears in the feed, and after a deadline in the outbox.
+//! The test application. Each increment appears in the feed, and after a deadline in two outboxes.
 
 mod memory;
 mod stored;
@@ -88,6 +88,7 @@ async fn serve_one_group<S: 'static, M: Queries<Command = Command, Output = u64>
     raft: Service<S, M>,
 ) -> ExitCode {
     raft.deliver("webhook", Command::Delivered, post);
+    raft.deliver_outbox("audit", post);
     let events = |raft: Service<S, M>, key: web::Path<String>, after: LastEventId| async move {
         EventStream::new(raft.follow(after.number()).await, counts_of(key.into_inner()))
     };
@@ -98,6 +99,7 @@ async fn serve_shards() -> ExitCode {
     let raft =
         ShardedService::<Memory>::builder().shards(SHARDS).initial_groups(DATA_GROUPS).start_or_exit().await;
     raft.deliver("webhook", Command::Delivered, post);
+    raft.deliver_outbox("audit", post);
     let events = |raft: ShardedService<Memory>, key: web::Path<String>, after: LastEventId| async move {
         EventStream::new(raft.follow(key.as_bytes(), after.number()).await, counts_of(key.into_inner()))
     };

@@ -79,6 +79,7 @@ impl Cluster {
         command.env(FORM_VARIABLE, format!("{:?}", self.form)).env(WEBHOOK_VARIABLE, &self.webhook);
         command.env(BUILD_VARIABLE, self.build.to_string());
         command.env("RAFT_EXIT_WITH_PARENT", "true").env("RAFT_HTTP_WORKERS", "auto");
+        command.env("RAFT_IDEMPOTENCY_KEY_LIFETIME", "1h");
         command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);
         command.args(["--members", &self.processes.members(VOTERS), "--data"]).arg(self.processes.data(node));
         // Only this machine reaches the namespaces, but their addresses are not loopback.

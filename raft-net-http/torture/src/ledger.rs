@@ -23,8 +23,8 @@ pub(crate) struct Counter {
     pub(crate) reads: u64,
     /// The last count from the feed.
     pub(crate) followed: u64,
-    /// The idempotency key of each count from the outbox.
-    pub(crate) delivered: BTreeMap<u64, String>,
+    /// The idempotency key of each count from the outbox, and from the one with a name.
+    pub(crate) delivered: [BTreeMap<u64, String>; 2],
 }
 
 impl Ledger {
@@ -68,7 +68,7 @@ impl Ledger {
 
     pub(crate) fn delivered(&mut self, key: &str, count: u64, idempotency_key: &str) {
         let is_new = self.idempotency_keys.insert(idempotency_key.to_owned());
-        let delivered = &mut self.counter(key).delivered;
+        let delivered = &mut self.counter(key).delivered[usize::from(idempotency_key.starts_with("audit-"))];
         let problem = match delivered.insert(count, idempotency_key.to_owned()) {
             Some(earlier) if earlier != idempotency_key => "is repeated with another idempotency key",
             None if !is_new => "has the idempotency key of another event",

@@ -12,7 +12,7 @@ use crate::{
     torture::Torture,
 };
 
-/// The first write of a session, and its output.
+/// A write with an idempotency key or the first one of a session, and its output.
 pub(crate) struct Acknowledged {
     command: Value,
     headers: Vec<(&'static str, String)>,
@@ -22,19 +22,29 @@ pub(crate) struct Acknowledged {
 impl Torture {
     pub(crate) fn write_to_repeat(&mut self) -> Result<Acknowledged> {
         let key = random_key();
-        let (command, mut headers) = (json!(Command::Increment { key: key.to_owned() }), Vec::new());
-        if self.cluster.form == Form::Sharded {
-            let shard =
-                self.wait("availability: a shard", |it| Ok(it.cluster.operator(1).shard_of(&command)?))?;
-            headers.push(("raft-shard", shard.to_string()));
-        }
-        let opened = self.post("session", &headers, &json!({}))?;
-        headers.extend([("raft-session", opened["session"].to_string()), ("raft-sequence", "1".to_owned())]);
+        let command = json!(Command::Increment { key: key.to_owned() });
+        let headers = match fastrand::bool() {
+            true => vec![("idempotency-key", fastrand::u128(..).to_string())],
+            false => self.open_session(&command)?,
+        };
         let before = self.load.ledger().counter(key).seen;
         self.load.ledger().counter(key).sent += 1;
         let count = self.post("write", &headers, &command)?;
         self.load.ledger().incremented(key, before, count.as_u64().ok_or("the output is no count")?);
         Ok(Acknowledged { command, headers, count })
+    }
+
+    /// Returns the headers for the first write.
+    fn open_session(&mut self, command: &Value) -> Result<Vec<(&'static str, String)>> {
+        let mut headers = Vec::new();
+        if self.cluster.form == Form::Sharded {
+            let shard =
+                self.wait("availability: a shard", |it| Ok(it.cluster.operator(1).shard_of(command)?))?;
+            headers.push(("raft-shard", shard.to_string()));
+        }
+        let opened = self.post("session", &headers, &json!({}))?;
+        headers.extend([("raft-session", opened["session"].to_string()), ("raft-sequence", "1".to_owned())]);
+        Ok(headers)
     }
 
     pub(crate) fn repeat(&mut self, Acknowledged { command, headers, count }: Acknowledged) -> Result {
@@ -45,7 +55,7 @@ impl Torture {
     }
 
     fn post(&mut self, route: &str, headers: &[(&str, String)], body: &Value) -> Result<Value> {
-        self.wait("availability: a request in a session", |it| {
+        self.wait("availability: a request that can be repeated", |it| {
             let url = format!("http://{}/raft/v1/{route}", it.cluster.processes.address(1));
             let request = agent(Duration::from_secs(10)).post(url).content_type("application/json");
             let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));

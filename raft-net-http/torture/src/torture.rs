@@ -138,7 +138,8 @@ impl Torture {
         let acknowledged = |it: &Counter| it.acknowledged.len() as u64;
         self.await_all("availability: the last writes", acknowledged)?;
         self.await_all("feed: the last events", |it| it.followed)?;
-        self.await_all("outbox: the last events", |it| it.delivered.len() as u64)?;
+        self.await_all("outbox: the last events", |it| it.delivered[0].len() as u64)?;
+        self.await_all("outbox: the last events of `audit`", |it| it.delivered[1].len() as u64)?;
         self.await_health(NODES)?;
         self.compare_replicas()?;
         let total = |count: fn(&Counter) -> u64| self.load.ledger().counters.values().map(count).sum::<u64>();

@@ -65,7 +65,11 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
     }
 
     fn apply_batch(&mut self, turn: &mut Turn<'_>) -> Result<(), StateMachineError> {
-        self.state.apply_batch(&mut Batch::new(&mut Decoder { turn, outputs: &mut self.outputs }))
+        self.state.apply_batch(&mut Batch::new(&mut Decoder {
+            turn,
+            outputs: &mut self.outputs,
+            encoded: &[],
+        }))
     }
 
     fn find_output(&mut self, id: LogId, position: &mut usize) -> Option<Option<&mut dyn AnyOutput>> {
@@ -142,6 +146,7 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
 struct Decoder<'a, 'b, O> {
     turn: &'a mut Turn<'b>,
     outputs: &'a mut Vec<(LogId, Option<O>)>,
+    encoded: &'b [u8],
 }
 
 impl<O> Decoder<'_, '_, O> {
@@ -185,7 +190,7 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
             self.keep_skip(at.id, false);
             return Ok(Some((at, None)));
         }
-        at.encoding = S::ENCODING.of(command);
+        (at.encoding, self.encoded) = (S::ENCODING.of(command), command);
         #[allow(deprecated, reason = "old releases need these members")]
         let decoded =
             if at.is_first_layout() { S::decode_first_layout(command) } else { S::decode_command(command) };
@@ -206,6 +211,10 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
         if let Some(id) = self.turn.in_progress.take() {
             self.keep_skip(id, is_in_session);
         }
+    }
+
+    fn encoded_command(&self) -> &[u8] {
+        self.encoded
     }
 
     fn records(&mut self) -> Vec<RecordChange> {

@@ -29,7 +29,7 @@ use crate::{
     membership::{ChangeError, MembershipChange, TransferError},
     message::{ForwardMembershipChange, ForwardWrites, Message},
     runtime::{Permits, Watch},
-    state_machine::{Encoding, MachineType, cannot_decode},
+    state_machine::{MachineType, cannot_decode},
     types::{LogIndex, NodeId, Role, Term, Time},
 };
 
@@ -98,7 +98,7 @@ impl Clients {
         if self.forwarding.is_new(from, forward.id) {
             let deadline = now.after(self.timeout);
             let undecodable = |command: &[u8], cause: &str| match raft.is_new_enough() {
-                true => self.machine_type.encoding.of(command).rejection(cannot_decode(raft.id(), cause)),
+                true => self.machine_type.rules_for(command).rejection(cannot_decode(raft.id(), cause)),
                 // The next leader can decode the command.
                 false => WriteError::NotLeader { leader: None },
             };
@@ -211,8 +211,8 @@ impl Clients {
         now: Time,
     ) {
         let accepts_writes = is_running && raft.role() == Role::Leader;
-        match (self.machine_type.encoding, accepts_writes) {
-            (Encoding::Postcard, _) => {}
+        match (self.screening.is_needed(&self.new_writes), accepts_writes) {
+            (false, _) => {}
             (_, true) => self.screening.screen(&mut self.new_writes, raft, peers, now),
             (_, false) => self.screening.release(&mut self.new_writes),
         }

@@ -1,6 +1,5 @@
 //! Drops the stored outputs that contain erased data.
 
-use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{SKIPPED, SessionId, SessionTable};
@@ -17,12 +16,17 @@ impl SessionTable {
         self.erase_answers(&|answer| encoding.decode(answer).ok().is_none_or(|output| is_erased(&output)));
     }
 
-    fn erase_answers(&mut self, is_erased: &dyn Fn(&Bytes) -> bool) {
+    fn erase_answers(&mut self, is_erased: &dyn Fn(&[u8]) -> bool) {
+        let is_erased = |answer: &[u8]| !answer.is_empty() && answer != SKIPPED && is_erased(answer);
+        for receipt in Vec::from_iter(self.keys.receipts.iter().filter(|it| is_erased(it.output())).cloned())
+        {
+            self.keys.drop_output(&receipt);
+        }
         for id in Vec::<SessionId>::from_iter(self.sessions.keys().copied()) {
             self.change(id, |session| {
                 let mut changed = Vec::new();
                 for (sequence, answer) in &mut session.answers {
-                    if !answer.is_empty() && answer != SKIPPED && is_erased(answer) {
+                    if is_erased(answer) {
                         session.answer_bytes -= std::mem::take(answer).len() as u64;
                         changed.push(*sequence);
                     }

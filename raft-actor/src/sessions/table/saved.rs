@@ -1,12 +1,15 @@
-//! The sessions as an export shows them.
+//! The sessions and the idempotency keys as an export shows them.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Owner, Session, SessionId, SessionLimits, SessionTable};
-use crate::types::{ClusterTime, LogIndex};
+use super::{Owner, Session, SessionId, SessionLimits, SessionTable, keyed::table_of};
+use crate::{
+    sessions::keys::Receipt,
+    types::{ClusterTime, LogIndex},
+};
 
 /// A session without its outputs. Exports contain the names of the fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,4 +45,37 @@ pub fn session_table(sessions: Vec<(SavedSession, BTreeMap<u64, Bytes>)>) -> Opt
         (SessionId(id), session, answers)
     });
     SessionTable::with(sessions.collect())
+}
+
+/// An idempotency key without its output. Exports contain the names of the fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SavedKey {
+    /// The hashes of the key, the user and the request, as 64 hexadecimal digits.
+    hashes: String,
+    expires: ClusterTime,
+}
+
+const TIME_BYTES: usize = size_of::<ClusterTime>();
+
+impl SavedKey {
+    /// Returns the form in which [`with_keys`] takes a key, or `None` if the hashes are malformed.
+    pub fn with_output(&self, output: &[u8]) -> Option<Vec<u8>> {
+        let digits: Vec<u32> = self.hashes.chars().map(|it| it.to_digit(16)).collect::<Option<_>>()?;
+        let hashes = digits.as_chunks().0.iter().map(|[high, low]| (high << 4 | low) as u8);
+        let bytes = self.expires.0.to_be_bytes().into_iter().chain(hashes).chain(output.iter().copied());
+        (digits.len() == 2 * (Receipt::HEAD_BYTES - TIME_BYTES)).then(|| bytes.collect())
+    }
+}
+
+/// Returns each key with its encoded output. An output that is gone is empty.
+pub fn saved_keys(table: &SessionTable) -> impl ExactSizeIterator<Item = (SavedKey, &[u8])> {
+    table.keys.receipts.iter().map(|receipt| {
+        let hashes = receipt.bytes()[TIME_BYTES..Receipt::HEAD_BYTES].iter().map(|it| format!("{it:02x}"));
+        (SavedKey { hashes: hashes.collect(), expires: receipt.expires() }, receipt.output())
+    })
+}
+
+/// Replaces the keys of a table. Returns `None` if one is there twice.
+pub fn with_keys(table: SessionTable, keys: Vec<Vec<u8>>) -> Option<SessionTable> {
+    Some(SessionTable { keys: table_of(keys)?, ..table })
 }

@@ -1,6 +1,8 @@
 //! Hashes a serde value. The result is the same on every platform, and ignores the order of maps and
 //! sequences. Nodes compare it across releases, so it must never change. It does not resist attackers.
 
+use std::any::type_name;
+
 use serde::{
     Serialize, Serializer,
     de::value::Error,
@@ -13,7 +15,23 @@ use crate::state_machine::budget::spend;
 const VALUE_BYTES: usize = 4;
 
 pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
-    Hasher { depth: 0 }.nested(value)
+    Hasher { depth: 0, is_request: false }.nested(value)
+}
+
+/// Hashes a request, so that another node and another build recognize it. The order of a list counts, but not
+/// that of a set. An empty field does not count, so a release can add one. This is public only for
+/// `raft-service`.
+///
+/// # Errors
+///
+/// The value can't be serialized.
+pub fn request_fingerprint<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
+    Hasher { depth: 0, is_request: true }.nested(value)
+}
+
+fn is_empty(hash: u64) -> bool {
+    [NONE, BOOL, FLOAT, SEQUENCE, MAP].iter().any(|seed| hash == mix(*seed, 0))
+        || [hash_of_integer(INTEGER, 0), hash_of_bytes(TEXT, &[]), hash_of_bytes(BYTES, &[])].contains(&hash)
 }
 
 /// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.
@@ -62,6 +80,7 @@ const DEPTH_MAX: u32 = 1000;
 #[derive(Clone, Copy)]
 struct Hasher {
     depth: u32,
+    is_request: bool,
 }
 
 impl Hasher {
@@ -70,11 +89,11 @@ impl Hasher {
             return Err(Error::custom(format!("the state is nested more than {DEPTH_MAX} levels deep")));
         }
         spend(VALUE_BYTES)?;
-        value.serialize(Hasher { depth: self.depth + 1 })
+        value.serialize(Hasher { depth: self.depth + 1, ..self })
     }
 
     fn parts(self, seed: u64) -> Parts {
-        Parts { hasher: self, seed, sum: 0, key: 0 }
+        Parts { hasher: self, seed, sum: 0, key: 0, is_ordered: self.is_request }
     }
 }
 
@@ -175,6 +194,14 @@ impl Serializer for Hasher {
         Ok(self.parts(SEQUENCE))
     }
 
+    /// Only its type tells a set from a list.
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<u64, Error> {
+        let is_set = || type_name::<I>().split('<').next().is_some_and(|it| it.ends_with("Set"));
+        let mut parts = Parts { is_ordered: self.is_request && !is_set(), ..self.parts(SEQUENCE) };
+        items.into_iter().try_for_each(|item| ser::SerializeSeq::serialize_element(&mut parts, &item))?;
+        ser::SerializeSeq::end(parts)
+    }
+
     fn serialize_tuple(self, _: usize) -> Result<Parts, Error> {
         Ok(self.parts(TUPLE))
     }
@@ -224,6 +251,8 @@ struct Parts {
     seed: u64,
     sum: u64,
     key: u64,
+    /// Whether the position in a sequence counts.
+    is_ordered: bool,
 }
 
 impl Parts {
@@ -255,7 +284,7 @@ macro_rules! parts {
 
 parts!(SerializeSeq {
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.add(0, value)
+        self.add(self.key + u64::from(self.is_ordered), value)
     }
 });
 
@@ -273,7 +302,11 @@ parts!(SerializeTupleStruct, SerializeTupleVariant => {
 
 parts!(SerializeStruct, SerializeStructVariant => {
     fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
-        self.add(hash_of(name)?, value)
+        let (name, value) = (hash_of(name)?, self.hasher.nested(value)?);
+        if !(self.hasher.is_request && is_empty(value)) {
+            self.sum = self.sum.wrapping_add(mix(name, value));
+        }
+        Ok(())
     }
 });
 

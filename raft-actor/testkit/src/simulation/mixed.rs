@@ -12,7 +12,9 @@ mod faults;
 mod health;
 mod ingredients;
 mod journal;
+mod keys;
 mod operator;
+mod outboxes;
 mod panics;
 mod planned_changes;
 mod server;
@@ -30,7 +32,10 @@ use self::{
     journal::Journal,
 };
 pub use self::{
-    ingredients::{FIRST_SEED_WITH_CHANGES, FIRST_SEED_WITH_PANICS, FIRST_SEED_WITH_STORE, Pairs},
+    ingredients::{
+        FIRST_SEED_WITH_CHANGES, FIRST_SEED_WITH_KEYS, FIRST_SEED_WITH_PANICS, FIRST_SEED_WITH_STORE, Pairs,
+    },
+    outboxes::has_events,
     panics::check as panic_on_poison,
     store::CountingStore,
 };
@@ -68,6 +73,7 @@ fn run_recipe(recipe: Recipe) -> Result<(Report, Pairs), String> {
     let seed = recipe.seed;
     let (monitor, journal) = (Arc::<Monitor>::default(), Arc::<Journal>::default());
     panics::forget_earlier_runs();
+    outboxes::forget_earlier_runs();
     let outcome = run_seed(Vec::new(), seed, &monitor, async |simulator, _| {
         let (history, mut recipe) = (History::default(), recipe.clone());
         if recipe.has(Ingredient::Restore) {
@@ -89,6 +95,7 @@ fn run_recipe(recipe: Recipe) -> Result<(Report, Pairs), String> {
                 cluster.check_data().await;
             }
             cluster.check_skips();
+            Box::pin(cluster.check_outboxes()).await;
         };
         let panics = async {
             if cluster.recipe.has(Ingredient::Panics) {

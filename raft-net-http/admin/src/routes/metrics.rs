@@ -19,7 +19,7 @@ use prometheus_client::{
 use raft_actor::{
     FRAMEWORK_VERSION,
     meters::{Histogram, Meters},
-    status::{Cause, Health, PeerStatus, Status},
+    status::{Backlog, Cause, Health, PeerStatus, Status},
     types::{ClusterId, Role},
 };
 use raft_actor_protocol::Placeholder;
@@ -44,7 +44,8 @@ pub(crate) async fn metrics(shared: web::Data<Shared>, app: Option<web::Data<App
     let mut registry = Registry::default();
     registry.register_collector(Box::new(report));
     let mut text = if let Some(app) = app { app.get_ref().0().await } else { String::new() };
-    match prometheus_text::encode(&mut text, &registry) {
+    let own = shared.own_metrics.append_to(&mut text).await;
+    match own.and_then(|()| prometheus_text::encode(&mut text, &registry)) {
         Ok(()) => HttpResponse::Ok().content_type(prometheus_text::CONTENT_TYPE).body(text),
         Err(error) => {
             HttpResponse::InternalServerError().body(format!("cannot format the metrics: {error}\n"))
@@ -341,6 +342,26 @@ pub const METRICS: &[Metric] = &[
         |node| node.last_backup.iter().map(|seconds| (Vec::new(), *seconds as f64)).collect(),
     )
     .combined(Combined::Shared),
+    Metric::gauge(
+        "raft_outbox_waiting_events",
+        "Only on the leader: how many events wait for their delivery",
+        |node| node.of_outboxes(|backlog| backlog.waiting as f64),
+    )
+    .with_labels(&["outbox"]),
+    Metric::gauge(
+        "raft_outbox_full_ratio",
+        "Only on the leader: how much of the capacity they use, from 0 to 1. With shards, the fullest counts",
+        |node| node.of_outboxes(|backlog| backlog.full_percent as f64 / 100.0),
+    )
+    .with_labels(&["outbox"])
+    .combined(Combined::Highest),
+    Metric::gauge(
+        "raft_outbox_age_seconds",
+        "Only on the leader: how long it has seen the oldest of them wait",
+        |node| node.of_outboxes(|backlog| backlog.age.as_secs_f64()),
+    )
+    .with_labels(&["outbox"])
+    .combined(Combined::Highest),
     Metric::gauge("raft_in_flight", "The number of writes and reads in progress on the node", |node| {
         each([("write", node.meters.writes_in_flight as f64), ("read", node.meters.reads_in_flight as f64)])
     })
@@ -423,6 +444,11 @@ impl Report {
     /// Returns a value for each of the other nodes. Only the leader knows them.
     fn of_peers(&self, value: impl Fn(&PeerStatus) -> Option<f64>) -> Values<f64> {
         each(self.status.peers.iter().filter_map(|(node, peer)| Some((node, value(peer)?))))
+    }
+
+    fn of_outboxes(&self, value: fn(&Backlog) -> f64) -> Values<f64> {
+        let outboxes = self.status.outboxes.iter().filter(|_| self.status.role == Role::Leader);
+        each(outboxes.map(|(name, backlog)| (name.replace(['"', '\\', '\n'], "_"), value(backlog))))
     }
 
     /// Returns how many more nodes the whole cluster can lose. Returns `None` unless this node leads.

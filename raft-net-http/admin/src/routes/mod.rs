@@ -10,6 +10,7 @@ pub(crate) mod health;
 pub(crate) mod leadership;
 pub(crate) mod members;
 pub mod metrics;
+pub(crate) mod outboxes;
 pub(crate) mod page;
 pub(crate) mod purge;
 pub(crate) mod size;

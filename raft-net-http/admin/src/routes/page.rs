@@ -13,7 +13,7 @@ const GROUP_PAGE: &str = include_str!("page/index.html");
 const OVERVIEW_PAGE: &str = include_str!("page/overview.html");
 
 /// The files that the page of one group loads: the path, the type and the text of each.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 13] = [
     ("/raft/page.css", STYLE, include_str!("page/page.css")),
     ("/raft/page.js", SCRIPT, include_str!("page/page.js")),
     ("/raft/actions.js", SCRIPT, include_str!("page/actions.js")),
@@ -21,6 +21,7 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/raft/stream.js", SCRIPT, include_str!("page/stream.js")),
     ("/raft/ring.js", SCRIPT, include_str!("page/ring.js")),
     ("/raft/log.js", SCRIPT, include_str!("page/log.js")),
+    ("/raft/outboxes.js", SCRIPT, include_str!("page/outboxes.js")),
     ("/raft/curves.js", SCRIPT, include_str!("page/curves.js")),
     ("/raft/stage.js", SCRIPT, include_str!("page/stage.js")),
     ("/raft/theme.js", SCRIPT, include_str!("page/theme.js")),

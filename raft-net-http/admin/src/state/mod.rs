@@ -5,6 +5,7 @@ pub(crate) mod client_address;
 pub(crate) mod clock;
 mod history;
 pub(crate) mod local;
+pub(crate) mod own_metrics;
 pub(crate) mod process;
 pub(crate) mod readiness;
 pub(crate) mod shared;

@@ -9,7 +9,9 @@ use actix_web::web::Bytes;
 use raft_net_http::Endpoint;
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{client_address::Reported, clock, process::Process, readiness::Readiness};
+use super::{
+    client_address::Reported, clock, own_metrics::OwnMetrics, process::Process, readiness::Readiness,
+};
 
 /// The data that all routes share.
 pub(crate) struct Shared {
@@ -26,6 +28,7 @@ pub(crate) struct Shared {
     pub(crate) last_overview: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
     /// Starts the task that logs divergences.
     pub(crate) comparing: Once,
+    pub(crate) own_metrics: OwnMetrics,
 }
 
 #[derive(Default)]

@@ -218,14 +218,17 @@ impl Teller {
             EventKind::RoleChanged { term, leader, .. } => term != last_term || leader.is_none(),
             _ => true,
         };
-        let lost = |event: &&ChangeEvent| match event.change {
-            EventKind::PeerDisconnected { peer } => peer == previous,
-            EventKind::RoleChanged { leader, .. } => leader.is_none(),
-            EventKind::Stopped { .. } => event.node == previous,
-            _ => false,
+        let lost_at = |event: &ChangeEvent| match event.change {
+            EventKind::PeerDisconnected { peer } if peer == previous => Some(event.time),
+            EventKind::LeaderSilent { leader, silent_for } if leader == previous => {
+                Some(event.time.saturating_sub(silent_for.as_millis() as u64))
+            }
+            EventKind::RoleChanged { leader: None, .. } => Some(event.time),
+            EventKind::Stopped { .. } if event.node == previous => Some(event.time),
+            _ => None,
         };
-        let since = before.iter().rev().take_while(is_later).filter(lost);
-        since.map(|event| event.time).filter(|since| now - since < OUTAGE_MAX_MS).last()
+        let since = before.iter().rev().take_while(is_later).filter_map(lost_at);
+        since.filter(|since| now - since < OUTAGE_MAX_MS).min()
     }
 
     fn snapshot_taken(&mut self, event: &ChangeEvent, snapshot: &SnapshotMeta) {

@@ -110,6 +110,10 @@ pub enum ActionKind {
     Remove,
 }
 
+fn entries(count: u64) -> String {
+    if count == 1 { "1 entry".to_owned() } else { format!("{} entries", grouped(count)) }
+}
+
 impl Words {
     /// Describes a cluster. `story` is what has happened.
     pub fn new(cluster: &Cluster, pace: Pace, story: Vec<Sentence>) -> Words {
@@ -126,8 +130,9 @@ impl Words {
     ) -> Words {
         if pace.entries_per_second > 0 {
             let space = if summary.meaning.is_empty() { "" } else { " " };
-            let rate = grouped(pace.entries_per_second);
-            summary.meaning.push_str(&format!("{space}It commits {rate} entries per second."));
+            summary
+                .meaning
+                .push_str(&format!("{space}It commits {} per second.", entries(pace.entries_per_second)));
         }
         if let Some(times) = pace.write_times {
             let (ms, tenths) = (times.apply_us / 1000, times.apply_us % 1000 / 100);
@@ -157,7 +162,7 @@ impl NodeWords {
     fn new(cluster: &Cluster, node: NodeId, problem: Option<Cause>, entries_per_second: u64) -> NodeWords {
         let status = cluster.nodes.get(&node).and_then(|node| node.status.as_ref());
         let state = match problem {
-            None if cluster.leader == Some(node) => format!("{} entries/s", grouped(entries_per_second)),
+            None if cluster.leader == Some(node) => format!("{}/s", entries(entries_per_second)),
             _ => state(cluster, node, status, problem),
         };
         NodeWords {
@@ -188,7 +193,7 @@ fn state(cluster: &Cluster, node: NodeId, status: Option<&NodeStatus>, problem: 
                 let percent = snapshot.bytes * 100 / snapshot.size_bytes.max(1);
                 format!("receives a snapshot, {percent} %")
             }
-            Some((None, lag)) => format!("{} entries behind", grouped(lag)),
+            Some((None, lag)) => format!("{} behind", entries(lag)),
             None => "is catching up".to_owned(),
         },
         (Some(Cause::Silent), _) if cluster.leader.is_some() && cluster.members.learners.contains(&node) => {

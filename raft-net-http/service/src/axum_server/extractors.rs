@@ -7,17 +7,18 @@ use actix_web::{
 };
 use axum::{
     body::{Body, Bytes},
-    extract::{FromRequest, FromRequestParts, Request},
+    extract::{FromRequest, FromRequestParts, OriginalUri, Request},
     http::{StatusCode, header::CONTENT_TYPE, request::Parts},
     response::{IntoResponse, Response},
 };
-use raft_actor_client::requests::JSON;
-use raft_net_http::api::from_json;
+use raft_actor_client::requests::{IDEMPOTENCY_KEY_HEADER, JSON};
+use raft_net_http::api::{KeyHeader, from_json};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
     event_stream::{EventStream, HEADERS, LAST_EVENT_ID, LastEventId},
+    idempotency_key::IdempotencyKey,
     session::Session,
     strict_json::StrictJson,
 };
@@ -35,6 +36,18 @@ impl<T: Sync> FromRequestParts<T> for Session {
             }
         }
         Session::read(&headers)
+    }
+}
+
+impl<T: Sync> FromRequestParts<T> for IdempotencyKey {
+    type Rejection = Error;
+
+    async fn from_request_parts(request: &mut Parts, _: &T) -> Result<IdempotencyKey, Error> {
+        let values = request.headers.get_all(IDEMPOTENCY_KEY_HEADER).into_iter().map(|it| it.as_bytes());
+        // A nested router sees only the end of the path.
+        let uri = request.extensions.get::<OriginalUri>().map_or(&request.uri, |original| &original.0);
+        let route = [request.method.as_str(), uri.path(), uri.query().unwrap_or_default()];
+        IdempotencyKey::new(KeyHeader::read(values)?, route)
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use raft_actor::{
     Encoding,
-    offline::{Origin, Recode, SKIPPED, is_serde_snapshot, saved_sessions},
+    offline::{Origin, Recode, SKIPPED, is_serde_snapshot, saved_keys, saved_sessions},
     sessions::SessionTable,
 };
 
@@ -16,7 +16,7 @@ use super::{
     backups::{Part, Source},
     files::{Input, Output, Progress},
     is_output_redirected,
-    lines::{Lines, inexact, pack},
+    lines::{Lines, inexact, pack, shown},
     program::{Data, Program, State},
     rows,
 };
@@ -98,22 +98,31 @@ fn write_sessions(
     recode: Recode,
     lines: &mut Lines<'_>,
 ) -> Result<()> {
+    let write_output = |lines: &mut Lines<'_>, owner: &[(&str, &[u8])], stored: &[u8]| -> Result<()> {
+        // To a node of this build, an output that it can't decode is gone, too.
+        let last = match stored == SKIPPED {
+            true => ("skipped", pack(&true)),
+            false => {
+                recode(stored, Origin::Output(encoding)).map_or(("gone", pack(&true)), |it| ("output", it))
+            }
+        };
+        if let ("output", output) = &last {
+            let checked = lines.check(output, |imported| recode(imported, Origin::Text));
+            checked.map_err(|error| match owner {
+                [(_, session), (_, sequence)] => {
+                    format!("output {} of session {}: {error}", shown(sequence), shown(session))
+                }
+                _ => format!("the output of an idempotency key: {error}"),
+            })?;
+        }
+        lines.write(&[owner, &[(last.0, &last.1)]].concat())
+    };
     for (session, outputs) in saved_sessions(table) {
         lines.write(&[("session", &pack(&session)), ("outputs", &pack(&outputs.len()))])?;
         for (sequence, stored) in outputs {
-            let numbers = [("session", &pack(&session.id)[..]), ("sequence", &pack(sequence))];
-            // To a node of this build, an output that it can't decode is gone, too.
-            let last = match stored == SKIPPED {
-                true => ("skipped", pack(&true)),
-                false => recode(stored, Origin::Output(encoding))
-                    .map_or(("gone", pack(&true)), |it| ("output", it)),
-            };
-            if let ("output", output) = &last {
-                let checked = lines.check(output, |imported| recode(imported, Origin::Text));
-                checked.map_err(|error| format!("output {sequence} of session {}: {error}", session.id))?;
-            }
-            lines.write(&[&numbers[..], &[(last.0, &last.1)]].concat())?;
+            write_output(lines, &[("session", &pack(&session.id)), ("sequence", &pack(sequence))], stored)?;
         }
     }
-    Ok(())
+    saved_keys(table)
+        .try_for_each(|(key, stored)| write_output(lines, &[("idempotency_key", &pack(&key))], stored))
 }

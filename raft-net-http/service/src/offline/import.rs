@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, path::Path};
 
 use raft_actor::{
     ClusterTime, SnapshotView,
-    offline::{Origin, Recode, SHARDS_MAX, SKIPPED, SavedSession, ShardHead, session_table, with_mark},
+    offline::{
+        Origin, Recode, SHARDS_MAX, SKIPPED, SavedKey, SavedSession, ShardHead, session_table, with_keys,
+        with_mark,
+    },
     sessions::SessionTable,
 };
 
@@ -35,8 +38,9 @@ pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
         #[cfg(feature = "redb")]
         Data::Store(tables) => {
             let read: super::program::ReadRows<'_> = Box::new(|add_row| {
-                let is_general =
-                    |line: &Line<'_>| ["export", "session", "end"].iter().any(|it| line.find(it).is_some());
+                let is_general = |line: &Line<'_>| {
+                    ["export", "session", "idempotency_key", "end"].iter().any(|it| line.find(it).is_some())
+                };
                 lines::read(text, &mut |line| {
                     if is_general(&line) { import.add(&line) } else { add_row(&line) }
                 })?;
@@ -86,6 +90,9 @@ impl Import {
         };
         let part =
             self.parts.entry(shard).or_insert_with(|| Part { first_line: line.number, ..Part::default() });
+        if line.find("idempotency_key").is_some() {
+            return part.sessions.add_key(line, self.recode);
+        }
         if line.find("session").is_some() {
             return part.sessions.add(line, self.recode);
         }
@@ -193,9 +200,27 @@ struct Sessions {
     /// The number of outputs that each session must have.
     counts: BTreeMap<u64, usize>,
     outputs: BTreeMap<(u64, u64), (u64, Vec<u8>)>,
+    keys: Vec<Vec<u8>>,
+}
+
+/// Returns the field that describes an output, and the output as the cluster stores it.
+fn stored_output(line: &Line<'_>, recode: Recode) -> Result<(&'static str, Vec<u8>)> {
+    Ok(match (line.optional("gone")?, line.optional("skipped")?) {
+        (Some(true), _) => ("gone", Vec::new()),
+        (_, Some(true)) => ("skipped", SKIPPED.to_vec()),
+        _ => ("output", with_mark(&recode(line.raw("output")?, Origin::Text).map_err(in_field("output"))?)),
+    })
 }
 
 impl Sessions {
+    fn add_key(&mut self, line: &Line<'_>, recode: Recode) -> Result<()> {
+        let (name, stored) = stored_output(line, recode)?;
+        line.allow(&["shard", "idempotency_key", name])?;
+        let key = line.get::<SavedKey>("idempotency_key")?.with_output(&stored);
+        self.keys.push(key.ok_or("in `idempotency_key`: `hashes` needs 64 hexadecimal digits")?);
+        Ok(())
+    }
+
     fn add(&mut self, line: &Line<'_>, recode: Recode) -> Result<()> {
         let earlier = if line.find("sequence").is_none() {
             line.allow(&["shard", "session", "outputs"])?;
@@ -203,14 +228,7 @@ impl Sessions {
             self.counts.insert(session.id, line.get("outputs")?);
             self.sessions.insert(session.id, (line.number, session)).map(|(earlier, _)| earlier)
         } else {
-            let (name, stored) = match (line.optional("gone")?, line.optional("skipped")?) {
-                (Some(true), _) => ("gone", Vec::new()),
-                (_, Some(true)) => ("skipped", SKIPPED.to_vec()),
-                _ => (
-                    "output",
-                    with_mark(&recode(line.raw("output")?, Origin::Text).map_err(in_field("output"))?),
-                ),
-            };
+            let (name, stored) = stored_output(line, recode)?;
             line.allow(&["shard", "session", "sequence", name])?;
             let numbers = (line.get("session")?, line.get("sequence")?);
             self.outputs.insert(numbers, (line.number, stored)).map(|(earlier, _)| earlier)
@@ -234,6 +252,7 @@ impl Sessions {
             )));
         }
         let table = session_table(sessions.into_values().collect());
-        Ok(table.ok_or("two sessions have the same `name`, or the same `last_use`")?)
+        let table = table.ok_or("two sessions have the same `name`, or the same `last_use`")?;
+        Ok(with_keys(table, self.keys).ok_or("two lines have the same `idempotency_key`")?)
     }
 }

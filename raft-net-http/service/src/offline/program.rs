@@ -176,7 +176,11 @@ impl<M: BatchStateMachine> State for Typed<M> {
     }
 
     fn misplaced_event(&self) -> Option<u64> {
-        self.machine.change_feed().into_iter().chain(self.machine.outbox_view()).find_map(misplaced_event)
+        self.machine
+            .change_feed()
+            .into_iter()
+            .chain(offline::outboxes(&self.machine))
+            .find_map(misplaced_event)
     }
 
     fn into_replayer(mut self: Box<Self>) -> Result<Replayer> {

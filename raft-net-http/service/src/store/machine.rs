@@ -21,7 +21,7 @@ use super::{
     key::row_key,
     monitor::Monitor,
     opening::Place,
-    queue::QueueReader,
+    queue_readers::QueueReaders,
     scrub::Scrub,
     size::Size,
     snapshot,
@@ -48,8 +48,7 @@ pub struct StoreMachine<S> {
 struct Latest {
     view: View<'static>,
     deadline: Option<ClusterTime>,
-    feed: Option<QueueReader>,
-    outbox: Option<QueueReader>,
+    queues: QueueReaders,
     database: Arc<Database>,
 }
 
@@ -61,15 +60,19 @@ impl Latest {
 
     /// Returns the state of a database that has failed.
     fn unusable(database: Arc<Database>, schema: Schema) -> Latest {
-        Latest { view: View::current(&database, schema), deadline: None, feed: None, outbox: None, database }
+        Latest {
+            view: View::current(&database, schema),
+            deadline: None,
+            queues: QueueReaders::default(),
+            database,
+        }
     }
 
     fn of<S: Store>(tables: &View<'_>, database: &Arc<Database>) -> Result<Latest, StoreError> {
         Ok(Latest {
             view: View::current(database, tables.schema),
             deadline: tables.confirm(S::next_deadline(tables))?,
-            feed: QueueReader::of(Kind::Feed, tables, database)?,
-            outbox: QueueReader::of(Kind::Outbox, tables, database)?,
+            queues: QueueReaders::of(tables, database)?,
             database: database.clone(),
         })
     }
@@ -274,6 +277,9 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
                     // Before the reply, so that an error here fails the command that has caused it.
                     deadline = tables.confirm(S::next_deadline(tables))?;
                     batch.reply(output);
+                } else if let Some((outbox, number)) = batch.acknowledgement() {
+                    tables.acknowledge_named(&outbox, number)?;
+                    deadline = tables.confirm(S::next_deadline(tables))?;
                 }
             }
             let records = Vec::from_iter(batch.records());
@@ -347,6 +353,10 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         S::erased_outputs(command)
     }
 
+    fn is_retryable(output: &Self::Output) -> bool {
+        S::is_retryable(output)
+    }
+
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         // The node has just flushed, but redb then frees pages in an unflushed commit of its own.
         let view = self.export()?;
@@ -374,11 +384,19 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn change_feed(&self) -> Option<FeedView<'_>> {
-        self.latest.feed.as_ref().map(QueueReader::view).or_else(|| self.outbox_view())
+        self.latest.queues.of_kind(Kind::Feed).or_else(|| self.outbox_view())
     }
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
-        self.latest.outbox.as_ref().map(QueueReader::view)
+        self.latest.queues.of_kind(Kind::Outbox)
+    }
+
+    fn outbox_names() -> Vec<&'static str> {
+        Schema(S::TABLES).outboxes().map(|outbox| outbox.identity().0).collect()
+    }
+
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        self.latest.queues.outbox(name)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

@@ -1,6 +1,7 @@
 //! The store without a node: for `export`, `replay` and conversions. Its database is a temporary file.
 
 use std::{
+    collections::BTreeSet,
     env,
     fs::File,
     io::{self, Read},
@@ -10,7 +11,7 @@ use std::{
 
 use raft_actor::{
     BatchStateMachine, Encoding, NodeId, SnapshotView,
-    offline::{Origin, Replayer, replayer, waiting_events},
+    offline::{EventKey, Origin, Replayer, replayer, waiting_events},
     state_machine::{DatabaseFailure, Records},
 };
 use raft_storage_file::disk::Disk;
@@ -22,7 +23,8 @@ use super::{
     export::Export,
     key::Encode,
     opening::Place,
-    queue::{Head, QueueReader},
+    queue::Head,
+    queue_readers::QueueReaders,
     scratch::ScratchDisk,
     snapshot::Reader,
     table::{Kind, Schema},
@@ -84,8 +86,8 @@ impl Tables {
         lines.write(&[("table", &pack(&name)), ("key", &key), ("value", &value)])
     }
 
-    /// Returns the tables of a snapshot, and the numbers of its waiting events.
-    pub(crate) fn load(self, snapshot: &mut dyn Read) -> Result<(View<'static>, Vec<u64>)> {
+    /// Returns the tables of a snapshot, and its waiting events.
+    pub(crate) fn load(self, snapshot: &mut dyn Read) -> Result<(View<'static>, BTreeSet<EventKey>)> {
         self.schema.check()?;
         let (mut rows, directory) =
             (Reader::new(snapshot, self.schema)?, scratch(&env::temp_dir()).directory(CACHE_BYTES, 0));
@@ -94,13 +96,13 @@ impl Tables {
         Ok((View::current(&database, self.schema), self.waiting(&database)?))
     }
 
-    /// Returns the snapshot of the tables that `fill` creates, and the numbers of its waiting events.
+    /// Returns the snapshot of the tables that `fill` creates, and its waiting events.
     pub(crate) fn fill(
         self,
         folder: &Path,
         version: u32,
         fill: Fill<'_>,
-    ) -> Result<(SnapshotView, Vec<u64>)> {
+    ) -> Result<(SnapshotView, BTreeSet<EventKey>)> {
         let database = self.create(folder)?;
         self.write(
             &database,
@@ -134,9 +136,8 @@ impl Tables {
         Ok(Box::new(move |writer| export.write_to(writer)))
     }
 
-    fn waiting(self, database: &Arc<Database>) -> Result<Vec<u64>> {
-        let outbox = QueueReader::of(Kind::Outbox, &View::frozen(database, self.schema)?, database)?;
-        Ok(waiting_events(outbox.as_ref().map(QueueReader::view))?)
+    fn waiting(self, database: &Arc<Database>) -> Result<BTreeSet<EventKey>> {
+        Ok(waiting_events(QueueReaders::of(&View::frozen(database, self.schema)?, database)?.outboxes())?)
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::{marker::PhantomData, sync::Arc};
 
-use raft_actor::{FeedView, OutboxFull, Position, StateMachineError, offline::Recode};
+use raft_actor::{OutboxFull, Position, StateMachineError, offline::Recode, state_machine::outbox_name};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    database::{Database, Row},
+    database::Row,
     error::StoreError,
     key::{Shape, after, row_key},
     table::{Declared, Kind, Queue, Table},
@@ -55,10 +55,12 @@ impl<E> FeedTable<E> {
     }
 }
 
-/// An [`Outbox`](crate::Outbox) on disk, which [`Service::deliver`](crate::Service::deliver) delivers.
-/// Readers follow it if the store has no [`FeedTable`].
+/// An [`Outbox`](crate::Outbox) on disk, which [`Service::deliver_outbox`](crate::Service::deliver_outbox)
+/// delivers by its name.
 #[derive(Debug)]
-pub struct OutboxTable<E>(FeedTable<E>);
+pub struct OutboxTable<E>(FeedTable<E>, IsNamed);
+
+type IsNamed = bool;
 
 impl<E> Copy for OutboxTable<E> {}
 
@@ -69,9 +71,16 @@ impl<E> Clone for OutboxTable<E> {
 }
 
 impl<E> OutboxTable<E> {
-    /// Declares an outbox for `capacity` events. The rules of [`FeedTable::new`] apply.
+    /// Declares one of any number of outboxes, for `capacity` events. The rules of [`FeedTable::new`] apply.
+    /// The idempotency keys of its events begin with the name, which needs ASCII letters, digits, `_` or `-`.
+    pub const fn named(name: &'static str, capacity: u64) -> OutboxTable<E> {
+        OutboxTable(FeedTable::new(outbox_name(name), capacity), true)
+    }
+
+    /// Declares the one outbox whose keys lack the name. [`Service::deliver`](crate::Service::deliver) can
+    /// also deliver it, and readers follow it if the store has no [`FeedTable`].
     pub const fn new(name: &'static str, capacity: u64) -> OutboxTable<E> {
-        OutboxTable(FeedTable::new(name, capacity))
+        OutboxTable(FeedTable::new(name, capacity), false)
     }
 }
 
@@ -112,7 +121,7 @@ impl View<'_> {
         Ok(self.events(queue, first)?.map(|event| Ok(event?.0)))
     }
 
-    fn events(
+    pub(super) fn events(
         &self,
         queue: &str,
         first: u64,
@@ -163,9 +172,18 @@ impl Transaction<'_> {
         outbox: OutboxTable<E>,
         number: u64,
     ) -> Result<(), StoreError> {
-        let mut head = self.head(outbox.0.name)?;
+        self.acknowledge_in(outbox.0.name, number)
+    }
+
+    pub(super) fn acknowledge_named(&mut self, name: &str, number: u64) -> Result<(), StoreError> {
+        let outbox = self.schema.outboxes().map(|it| it.identity().0).find(|it| *it == name);
+        outbox.map_or(Ok(()), |name| self.acknowledge_in(name, number))
+    }
+
+    fn acknowledge_in(&mut self, name: &'static str, number: u64) -> Result<(), StoreError> {
+        let mut head = self.head(name)?;
         let delivered = head.delivered;
-        for event in self.numbers(outbox.0.name, delivered)? {
+        for event in self.numbers(name, delivered)? {
             match event? {
                 event if event > number => break,
                 event if event > delivered => {
@@ -174,7 +192,7 @@ impl Transaction<'_> {
                 _ => {}
             }
         }
-        self.insert(head_of(outbox.0.name), &(), &head)
+        self.insert(head_of(name), &(), &head)
     }
 
     /// Sets the capacity of a [`FeedTable`] or an [`OutboxTable`], to at least one. The next event drops
@@ -248,6 +266,10 @@ impl<E: Serialize + DeserializeOwned> Declared for OutboxTable<E> {
         self.0.capacity()
     }
 
+    fn is_named_outbox(&self) -> bool {
+        self.1
+    }
+
     fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError> {
         self.0.hash_row(key, value)
     }
@@ -258,47 +280,5 @@ impl<E: Serialize + DeserializeOwned> Declared for OutboxTable<E> {
 
     fn types(&self) -> (Shape, Recode) {
         self.0.types()
-    }
-}
-
-type Visit<'a> = &'a mut dyn FnMut(u64, Vec<u8>) -> bool;
-type ReadEvents = Box<dyn Fn(u64, Visit<'_>) -> Result<(), StateMachineError> + Send>;
-
-/// The node's access to a queue between two batches.
-pub(super) struct QueueReader {
-    head: Head,
-    kind: Kind,
-    read: ReadEvents,
-}
-
-impl QueueReader {
-    pub(super) fn of(
-        kind: Kind,
-        view: &View<'_>,
-        database: &Arc<Database>,
-    ) -> Result<Option<QueueReader>, StoreError> {
-        let Some(queue) = view.schema.of_kind(kind) else { return Ok(None) };
-        let (name, schema, database) = (queue.identity().0, view.schema, database.clone());
-        let read: ReadEvents = Box::new(move |first, visit| {
-            let view = View::frozen(&database, schema)?;
-            for event in view.events(name, first)? {
-                let (number, value) = event?;
-                if !visit(number, queue.transcode(&value)?) {
-                    break;
-                }
-            }
-            Ok(())
-        });
-        Ok(Some(QueueReader { head: view.head(name)?, kind, read }))
-    }
-
-    pub(super) fn view(&self) -> FeedView<'_> {
-        let Head { last, dropped, delivered, .. } = self.head;
-        FeedView::of_stored_events(
-            &self.read,
-            last,
-            dropped,
-            (self.kind == Kind::Outbox).then_some(delivered),
-        )
     }
 }

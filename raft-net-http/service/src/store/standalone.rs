@@ -131,6 +131,10 @@ impl<S: Store> StateMachine for Standalone<S> {
         S::erased_outputs(command)
     }
 
+    fn is_retryable(output: &Self::Output) -> bool {
+        S::is_retryable(output)
+    }
+
     fn snapshot(&self) -> Option<SnapshotView> {
         Some(self.machine.export().unwrap_or_else(StoreError::raise))
     }
@@ -159,5 +163,18 @@ impl<S: Store> StateMachine for Standalone<S> {
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         self.machine.outbox_view()
+    }
+
+    fn outbox_names() -> Vec<&'static str> {
+        StoreMachine::<S>::outbox_names()
+    }
+
+    fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
+        self.machine.named_outbox(name)
+    }
+
+    fn acknowledge_outbox(&mut self, name: &str, number: u64) {
+        self.change(self.last, |tables, _| tables.acknowledge_named(name, number))
+            .unwrap_or_else(StoreError::raise);
     }
 }

@@ -73,6 +73,11 @@ mod sealed {
             None
         }
 
+        /// Returns whether this is one of several outboxes, whose name begins the keys of its events.
+        fn is_named_outbox(&self) -> bool {
+            false
+        }
+
         /// Decodes a row, and hashes its value. The bytes of equal values can differ, because of a hash map,
         /// or because another build has written them.
         fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError>;
@@ -118,13 +123,17 @@ pub(super) struct Schema(pub(super) &'static [&'static dyn AnyTable]);
 
 impl Schema {
     pub(super) fn check(self) -> Result<(), String> {
-        for (index, (name, kind)) in self.0.iter().map(|table| table.identity()).enumerate() {
-            let earlier = Schema(&self.0[..index]);
+        for (index, table) in self.0.iter().enumerate() {
+            let ((name, kind), earlier) = (table.identity(), Schema(&self.0[..index]));
             if earlier.named(name).is_some() {
                 return Err(format!("`Store::TABLES` has two tables named `{name}`; rename the new one"));
             }
-            if kind != Kind::Map && earlier.of_kind(kind).is_some() {
-                return Err(format!("`{name}` is a second feed or outbox in `Store::TABLES`; merge the two"));
+            if kind != Kind::Map && !table.is_named_outbox() && earlier.of_kind(kind).is_some() {
+                let advice = match kind {
+                    Kind::Outbox => "declare the new one of the two with `OutboxTable::named`",
+                    _ => "merge the two",
+                };
+                return Err(format!("`{name}` is a second feed or outbox in `Store::TABLES`; {advice}"));
             }
         }
         Ok(())
@@ -139,8 +148,13 @@ impl Schema {
         self.0.iter().filter_map(|table| table.capacity().map(|capacity| (table.identity().0, capacity)))
     }
 
+    /// Returns the feed, or the outbox from `OutboxTable::new`.
     pub(super) fn of_kind(self, kind: Kind) -> Option<&'static dyn AnyTable> {
-        self.0.iter().copied().find(|table| table.identity().1 == kind)
+        self.0.iter().copied().find(|table| table.identity().1 == kind && !table.is_named_outbox())
+    }
+
+    pub(super) fn outboxes(self) -> impl Iterator<Item = &'static dyn AnyTable> {
+        self.0.iter().copied().filter(|table| table.identity().1 == Kind::Outbox)
     }
 
     /// Returns an error if this build can't decode a row. The application's decoder can also panic.

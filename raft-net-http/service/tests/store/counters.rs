@@ -6,33 +6,41 @@ use bytes::Bytes;
 use raft_actor_testkit::simulation::{Report, mixed};
 use raft_service::{
     ClusterTime, Position,
-    store::{AnyTable, Store, StoreMachine, StoreQueries, StoreResult, Table, Transaction, View},
+    store::{
+        AnyTable, OutboxTable, Store, StoreMachine, StoreQueries, StoreResult, Table, Transaction, View,
+    },
 };
 use raft_storage_file::simulation::SimulatedStorage;
 
 const COUNTS: Table<u8, i64> = Table::new("counts");
 /// These rows make the tree larger than the cache.
 const RECENT: Table<(u8, i64), String> = Table::new("recent");
+const STEADY: OutboxTable<(u8, i64)> = OutboxTable::named("steady", 100_000);
+const FLAKY: OutboxTable<(u8, i64)> = OutboxTable::named("flaky", 100_000);
 
-struct Counters;
+struct Counters<const HAS_OUTBOXES: bool>;
 
-impl Store for Counters {
+impl<const HAS_OUTBOXES: bool> Store for Counters<HAS_OUTBOXES> {
     type Command = (u8, Bytes);
     type Output = i64;
-    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &RECENT];
+    const TABLES: &[&dyn AnyTable] =
+        if HAS_OUTBOXES { &[&COUNTS, &RECENT, &STEADY, &FLAKY] } else { &[&COUNTS, &RECENT] };
     const CACHE_BYTES: usize = 32 << 10;
 
-    fn apply(tables: &mut Transaction, _: Position, (key, padding): (u8, Bytes)) -> StoreResult<i64> {
+    fn apply(tables: &mut Transaction, at: Position, (key, padding): (u8, Bytes)) -> StoreResult<i64> {
         let count = tables.get(COUNTS, &key)?.unwrap_or(0) + 1;
         tables.insert(COUNTS, &key, &count)?;
         tables.insert(RECENT, &(key, count), &"x".repeat(300))?;
         tables.remove(RECENT, &(key, count - 20))?;
+        for outbox in [STEADY, FLAKY].into_iter().filter(|_| mixed::has_events(&padding)) {
+            tables.enqueue(outbox, at, &(key, count))?.expect("the outbox has room");
+        }
         mixed::panic_on_poison(&padding);
         Ok(count)
     }
 }
 
-impl StoreQueries for Counters {
+impl<const HAS_OUTBOXES: bool> StoreQueries for Counters<HAS_OUTBOXES> {
     type Query = u8;
     type Answer = i64;
 
@@ -43,5 +51,9 @@ impl StoreQueries for Counters {
 }
 
 pub(crate) fn run(seed: u64) -> Result<(Report, mixed::Pairs), String> {
-    mixed::run_with_store::<StoreMachine<Counters>>(seed, |seed| Arc::new(SimulatedStorage::new(seed)))
+    let run = match seed >= mixed::FIRST_SEED_WITH_KEYS {
+        true => mixed::run_with_store::<StoreMachine<Counters<true>>>,
+        false => mixed::run_with_store::<StoreMachine<Counters<false>>>,
+    };
+    run(seed, |seed| Arc::new(SimulatedStorage::new(seed)))
 }

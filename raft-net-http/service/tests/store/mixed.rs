@@ -1,6 +1,9 @@
 //! A few seeds of the mixed simulation with the store. The example `mixed` runs a thousand.
 
-use raft_actor_testkit::simulation::{Coverage, mixed::FIRST_SEED_WITH_STORE};
+use raft_actor_testkit::simulation::{
+    Coverage,
+    mixed::{FIRST_SEED_WITH_KEYS, FIRST_SEED_WITH_STORE},
+};
 
 use super::counters::run;
 
@@ -17,4 +20,14 @@ fn automation_does_no_harm_where_the_store_and_faults_meet() {
 #[test]
 fn a_mixed_run_with_the_store_depends_only_on_its_seed() {
     assert_eq!(run(FIRST_SEED_WITH_STORE + 1), run(FIRST_SEED_WITH_STORE + 1));
+}
+
+#[test]
+fn keys_and_outboxes_hold_with_shards_in_the_store_and_in_memory() {
+    let mut coverage = Coverage::default();
+    for seed in [0, 1, 3] {
+        coverage.add(&run(FIRST_SEED_WITH_KEYS + seed).unwrap_or_else(|it| panic!("{it}")).0.coverage);
+    }
+    let least = [("retries that got the first output", 10), ("events delivered", 100)];
+    assert_eq!(coverage.below(&least), Vec::<String>::new());
 }

@@ -30,6 +30,15 @@ impl Tls {
         match self.0 {}
     }
 
+    #[cfg(feature = "settings")]
+    pub(crate) fn load_public(&self, _: &Path) -> Result<(), CredentialError> {
+        match self.0 {}
+    }
+
+    pub(crate) fn public_alarm(&self) -> Option<raft_actor::status::Alarm> {
+        match self.0 {}
+    }
+
     pub(crate) fn version(&self) -> u64 {
         match self.0 {}
     }

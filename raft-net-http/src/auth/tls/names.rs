@@ -27,6 +27,10 @@ impl Names {
         self.0.iter().any(|own| own == name)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(String::as_str)
+    }
+
     pub(super) fn describe(&self) -> String {
         describe(&self.0)
     }

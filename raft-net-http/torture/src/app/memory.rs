@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_service::{ClusterTime, Feed, FeedView, Outbox, Position, Queries, Sharded, StateMachine};
+use raft_service::{
+    ClusterTime, Feed, FeedView, NamedOutbox, Outbox, Position, Queries, Sharded, StateMachine, outbox,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, FEED_CAPACITY, Incremented, OUTBOX_CAPACITY, REMIND_AFTER, panic_until};
@@ -14,19 +16,21 @@ pub(crate) struct Memory<const IS_CLONED: bool = false> {
     reminders: BTreeSet<(ClusterTime, Incremented)>,
     feed: Feed<Incremented>,
     outbox: Outbox<Incremented>,
+    audit: Outbox<Incremented>,
 }
 
 impl<const IS_CLONED: bool> Default for Memory<IS_CLONED> {
     fn default() -> Self {
         let (counts, values, reminders) = Default::default();
         let (feed, outbox) = (Feed::new(FEED_CAPACITY.into()), Outbox::new(OUTBOX_CAPACITY.into()));
-        Memory { counts, values, reminders, feed, outbox }
+        Memory { counts, values, reminders, feed, audit: outbox.clone(), outbox }
     }
 }
 
 impl<const IS_CLONED: bool> StateMachine for Memory<IS_CLONED> {
     type Command = Command;
     type Output = u64;
+    const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("audit" => audit)];
 
     fn apply(&mut self, at: Position, command: Command) -> u64 {
         match command {
@@ -54,7 +58,8 @@ impl<const IS_CLONED: bool> StateMachine for Memory<IS_CLONED> {
 
     fn fire(&mut self, at: Position) {
         while let Some((_, event)) = self.reminders.first().filter(|(due, _)| *due <= at.time)
-            && self.outbox.push(at, event.clone()).is_ok()
+            && self.audit.room() > 0
+            && self.outbox.push(at, event.clone()).and_then(|_| self.audit.push(at, event.clone())).is_ok()
         {
             self.reminders.pop_first();
         }

@@ -12,13 +12,14 @@ const VALUES: Table<String, String> = Table::new("values");
 const REMINDERS: Table<(ClusterTime, (String, u64)), ()> = Table::new("reminders");
 const FEED: FeedTable<Incremented> = FeedTable::new("feed", FEED_CAPACITY as u64);
 const OUTBOX: OutboxTable<Incremented> = OutboxTable::new("outbox", OUTBOX_CAPACITY as u64);
+const AUDIT: OutboxTable<Incremented> = OutboxTable::named("audit", OUTBOX_CAPACITY as u64);
 
 pub(super) struct Stored;
 
 impl Store for Stored {
     type Command = Command;
     type Output = u64;
-    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &VALUES, &REMINDERS, &FEED, &OUTBOX];
+    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &VALUES, &REMINDERS, &FEED, &OUTBOX, &AUDIT];
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<u64> {
         match command {
@@ -47,9 +48,11 @@ impl Store for Stored {
         loop {
             let first = tables.range(REMINDERS, ..)?.next().transpose()?;
             let Some(((due, (key, count)), ())) = first else { return Ok(()) };
-            if due > at.time || tables.enqueue(OUTBOX, at, &Incremented { key: key.clone(), count })?.is_err()
-            {
+            if due > at.time || tables.room(OUTBOX)? == 0 || tables.room(AUDIT)? == 0 {
                 return Ok(());
+            }
+            for outbox in [OUTBOX, AUDIT] {
+                tables.enqueue(outbox, at, &Incremented { key: key.clone(), count })?.expect("it has room");
             }
             tables.remove(REMINDERS, &(due, (key, count)))?;
         }

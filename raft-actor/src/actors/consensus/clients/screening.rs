@@ -7,7 +7,7 @@
 //! only one batch. If it can't decode a command later, it waits and reports that as
 //! [unusable](super::super::unusable) data.
 //!
-//! This applies only to MessagePack. Postcard can't tell that a field is new.
+//! Postcard can't tell that a field is new. So with it, the checks begin only at the first built-in command.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -30,6 +30,7 @@ const CHECK_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Screening {
     machine_type: &'static MachineType,
+    is_active: bool,
     build: u64,
     timeout: Duration,
     /// The upper 32 bits identify this run of the node.
@@ -64,6 +65,7 @@ impl Screening {
     pub(crate) fn new(machine_type: &'static MachineType, timeout: Duration, run: u32) -> Screening {
         Screening {
             machine_type,
+            is_active: machine_type.encoding != Encoding::Postcard,
             build: (machine_type.build)(),
             timeout,
             last_id: u64::from(run) << 32,
@@ -72,6 +74,13 @@ impl Screening {
             held: VecDeque::new(),
             check: None,
         }
+    }
+
+    #[inline]
+    pub(crate) fn is_needed(&mut self, writes: &[NewWrite]) -> bool {
+        self.is_active =
+            self.is_active || writes.iter().any(|it| (self.machine_type.is_built_in)(&it.command));
+        self.is_active
     }
 
     /// Called when a connection opens or breaks, because the peer may have restarted with another build.
@@ -110,7 +119,7 @@ impl Screening {
 
     /// Followers do this, too, so that a new leader need not wait for the previous one.
     pub(crate) fn request_builds(&mut self, raft: &Raft, peers: &mut Peers, now: Time) {
-        if self.machine_type.encoding == Encoding::Postcard || now < self.next_request_for_builds {
+        if !self.is_active || now < self.next_request_for_builds {
             return;
         }
         self.next_request_for_builds = now.after(self.timeout / 2);
@@ -174,7 +183,7 @@ impl Screening {
         }
         // A node that has not switched to MessagePack yet may have forwarded these.
         let is_postcard =
-            |write: &mut NewWrite| self.machine_type.encoding.of(&write.command) == Encoding::Postcard;
+            |write: &mut NewWrite| self.machine_type.rules_for(&write.command) == Encoding::Postcard;
         let mut held: Vec<NewWrite> = std::mem::take(&mut self.held).into();
         writes.extend(held.extract_if(.., is_postcard));
         self.held = held.into();
@@ -225,5 +234,5 @@ impl Screening {
 }
 
 fn reject(machine_type: &MachineType, write: NewWrite, reason: &str) {
-    write.waiter.answer(Err(machine_type.encoding.of(&write.command).rejection(reason.to_owned())));
+    write.waiter.answer(Err(machine_type.rules_for(&write.command).rejection(reason.to_owned())));
 }

@@ -9,6 +9,7 @@ use super::{
     NO_HARM,
     cluster::Cluster,
     counters::{KEYS, Query},
+    keys::KeyedWrite,
     server::Server,
 };
 use crate::{
@@ -25,9 +26,10 @@ pub(super) type History = RefCell<[Calls; KEYS as usize]>;
 #[derive(Default)]
 pub(super) struct Calls {
     /// The successful calls, for [`revisions_are_in_order`].
-    responses: Vec<(u64, u64, i64, bool)>,
+    pub(super) responses: Vec<(u64, u64, i64, bool)>,
     /// The number of writes that were not rejected.
-    writes_max: i64,
+    pub(super) writes_max: i64,
+    pub(super) keyed: Vec<KeyedWrite>,
 }
 
 impl Cluster<'_> {
@@ -44,6 +46,7 @@ impl Cluster<'_> {
                 match chance.below(5) {
                     0 => self.read(server, key, Consistency::Lease).await,
                     1 => self.read(server, key, Consistency::Linearizable).await,
+                    2 if self.recipe.has_keys() => self.retry(server, key, &mut chance).await,
                     _ => self.write(server, key, *chance.pick(&[0, 0, 100, 100, 500, 5000])).await,
                 };
             }
@@ -52,6 +55,9 @@ impl Cluster<'_> {
     }
 
     async fn write(&self, server: &Server, key: u8, padding: usize) -> bool {
+        if self.recipe.has_keys() {
+            return Box::pin(self.write_with_new_key(server, key, padding)).await;
+        }
         self.write_padded(server, key, vec![1; padding].into()).await
     }
 
@@ -103,7 +109,7 @@ impl Cluster<'_> {
             let check = async || self.serves(slice::from_ref(server), false).await;
             self.expect(NO_HARM, "after all repairs", check).await;
         }
-        for (key, Calls { responses, writes_max }) in self.history.borrow().iter().enumerate() {
+        for (key, Calls { responses, writes_max, .. }) in self.history.borrow().iter().enumerate() {
             if let Err(what) = revisions_are_in_order(responses) {
                 self.monitor.fail(LINEARIZABLE, format!("key {key}: {what}"));
             }

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 
 use super::{
     clients::History,
-    ingredients::{FEATURES, Ingredient, Recipe, STORE_FEATURES},
+    ingredients::{FEATURES, Ingredient, REQUESTS, Recipe, STORE_FEATURES},
     journal::{InEffect, Journal},
     server::{Server, Start},
 };
@@ -111,7 +111,7 @@ impl<'a> Cluster<'a> {
             self.layout.borrow_mut().entry(GroupId(0)).or_default().insert(id);
             self.expect(CONVERGES, "a new spare", async || self.is_healthy().await).await;
         }
-        for feature in self.recipe.among(&[FEATURES, STORE_FEATURES].concat()) {
+        for feature in self.recipe.among(&[FEATURES, STORE_FEATURES, REQUESTS].concat()) {
             self.journal.record(feature, self.runtime.now(), None, String::new());
         }
     }

@@ -86,6 +86,10 @@ ingredients! {
         /// The cluster gains two voters, and loses them again.
         Resize: 50,
     }
+    REQUESTS {
+        /// Writes have idempotency keys, and fill two outboxes. See [`FIRST_SEED_WITH_KEYS`].
+        Keys: 0,
+    }
     BUGS {
         /// `apply` panics on some commands. See [`FIRST_SEED_WITH_PANICS`].
         Panics: 0,
@@ -108,6 +112,9 @@ pub const FIRST_SEED_WITH_STORE: u64 = 2_000_000;
 /// The seeds from this one on have spares and planned changes. Half of them have shards, a quarter a store,
 /// and a seventh panics.
 pub const FIRST_SEED_WITH_CHANGES: u64 = 3_000_000;
+
+/// The seeds from this one on are like the previous ones, with idempotency keys and two outboxes.
+pub const FIRST_SEED_WITH_KEYS: u64 = 4_000_000;
 
 /// A sharded node supports none of these.
 const WITHOUT_SHARDS: [Ingredient; 4] =
@@ -153,6 +160,7 @@ impl Recipe {
         if !drawn.contains(&Ingredient::SelfRepair) {
             drawn.retain(|it| ![Ingredient::Spares, Ingredient::Twin].contains(it));
         }
+        drawn.extend((seed >= FIRST_SEED_WITH_KEYS).then_some(Ingredient::Keys));
         let nodes = *chance.pick(&[3, 3, 3, 5]);
         let config = config(&drawn, nodes, &mut chance);
         let setup = Setup { nodes, config, disk_time: chance.millis(0, 4), disks, is_upgraded: true };
@@ -160,13 +168,17 @@ impl Recipe {
     }
 
     pub(super) fn for_one_node(&self) -> Recipe {
-        let drawn = &self.drawn & &BTreeSet::from([Ingredient::Shards]);
+        let drawn = &self.drawn & &BTreeSet::from([Ingredient::Shards, Ingredient::Keys]);
         let setup = Setup { nodes: 1, config: Config::default(), ..self.setup.clone() };
         Recipe { drawn, setup, ..self.clone() }
     }
 
     pub(super) fn has(&self, ingredient: Ingredient) -> bool {
         self.drawn.contains(&ingredient)
+    }
+
+    pub(super) fn has_keys(&self) -> bool {
+        self.has(Ingredient::Keys)
     }
 
     pub(super) fn among(&self, list: &[(Ingredient, u64)]) -> Vec<Ingredient> {
@@ -219,7 +231,7 @@ impl fmt::Display for Recipe {
             f,
             "{} voters with {:?}",
             self.setup.nodes,
-            [FEATURES, STORE_FEATURES].map(|it| self.among(it)).concat()
+            [FEATURES, STORE_FEATURES, REQUESTS].map(|it| self.among(it)).concat()
         )
     }
 }
@@ -237,10 +249,20 @@ impl Pairs {
     /// Returns the name and the count of every pair, the rarest first.
     pub fn counts(&self) -> Vec<(String, u64)> {
         let all = || {
-            [FEATURES, FAULTS, STORE_FEATURES, STORE_FAULTS, PLANNED_CHANGES, FINAL_CHANGES, BUGS, ACTIONS]
-                .into_iter()
-                .flatten()
-                .map(|it| it.0)
+            [
+                FEATURES,
+                FAULTS,
+                STORE_FEATURES,
+                STORE_FAULTS,
+                PLANNED_CHANGES,
+                FINAL_CHANGES,
+                REQUESTS,
+                BUGS,
+                ACTIONS,
+            ]
+            .into_iter()
+            .flatten()
+            .map(|it| it.0)
         };
         let pairs = all().flat_map(|one| all().filter(move |it| one < *it).map(move |other| (one, other)));
         let count = |pair| self.0.get(&pair).copied().unwrap_or(0);

@@ -18,7 +18,7 @@ use super::{
     ingredients::{Ingredient, Recipe},
     journal::Journal,
     panics,
-    store::{CountingStore, StoredNode},
+    store::{CountingStore, StoredNode, WithKeys},
 };
 use crate::{
     database::DurableMachine,
@@ -32,7 +32,7 @@ use crate::{
 };
 use raft_actor::{
     BatchStateMachine, ClusterId, Consistency, GroupId, Groups, Node, NodeBuilder, NodeId, Queries,
-    SerdeMachine, ShardedNode, ShutdownOutcome, StartError, WriteError,
+    SerdeMachine, Sessions, ShardedNode, ShutdownOutcome, StartError, WriteError,
     core::{Effect, Input, Raft},
     node::{
         AnyNode, Survey,
@@ -40,6 +40,7 @@ use raft_actor::{
     },
     observer::{Observer, Step},
     runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
+    sessions::{KeyedRequest, SessionOutput},
     shards::{MAP_GROUP, MapChange, shard_of},
     transport::{Inbox, Transport},
     types::{Role, Time},
@@ -85,12 +86,26 @@ pub(super) fn start_store<M: CountingStore>(
     Box::pin(async move {
         let (store, repairs) = M::open(&startup).await?;
         repairs.iter().for_each(|action| start.note_repair(action));
+        if start.recipe.has_keys() {
+            return start.with_keys(startup.node, store, |store, query| store.answer(query.key)).await;
+        }
         let node = start.plain(Node::builder(startup.node, store))?.start().await?;
         Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(node))))
     })
 }
 
 impl Start {
+    async fn with_keys<M: BatchStateMachine<Command = (u8, Bytes), Output = i64>>(
+        &self,
+        id: NodeId,
+        state: M,
+        answer: fn(&M, Query) -> i64,
+    ) -> Result<Started, StartError> {
+        let node = self.plain(Node::builder(id, Sessions::new(state)))?.start().await?;
+        self.receivers().into_iter().for_each(|(outbox, send)| node.deliver_outbox(outbox, send));
+        Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(WithKeys(node, answer)))))
+    }
+
     fn note_repair(&self, action: &str) {
         let text = format!("node {} {action}", self.engine.context(self.index).node);
         self.journal.action(Ingredient::StartupRepair, self.engine.runtime.now(), text);
@@ -113,6 +128,7 @@ impl Start {
         }
         let (inbox, main, application) = if has_shards {
             let (groups, node) = self.sharded().await?;
+            self.receivers().into_iter().for_each(|(outbox, send)| node.deliver_outbox(outbox, send));
             (groups.inbox(), groups.nodes()[&MAP_GROUP].clone(), Application::Sharded(groups, node))
         } else if self.recipe.is_witness(id) {
             let node = self.plain(Node::witness(id))?.start().await?;
@@ -120,10 +136,16 @@ impl Start {
         } else if let Some(start_store) = self.recipe.store {
             start_store(&self, startup).await?
         } else {
-            let state =
-                DurableMachine::new(SerdeMachine::default(), has_database.then_some(machine.database));
-            let node = self.plain(Node::builder(id, state))?.start().await?;
-            (node.inbox(), (&node).into(), Application::Plain(node))
+            let state = DurableMachine::new(
+                SerdeMachine::<Counters>::default(),
+                has_database.then_some(machine.database),
+            );
+            if self.recipe.has_keys() {
+                self.with_keys(id, state, |it, query| it.machine().answer(query)).await?
+            } else {
+                let node = self.plain(Node::builder(id, state))?.start().await?;
+                (node.inbox(), (&node).into(), Application::Plain(node))
+            }
         };
         let server =
             Server { application, inbox, main, machine: runtime, clock: self.engine.runtime.clone() };
@@ -359,6 +381,19 @@ impl Server {
         self.call(write).await.unwrap_or(Err(WriteError::Unknown))
     }
 
+    pub(super) async fn write_keyed(
+        &self,
+        request: KeyedRequest,
+        command: (u8, Bytes),
+    ) -> Result<SessionOutput<i64>, WriteError> {
+        let write = async move |application| match application {
+            Application::Stored(node) => node.increment_once(request, command).await,
+            Application::Sharded(_, node) => node.write_keyed(request, command).await,
+            Application::Plain(_) | Application::Witness => Err(WriteError::Stopped),
+        };
+        self.call(write).await.unwrap_or(Err(WriteError::Unknown))
+    }
+
     pub(super) async fn read(&self, level: Consistency, query: Query) -> Option<i64> {
         let shard = shard_of(&[query.key], SHARDS);
         let read = |application| async move {
@@ -366,7 +401,7 @@ impl Server {
                 Application::Plain(node) => {
                     node.read_with(level, move |it| it.machine().answer(query)).await.ok()
                 }
-                Application::Stored(node) => node.count(level, query.key).await,
+                Application::Stored(node) => node.count(level, query).await,
                 Application::Witness => None,
                 Application::Sharded(_, node) => node.query_in(shard, level, query).await.ok(),
             }

@@ -1,13 +1,18 @@
-//! A node whose counters are in a store. Its type comes from a crate that this one can't import.
+//! A node of any type. That of a store comes from a crate that this one can't import.
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
+use super::counters::Query;
 use crate::stored::SimulatedStore;
-use raft_actor::{Consistency, Node, Queries, WriteError};
+use raft_actor::{
+    BatchStateMachine, Consistency, Node, Queries, Sessions, WriteError,
+    sessions::{KeyedRequest, SessionCommand, SessionOutput},
+};
 
 /// Increments a counter, calls [`panic_on_poison`](super::panic_on_poison) with the padding, and returns the
-/// count. A query returns the count of its key.
+/// count. A query returns the count of its key. The seeds with keys also need
+/// [two outboxes](super::has_events).
 pub trait CountingStore:
     SimulatedStore<Command = (u8, Bytes), Output = i64> + Queries<Query = u8, Answer = i64>
 {
@@ -21,7 +26,14 @@ impl<M> CountingStore for M where
 #[async_trait]
 pub(super) trait StoredNode: Send + Sync {
     async fn increment(&self, command: (u8, Bytes)) -> Result<i64, WriteError>;
-    async fn count(&self, level: Consistency, key: u8) -> Option<i64>;
+    async fn count(&self, level: Consistency, query: Query) -> Option<i64>;
+    async fn increment_once(
+        &self,
+        _: KeyedRequest,
+        _: (u8, Bytes),
+    ) -> Result<SessionOutput<i64>, WriteError> {
+        unreachable!("only a node with sessions has keys")
+    }
 }
 
 #[async_trait]
@@ -30,7 +42,36 @@ impl<M: CountingStore> StoredNode for Node<M> {
         self.write(command).await
     }
 
-    async fn count(&self, level: Consistency, key: u8) -> Option<i64> {
-        self.read_with(level, move |store| store.answer(key)).await.ok()
+    async fn count(&self, level: Consistency, query: Query) -> Option<i64> {
+        self.read_with(level, move |store| store.answer(query.key)).await.ok()
+    }
+}
+
+/// A node with sessions, and the function that reads its state.
+pub(super) struct WithKeys<M: BatchStateMachine>(
+    pub(super) Node<Sessions<M>>,
+    pub(super) fn(&M, Query) -> i64,
+);
+
+#[async_trait]
+impl<M: BatchStateMachine<Command = (u8, Bytes), Output = i64>> StoredNode for WithKeys<M> {
+    async fn increment(&self, command: (u8, Bytes)) -> Result<i64, WriteError> {
+        match self.0.write(SessionCommand::WithoutSession(command)).await? {
+            SessionOutput::Output(count) => Ok(count),
+            other => unreachable!("a write without a session gets {other:?}"),
+        }
+    }
+
+    async fn count(&self, level: Consistency, query: Query) -> Option<i64> {
+        let answer = self.1;
+        self.0.read_with(level, move |state| answer(state.machine(), query)).await.ok()
+    }
+
+    async fn increment_once(
+        &self,
+        request: KeyedRequest,
+        command: (u8, Bytes),
+    ) -> Result<SessionOutput<i64>, WriteError> {
+        self.0.write_keyed(request, command).await
     }
 }

@@ -12,7 +12,7 @@ use raft_actor::{
     types::{ClusterId, GroupId, NodeId},
 };
 use raft_actor_protocol::{
-    Cluster, NodeStatus,
+    Cluster, NodeStatus, OutboxBacklog,
     cluster::NodeReport,
     events::{ChangeEvent, StatusEvent},
     story::{Sentence, Story},
@@ -74,6 +74,7 @@ struct Verdict {
     /// Whether the cluster has other groups.
     has_overview: bool,
     framework_versions: BTreeMap<NodeId, Option<String>>,
+    outboxes: BTreeMap<String, OutboxBacklog>,
 }
 
 impl Verdict {
@@ -96,7 +97,8 @@ impl Verdict {
         for problem in report.problems {
             summary.advice = format!("{}\n\n{}", summary.advice, problem.message).trim_start().to_owned();
         }
-        Verdict { summary, group, has_overview, framework_versions: report.framework_versions }
+        let (framework_versions, outboxes) = (report.framework_versions, survey.backlogs());
+        Verdict { summary, group, has_overview, framework_versions, outboxes }
     }
 }
 
@@ -122,6 +124,7 @@ struct PageWords {
     /// Whether the page links to the overview.
     has_overview: bool,
     framework_versions: BTreeMap<NodeId, Option<String>>,
+    outboxes: BTreeMap<String, OutboxBacklog>,
 }
 
 /// Notifies `changed` when the events suggest that the verdict is outdated.
@@ -150,8 +153,9 @@ async fn forward(
                 action.effect = say_group(&action.effect);
                 action.obstacle = action.obstacle.as_deref().map(say_group);
             }
-            let framework_versions = verdict.framework_versions.clone();
-            Some(PageWords { words, has_overview: verdict.has_overview, framework_versions })
+            let (framework_versions, outboxes) =
+                (verdict.framework_versions.clone(), verdict.outboxes.clone());
+            Some(PageWords { words, has_overview: verdict.has_overview, framework_versions, outboxes })
         });
         if words.is_some() && words != last {
             let piece = format!("event: words\ndata: {}\n\n", json(&words));

@@ -21,6 +21,9 @@ export const say = (element, text) => {
   if (element.textContent !== text) element.textContent = text;
 };
 
+/** Returns the children for a text that has commands in backticks. */
+export const withCode = text => text.split(/`([^`]+)`/).map((part, n) => (n % 2 ? html('code', {}, part) : part));
+
 /** Changes attributes only if they are different. */
 export const set = (element, attributes) => {
   for (const [name, value] of Object.entries(attributes)) {

@@ -58,5 +58,5 @@ export const showLogs = ({ words, nodes, each }, open) => {
     });
   }
   const size = each === 1 ? 'one entry' : `${number(each)} entries`;
-  say($('log-key'), `${number(last)} entries so far. Each block is ${size}. Dark blocks are stored on a majority of nodes.`);
+  say($('log-key'), `${number(last)} ${last === 1 ? 'entry' : 'entries'} so far. Each block is ${size}. Dark blocks are stored on a majority of nodes.`);
 };

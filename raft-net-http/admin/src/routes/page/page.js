@@ -1,8 +1,9 @@
 // Shows the state of a cluster, and lets an operator change it. All sentences about the cluster come from the node.
 import { mark, sample, showCurves } from './curves.js';
-import { $, clock, frameworkVersion, html, number, say } from './dom.js';
+import { $, clock, frameworkVersion, html, number, say, withCode } from './dom.js';
 import { ask, nodeActions } from './actions.js';
 import { entriesPerBlock, showLogs } from './log.js';
+import { showOutboxes } from './outboxes.js';
 import { Ring, calm, entriesPerMark } from './ring.js';
 import { Stage, replay } from './stage.js';
 import { change, group, listen } from './stream.js';
@@ -24,7 +25,7 @@ const stage = new Stage(ring);
 // ---- words
 const tell = (key, { time, text, election }) => {
   // A number and its unit stay on the same line.
-  const sentence = html('span', {}, text.replace(/(\d) (?=(ms|s|min|KB|MB)\b)/g, '$1\u00a0'));
+  const sentence = html('span', {}, ...withCode(text.replace(/(\d) (?=(ms|s|min|KB|MB)\b)/g, '$1\u00a0')));
   if (election) {
     const button = html('button', { 'aria-label': `Replay the election of node ${election.leader}` }, 'Replay');
     button.addEventListener('click', () => stage.play(view, replay(election, Object.keys(view.words.nodes))));
@@ -41,7 +42,8 @@ const showWords = () => {
     $('headline').replaceChildren(...sentences.flatMap((text, n) => [n ? ' ' : '', html('span', {}, text)]));
   }
   say($('meaning'), summary.meaning);
-  say($('advice'), summary.advice);
+  if ($('advice').dataset.text !== summary.advice) $('advice').replaceChildren(...withCode(summary.advice));
+  $('advice').dataset.text = summary.advice;
   $('advice').hidden = !summary.advice;
   say($('cluster'), `Cluster ${cluster_id}`);
   say($('from'), `live from node ${collected_by}`);
@@ -94,6 +96,7 @@ const show = () => {
   showWords();
   showOne();
   if (!stage.isPlaying) ring.update(view);
+  showOutboxes(view.words.outboxes);
   showLogs(view, open);
   const perMark = entriesPerMark(view.each);
   say($('scale'), perMark === 1 ? '1 mark = 1 entry' : `1 mark = ${number(perMark)} entries`);

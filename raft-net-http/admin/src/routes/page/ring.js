@@ -139,7 +139,7 @@ export class Ring {
     // Each heartbeat sets the timer back. If a timer is far below its usual value, no heartbeats arrive.
     node.full = left === null ? node.full : Math.max(left, node.full * .98);
     Object.assign(node, { left, at: known?.at ?? 0 });
-    const short = this.#size.name === 'middle' ? state.replace(' entries', '') : state;
+    const short = this.#size.name === 'middle' ? state.replace(/ entr(y|ies)/, '') : state;
     say(node.state, calm.matches && left !== null && !has_problem ? `${short}, timer ${Math.round(node.full / 50) * 50} ms` : short);
     set(node.state, { class: `what ${has_problem ? 'bad' : ''}` });
   }

@@ -1,5 +1,6 @@
 // Draws the sections of the overview: what is unavailable, machines, groups, shards and moves.
-import { $, frameworkVersion, html, number, say, svg } from './dom.js';
+import { $, frameworkVersion, html, number, say, svg, withCode } from './dom.js';
+import { showOutboxes } from './outboxes.js';
 import { patch } from './patch.js';
 
 /** A longer list shows the rest on demand. */
@@ -60,7 +61,6 @@ const showUnavailable = cluster => {
 
 const showAdvice = ({ health }) => {
   const messages = [health.summary.advice, ...health.problems.map(({ message }) => message)].filter(Boolean);
-  const withCode = text => text.split(/`([^`]+)`/).map((part, n) => (n % 2 ? html('code', {}, part) : part));
   patch($('advice'), messages.map(text => html('li', { 'data-key': text }, ...withCode(text))));
   $('next').hidden = !messages.length;
 };
@@ -161,6 +161,7 @@ export const showSections = cluster => {
   const hasMap = Boolean(cluster.shards?.length);
   const sections = [showUnavailable, showAdvice, showTotals, showMachines, showGroups, ...hasMap ? [showShards, showMoves] : []];
   for (const show of sections) show(cluster);
+  showOutboxes(cluster.outboxes);
   for (const section of document.querySelectorAll('.sharded')) section.hidden = !hasMap;
   $('sections').hidden = false;
 };

@@ -6,6 +6,7 @@ mod export;
 mod failover;
 mod idle;
 mod json;
+mod keys;
 mod large_state;
 mod leases;
 mod moves;
@@ -23,6 +24,8 @@ pub enum Command {
     Writes(throughput::Writes),
     /// One JSON request per write, compared with another build. Needs wrk
     Json(json::Json),
+    /// JSON writes with an idempotency key, compared with none, and the memory of a key. Needs wrk
+    Keys(keys::Keys),
     /// Writes with TLS, compared with none
     Tls(throughput::Tls),
     /// Writes to few and to many groups
@@ -56,6 +59,7 @@ impl Command {
         match self {
             Command::Writes(command) => command.run(rounds),
             Command::Json(command) => command.run(rounds),
+            Command::Keys(command) => command.run(rounds),
             Command::Tls(command) => command.run(rounds),
             Command::Groups(command) => command.run(rounds),
             Command::Delay(command) => command.run(rounds),

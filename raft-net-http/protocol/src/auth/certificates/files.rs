@@ -68,6 +68,19 @@ impl Certificates {
         }
     }
 
+    /// Reads a chain and its key without a CA. In a directory of certbot, `cert.pem` lacks the intermediates.
+    #[doc(hidden)]
+    pub fn read_public(folder: &Path) -> Result<Certificates, CredentialError> {
+        const CERTBOT: [FileNames; 2] = [["fullchain.pem", CERTIFICATE_FILE], ["privkey.pem", KEY_FILE]];
+        let names = if folder.join(CERTBOT[0][0]).exists() { CERTBOT } else { [CERTIFICATE, KEY] };
+        let (certificate, key) = (File::read(folder, names[0])?, File::read(folder, names[1])?);
+        Ok(Certificates {
+            authorities: Vec::new(),
+            chain: pem::certificates(&certificate.bytes).map_err(at(&certificate.path))?,
+            key: pem::key(&key.bytes).map_err(at(&key.path))?,
+        })
+    }
+
     /// Returns the file in a folder that has the certificate of the holder.
     #[doc(hidden)]
     pub fn certificate_file(folder: &Path) -> PathBuf {

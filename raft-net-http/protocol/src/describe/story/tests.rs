@@ -51,6 +51,16 @@ fn an_election_names_the_votes_and_the_time_without_a_leader() {
 }
 
 #[test]
+fn the_time_without_a_leader_begins_at_the_last_message_of_a_frozen_one() {
+    let mut events = election(1000, 2, 1, &[2, 3]);
+    let silent_for = std::time::Duration::from_millis(900);
+    events.push((5290, 3, EventKind::LeaderSilent { leader: NodeId(1), silent_for }));
+    events.push((5290, 3, EventKind::RoleChanged { role: Role::Follower, term: Term(2), leader: None }));
+    events.extend(election(5300, 3, 3, &[2]));
+    assert!(texts(&story(events))[1].ends_with("There was no leader for 922 ms."));
+}
+
+#[test]
 fn a_leader_that_has_restarted_is_still_known() {
     let mut events = election(1000, 2, 1, &[2, 3]);
     events.retain(|(_, node, _)| *node != 1);

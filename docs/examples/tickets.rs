@@ -1,0 +1,102 @@
+// A service for clients in other languages, and for browsers.
+
+use std::collections::BTreeMap;
+
+use actix_web::middleware::DefaultHeaders;
+use raft_service::{
+    Error, EventStream, Feed, FeedEvent, FeedView, IdempotencyKey, LastEventId, Position, Queries, Service,
+    StateMachine, web,
+};
+use serde::{Deserialize, Serialize};
+
+// ANCHOR: types
+use schemars::JsonSchema;
+
+/// Sells seats of a show.
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Buy {
+    show: String,
+    seats: u8,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Outcome {
+    Sold { ticket: u64 },
+    SoldOut,
+}
+
+/// Asks how many seats of a show are sold.
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Seats {
+    show: String,
+}
+// ANCHOR_END: types
+
+const SEATS_MAX: u32 = 5000;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Tickets {
+    sold: BTreeMap<String, u32>,
+    last_ticket: u64,
+    sales: Feed<u64>,
+}
+
+impl StateMachine for Tickets {
+    type Command = Buy;
+    type Output = Outcome;
+
+    fn apply(&mut self, at: Position, Buy { show, seats }: Buy) -> Outcome {
+        let sold = self.sold.entry(show).or_default();
+        if *sold + u32::from(seats) > SEATS_MAX {
+            return Outcome::SoldOut;
+        }
+        *sold += u32::from(seats);
+        self.last_ticket += 1;
+        self.sales.push(at, self.last_ticket);
+        Outcome::Sold { ticket: self.last_ticket }
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        Some(self.sales.view())
+    }
+}
+
+impl Queries for Tickets {
+    type Query = Seats;
+    type Answer = u32;
+
+    fn answer(&self, Seats { show }: Seats) -> u32 {
+        self.sold.get(&show).copied().unwrap_or(0)
+    }
+}
+
+#[actix_web::main]
+async fn main() -> std::process::ExitCode {
+    // ANCHOR: start
+    let builder = Service::builder(Tickets::default()).default_setting("idempotency_key_lifetime", "1h");
+    let raft = builder.start_or_exit().await.with_openapi();
+    // ANCHOR_END: start
+    raft.with_public_routes("/sales")
+        .serve(|app| {
+            let cors = DefaultHeaders::new().add(("access-control-allow-origin", "*"));
+            app.service(web::resource("/sales").wrap(cors).get(sales));
+            app.route("/users/{user}/tickets", web::post().to(buy));
+        })
+        .await
+}
+
+async fn sales(raft: Service<Tickets>, after: LastEventId) -> EventStream {
+    EventStream::new(raft.follow(after.number()).await, |event: FeedEvent<u64>| Some(event.value))
+}
+
+// ANCHOR: route
+async fn buy(
+    raft: Service<Tickets>,
+    key: IdempotencyKey,
+    user: web::Path<String>,
+    order: web::Json<Buy>,
+) -> Result<web::Json<Outcome>, Error> {
+    Ok(web::Json(raft.write_once(key, user.as_str(), order.0).await?))
+}
+// ANCHOR_END: route

@@ -1,0 +1,116 @@
+//! Which outboxes of a node have a delivery, and their backlogs.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
+
+use super::delivery::{Delivery, GRACE};
+use crate::{
+    node::{Node, Shared},
+    runtime::Runtime as _,
+    state_machine::{BatchStateMachine, outbox_of},
+    status::Backlog,
+    types::Time,
+};
+
+/// An outbox of the initial state.
+pub(crate) struct Declared {
+    name: Option<&'static str>,
+    /// Whether `outbox_view` returns it.
+    is_main: bool,
+    exists: bool,
+    /// The name of its delivery.
+    delivery: Option<&'static str>,
+}
+
+pub(crate) fn declared_outboxes<S: BatchStateMachine>(state: &S) -> Vec<Declared> {
+    let declare = |name| {
+        let view = outbox_of(state, name);
+        let is_main = name.is_none() || view.is_some_and(|it| it.key_prefix.is_none());
+        Declared { name, is_main, exists: view.is_some_and(|it| it.is_outbox()), delivery: None }
+    };
+    let mut outboxes = Vec::from_iter(S::outbox_names().into_iter().map(Some).map(declare));
+    // `outbox_view` may return its outbox only later.
+    if !outboxes.iter().any(|it| it.is_main) {
+        outboxes.push(declare(None));
+    }
+    outboxes
+}
+
+#[derive(Default)]
+pub(crate) struct Registry(Mutex<Content>);
+
+#[derive(Default)]
+struct Content {
+    declared: Vec<Declared>,
+    /// From this time on, the status reports an outbox without a delivery. It would fill unseen.
+    expected_by: Time,
+    /// The functions of a delivery can own this node, so the registry must not own them.
+    watched: BTreeMap<&'static str, (Weak<Delivery>, Backlog)>,
+}
+
+impl Registry {
+    fn lock(&self) -> MutexGuard<'_, Content> {
+        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the reason if an outbox should have a delivery by now.
+    pub(in crate::node) fn undelivered(&self, now: Time) -> Option<String> {
+        let content = self.lock();
+        let outbox = content.declared.iter().find(|it| it.exists && it.delivery.is_none());
+        outbox.filter(|_| content.expected_by <= now).map(|outbox| match outbox.name {
+            Some(name) if !outbox.is_main => {
+                format!("the state has the outbox `{name}`, but the program has not called `deliver_outbox`")
+            }
+            _ => "the state has an `Outbox`, but the program has not called `deliver`".to_owned(),
+        })
+    }
+
+    pub(in crate::node) fn backlogs(&self) -> BTreeMap<String, Backlog> {
+        self.lock().watched.iter().map(|(name, (_, backlog))| ((*name).to_owned(), *backlog)).collect()
+    }
+
+    pub(super) fn report(&self, delivery: &Arc<Delivery>, backlog: Backlog) {
+        self.lock().watched.insert(delivery.name, (Arc::downgrade(delivery), backlog));
+    }
+
+    pub(super) fn delivery(&self, name: &str) -> Option<Arc<Delivery>> {
+        self.lock().watched.get(name)?.0.upgrade()
+    }
+
+    fn claim(&self, delivery: &Delivery) -> Result<(), String> {
+        let (mut content, name) = (self.lock(), delivery.name);
+        let is_taken = content.declared.iter().any(|it| it.delivery == Some(name));
+        let is_meant = |it: &&mut Declared| delivery.outbox.map_or(it.is_main, |name| it.name == Some(name));
+        match &mut Vec::from_iter(content.declared.iter_mut().filter(is_meant))[..] {
+            [] => Err(format!("the state has no outbox named `{name}`; list it in `OUTBOXES` or `TABLES`")),
+            [Declared { delivery: Some(_), .. }] => Err(format!(
+                "`deliver` was called twice, but an outbox has one receiver; give `{name}` its own outbox, or \
+                 call both from one `send`"
+            )),
+            [_] if is_taken => Err(format!("two outboxes have a delivery named `{name}`; rename one")),
+            [outbox] => {
+                outbox.delivery = Some(name);
+                Ok(())
+            }
+            _ => Err(format!("`OUTBOXES` has the outbox `{name}` twice")),
+        }
+    }
+}
+
+impl<S: BatchStateMachine> Node<S> {
+    pub(crate) fn expect_deliveries(&self, declared: Vec<Declared>) {
+        let mut content = self.0.outboxes.lock();
+        (content.declared, content.expected_by) = (declared, self.0.runtime.now().after(GRACE));
+    }
+}
+
+impl Shared {
+    /// Panics unless the outbox exists, and has no delivery yet.
+    pub(crate) fn claim_outbox(&self, delivery: Delivery) -> Arc<Delivery> {
+        self.outboxes.claim(&delivery).unwrap_or_else(|mistake| panic!("{mistake}"));
+        Arc::new(delivery)
+    }
+}

@@ -1,0 +1,87 @@
+//! Lets an operator list the waiting events of a group, and skip one.
+
+use std::sync::Arc;
+
+use super::delivery::Delivery;
+use crate::{
+    node::{Consistency, Node, Untyped, event_key},
+    runtime::BoxFuture,
+    state_machine::{Page, command_text},
+    types::ShardId,
+};
+
+/// How many events a group lists. Its shards share this number, but each lists its oldest event.
+const EVENTS_MAX: usize = 100;
+const TEXT_CHARS_MAX: usize = 500;
+
+struct Waiting {
+    shard: Option<ShardId>,
+    number: u64,
+    key: String,
+    text: String,
+}
+
+/// Returns the key and the text of the oldest events.
+pub(in crate::node) fn waiting_events(
+    node: Node<Untyped>,
+    outbox: String,
+) -> BoxFuture<'static, Result<Vec<(String, String)>, String>> {
+    Box::pin(async move {
+        let events = oldest(&node, find(&node, &outbox)?, EVENTS_MAX).await?;
+        Ok(events.into_iter().map(|it| (it.key, it.text)).collect())
+    })
+}
+
+/// Returns `false` unless the key is that of the oldest event in an outbox of this group. An acknowledgement
+/// covers all earlier events, so it can skip no other one.
+pub(in crate::node) fn skip_event(
+    node: Node<Untyped>,
+    outbox: String,
+    key: String,
+) -> BoxFuture<'static, Result<bool, String>> {
+    Box::pin(async move {
+        let delivery = find(&node, &outbox)?;
+        let event = oldest(&node, delivery.clone(), 1).await?.into_iter().find(|it| it.key == key);
+        let Some(Waiting { shard, number, .. }) = event else { return Ok(false) };
+        match delivery.outboxes.acknowledge(&node, None, shard, number).await {
+            Ok(true) => {}
+            Ok(false) => return Err("the shard of the event has just moved; try again".to_owned()),
+            Err(error) => return Err(format!("cannot confirm the skip: {error}")),
+        }
+        delivery.skipped.set((shard, number));
+        tracing::warn!(node = %node.id(), outbox, key, "an operator has skipped an event");
+        Ok(true)
+    })
+}
+
+fn find(node: &Node<Untyped>, outbox: &str) -> Result<Arc<Delivery>, String> {
+    let delivery = node.0.outboxes.delivery(outbox);
+    delivery.ok_or_else(|| format!("node {} delivers no outbox named {outbox:.80?}", node.id()))
+}
+
+async fn oldest(node: &Node<Untyped>, delivery: Arc<Delivery>, count: usize) -> Result<Vec<Waiting>, String> {
+    let read = node.read_any(Consistency::Linearizable, move |state| {
+        let feeds = delivery.feeds(state).into_iter();
+        let feeds =
+            Vec::from_iter(feeds.filter_map(|(shard, it)| Some((shard, it.filter(|it| it.waiting > 0)?))));
+        let (each, mut events) = ((count / feeds.len().max(1)).max(1), Vec::new());
+        for (shard, feed) in feeds {
+            let event = |number, text: String| {
+                let key = event_key(feed.key_prefix, shard, number);
+                Waiting { shard, number, key, text: format!("{text:.TEXT_CHARS_MAX$}") }
+            };
+            match Page::undelivered(Some(feed)) {
+                Ok(page) => events.extend(
+                    page.events
+                        .iter()
+                        .take(each)
+                        .map(|(number, value)| event(*number, command_text(value).unwrap_or_default())),
+                ),
+                // Such an event blocks its outbox, so the operator needs its key.
+                Err(reason) => events.extend(feed.first_waiting().map(|number| event(number, reason))),
+            }
+        }
+        events
+    });
+    read.await.map_err(|error| format!("cannot read the outbox: {error}"))
+}

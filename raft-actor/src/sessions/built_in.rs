@@ -1,0 +1,61 @@
+//! The commands of the framework, for which the released [`SessionCommand`](super::SessionCommand) has no
+//! variant.
+//!
+//! They begin with a tag that older releases can't decode. So no such node ever gives them another meaning,
+//! and the leader keeps them out of the log while one responds.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::keys::KeyUse;
+use crate::state_machine::{StateMachineError, encode};
+
+/// Follows the variants of a `SessionCommand`.
+const TAG: u8 = 4;
+
+/// Logs contain these variants, so add new ones at the end.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum BuiltIn {
+    /// The application's command follows.
+    Write(KeyUse),
+    /// Binds a key to its request, in another shard than that of the write.
+    Claim(KeyUse),
+    Acknowledge {
+        outbox: String,
+        number: u64,
+    },
+}
+
+impl BuiltIn {
+    #[inline]
+    pub(crate) fn begins(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&TAG)
+    }
+
+    pub(crate) fn encode_before(&self, command: &[u8]) -> Result<Bytes, StateMachineError> {
+        encode(&(TAG, self), command)
+    }
+
+    /// Also returns the application's command. `bytes` must [begin](BuiltIn::begins) with the tag.
+    pub(crate) fn take(bytes: &[u8]) -> Result<(BuiltIn, Option<&[u8]>), StateMachineError> {
+        match postcard::take_from_bytes::<(u8, BuiltIn)>(bytes)? {
+            ((_, write @ BuiltIn::Write(_)), command) => Ok((write, Some(command))),
+            ((_, other), []) => Ok((other, None)),
+            (_, rest) => Err(format!("the command has {} unexpected bytes", rest.len()).into()),
+        }
+    }
+
+    /// Returns the application's command, if there is one. Fails for an outbox that this build lacks, because
+    /// it would ignore an acknowledgement that other builds apply.
+    pub(crate) fn check(
+        bytes: &[u8],
+        outboxes: fn() -> Vec<&'static str>,
+    ) -> Result<Option<&[u8]>, StateMachineError> {
+        match BuiltIn::take(bytes)? {
+            (BuiltIn::Acknowledge { outbox, .. }, _) if !outboxes().contains(&&*outbox) => {
+                Err(format!("this build has no outbox named {outbox:.80?}").into())
+            }
+            (_, command) => Ok(command),
+        }
+    }
+}

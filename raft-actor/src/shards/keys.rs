@@ -1,0 +1,79 @@
+//! Writes with an idempotency key in a sharded cluster.
+//!
+//! The shard of a write stores its key and its output. But another request with the same key can belong to
+//! another shard. So each key also has a home shard, which first binds it to one request and one shard.
+
+use bytes::Bytes;
+
+use super::{
+    Sharded, ShardedNode,
+    application::Output,
+    requests::{Reply, Request},
+    routing::Router,
+    shard_of, shard_of_command,
+};
+use crate::{
+    client::WriteAnswer,
+    error::WriteError,
+    runtime::BoxFuture,
+    sessions::{KeyedRequest, SessionOutput, built_in::BuiltIn, keys::KeyUse},
+    state_machine::{StateMachineError, explain_encoding},
+    types::ShardId,
+};
+
+impl<S: Sharded> ShardedNode<S> {
+    /// Applies a command unless its key is known. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub async fn write_keyed(&self, request: KeyedRequest, command: S::Command) -> WriteAnswer<S> {
+        let shards = self.0.shard_count().await?;
+        let (shard, since) = (shard_of_command::<S>(&command, shards)?, S::since(&command));
+        let encoded = S::encode_command(&command).map_err(unencodable)?;
+        drop(command);
+        let home = shard_of(&request.key, shards);
+        Ok(self.0.write_keyed(request, [home, shard], since, encoded).await?.map(Output::take))
+    }
+}
+
+fn unencodable(error: StateMachineError) -> WriteError {
+    WriteError::Rejected { reason: explain_encoding(error) }
+}
+
+impl Router {
+    fn write_keyed(
+        &self,
+        request: KeyedRequest,
+        [home, shard]: [ShardId; 2],
+        since: u32,
+        command: Bytes,
+    ) -> BoxFuture<'_, Result<SessionOutput<Output>, WriteError>> {
+        Box::pin(async move {
+            let fingerprint = request.fingerprint.wrapping_add(shard.0.into());
+            let key = KeyUse::new(KeyedRequest { fingerprint, ..request }, &self.config, true);
+            if home != shard
+                && let refused @ SessionOutput::Refused(_) =
+                    self.send_built_in(home, 1, BuiltIn::Claim(key), &[]).await?
+            {
+                return Ok(refused);
+            }
+            self.send_built_in(shard, since, BuiltIn::Write(key), &command).await
+        })
+    }
+
+    async fn send_built_in(
+        &self,
+        shard: ShardId,
+        since: u32,
+        built_in: BuiltIn,
+        command: &[u8],
+    ) -> Result<SessionOutput<Output>, WriteError> {
+        let command = built_in.encode_before(command).map_err(unencodable)?;
+        match self.send_to_shard(shard, Request::Command { since, command }).await? {
+            Reply::Output(output) => {
+                self.map_node.0.note_refusal(&output);
+                Ok(output)
+            }
+            Reply::Undecodable(reason) => Err(WriteError::Rejected { reason }),
+            _ => Err(WriteError::Unknown),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The outboxes that a state declares by name.
+
+use std::fmt;
+
+use super::feed::FeedView;
+
+/// An entry of [`StateMachine::OUTBOXES`](super::StateMachine::OUTBOXES). [`outbox!`](crate::outbox) creates
+/// it.
+pub struct NamedOutbox<S: ?Sized> {
+    pub(super) name: &'static str,
+    pub(super) view: fn(&S) -> FeedView<'_>,
+    pub(super) acknowledge: fn(&mut S, u64),
+}
+
+impl<S: ?Sized> NamedOutbox<S> {
+    /// This is public only for the macro.
+    #[doc(hidden)]
+    pub const fn new(
+        name: &'static str,
+        view: fn(&S) -> FeedView<'_>,
+        acknowledge: fn(&mut S, u64),
+    ) -> NamedOutbox<S> {
+        NamedOutbox { name: outbox_name(name), view, acknowledge }
+    }
+}
+
+impl<S: ?Sized> fmt::Debug for NamedOutbox<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "NamedOutbox({})", self.name)
+    }
+}
+
+/// Panics unless a name suits headers and labels. This is public only for `raft-service`.
+pub const fn outbox_name(name: &'static str) -> &'static str {
+    let mut rest = name.as_bytes();
+    while let [b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'-', later @ ..] = rest {
+        rest = later;
+    }
+    assert!(rest.is_empty() && !name.is_empty(), "the name of an outbox needs ASCII letters, digits, _ or -");
+    name
+}
+
+/// Names a field of the state that is an [`Outbox`](crate::Outbox), for
+/// [`StateMachine::OUTBOXES`](crate::StateMachine::OUTBOXES).
+///
+/// ```
+/// use raft_actor::{NamedOutbox, Outbox, Position, StateMachine, outbox};
+///
+/// #[derive(Default)]
+/// struct Shop {
+///     mails: Outbox<String>,
+///     charges: Outbox<u64>,
+/// }
+///
+/// impl StateMachine for Shop {
+///     type Command = u64;
+///     type Output = bool;
+///     const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("mails" => mails), outbox!("charges" => charges)];
+///
+///     fn apply(&mut self, at: Position, cents: u64) -> bool {
+///         self.charges.push(at, cents).is_ok()
+///     }
+/// }
+/// ```
+#[macro_export]
+macro_rules! outbox {
+    ($name:expr => $($field:tt).+) => {
+        $crate::NamedOutbox::<Self>::new(
+            $name,
+            |state| $crate::Outbox::view(&state.$($field).+),
+            |state, number| $crate::Outbox::acknowledge(&mut state.$($field).+, number),
+        )
+    };
+}

@@ -1,0 +1,36 @@
+//! The alarms about the application's tasks, outboxes and idempotency keys.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{Alarm, Evidence, Impact};
+use crate::types::Role;
+
+/// A burst of events raises no alarm if the receiver takes it within this time.
+const BURST_TIME: Duration = Duration::from_secs(2);
+
+/// Several groups can give the same alarm.
+pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
+    let warning = |name, message: String| Alarm::new(Impact::Warning, name, message);
+    // One alarm per task, however many groups run it.
+    let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
+    let of_tasks = tasks
+        .into_iter()
+        .map(|(name, reason)| warning("task_failing", format!("The task `{name}` fails: {reason}")));
+    // A follower can lag, and a drill delivers nothing.
+    let leaders = evidence.groups.values().filter(|it| it.role == Role::Leader && !it.is_drill);
+    let filling =
+        leaders.flat_map(|it| &it.outboxes).filter(|(_, it)| it.full_percent >= 50 && it.age >= BURST_TIME);
+    let of_outboxes = filling.map(|(name, _)| {
+        let message = format!(
+            "The outbox `{name}` is at least half full. A full one refuses new events. Check its receiver, and \
+             run `raftctl outbox`."
+        );
+        warning("outbox_backlog", message)
+    });
+    let of_keys = evidence.groups.values().any(|it| it.lacks_room_for_keys).then(|| {
+        let message = "Writes with a new idempotency key were refused within the last minute. Raise \
+                       `idempotency_keys_max`, or lower `idempotency_key_lifetime`.";
+        warning("idempotency_keys_full", message.to_owned())
+    });
+    of_tasks.chain(of_outboxes).chain(of_keys).collect()
+}

@@ -1,0 +1,155 @@
+//! Idempotency keys: their lifetime, their outputs, and their form in the log.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use raft_actor::{
+    BatchStateMachine, Config, NamedOutbox, Node, Outbox, Position, Sessions, StateMachine,
+    StateMachineError,
+    error::SessionError,
+    outbox,
+    sessions::{KeyedRequest, SessionOutput},
+    state_machine::{Batch, BatchEntry, BatchSource, RecordChange, request_fingerprint},
+};
+use raft_actor_testkit::Cluster;
+use serde::Serialize;
+
+use crate::support::simulate_on_one_machine;
+
+/// Counts its commands. A command is the size of its output.
+#[derive(Default)]
+struct Sizes {
+    count: u64,
+    mails: Outbox<u64>,
+}
+
+type Output = SessionOutput<(u64, Bytes)>;
+
+impl StateMachine for Sizes {
+    type Command = u32;
+    type Output = (u64, Bytes);
+    const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("mails" => mails)];
+
+    fn apply(&mut self, at: Position, bytes: u32) -> (u64, Bytes) {
+        self.count += 1;
+        self.mails.push(at, self.count).unwrap();
+        (self.count, vec![7; bytes as usize].into())
+    }
+}
+
+fn count_of(output: Output) -> Result<u64, SessionError> {
+    match output {
+        SessionOutput::Output((count, _)) => Ok(count),
+        SessionOutput::Refused(error) => Err(error),
+        _ => Ok(0),
+    }
+}
+
+async fn write(node: &Node<Sessions<Sizes>>, key: u8, bytes: u32) -> Result<u64, SessionError> {
+    let request = KeyedRequest { key: [key; 16], user: Some([1; 8]), fingerprint: bytes.into() };
+    count_of(node.write_keyed(request, bytes).await.unwrap())
+}
+
+#[test]
+fn a_key_stays_for_its_lifetime_and_then_makes_room() {
+    simulate_on_one_machine(1, async |runtime| {
+        let mut config = Config::default();
+        config.idempotency_key_lifetime = Some(Duration::from_secs(60));
+        config.idempotency_user_keys_max = Some(200);
+        let cluster = Cluster::start(runtime, 3, config, || Sessions::new(Sizes::default())).await.unwrap();
+        let node = cluster.node(cluster.leader().await);
+        let first = futures_util::future::join_all((1..=200).map(|key| write(node, key, 0))).await;
+        assert_eq!(first, Vec::from_iter((1..=200).map(Ok)));
+        cluster.sleep(Duration::from_secs(58)).await;
+        assert_eq!(write(node, 201, 0).await, Err(SessionError::TooManyKeysOfUser));
+        assert_eq!((write(node, 1, 0).await, write(node, 200, 0).await), (Ok(1), Ok(200)));
+        cluster.sleep(Duration::from_secs(3)).await;
+        // An entry removes only some expired keys, so the last one is still in the table.
+        assert_eq!((write(node, 200, 1).await, write(node, 201, 0).await), (Ok(201), Ok(202)));
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
+fn large_outputs_give_way_but_their_keys_stay() {
+    simulate_on_one_machine(1, async |runtime| {
+        let machine = || Sessions::new(Sizes::default());
+        let cluster = Cluster::start(runtime, 1, Config::default(), machine).await.unwrap();
+        let (node, large) = (cluster.node(cluster.leader().await), 1_000_000);
+        let size = |key| if key == 1 { 100 } else { large };
+        for key in 1..=70 {
+            assert_eq!(write(node, key, size(key)).await, Ok(key.into()));
+        }
+        assert_eq!(write(node, 1, 100).await, Ok(1));
+        assert_eq!(write(node, 2, large).await, Err(SessionError::AnswerGone));
+        assert_eq!(write(node, 70, large).await, Ok(70));
+        assert_eq!(write(node, 71, 2 * large).await, Ok(71));
+        assert_eq!(write(node, 71, 2 * large).await, Err(SessionError::AnswerGone));
+        cluster.shutdown().await;
+    });
+}
+
+/// One entry of a log.
+struct Logged(Bytes, bool, Option<Output>);
+
+impl BatchSource<Sessions<Sizes>> for Logged {
+    fn next_entry(&mut self) -> Result<Option<BatchEntry<Sessions<Sizes>>>, StateMachineError> {
+        let command = Sessions::<Sizes>::decode_command(&self.0)?;
+        Ok(std::mem::take(&mut self.1).then_some((Position::default(), Some(command))))
+    }
+
+    fn reply(&mut self, output: Output) {
+        self.2 = Some(output);
+    }
+
+    fn encoded_command(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn records(&mut self) -> Vec<RecordChange> {
+        Vec::new()
+    }
+}
+
+#[test]
+fn the_first_format_of_the_built_in_commands_keeps_its_meaning() {
+    let mut state = Sessions::new(Sizes::default());
+    let mut apply = |bytes: Vec<u8>| {
+        let mut entry = Logged(bytes.into(), true, None);
+        state.apply_batch(&mut Batch::new(&mut entry)).map_err(|error| error.to_string())?;
+        Ok((count_of(entry.2.unwrap()), 1000 - state.machine().mails.room()))
+    };
+    // The key, the user, the fingerprint, 60 seconds, and the limits 2 and 9.
+    let key = |id, fingerprint| [&[id; 16][..], &[1; 8], &[fingerprint; 8], &[60, 0, 2, 9]].concat();
+    let write = |id, fingerprint| [&[4, 0][..], &key(id, fingerprint), &[3]].concat();
+    assert_eq!([apply(write(1, 1)), apply(write(1, 1))], [Ok((Ok(1), 1)), Ok((Ok(1), 1))]);
+    assert_eq!(apply([vec![4, 1], key(2, 1)].concat()), Ok((Ok(0), 1)));
+    assert_eq!(apply(write(2, 2)), Ok((Err(SessionError::KeyReused), 1)));
+    assert_eq!(apply(write(3, 1)), Ok((Err(SessionError::TooManyKeys), 1)));
+    assert_eq!(apply(b"\x04\x02\x05mails\x7f".to_vec()), Ok((Ok(0), 0)));
+    let unknown = apply(b"\x04\x02\x05sails\x7f".to_vec());
+    assert_eq!(unknown, Err("this build has no outbox named \"sails\"".to_owned()));
+}
+
+#[test]
+fn a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields() {
+    #[derive(Serialize)]
+    struct Old {
+        items: Vec<u8>,
+    }
+    #[derive(Serialize)]
+    struct New {
+        items: Vec<u8>,
+        coupon: Option<u8>,
+    }
+    let old = |items| request_fingerprint(&Old { items }).unwrap();
+    let new = |items, coupon| request_fingerprint(&New { items, coupon }).unwrap();
+    assert_eq!(old(vec![1, 2]), new(vec![1, 2], None));
+    let others = [old(vec![1, 2]), old(vec![2, 1]), old(vec![1, 2, 0]), new(vec![1, 2], Some(0))];
+    assert_eq!(BTreeSet::from(others).len(), 4);
+    let set = || request_fingerprint(&HashSet::<u32>::from_iter(0..100)).unwrap();
+    assert_eq!(set(), set());
+}

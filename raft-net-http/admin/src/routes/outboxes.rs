@@ -1,0 +1,123 @@
+//! `/raft/v1/outboxes`: the backlogs, the waiting events, and the skip of one. Any node asks the leaders.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use actix_web::web::{self, Bytes};
+use raft_actor::types::{GroupId, NodeId};
+use raft_actor_protocol::{ApiError, OutboxBacklog, WaitingEvent, error::ErrorKind};
+use serde::Deserialize;
+
+use crate::{
+    answer::{Answer, Failure, parse},
+    rpc::{self, Question},
+    state::local::LocalNode,
+    survey::Survey,
+    target::Target,
+};
+
+/// Longer than a read and a write of the leader.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Named {
+    outbox: String,
+    key: Option<String>,
+}
+
+pub(crate) async fn backlogs(target: Target) -> Answer<BTreeMap<String, OutboxBacklog>> {
+    Ok(web::Json(target.shared.survey(target.group).await.backlogs()))
+}
+
+pub(crate) async fn events(target: Target, body: Bytes) -> Answer<Vec<WaitingEvent>> {
+    let (Named { outbox, .. }, mut events) = (named(&body)?, Vec::new());
+    for Replica { group, node, address } in replicas(&target, &outbox).await? {
+        let question = Question::WaitingEvents(outbox.clone()).about(group);
+        events.extend(match node == target.shared.process.id() {
+            true => own_events(&target.shared.process.local(group)?, outbox.clone()).await?,
+            false => rpc::ask(&target.shared, node, &address, question, TIMEOUT).await?,
+        });
+    }
+    Ok(web::Json(events))
+}
+
+pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<()> {
+    let Named { outbox, key } = named(&body)?;
+    let key =
+        key.ok_or_else(|| ApiError::new(ErrorKind::Invalid, "the body needs the `key` of the event"))?;
+    let message = format!(
+        "{key:.80?} is not the key of the oldest waiting event, in the outbox or in a shard; it may have been \
+         delivered; see `raftctl outbox list`"
+    );
+    let mut failure = ApiError::new(ErrorKind::Conflict, message);
+    for Replica { group, node, address } in replicas(&target, &outbox).await? {
+        let question = Question::SkipEvent { outbox: outbox.clone(), key: key.clone() }.about(group);
+        let skipped = match node == target.shared.process.id() {
+            true => skip_own(&target.shared.process.local(group)?, outbox.clone(), key.clone()).await,
+            false => rpc::ask(&target.shared, node, &address, question, TIMEOUT).await,
+        };
+        match skipped {
+            Ok(true) => return Ok(web::Json(())),
+            Ok(false) => {}
+            // Another group may have the event.
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure.into())
+}
+
+pub(crate) async fn own_events(local: &LocalNode, outbox: String) -> Result<Vec<WaitingEvent>, ApiError> {
+    let events = local.node.waiting_events(outbox).await;
+    let events = events.map_err(|reason| ApiError::new(ErrorKind::Unavailable, reason))?;
+    let convert = |(key, text)| {
+        let mut event = WaitingEvent::default();
+        (event.key, event.text) = (key, text);
+        event
+    };
+    Ok(events.into_iter().map(convert).collect())
+}
+
+pub(crate) async fn skip_own(local: &LocalNode, outbox: String, key: String) -> Result<bool, ApiError> {
+    local.node.skip_event(outbox, key).await.map_err(|reason| ApiError::new(ErrorKind::Unknown, reason))
+}
+
+fn named(body: &Bytes) -> Result<Named, Failure> {
+    let missing = || ApiError::new(ErrorKind::Invalid, "the body needs the name of the `outbox`");
+    Ok(parse::<Option<Named>>(body)?.ok_or_else(missing)?)
+}
+
+struct Replica {
+    /// `None` in a program with one group.
+    group: Option<GroupId>,
+    node: NodeId,
+    address: String,
+}
+
+/// Returns one replica of each group that has the outbox.
+async fn replicas(target: &Target, outbox: &str) -> Result<Vec<Replica>, ApiError> {
+    let survey = target.shared.survey(target.group).await;
+    let statuses = survey.newest_statuses().into_iter().filter(|(_, it)| it.outboxes.contains_key(outbox));
+    let replicas = Vec::from_iter(statuses.map(|(group, status)| Replica {
+        group: target.shared.process.groups().map(|_| group),
+        node: status.id,
+        address: survey.address(status.id),
+    }));
+    if replicas.is_empty() {
+        let message = format!("no node delivers an outbox named {outbox:.80?}; see `raftctl outbox`");
+        return Err(ApiError::new(ErrorKind::Invalid, message));
+    }
+    Ok(replicas)
+}
+
+impl Survey {
+    pub(crate) fn backlogs(&self) -> BTreeMap<String, OutboxBacklog> {
+        let mut totals = BTreeMap::<String, OutboxBacklog>::new();
+        for (name, backlog) in self.newest_statuses().into_values().flat_map(|status| &status.outboxes) {
+            let total = totals.entry(name.clone()).or_default();
+            total.waiting += backlog.waiting;
+            total.full_percent = total.full_percent.max(backlog.full_percent);
+            total.age_seconds = total.age_seconds.max(backlog.age.as_secs());
+        }
+        totals
+    }
+}

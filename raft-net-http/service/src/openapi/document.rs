@@ -1,0 +1,108 @@
+//! The OpenAPI document around the schemas of the application.
+
+use std::collections::BTreeMap;
+
+use raft_actor::FRAMEWORK_VERSION;
+use raft_actor_client::{
+    error::ErrorKind,
+    requests::{CONSISTENCY_HEADER, JSON, QUERY_PATH, SHARD_HEADER, WRITE_PATH},
+};
+use serde_json::{Map, Value, json};
+
+use super::schemas::{REFERENCE_PREFIX, Schemas};
+use crate::server_parts::{Nodes, ServerParts};
+
+const ERROR: &str = "RaftError";
+
+pub(super) fn of(server: &ServerParts, Schemas { operations, mut named }: Schemas) -> Value {
+    let settings = &server.settings;
+    let key = settings.raft.idempotency_key_lifetime.map(|lifetime| {
+        let description = format!(
+            "A new value for each write, such as a UUID. For {} seconds, a retry with the same key gets the first \
+             output, and is not applied again. Retry on any node after status 429, 503 or 504, or without a \
+             response.",
+            lifetime.as_secs()
+        );
+        header("Idempotency-Key", &description, json!({ "type": "string", "pattern": KEY_PATTERN, "maxLength": 255 }))
+    });
+    let consistency = header(
+        CONSISTENCY_HEADER,
+        "How recent the answer must be. `within=` takes milliseconds. Default: linearizable.",
+        json!({ "type": "string", "pattern": "^(linearizable|lease|local|within=[0-9]{1,12})$" }),
+    );
+    let shard = matches!(server.nodes, Nodes::Sharded(_)).then(|| {
+        header(
+            SHARD_HEADER,
+            "The shard, for a query without a routing key.",
+            json!({ "type": "integer", "minimum": 0 }),
+        )
+    });
+    let routes = [
+        (WRITE_PATH, "write", "Applies a command, and returns its output.", Vec::from_iter(key)),
+        (QUERY_PATH, "query", "Answers a query.", [consistency].into_iter().chain(shard).collect()),
+    ];
+    let paths = routes.into_iter().zip(operations).map(|((path, name, summary, headers), (request, response))| {
+        let body = json!({ "required": true, "content": { JSON: { "schema": request } } });
+        let operation = json!({
+            "operationId": name, "summary": summary, "tags": ["raft"], "parameters": headers, "requestBody": body,
+            "responses": responses(response),
+        });
+        (path.to_owned(), json!({ "post": operation }))
+    });
+    named.insert(ERROR.to_owned(), error_schema());
+    let mut document = json!({
+        "openapi": "3.1.0",
+        "info": { "title": "Service", "version": FRAMEWORK_VERSION },
+        "paths": Map::from_iter(paths),
+        "components": { "schemas": named },
+    });
+    if settings.tokens.is_some() {
+        document["components"]["securitySchemes"] =
+            json!({ "token": { "type": "http", "scheme": "bearer" } });
+        document["security"] = json!([{ "token": [] }]);
+    }
+    document
+}
+
+/// Printable ASCII, without quotes or spaces at the ends.
+const KEY_PATTERN: &str = "^[!#-~]([ -~]*[!-~])?$";
+
+fn header(name: &str, description: &str, schema: Value) -> Value {
+    json!({ "name": name, "in": "header", "required": false, "description": description, "schema": schema })
+}
+
+fn responses(success: Value) -> Map<String, Value> {
+    let response = |description: String, schema: Value| json!({ "description": description, "content": { JSON: { "schema": schema } } });
+    let mut kinds = BTreeMap::<u16, Vec<String>>::new();
+    for kind in ErrorKind::KINDS {
+        kinds
+            .entry(kind.http_status())
+            .or_default()
+            .push(format!("`{}`", json!(kind).as_str().unwrap_or_default()));
+    }
+    let errors = kinds.into_iter().map(|(status, names)| {
+        let schema = json!({ "$ref": format!("{REFERENCE_PREFIX}{ERROR}") });
+        (status.to_string(), response(format!("The error {}.", names.join(" or ")), schema))
+    });
+    errors
+        .chain([("200".to_owned(), response("The result of the application.".to_owned(), success))])
+        .collect()
+}
+
+/// A later release can add kinds, so they are no enum.
+fn error_schema() -> Value {
+    json!({
+        "type": "object",
+        "required": ["error", "message", "done"],
+        "properties": {
+            "error": { "type": "string", "description": "The kind of the error.", "examples": ErrorKind::KINDS },
+            "message": { "type": "string", "description": "What has happened, and what to do." },
+            "done": {
+                "type": "string",
+                "enum": ["no", "yes", "maybe"],
+                "description": "Whether this attempt was applied.",
+            },
+            "leader": { "type": "integer", "description": "The id of the leader, if the node knows another one." },
+        },
+    })
+}

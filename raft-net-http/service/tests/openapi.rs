@@ -1,0 +1,95 @@
+//! The OpenAPI document and the application's metrics. The package `docs` runs generators on a document.
+
+use raft_service::{
+    Position, Service, StateMachine,
+    prometheus_client::{metrics::gauge::ConstGauge, registry::Registry},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::support::{Framework, Single, add, connect, exchange, settings};
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Order {
+    count: u32,
+    #[serde(default)]
+    note: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Echo;
+
+impl StateMachine for Echo {
+    type Command = Order;
+    type Output = Order;
+
+    fn apply(&mut self, _: Position, order: Order) -> Order {
+        order
+    }
+}
+
+async fn send(flags: &[(&str, &str)], request: &str, body: &str) -> Value {
+    let directory = tempfile::tempdir().unwrap();
+    let raft = Service::builder(Echo).settings(settings(directory.path(), flags)).start().await.unwrap();
+    let server = tokio::spawn(raft.clone().with_openapi_for_writes().serve(|_| {}));
+    let response =
+        exchange(connect(&raft.settings().address), request, &["content-type: application/json"], body);
+    raft.node().shutdown().await;
+    server.await.unwrap();
+    response.json()
+}
+
+async fn document(flags: &[(&str, &str)]) -> Value {
+    send(flags, "GET /raft/v1/openapi.json", "").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_whole_float_is_an_integer_as_in_json_schema() {
+    let write = |body| send(&[], "POST /raft/v1/write", body);
+    let echo = write(r#"{"note": "\"1.0\\", "count": 20.00}"#).await;
+    assert_eq!(echo, json!({ "count": 20, "note": "\"1.0\\" }));
+    for body in [r#"{"count": 2.01}"#, r#"{"count": 2.}"#, r#"{"count": 2.0e-1}"#] {
+        assert_eq!(write(body).await["error"], "invalid", "{body}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_document_describes_what_the_node_really_accepts_and_returns() {
+    let with_keys = document(&[("idempotency_key_lifetime", "2h")]).await;
+    let (paths, schemas) = (with_keys["paths"].as_object().unwrap(), &with_keys["components"]["schemas"]);
+    assert_eq!(Vec::from_iter(paths.keys()), ["/raft/v1/write"]);
+    let write = &paths["/raft/v1/write"]["post"];
+    assert_eq!(write["parameters"][0]["name"], "Idempotency-Key");
+    assert_eq!(write["responses"]["422"]["description"], "The error `key_reused`.");
+    assert_eq!(schemas["Order"]["required"], json!(["count"]));
+    assert_eq!(schemas["Order"]["additionalProperties"], false);
+    assert_eq!(schemas["Order"]["properties"]["count"]["maximum"], u32::MAX);
+    assert_eq!(schemas["OrderResponse"]["required"], json!(["count", "note"]));
+    assert_eq!(schemas["OrderResponse"].get("additionalProperties"), None, "a release can add a field");
+
+    assert_eq!(document(&[]).await["paths"]["/raft/v1/write"]["post"]["parameters"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn own_metrics_follow_those_of_the_node_unless_they_hang() {
+    let node = Single::start(&[]).await;
+    node.raft.write(add("tea", 1)).await.unwrap();
+    let raft = node.raft.clone();
+    // ANCHOR: metrics
+    let handle = raft.clone();
+    let raft = raft.with_metrics(move || {
+        let raft = handle.clone();
+        async move {
+            let mut registry = Registry::with_prefix("shop");
+            if let Ok(count) = raft.read_with(raft_service::Consistency::Local, |state| state.0.len()).await {
+                registry.register("counters", "The number of counters", ConstGauge::new(count as i64));
+            }
+            registry
+        }
+    });
+    // ANCHOR_END: metrics
+    tokio::spawn(Framework::Actix.serve(raft.with_metrics(std::future::pending)));
+    let metrics = node.send("GET /metrics", &[], "").body;
+    assert!(metrics.contains("\nshop_counters 1\n") && metrics.contains("\nraft_term"), "{metrics}");
+}

@@ -1,0 +1,145 @@
+//! The header `Idempotency-Key`, as the IETF draft describes it.
+
+use std::sync::Once;
+
+use actix_web::HttpRequest;
+use raft_actor::{
+    BatchStateMachine, Config, Node, Sessions, Sharded, ShardedNode,
+    sessions::{KeyedRequest, SessionOutput},
+    state_machine::request_fingerprint,
+};
+use raft_actor_protocol::{ApiError, requests::IDEMPOTENCY_KEY_HEADER};
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+
+use super::{Failure, call::Call, checked, invalid, unexpected};
+
+const KEY_CHARS_MAX: usize = 255;
+
+/// A valid key. This type and the functions of its module are public only for `raft-service`.
+#[derive(Clone, Debug)]
+pub struct KeyHeader(String);
+
+impl KeyHeader {
+    /// Reads the values of the header. The draft puts the key in quotes, and most clients don't.
+    pub fn read<'a>(mut values: impl Iterator<Item = &'a [u8]>) -> Result<Option<KeyHeader>, ApiError> {
+        let Some(value) = values.next().map(<[u8]>::trim_ascii) else { return Ok(None) };
+        if values.next().is_some() {
+            return Err(invalid("the request has the header Idempotency-Key twice; send one"));
+        }
+        let key = match value {
+            [b'"', quoted @ .., b'"'] => unescape(quoted),
+            [b'"', ..] => None,
+            plain => Some(plain.to_vec()),
+        };
+        let is_valid = |key: &Vec<u8>| {
+            (1..=KEY_CHARS_MAX).contains(&key.len()) && key.iter().all(|byte| (b' '..=b'~').contains(byte))
+        };
+        match key.filter(is_valid).and_then(|key| String::from_utf8(key).ok()) {
+            Some(key) => Ok(Some(KeyHeader(key))),
+            None => Err(invalid(format!(
+                "the header Idempotency-Key needs 1 to {KEY_CHARS_MAX} printable ASCII characters, such as a \
+                 UUID, with or without quotes around them"
+            ))),
+        }
+    }
+
+    /// Reads the header of a request.
+    pub fn of(request: &HttpRequest) -> Result<Option<KeyHeader>, ApiError> {
+        // `get_all` would parse and allocate the name for each write.
+        let values = request.headers().iter().filter(|(name, _)| *name == IDEMPOTENCY_KEY_HEADER);
+        KeyHeader::read(values.map(|(_, value)| value.as_bytes()))
+    }
+
+    /// Returns the key without quotes.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Stored keys contain these hashes, so they must never change. Trusted callers have no user.
+    pub fn request(&self, user: Option<&[u8]>, fingerprint: u64) -> KeyedRequest {
+        let scope = user.map(Sha256::digest).unwrap_or_default();
+        let key = Sha256::new().chain_update(scope).chain_update(&self.0).finalize();
+        KeyedRequest { key: prefix(&key), user: user.map(|_| prefix(&scope)), fingerprint }
+    }
+}
+
+fn prefix<const N: usize>(hash: &[u8]) -> [u8; N] {
+    *hash.first_chunk().expect("SHA-256 has 32 bytes")
+}
+
+/// Reads the inside of a string of RFC 9651.
+fn unescape(quoted: &[u8]) -> Option<Vec<u8>> {
+    let (mut bytes, mut key) = (quoted.iter().copied(), Vec::new());
+    while let Some(byte) = bytes.next() {
+        key.push(match byte {
+            b'\\' => bytes.next().filter(|it| b"\"\\".contains(it))?,
+            b'"' => return None,
+            byte => byte,
+        });
+    }
+    Some(key)
+}
+
+/// Identifies the content of a request.
+pub fn fingerprint(request: &impl Serialize) -> Result<u64, ApiError> {
+    request_fingerprint(request).map_err(|error| invalid(format!("cannot serialize the request: {error}")))
+}
+
+impl Call {
+    /// Returns the key of a request to `/raft/v1/write`, if the node uses keys there.
+    pub(super) fn key(&self, config: &Config) -> Result<Option<KeyHeader>, ApiError> {
+        let key = KeyHeader::of(&self.request);
+        if config.idempotency_key_lifetime.is_none() {
+            if !matches!(key, Ok(None)) {
+                warn_of_ignored_key();
+            }
+            return Ok(None);
+        }
+        match key? {
+            Some(_) if self.item.is_some() => {
+                Err(invalid("a batch can't have the header Idempotency-Key; send single requests"))
+            }
+            Some(_) if self.session()?.is_in_session() => {
+                Err(invalid("a write can't have both a session and an Idempotency-Key; send one of them"))
+            }
+            key => Ok(key),
+        }
+    }
+}
+
+/// Earlier releases have accepted such requests, so the route can't refuse them.
+fn warn_of_ignored_key() {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(
+            "a write has the header Idempotency-Key, which this node ignores, so a retry is applied again; set \
+             `idempotency_key_lifetime` on every node"
+        );
+    });
+}
+
+/// Submits a command unless its key is known, and returns the first output.
+pub async fn submit_keyed<S: BatchStateMachine>(
+    node: &Node<Sessions<S>>,
+    request: KeyedRequest,
+    command: S::Command,
+) -> Result<S::Output, Failure> {
+    output_of(node.write_keyed(request, checked::<S>(command)?).await?)
+}
+
+/// Does the same on a sharded node.
+pub async fn submit_keyed_to_shard<S: Sharded>(
+    node: &ShardedNode<S>,
+    request: KeyedRequest,
+    command: S::Command,
+) -> Result<S::Output, Failure> {
+    output_of(node.write_keyed(request, checked::<S>(command)?).await?)
+}
+
+fn output_of<O>(output: SessionOutput<O>) -> Result<O, Failure> {
+    match output {
+        SessionOutput::Output(output) => Ok(output),
+        other => Err(unexpected(other)),
+    }
+}
