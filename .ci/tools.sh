@@ -2,7 +2,7 @@
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/raft-actor
 python_packages=(etcd3gw==2.8.0 tooz==9.2.0 etcd3-py==0.1.6 'patroni[etcd3]==4.1.5' 'psycopg[binary]')
-openapi_packages=(openapi-python-client==0.29.1 schemathesis==4.32.5)
+openapi_packages=(httpx-sse==0.4.3 openapi-python-client==0.29.1 schemathesis==4.32.5)
 node_packages=(openapi-typescript@7.13.0 typescript@5.9.3)
 
 # cached DIRECTORY COMMAND...: fills the directory with the command, unless an earlier run has completed it.

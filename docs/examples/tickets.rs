@@ -12,7 +12,12 @@ use serde::{Deserialize, Serialize};
 // ANCHOR: types
 use schemars::JsonSchema;
 
-/// Sells seats of a show.
+#[derive(Serialize, Deserialize, JsonSchema)]
+enum Command {
+    Buy(Buy),
+    Cancel { show: String, reason: serde_json::Value },
+}
+
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct Buy {
     show: String,
@@ -24,6 +29,7 @@ struct Buy {
 enum Outcome {
     Sold { ticket: u64 },
     SoldOut,
+    Cancelled,
 }
 
 /// Asks how many seats of a show are sold.
@@ -43,10 +49,17 @@ struct Tickets {
 }
 
 impl StateMachine for Tickets {
-    type Command = Buy;
+    type Command = Command;
     type Output = Outcome;
 
-    fn apply(&mut self, at: Position, Buy { show, seats }: Buy) -> Outcome {
+    fn apply(&mut self, at: Position, command: Command) -> Outcome {
+        let Buy { show, seats } = match command {
+            Command::Buy(order) => order,
+            Command::Cancel { show, .. } => {
+                self.sold.remove(&show);
+                return Outcome::Cancelled;
+            }
+        };
         let sold = self.sold.entry(show).or_default();
         if *sold + u32::from(seats) > SEATS_MAX {
             return Outcome::SoldOut;
@@ -97,6 +110,6 @@ async fn buy(
     user: web::Path<String>,
     order: web::Json<Buy>,
 ) -> Result<web::Json<Outcome>, Error> {
-    Ok(web::Json(raft.write_once(key, user.as_str(), order.0).await?))
+    Ok(web::Json(raft.write_once(key, user.as_str(), Command::Buy(order.0)).await?))
 }
 // ANCHOR_END: route

@@ -41,6 +41,7 @@ use crate::{
     types::{NodeId, Time},
 };
 
+pub(crate) mod built_in;
 mod producer;
 mod queries;
 mod session;

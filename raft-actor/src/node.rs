@@ -70,8 +70,6 @@ pub use crate::actors::messages::Consistency;
 pub use any::AnyNode;
 pub(crate) use any::Untyped;
 pub use builder::NodeBuilder;
-#[doc(hidden)]
-pub use feed::event_key;
 pub use feed::{FeedError, FeedEvent, FeedReader};
 pub(crate) use feed::{Fetch, Sources};
 pub use leading::Leading;

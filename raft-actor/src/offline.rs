@@ -15,16 +15,16 @@ use crate::{
     runtime::system_unix_time,
     sessions::Sessions,
     shards::{Sharded, group_machine},
-    state_machine::{BatchStateMachine, FeedView, Page, StateMachineError, outbox_of},
+    state_machine::{BatchStateMachine, FeedView, Page, StateMachineError},
     types::{ClusterTime, LogIndex, ShardId},
 };
 pub use crate::{
     actors::applier::replay::{ReplayFailure, Replayed, Replayer},
-    node::event_key,
     sessions::table::{
         SKIPPED,
         saved::{SavedKey, SavedSession, saved_keys, saved_sessions, session_table, with_keys},
     },
+    state_machine::event_key,
     state_machine::message_pack::{
         Fault,
         edited::{
@@ -57,8 +57,10 @@ pub type EventKey = (Option<&'static str>, u64);
 
 /// Returns the views of all outboxes of a state.
 pub fn outboxes<M: BatchStateMachine>(machine: &M) -> Vec<FeedView<'_>> {
-    let names = M::outbox_names().into_iter().map(Some);
-    names.chain([None]).filter_map(|name| outbox_of(machine, name)).filter(|it| it.is_outbox()).collect()
+    let mut views = Vec::from_iter(M::outbox_names().into_iter().filter_map(|it| machine.named_outbox(it)));
+    let is_new = |main: &FeedView<'_>| main.is_outbox() && !views.iter().any(|it| it.is_same_queue(*main));
+    views.extend(machine.outbox_view().filter(is_new));
+    views
 }
 
 /// Returns the events that these outboxes have not delivered.

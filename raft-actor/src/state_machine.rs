@@ -53,7 +53,7 @@ pub use message_pack::command_text;
 pub(crate) use message_pack::fingerprint;
 pub use named_outbox::NamedOutbox;
 #[doc(hidden)]
-pub use named_outbox::outbox_name;
+pub use named_outbox::{event_key, outbox_name};
 #[doc(hidden)]
 pub use records::position_in;
 pub(crate) use records::position_record;
@@ -401,7 +401,7 @@ pub trait StateMachine: Send + 'static {
 
     #[doc(hidden)]
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
-        Self::OUTBOXES.iter().find(|it| it.name == name).map(|it| (it.view)(self))
+        Self::OUTBOXES.iter().find(|it| it.name == name).map(|it| it.view(self))
     }
 
     #[doc(hidden)]

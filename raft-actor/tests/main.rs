@@ -31,6 +31,7 @@ mod members;
 mod meters;
 mod mistakes;
 mod mutants;
+mod named_outboxes;
 mod network;
 mod node;
 mod overload;

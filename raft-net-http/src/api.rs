@@ -251,11 +251,10 @@ fn invalid(message: impl Into<String>) -> ApiError {
 }
 
 async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
-    let (node, command) = (shared.select(&call.request)?, call.command::<S>(body)?);
-    let output = match call.key(node.config())? {
-        Some(key) => {
-            Box::pin(submit_keyed(&node, key.request(None, fingerprint(&command)?), command)).await?
-        }
+    let node = shared.select(&call.request)?;
+    let (keyed, command) = (call.keyed(node.config(), &body)?, call.command::<S>(body)?);
+    let output = match keyed {
+        Some(request) => Box::pin(submit_keyed(&node, request, command)).await?,
         None => output_of(&call.request, write_in(&node, call.session()?, command).await?)?,
     };
     Ok(Reply { body: encode_output(call.format, &output)?, leader: None })

@@ -1,6 +1,9 @@
-"""Buys tickets, and prints their numbers. Arguments: the count, and the address of each node."""
+"""Buys tickets, and prints their numbers. The feed must have the same.
+
+Arguments: the count, and the address of each node."""
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 # ANCHOR: retries
 import itertools, time, uuid
@@ -21,11 +24,28 @@ def write_once(clients: list[Client], command, seconds: float = 60):
     raise TimeoutError(f"the write with the key {key} may have been applied")
 # ANCHOR_END: retries
 
+# ANCHOR: follow
+import contextlib, httpx_sse
+
+def follow(urls: list[str], after: str = ""):
+    for url in itertools.cycle(urls):
+        stream = httpx.stream("GET", url, headers={"last-event-id": after}, timeout=12)
+        with contextlib.suppress(httpx.HTTPError), stream as response:
+            for event in httpx_sse.EventSource(response).iter_sse():
+                after = event.id or after
+                if event.event in ("message", "behind"):
+                    yield event
+        time.sleep(1)
+# ANCHOR_END: follow
+
 count, addresses = int(sys.argv[1]), sys.argv[2:]
+events = follow([f"http://{address}/sales" for address in addresses], "0")
+followed = ThreadPoolExecutor().submit(lambda: [event.json() for event in itertools.islice(events, count)])
 # ANCHOR: use
-from service_client.models import Buy
+from service_client.models import Buy, CommandBuy
 
 clients = [Client(f"http://{address}", timeout=httpx.Timeout(10)) for address in addresses]
 for _ in range(count):
-    print(write_once(clients, Buy(show="opera", seats=1)).ticket, flush=True)
+    print(write_once(clients, CommandBuy(Buy(show="opera", seats=1))).ticket, flush=True)
 # ANCHOR_END: use
+assert followed.result() == list(range(1, count + 1))

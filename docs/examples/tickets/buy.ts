@@ -3,7 +3,7 @@ import type { components } from "./api";
 const order: components["schemas"]["Buy"] = { show: "opera", seats: 2 };
 
 function describe(outcome: components["schemas"]["Outcome"]): string {
-    return outcome.type === "sold" ? `ticket ${outcome.ticket} for ${order.show}` : "sold out";
+    return outcome.type === "sold" ? `ticket ${outcome.ticket} for ${order.show}` : outcome.type;
 }
 
 // @ts-expect-error: a sale has a ticket

@@ -1,5 +1,7 @@
 function follow(urls, after, show) {
-    const events = new EventSource(after === null ? urls[0] : `${urls[0]}?after=${after}`);
+    const url = new URL(urls[0], location);
+    url.searchParams.set("after", after);
+    const events = new EventSource(url);
     let watchdog = setTimeout(moveOn, 12000);
     function heard(message) {
         after = message.lastEventId;
@@ -14,6 +16,5 @@ function follow(urls, after, show) {
     events.onmessage = message => (heard(message), show(JSON.parse(message.data)));
     events.addEventListener("position", heard);
     events.addEventListener("behind", () => location.reload());
-    events.addEventListener("failure", message => console.warn(JSON.parse(message.data)));
     events.onerror = moveOn;
 }

@@ -94,11 +94,15 @@ fn page(nodes: &Processes, balancer: &str) -> String {
         const [urls, seen, old] = [{urls:?}, [], []];
         let opened = 0;
         EventSource = class extends EventSource {{
-            constructor(url) {{ super(url); this.addEventListener('position', () => opened++, {{ once: true }}); }}
+            constructor(url) {{
+                super(url);
+                this.addEventListener('position', () => opened++, {{ once: true }});
+            }}
         }};
-        follow(urls, null, ticket => seen.push(ticket));
+        follow(urls, '', ticket => seen.push(ticket));
         new EventSource('http://{balancer}/sales').onmessage = message => old.push(JSON.parse(message.data));
-        const report = () => fetch(`/report${{location.pathname}}/${{Math.min(opened, 2)}};${{seen}};${{old}}`);
+        const report = () =>
+            fetch(`/report${{location.pathname}}/${{Math.min(opened, 2)}};${{seen}};${{old}}`);
         setInterval(report, 200);
         </script>"
     )

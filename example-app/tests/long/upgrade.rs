@@ -475,7 +475,7 @@ fn keys_are_refused_until_every_node_has_this_release() {
             let response = upgrade.cluster.agent.post(&url).header("idempotency-key", "a").send_json(1);
             let error: Value = response.unwrap().body_mut().read_json().unwrap();
             assert!(error.is_object(), "the write was applied");
-            error["done"] == "no" && error["message"].to_string().contains("node 3")
+            error["error"] == "unavailable" && error["message"].to_string().contains("node 3")
         });
     }
     upgrade.write_with_leader(3);

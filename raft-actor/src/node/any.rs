@@ -10,7 +10,7 @@ use crate::{
     actors::messages::{DigestReply, ToConsensus},
     backup::Backup,
     entry::SnapshotMeta,
-    error::{DigestError, ReadError, SnapshotError},
+    error::{DigestError, ReadError, SnapshotError, WriteError},
     events::Events,
     membership::{ChangeError, Membership, MembershipChange, TransferError},
     meters::Meters,
@@ -83,7 +83,7 @@ pub trait AnyNode: Send + Sync {
     }
     /// Returns `false` unless the key is that of the oldest event, in the state or in a shard.
     #[doc(hidden)]
-    fn skip_event(&self, _outbox: String, _key: String) -> BoxFuture<'_, Result<bool, String>> {
+    fn skip_event(&self, _outbox: String, _key: String) -> BoxFuture<'_, Result<bool, WriteError>> {
         Box::pin(async { Ok(false) })
     }
 }
@@ -216,7 +216,7 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
         outbox::waiting_events(self.cast(), outbox)
     }
 
-    fn skip_event(&self, outbox: String, key: String) -> BoxFuture<'_, Result<bool, String>> {
+    fn skip_event(&self, outbox: String, key: String) -> BoxFuture<'_, Result<bool, WriteError>> {
         outbox::skip_event(self.cast(), outbox, key)
     }
 }

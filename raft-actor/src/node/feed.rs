@@ -18,7 +18,7 @@ use super::{Consistency, Node, Untyped, downcast};
 use crate::{
     error::ReadError,
     runtime::{BoxFuture, SharedRuntime, timeout},
-    state_machine::{BatchStateMachine, Encoding, FeedView, Page},
+    state_machine::{BatchStateMachine, Encoding, FeedView, Page, event_key},
     types::ShardId,
 };
 
@@ -45,22 +45,13 @@ pub struct FeedEvent<E> {
 
 impl<E> FeedEvent<E> {
     /// Returns a text that only this event of the cluster has: `NUMBER`, or `SHARD-NUMBER`. In
-    /// [`Node::deliver_outbox`], the name of the outbox and a hyphen come first, unless
-    /// [`outbox_view`](crate::StateMachine::outbox_view) returns that outbox, too.
+    /// [`Node::deliver_outbox`], the name of the outbox and a hyphen come first, unless the outbox has
+    /// [`plain_keys`](crate::outbox).
     ///
     /// Another cluster has the same keys, so add a prefix if they share a receiver. After a restore from a
     /// backup, a command or a deadline that happens again gives an event with a new key.
     pub fn idempotency_key(&self) -> String {
         event_key(self.key_prefix, self.shard, self.number)
-    }
-}
-
-/// Returns the idempotency key of an event. This is public only for `raft-service`.
-pub fn event_key(prefix: Option<&str>, shard: Option<ShardId>, number: u64) -> String {
-    let prefix = prefix.map(|name| format!("{name}-")).unwrap_or_default();
-    match shard {
-        Some(shard) => format!("{prefix}{shard}-{number}"),
-        None => format!("{prefix}{number}"),
     }
 }
 

@@ -7,6 +7,7 @@ mod steering;
 
 use std::any::Any;
 
+use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(super) use self::registry::Registry;
@@ -20,7 +21,6 @@ use crate::{
     actors::messages::Pending,
     error::WriteError,
     runtime::{BoxFuture, Runtime as _},
-    sessions::{Sessions, built_in::BuiltIn},
     state_machine::{BatchStateMachine, FeedView, StateMachineError, outbox_of},
     types::{ShardId, Term},
 };
@@ -58,33 +58,25 @@ impl<S: BatchStateMachine> Node<S> {
         self.start_delivery(Delivery::new(name, None, Single { acknowledge }, send));
     }
 
-    fn start_delivery(&self, delivery: Delivery) {
-        let (name, delivery) = (delivery.name, self.0.claim_outbox(delivery));
-        self.0.runtime.spawn_apart(name, delivery.run(&self.cast()));
-    }
-}
-
-impl<S: BatchStateMachine> Node<Sessions<S>> {
-    /// Does the same as [`Node::deliver`] for one of the state's [`OUTBOXES`](crate::StateMachine::OUTBOXES).
-    /// Each has its own order, and delays no other one. The leader records its progress with a command of the
-    /// framework, which no client can submit. That needs release 0.1.4 and this outbox on every member.
-    ///
-    /// # Panics
-    ///
-    /// The state has no outbox with this name, or it has a delivery already.
-    pub fn deliver_outbox<E, F>(
+    /// Starts the delivery of a named outbox. `encode` returns the command that acknowledges a number.
+    pub(crate) fn deliver_named<E, F>(
         &self,
         name: &'static str,
+        encode: fn(&str, u64) -> Bytes,
         send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) where
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        let acknowledge = Box::new(move |node: &Node<Sessions<S>>, term, number| {
-            let command = BuiltIn::Acknowledge { outbox: name.to_owned(), number };
-            node.submit_encoded(term, 1, command.encode_before(&[]))
+        let acknowledge = Box::new(move |node: &Node<S>, term, number| {
+            node.submit_encoded(term, 1, Ok(encode(name, number)))
         });
         self.start_delivery(Delivery::new(name, Some(name), Single { acknowledge }, send));
+    }
+
+    fn start_delivery(&self, delivery: Delivery) {
+        let (name, delivery) = (delivery.name, self.0.claim_outbox(delivery));
+        self.0.runtime.spawn_apart(name, delivery.run(&self.cast()));
     }
 }
 

@@ -36,6 +36,11 @@ impl BuiltIn {
         encode(&(TAG, self), command)
     }
 
+    pub(crate) fn acknowledgement(outbox: &str, number: u64) -> Bytes {
+        let command = BuiltIn::Acknowledge { outbox: outbox.to_owned(), number };
+        command.encode_before(&[]).expect("postcard encodes text and numbers")
+    }
+
     /// Also returns the application's command. `bytes` must [begin](BuiltIn::begins) with the tag.
     pub(crate) fn take(bytes: &[u8]) -> Result<(BuiltIn, Option<&[u8]>), StateMachineError> {
         match postcard::take_from_bytes::<(u8, BuiltIn)>(bytes)? {

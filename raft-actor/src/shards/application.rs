@@ -15,15 +15,14 @@ use super::{
     shard::Shard,
 };
 use crate::{
-    actors::messages::Pending,
-    error::StartError,
+    error::{StartError, WriteError},
     node::{ImpairmentWatch, Node, NodeBuilder, Untyped, downcast},
     runtime::BoxFuture,
     sessions::{SessionCommand, Sessions},
     state_machine::{
         BatchStateMachine, Encoding, StateMachineError, build_of, check_decodable, encode, encode_or_explain,
     },
-    types::{LogIndex, NodeId, ShardId, Term},
+    types::{LogId, LogIndex, NodeId, ShardId, Term},
 };
 
 const OWN_TYPES: &str = "a node handles only the types of its application";
@@ -130,9 +129,9 @@ pub(super) fn application<S: Sharded>() -> &'static dyn Application {
 }
 
 fn untyped<O: Send + 'static, A: Send + 'static>(
-    pending: Pending<Reply<O, A>>,
+    result: impl Future<Output = Result<(LogId, Reply<O, A>), WriteError>> + Send + 'static,
 ) -> BoxFuture<'static, Outcome> {
-    Box::pin(async { Ok(pending.result().await?.1.map(Output::new, Output::new)) })
+    Box::pin(async { Ok(result.await?.1.map(Output::new, Output::new)) })
 }
 
 struct Typed<S>(PhantomData<fn() -> S>);
@@ -187,7 +186,7 @@ impl<S: Sharded> Application for Typed<S> {
             GroupCommand::Create(shards) => GroupCommand::Create(shards),
             GroupCommand::Step(shard, generation, step) => GroupCommand::Step(shard, generation, step),
         };
-        untyped(replica.cast::<Shards<S>>().submit(term, command))
+        untyped(replica.cast::<Shards<S>>().submit(term, command).result())
     }
 
     fn submit_encoded(
@@ -199,7 +198,7 @@ impl<S: Sharded> Application for Typed<S> {
         write: &[u8],
     ) -> BoxFuture<'static, Outcome> {
         let command = encode(&GroupCommand::Write(shard, ()), write);
-        untyped(replica.cast::<Shards<S>>().submit_encoded(term, since, command))
+        untyped(replica.cast::<Shards<S>>().submit_encoded(term, since, command).result())
     }
 
     fn encode_write(&self, write: SessionCommand<Input>) -> Result<EncodedWrite, String> {

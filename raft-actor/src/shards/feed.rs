@@ -113,8 +113,7 @@ impl<S: Sharded> ShardedNode<S> {
 
 fn named(application: &'static dyn Application, name: &'static str) -> ShardOutboxes {
     let acknowledge = Box::new(move |node: &Node<Untyped>, term, shard, number| {
-        let command = BuiltIn::Acknowledge { outbox: name.to_owned(), number }.encode_before(&[]);
-        application.submit_encoded(node, term, shard, 1, &command.expect("postcard encodes text and numbers"))
+        application.submit_encoded(node, term, shard, 1, &BuiltIn::acknowledgement(name, number))
     });
     ShardOutboxes { application, acknowledge }
 }

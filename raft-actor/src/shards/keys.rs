@@ -13,7 +13,7 @@ use super::{
     shard_of, shard_of_command,
 };
 use crate::{
-    client::WriteAnswer,
+    client::{WriteAnswer, built_in::note_refusal},
     error::WriteError,
     runtime::BoxFuture,
     sessions::{KeyedRequest, SessionOutput, built_in::BuiltIn, keys::KeyUse},
@@ -69,7 +69,7 @@ impl Router {
         let command = built_in.encode_before(command).map_err(unencodable)?;
         match self.send_to_shard(shard, Request::Command { since, command }).await? {
             Reply::Output(output) => {
-                self.map_node.0.note_refusal(&output);
+                note_refusal(&self.map_node, &output);
                 Ok(output)
             }
             Reply::Undecodable(reason) => Err(WriteError::Rejected { reason }),

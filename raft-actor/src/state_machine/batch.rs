@@ -252,7 +252,7 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         self.change_feed()
     }
 
-    /// Returns the names of the outboxes whose [acknowledgements](Batch::acknowledgement) `apply_batch` applies.
+    /// Returns the names of the outboxes whose acknowledgements `apply_batch` applies.
     #[doc(hidden)]
     fn outbox_names() -> Vec<&'static str> {
         Vec::new()
@@ -294,16 +294,12 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     }
 }
 
-/// Returns a named outbox, or else the result of `outbox_view`. The keys of the latter begin with no name,
-/// even if it has one, so that an outbox can get a name while events wait in it.
+/// Returns a named outbox, or else the result of `outbox_view`.
 pub(crate) fn outbox_of<'a, M: BatchStateMachine>(
     machine: &'a M,
     name: Option<&'static str>,
 ) -> Option<FeedView<'a>> {
-    let main = machine.outbox_view();
-    let Some(name) = name else { return main };
-    let named = machine.named_outbox(name)?;
-    Some(if main.is_some_and(|it| it.is_same_queue(named)) { named } else { named.with_key_prefix(name) })
+    name.map_or_else(|| machine.outbox_view(), |name| machine.named_outbox(name))
 }
 
 #[allow(deprecated, reason = "old releases need these members")]

@@ -247,7 +247,7 @@ impl<'a> FeedView<'a> {
         self.queue.first_after(self.delivered?)
     }
 
-    pub(super) fn is_same_queue(self, other: FeedView<'_>) -> bool {
+    pub(crate) fn is_same_queue(self, other: FeedView<'_>) -> bool {
         ptr::addr_eq(self.queue, other.queue)
     }
 

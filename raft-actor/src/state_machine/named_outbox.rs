@@ -3,12 +3,14 @@
 use std::fmt;
 
 use super::feed::FeedView;
+use crate::types::ShardId;
 
 /// An entry of [`StateMachine::OUTBOXES`](super::StateMachine::OUTBOXES). [`outbox!`](crate::outbox) creates
 /// it.
 pub struct NamedOutbox<S: ?Sized> {
     pub(super) name: &'static str,
-    pub(super) view: fn(&S) -> FeedView<'_>,
+    has_plain_keys: bool,
+    view: fn(&S) -> FeedView<'_>,
     pub(super) acknowledge: fn(&mut S, u64),
 }
 
@@ -20,13 +22,33 @@ impl<S: ?Sized> NamedOutbox<S> {
         view: fn(&S) -> FeedView<'_>,
         acknowledge: fn(&mut S, u64),
     ) -> NamedOutbox<S> {
-        NamedOutbox { name: outbox_name(name), view, acknowledge }
+        NamedOutbox { name: outbox_name(name), has_plain_keys: false, view, acknowledge }
+    }
+
+    /// This is public only for the macro.
+    #[doc(hidden)]
+    pub const fn with_plain_keys(self) -> NamedOutbox<S> {
+        NamedOutbox { has_plain_keys: true, ..self }
+    }
+
+    pub(super) fn view<'a>(&self, state: &'a S) -> FeedView<'a> {
+        let view = (self.view)(state);
+        if self.has_plain_keys { view } else { view.with_key_prefix(self.name) }
     }
 }
 
 impl<S: ?Sized> fmt::Debug for NamedOutbox<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "NamedOutbox({})", self.name)
+    }
+}
+
+/// Returns the idempotency key of an event. This is public only for `raft-service`.
+pub fn event_key(prefix: Option<&str>, shard: Option<ShardId>, number: u64) -> String {
+    let prefix = prefix.map(|name| format!("{name}-")).unwrap_or_default();
+    match shard {
+        Some(shard) => format!("{prefix}{shard}-{number}"),
+        None => format!("{prefix}{number}"),
     }
 }
 
@@ -42,6 +64,9 @@ pub const fn outbox_name(name: &'static str) -> &'static str {
 
 /// Names a field of the state that is an [`Outbox`](crate::Outbox), for
 /// [`StateMachine::OUTBOXES`](crate::StateMachine::OUTBOXES).
+///
+/// The idempotency keys of its events begin with the name. If [`Node::deliver`](crate::Node::deliver) has
+/// ever served the outbox, keep its keys with `outbox!("hooks" => hooks, plain_keys)`.
 ///
 /// ```
 /// use raft_actor::{NamedOutbox, Outbox, Position, StateMachine, outbox};
@@ -64,6 +89,9 @@ pub const fn outbox_name(name: &'static str) -> &'static str {
 /// ```
 #[macro_export]
 macro_rules! outbox {
+    ($name:expr => $($field:tt).+, plain_keys) => {
+        $crate::outbox!($name => $($field).+).with_plain_keys()
+    };
     ($name:expr => $($field:tt).+) => {
         $crate::NamedOutbox::<Self>::new(
             $name,

@@ -22,8 +22,8 @@ pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
         leaders.flat_map(|it| &it.outboxes).filter(|(_, it)| it.full_percent >= 50 && it.age >= BURST_TIME);
     let of_outboxes = filling.map(|(name, _)| {
         let message = format!(
-            "The outbox `{name}` is at least half full. A full one refuses new events. Check its receiver, and \
-             run `raftctl outbox`."
+            "The outbox `{name}` is at least half full. A full one refuses new events. Check its receiver, \
+             and run `raftctl outbox`."
         );
         warning("outbox_backlog", message)
     });

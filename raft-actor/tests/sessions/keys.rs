@@ -135,7 +135,7 @@ fn the_first_format_of_the_built_in_commands_keeps_its_meaning() {
 }
 
 #[test]
-fn a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields() {
+fn a_fingerprint_ignores_only_the_order_of_sets_and_absent_fields() {
     #[derive(Serialize)]
     struct Old {
         items: Vec<u8>,
@@ -145,11 +145,17 @@ fn a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields() {
         items: Vec<u8>,
         coupon: Option<u8>,
     }
+    #[derive(Serialize)]
+    struct Any {
+        value: serde_json::Value,
+    }
     let old = |items| request_fingerprint(&Old { items }).unwrap();
     let new = |items, coupon| request_fingerprint(&New { items, coupon }).unwrap();
     assert_eq!(old(vec![1, 2]), new(vec![1, 2], None));
     let others = [old(vec![1, 2]), old(vec![2, 1]), old(vec![1, 2, 0]), new(vec![1, 2], Some(0))];
     assert_eq!(BTreeSet::from(others).len(), 4);
+    let values = [0.into(), "".into(), false.into(), serde_json::json!([])].map(|value| Any { value });
+    assert_eq!(BTreeSet::from(values.map(|it| request_fingerprint(&it).unwrap())).len(), 4);
     let set = || request_fingerprint(&HashSet::<u32>::from_iter(0..100)).unwrap();
     assert_eq!(set(), set());
 }

@@ -104,8 +104,8 @@ impl Admin {
     }
 
     /// Adds metrics of your application to `GET /metrics`. `read` runs for each request. Register clones of
-    /// your counters in its result, and gauges with what you have read from the state. If it takes more than
-    /// 2 s, the response lacks these metrics.
+    /// your counters in its result, and gauges with what you have read from the state. If it panics or takes
+    /// more than 2 s, the response lacks these metrics.
     pub fn with_metrics<F: Future<Output = prometheus_client::registry::Registry> + 'static>(
         self,
         read: impl Fn() -> F + Send + Sync + 'static,

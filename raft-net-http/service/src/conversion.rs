@@ -140,8 +140,8 @@ impl Conversion {
         self.parts.get(shard).map(|(_, time)| *time)
     }
 
-    /// Leaves out all sessions and idempotency keys. A named producer then begins anew, and a retry is applied
-    /// again, so the clients must have finished their work.
+    /// Leaves out all sessions and idempotency keys. A named producer then begins anew, and a retry is
+    /// applied again, so the clients must have finished their work.
     pub fn without_sessions(mut self) -> Conversion {
         self.parts.iter_mut().for_each(|(sessions, _)| *sessions = SessionTable::default());
         self
@@ -257,7 +257,8 @@ impl Conversion {
         if let Some(lost) = self.waiting.difference(&new).next() {
             return Err(format!(
                 "the event with the key {} waits for its delivery, but the new outbox has no such key; move \
-                 the outbox as a whole, with its name; for another number of shards, let it drain before the backup",
+                 the outbox as a whole, with its name; for another number of shards, let it drain before \
+                 the backup",
                 text(lost)
             )
             .into());

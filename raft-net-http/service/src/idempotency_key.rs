@@ -11,10 +11,11 @@ use serde::Serialize;
 use crate::error::Error;
 
 /// The header `Idempotency-Key` of a request, for [`Service::write_once`](crate::Service::write_once) and
-/// [`ShardedService::write_once`](crate::ShardedService::write_once). It is an extractor for actix-web and axum.
+/// [`ShardedService::write_once`](crate::ShardedService::write_once). It is an extractor for actix-web and
+/// axum.
 ///
-/// If the header is missing or malformed, the request fails with status 400 before the handler runs. A key has
-/// 1 to 255 printable ASCII characters, with or without quotes around them.
+/// If the header is missing or malformed, the request fails with status 400 before the handler runs. A key
+/// has 1 to 255 printable ASCII characters, with or without quotes around them.
 #[derive(Clone, Debug)]
 pub struct IdempotencyKey {
     header: KeyHeader,

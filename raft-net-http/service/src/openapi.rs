@@ -18,9 +18,9 @@ const PATH: &str = "/raft/v1/openapi.json";
 
 impl<S: 'static, M: BatchStateMachine<Command: JsonSchema, Output: JsonSchema>> Service<S, M> {
     /// Does the same as [`Service::with_queries`], and serves an OpenAPI 3.1 document at
-    /// `/raft/v1/openapi.json`. It describes `/raft/v1/write` and `/raft/v1/query` with your types, the errors,
-    /// and the header `Idempotency-Key` if the node uses it. It omits your own routes. Needs the feature
-    /// `openapi`, and has no effect together with [`Service::with_client_api`].
+    /// `/raft/v1/openapi.json`. It describes `/raft/v1/write` and `/raft/v1/query` with your types, the
+    /// errors, and the header `Idempotency-Key` if the node uses it. It omits your own routes. Needs the
+    /// feature `openapi`, and has no effect together with [`Service::with_client_api`].
     #[must_use = "only the returned handle serves the document"]
     pub fn with_openapi(mut self) -> Service<S, M>
     where

@@ -1,9 +1,6 @@
 //! The OpenAPI document and the application's metrics. The package `docs` runs generators on a document.
 
-use raft_service::{
-    Position, Service, StateMachine,
-    prometheus_client::{metrics::gauge::ConstGauge, registry::Registry},
-};
+use raft_service::{Position, Service, StateMachine};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -72,11 +69,13 @@ async fn the_document_describes_what_the_node_really_accepts_and_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn own_metrics_follow_those_of_the_node_unless_they_hang() {
+async fn own_metrics_follow_those_of_the_node_unless_they_hang_or_panic() {
     let node = Single::start(&[]).await;
     node.raft.write(add("tea", 1)).await.unwrap();
     let raft = node.raft.clone();
     // ANCHOR: metrics
+    use raft_service::prometheus_client::{metrics::gauge::ConstGauge, registry::Registry};
+
     let handle = raft.clone();
     let raft = raft.with_metrics(move || {
         let raft = handle.clone();
@@ -89,7 +88,9 @@ async fn own_metrics_follow_those_of_the_node_unless_they_hang() {
         }
     });
     // ANCHOR_END: metrics
-    tokio::spawn(Framework::Actix.serve(raft.with_metrics(std::future::pending)));
+    tokio::spawn(
+        Framework::Actix.serve(raft.with_metrics(std::future::pending).with_metrics(async || panic!())),
+    );
     let metrics = node.send("GET /metrics", &[], "").body;
     assert!(metrics.contains("\nshop_counters 1\n") && metrics.contains("\nraft_term"), "{metrics}");
 }

@@ -54,10 +54,11 @@ async fn the_server_name_selects_a_public_certificate_that_is_reloaded_and_grant
 
     let renewed = issue(public.path(), 4001);
     eventually(|| status(&renewed, NAME, "POST /add"));
-    let has_alarm = || {
-        send(&node, &client, "localhost", "GET /metrics").unwrap().body.contains("public_certificate_expires")
-    };
-    assert!(!has_alarm());
+    let has = |alarm| send(&node, &client, "localhost", "GET /metrics").unwrap().body.contains(alarm);
+    assert!(!has("public_certificate_"));
+    fs::write(public.path().join("fullchain.pem"), "").unwrap();
+    eventually(|| has("public_certificate_unusable").then_some(()));
+    assert_eq!(status(&renewed, NAME, "POST /add"), Some(200));
     issue(public.path(), 2001);
-    eventually(|| has_alarm().then_some(()));
+    eventually(|| has("public_certificate_expires").then_some(()));
 }

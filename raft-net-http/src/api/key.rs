@@ -4,15 +4,15 @@ use std::sync::Once;
 
 use actix_web::HttpRequest;
 use raft_actor::{
-    BatchStateMachine, Config, Node, Sessions, Sharded, ShardedNode,
+    BatchStateMachine, Config, Node, Sessions, Sharded, ShardedNode, WriteError,
     sessions::{KeyedRequest, SessionOutput},
     state_machine::request_fingerprint,
 };
-use raft_actor_protocol::{ApiError, requests::IDEMPOTENCY_KEY_HEADER};
+use raft_actor_protocol::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_HEADER};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::{Failure, call::Call, checked, invalid, unexpected};
+use super::{Body, Failure, call::Call, checked, invalid, unexpected};
 
 const KEY_CHARS_MAX: usize = 255;
 
@@ -87,8 +87,8 @@ pub fn fingerprint(request: &impl Serialize) -> Result<u64, ApiError> {
 }
 
 impl Call {
-    /// Returns the key of a request to `/raft/v1/write`, if the node uses keys there.
-    pub(super) fn key(&self, config: &Config) -> Result<Option<KeyHeader>, ApiError> {
+    /// Identifies a request to `/raft/v1/write` by its key and its bytes, if the node uses keys there.
+    pub(super) fn keyed(&self, config: &Config, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
         let key = KeyHeader::of(&self.request);
         if config.idempotency_key_lifetime.is_none() {
             if !matches!(key, Ok(None)) {
@@ -103,7 +103,9 @@ impl Call {
             Some(_) if self.session()?.is_in_session() => {
                 Err(invalid("a write can't have both a session and an Idempotency-Key; send one of them"))
             }
-            key => Ok(key),
+            key => Ok(key
+                .zip(body.as_ref().ok())
+                .map(|(key, body)| key.request(None, u64::from_be_bytes(prefix(&Sha256::digest(body)))))),
         }
     }
 }
@@ -113,8 +115,8 @@ fn warn_of_ignored_key() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
         tracing::warn!(
-            "a write has the header Idempotency-Key, which this node ignores, so a retry is applied again; set \
-             `idempotency_key_lifetime` on every node"
+            "a write has the header Idempotency-Key, which this node ignores, so a retry is applied again; \
+             set `idempotency_key_lifetime` on every node"
         );
     });
 }
@@ -125,7 +127,7 @@ pub async fn submit_keyed<S: BatchStateMachine>(
     request: KeyedRequest,
     command: S::Command,
 ) -> Result<S::Output, Failure> {
-    output_of(node.write_keyed(request, checked::<S>(command)?).await?)
+    output_of(node.write_keyed(request, checked::<S>(command)?).await)
 }
 
 /// Does the same on a sharded node.
@@ -134,12 +136,25 @@ pub async fn submit_keyed_to_shard<S: Sharded>(
     request: KeyedRequest,
     command: S::Command,
 ) -> Result<S::Output, Failure> {
-    output_of(node.write_keyed(request, checked::<S>(command)?).await?)
+    output_of(node.write_keyed(request, checked::<S>(command)?).await)
 }
 
-fn output_of<O>(output: SessionOutput<O>) -> Result<O, Failure> {
+fn output_of<O>(result: Result<SessionOutput<O>, WriteError>) -> Result<O, Failure> {
+    let output = result.map_err(|error| match error {
+        // An earlier attempt may have been applied while that node was down, so the client must keep trying.
+        WriteError::Rejected { reason } if awaits_upgrade(&reason) => {
+            ApiError::new(ErrorKind::Unavailable, format!("{reason}; idempotency keys need release 0.1.4"))
+        }
+        error => error.into(),
+    })?;
     match output {
         SessionOutput::Output(output) => Ok(output),
         other => Err(unexpected(other)),
     }
+}
+
+/// Older leaders send only this text, so it can't become an error of its own.
+fn awaits_upgrade(reason: &str) -> bool {
+    let rest = reason.strip_prefix("node ").map(|it| it.trim_start_matches(|it: char| it.is_ascii_digit()));
+    rest.is_some_and(|it| it.starts_with(" cannot decode the request ("))
 }

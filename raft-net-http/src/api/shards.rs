@@ -20,8 +20,8 @@ use serde::Deserialize;
 
 use super::{
     Answer, Body, Call, CommandCheck, Failure, Format, LimitsMax, Replied, Reply, Routes, check, checked,
-    encode_answer, encode_output, fingerprint, handler, header, invalid, open_request, operation, output_of,
-    query_answer, session_answer, submit_keyed_to_shard,
+    encode_answer, encode_output, handler, header, invalid, open_request, operation, output_of, query_answer,
+    session_answer, submit_keyed_to_shard,
 };
 use crate::{Endpoint, RequestGuard};
 
@@ -133,9 +133,13 @@ impl<S: Sharded> Shared<S> {
 
 async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
     let (shard, session) = (call.shard()?, call.session()?);
+    let keyed = call.keyed(shared.node.config(), &body)?;
     let command = checked::<S>(call.command::<S>(body)?)?;
-    if let Some(key) = call.key(shared.node.config())? {
-        let request = key.request(None, fingerprint(&command)?);
+    if let Some(request) = keyed {
+        let own = shared.shard_of(&command).await?;
+        if let Some(named) = shard.filter(|it| *it != own) {
+            return Err(invalid(format!("the command belongs to shard {own}, not to shard {named}")).into());
+        }
         let output = Box::pin(submit_keyed_to_shard(&shared.node, request, command)).await?;
         return Ok(Reply { body: encode_output(call.format, &output)?, leader: None });
     }

@@ -7,7 +7,7 @@ mod public;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, RwLock, Weak},
+    sync::{Arc, Mutex, PoisonError, RwLock, Weak, atomic::Ordering},
     thread,
     time::{Duration, Instant, SystemTime},
 };
@@ -130,12 +130,14 @@ impl Tls {
     }
 
     fn reload_public(&self) -> Result<bool, CredentialError> {
-        match self.public() {
-            Some(public) if Certificates::read_public(&public.folder)? != public.certificates => {
-                self.load_public(&public.folder).map(|()| true)
-            }
-            _ => Ok(false),
-        }
+        let Some(public) = self.public() else { return Ok(false) };
+        let reload = || match Certificates::read_public(&public.folder)? == public.certificates {
+            true => Ok(false),
+            false => self.load_public(&public.folder).map(|()| true),
+        };
+        reload().inspect(|_| public.failures.store(0, Ordering::Relaxed)).inspect_err(|_| {
+            public.failures.fetch_add(1, Ordering::Relaxed);
+        })
     }
 
     fn reload_own(&self) -> Result<bool, CredentialError> {
@@ -304,7 +306,8 @@ fn watch(shared: &Weak<Shared>) {
         let (node, folder) = (tls.0.node, tls.0.folder.display());
         let error = match tls.reload() {
             Ok(true) => {
-                tracing::info!(target: LOG_TARGET, %node, %folder, "uses new certificates");
+                let public = tls.public().map(|it| it.folder.display().to_string());
+                tracing::info!(target: LOG_TARGET, %node, %folder, public, "uses new certificates");
                 warned = None;
                 None
             }

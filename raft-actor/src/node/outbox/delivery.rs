@@ -19,7 +19,7 @@ use crate::{
     node::{Consistency, FeedEvent, Node, Untyped, retry::Retry},
     runtime::{BoxFuture, Runtime as _, Watch, sleep, timeout},
     state_machine::{FeedView, Page, StateMachineError, reason_of},
-    types::{ShardId, Term},
+    types::{ShardId, Term, Time},
 };
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
@@ -222,7 +222,8 @@ impl Leader {
         for (number, value) in events.into_iter().filter(|(number, _)| *number > sent) {
             let event = FeedEvent { shard, number, value, key_prefix };
             let key = event.idempotency_key();
-            if let Err(reason) = self.attempt(event).await {
+            let record = self.acknowledge_at(due, shard, (progress.sent > after).then_some(progress.sent));
+            if let Either::Left((Err(reason), _)) = select(pin!(self.attempt(event)), pin!(record)).await {
                 result = Err(format!("cannot deliver event {key}: {reason}"));
                 break;
             }
@@ -241,6 +242,17 @@ impl Leader {
             true => Err("`apply` does not call `Outbox::acknowledge` for the acknowledgement".to_owned()),
             false => result,
         }
+    }
+
+    /// Records the progress while an attempt hangs, so that its event is the one that operators see first.
+    /// Never returns.
+    async fn acknowledge_at(&self, due: Time, shard: Option<ShardId>, sent: Option<u64>) {
+        if let Some(number) = sent {
+            sleep(&self.node.0.runtime, due.since(self.node.0.runtime.now())).await;
+            // The end of the page repeats this.
+            let _ = self.delivery.outboxes.acknowledge(&self.node, Some(self.term), shard, number).await;
+        }
+        pending().await
     }
 
     async fn attempt(&self, event: FeedEvent<Bytes>) -> Result<(), String> {

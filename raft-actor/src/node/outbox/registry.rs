@@ -19,6 +19,7 @@ pub(crate) struct Declared {
     name: Option<&'static str>,
     /// Whether `outbox_view` returns it.
     is_main: bool,
+    has_plain_keys: bool,
     exists: bool,
     /// The name of its delivery.
     delivery: Option<&'static str>,
@@ -27,8 +28,16 @@ pub(crate) struct Declared {
 pub(crate) fn declared_outboxes<S: BatchStateMachine>(state: &S) -> Vec<Declared> {
     let declare = |name| {
         let view = outbox_of(state, name);
-        let is_main = name.is_none() || view.is_some_and(|it| it.key_prefix.is_none());
-        Declared { name, is_main, exists: view.is_some_and(|it| it.is_outbox()), delivery: None }
+        let is_main =
+            name.is_none() || view.zip(state.outbox_view()).is_some_and(|(a, b)| a.is_same_queue(b));
+        let has_plain_keys = view.is_none_or(|it| it.key_prefix.is_none());
+        Declared {
+            name,
+            is_main,
+            has_plain_keys,
+            exists: view.is_some_and(|it| it.is_outbox()),
+            delivery: None,
+        }
     };
     let mut outboxes = Vec::from_iter(S::outbox_names().into_iter().map(Some).map(declare));
     // `outbox_view` may return its outbox only later.
@@ -61,7 +70,7 @@ impl Registry {
         let content = self.lock();
         let outbox = content.declared.iter().find(|it| it.exists && it.delivery.is_none());
         outbox.filter(|_| content.expected_by <= now).map(|outbox| match outbox.name {
-            Some(name) if !outbox.is_main => {
+            Some(name) if !(outbox.is_main && outbox.has_plain_keys) => {
                 format!("the state has the outbox `{name}`, but the program has not called `deliver_outbox`")
             }
             _ => "the state has an `Outbox`, but the program has not called `deliver`".to_owned(),
@@ -87,9 +96,15 @@ impl Registry {
         match &mut Vec::from_iter(content.declared.iter_mut().filter(is_meant))[..] {
             [] => Err(format!("the state has no outbox named `{name}`; list it in `OUTBOXES` or `TABLES`")),
             [Declared { delivery: Some(_), .. }] => Err(format!(
-                "`deliver` was called twice, but an outbox has one receiver; give `{name}` its own outbox, or \
-                 call both from one `send`"
+                "`deliver` was called twice, but an outbox has one receiver; give `{name}` its own outbox, \
+                 or call both from one `send`"
             )),
+            [Declared { name: Some(listed), has_plain_keys: false, .. }] if delivery.outbox.is_none() => {
+                Err(format!(
+                    "`deliver` serves the outbox `{listed}`, so its keys must not change; add `plain_keys` \
+                     to its entry in `OUTBOXES`"
+                ))
+            }
             [_] if is_taken => Err(format!("two outboxes have a delivery named `{name}`; rename one")),
             [outbox] => {
                 outbox.delivery = Some(name);

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use super::delivery::Delivery;
 use crate::{
-    node::{Consistency, Node, Untyped, event_key},
+    error::WriteError,
+    node::{Consistency, Node, Untyped},
     runtime::BoxFuture,
-    state_machine::{Page, command_text},
+    state_machine::{Page, command_text, event_key},
     types::ShardId,
 };
 
@@ -38,15 +39,16 @@ pub(in crate::node) fn skip_event(
     node: Node<Untyped>,
     outbox: String,
     key: String,
-) -> BoxFuture<'static, Result<bool, String>> {
+) -> BoxFuture<'static, Result<bool, WriteError>> {
     Box::pin(async move {
-        let delivery = find(&node, &outbox)?;
-        let event = oldest(&node, delivery.clone(), 1).await?.into_iter().find(|it| it.key == key);
-        let Some(Waiting { shard, number, .. }) = event else { return Ok(false) };
-        match delivery.outboxes.acknowledge(&node, None, shard, number).await {
-            Ok(true) => {}
-            Ok(false) => return Err("the shard of the event has just moved; try again".to_owned()),
-            Err(error) => return Err(format!("cannot confirm the skip: {error}")),
+        let rejected = |reason| WriteError::Rejected { reason };
+        let delivery = find(&node, &outbox).map_err(rejected)?;
+        let events = oldest(&node, delivery.clone(), 1).await.map_err(rejected)?;
+        let Some(&Waiting { shard, number, .. }) = events.iter().find(|it| it.key == key) else {
+            return Ok(false);
+        };
+        if !delivery.outboxes.acknowledge(&node, None, shard, number).await? {
+            return Err(rejected("the shard of the event has just moved; try again".to_owned()));
         }
         delivery.skipped.set((shard, number));
         tracing::warn!(node = %node.id(), outbox, key, "an operator has skipped an event");

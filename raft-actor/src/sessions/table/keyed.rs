@@ -50,11 +50,10 @@ impl SessionTable {
         Admission::Answered(output.map_or_else(SessionOutput::Refused, SessionOutput::Output))
     }
 
-    /// Stores a key without an output, unless it is known.
+    /// Stores a key without an output. A retry renews it, because its write may be applied only now.
     pub(crate) fn claim(&mut self, at: Position, key: &KeyUse) -> Result<(), SessionError> {
-        if self.keys.earlier(at.time, key)?.is_none() {
-            self.keys.record(at.time, key, &[], u64::MAX);
-        }
+        self.keys.earlier(at.time, key)?;
+        self.keys.record(at.time, key, &[], u64::MAX);
         Ok(())
     }
 

@@ -19,19 +19,14 @@ pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
 }
 
 /// Hashes a request, so that another node and another build recognize it. The order of a list counts, but not
-/// that of a set. An empty field does not count, so a release can add one. This is public only for
-/// `raft-service`.
+/// that of a set. A field that is `None` does not count, so a release can add one. This is public only
+/// for `raft-service`.
 ///
 /// # Errors
 ///
 /// The value can't be serialized.
 pub fn request_fingerprint<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
     Hasher { depth: 0, is_request: true }.nested(value)
-}
-
-fn is_empty(hash: u64) -> bool {
-    [NONE, BOOL, FLOAT, SEQUENCE, MAP].iter().any(|seed| hash == mix(*seed, 0))
-        || [hash_of_integer(INTEGER, 0), hash_of_bytes(TEXT, &[]), hash_of_bytes(BYTES, &[])].contains(&hash)
 }
 
 /// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.
@@ -303,7 +298,7 @@ parts!(SerializeTupleStruct, SerializeTupleVariant => {
 parts!(SerializeStruct, SerializeStructVariant => {
     fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
         let (name, value) = (hash_of(name)?, self.hasher.nested(value)?);
-        if !(self.hasher.is_request && is_empty(value)) {
+        if !(self.hasher.is_request && value == mix(NONE, 0)) {
             self.sum = self.sum.wrapping_add(mix(name, value));
         }
         Ok(())

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use actix_web::web::{self, Bytes};
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::{
+    WriteError,
+    types::{GroupId, NodeId},
+};
 use raft_actor_protocol::{ApiError, OutboxBacklog, WaitingEvent, error::ErrorKind};
 use serde::Deserialize;
 
@@ -26,12 +29,16 @@ struct Named {
 }
 
 pub(crate) async fn backlogs(target: Target) -> Answer<BTreeMap<String, OutboxBacklog>> {
-    Ok(web::Json(target.shared.survey(target.group).await.backlogs()))
+    let survey = target.shared.survey(target.group).await;
+    survey.check_complete()?;
+    Ok(web::Json(survey.backlogs()))
 }
 
 pub(crate) async fn events(target: Target, body: Bytes) -> Answer<Vec<WaitingEvent>> {
     let (Named { outbox, .. }, mut events) = (named(&body)?, Vec::new());
-    for Replica { group, node, address } in replicas(&target, &outbox).await? {
+    let survey = target.shared.survey(target.group).await;
+    survey.check_complete()?;
+    for Replica { group, node, address } in replicas(&target, &survey, &outbox)? {
         let question = Question::WaitingEvents(outbox.clone()).about(group);
         events.extend(match node == target.shared.process.id() {
             true => own_events(&target.shared.process.local(group)?, outbox.clone()).await?,
@@ -46,11 +53,12 @@ pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<()> {
     let key =
         key.ok_or_else(|| ApiError::new(ErrorKind::Invalid, "the body needs the `key` of the event"))?;
     let message = format!(
-        "{key:.80?} is not the key of the oldest waiting event, in the outbox or in a shard; it may have been \
-         delivered; see `raftctl outbox list`"
+        "{key:.80?} is not the key of the oldest waiting event, in the outbox or in a shard; it may have \
+         been delivered, or its shard may be moving; see `raftctl outbox list`"
     );
-    let mut failure = ApiError::new(ErrorKind::Conflict, message);
-    for Replica { group, node, address } in replicas(&target, &outbox).await? {
+    let survey = target.shared.survey(target.group).await;
+    let mut failure = survey.check_complete().err().unwrap_or(ApiError::new(ErrorKind::Conflict, message));
+    for Replica { group, node, address } in replicas(&target, &survey, &outbox)? {
         let question = Question::SkipEvent { outbox: outbox.clone(), key: key.clone() }.about(group);
         let skipped = match node == target.shared.process.id() {
             true => skip_own(&target.shared.process.local(group)?, outbox.clone(), key.clone()).await,
@@ -78,7 +86,10 @@ pub(crate) async fn own_events(local: &LocalNode, outbox: String) -> Result<Vec<
 }
 
 pub(crate) async fn skip_own(local: &LocalNode, outbox: String, key: String) -> Result<bool, ApiError> {
-    local.node.skip_event(outbox, key).await.map_err(|reason| ApiError::new(ErrorKind::Unknown, reason))
+    local.node.skip_event(outbox, key).await.map_err(|error| match error {
+        WriteError::Rejected { reason } => ApiError::new(ErrorKind::Unavailable, reason),
+        error => error.into(),
+    })
 }
 
 fn named(body: &Bytes) -> Result<Named, Failure> {
@@ -94,8 +105,7 @@ struct Replica {
 }
 
 /// Returns one replica of each group that has the outbox.
-async fn replicas(target: &Target, outbox: &str) -> Result<Vec<Replica>, ApiError> {
-    let survey = target.shared.survey(target.group).await;
+fn replicas(target: &Target, survey: &Survey, outbox: &str) -> Result<Vec<Replica>, ApiError> {
     let statuses = survey.newest_statuses().into_iter().filter(|(_, it)| it.outboxes.contains_key(outbox));
     let replicas = Vec::from_iter(statuses.map(|(group, status)| Replica {
         group: target.shared.process.groups().map(|_| group),
@@ -110,6 +120,16 @@ async fn replicas(target: &Target, outbox: &str) -> Result<Vec<Replica>, ApiErro
 }
 
 impl Survey {
+    /// Fails if the events of a group would be missing.
+    fn check_complete(&self) -> Result<(), ApiError> {
+        let statuses = self.newest_statuses();
+        let silent = self.health.groups.keys().find(|group| !statuses.contains_key(group));
+        silent.map_or(Ok(()), |group| {
+            let message = format!("no replica of group {group} responds, so its events are unknown");
+            Err(ApiError::new(ErrorKind::Unavailable, message))
+        })
+    }
+
     pub(crate) fn backlogs(&self) -> BTreeMap<String, OutboxBacklog> {
         let mut totals = BTreeMap::<String, OutboxBacklog>::new();
         for (name, backlog) in self.newest_statuses().into_values().flat_map(|status| &status.outboxes) {

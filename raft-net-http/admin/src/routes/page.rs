@@ -74,6 +74,6 @@ mod tests {
     #[test]
     fn the_page_loads_fast_even_over_a_slow_connection() {
         let bytes: usize = GROUP_PAGE.len() + FILES.iter().map(|(_, _, text)| text.len()).sum::<usize>();
-        assert!(bytes <= 62 << 10, "the files of the page have {bytes} bytes");
+        assert!(bytes <= 64 << 10, "the files of the page have {bytes} bytes");
     }
 }

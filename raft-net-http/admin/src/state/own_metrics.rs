@@ -2,11 +2,12 @@
 
 use std::{
     fmt,
+    panic::AssertUnwindSafe,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
 use prometheus_client::{encoding::prometheus_text, registry::Registry};
 use tokio::time::timeout;
 
@@ -25,7 +26,8 @@ impl OwnMetrics {
 
     pub(crate) async fn append_to(&self, text: &mut String) -> fmt::Result {
         let sources = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let registries = join_all(sources.iter().map(|read| timeout(READ_TIMEOUT, read()))).await;
-        registries.iter().flatten().try_for_each(|registry| prometheus_text::encode(text, registry))
+        let guarded = sources.iter().map(|read| AssertUnwindSafe(async move { read().await }).catch_unwind());
+        let registries = join_all(guarded.map(|read| timeout(READ_TIMEOUT, read))).await;
+        registries.iter().flatten().flatten().try_for_each(|registry| prometheus_text::encode(text, registry))
     }
 }

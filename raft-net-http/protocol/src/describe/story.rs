@@ -218,8 +218,9 @@ impl Teller {
             EventKind::RoleChanged { term, leader, .. } => term != last_term || leader.is_none(),
             _ => true,
         };
+        let is_recent = |since: &u64| now - since < OUTAGE_MAX_MS;
         let lost_at = |event: &ChangeEvent| match event.change {
-            EventKind::PeerDisconnected { peer } if peer == previous => Some(event.time),
+            EventKind::PeerDisconnected { peer } if peer == previous => Some(event.time).filter(is_recent),
             EventKind::LeaderSilent { leader, silent_for } if leader == previous => {
                 Some(event.time.saturating_sub(silent_for.as_millis() as u64))
             }
@@ -228,7 +229,8 @@ impl Teller {
             _ => None,
         };
         let since = before.iter().rev().take_while(is_later).filter_map(lost_at);
-        since.filter(|since| now - since < OUTAGE_MAX_MS).min()
+        // After a longer outage, the recent events belong to its end.
+        since.min().filter(is_recent)
     }
 
     fn snapshot_taken(&mut self, event: &ChangeEvent, snapshot: &SnapshotMeta) {

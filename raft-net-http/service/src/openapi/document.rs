@@ -18,12 +18,13 @@ pub(super) fn of(server: &ServerParts, Schemas { operations, mut named }: Schema
     let settings = &server.settings;
     let key = settings.raft.idempotency_key_lifetime.map(|lifetime| {
         let description = format!(
-            "A new value for each write, such as a UUID. For {} seconds, a retry with the same key gets the first \
-             output, and is not applied again. Retry on any node after status 429, 503 or 504, or without a \
-             response.",
+            "A new value for each write, such as a UUID. For {} seconds, a retry with the same key and body \
+             gets the first output, and is not applied again. Retry on any node after status 429, 503 or \
+             504, or without a response.",
             lifetime.as_secs()
         );
-        header("Idempotency-Key", &description, json!({ "type": "string", "pattern": KEY_PATTERN, "maxLength": 255 }))
+        let schema = json!({ "type": "string", "pattern": KEY_PATTERN, "maxLength": 255 });
+        header("Idempotency-Key", &description, schema)
     });
     let consistency = header(
         CONSISTENCY_HEADER,
@@ -41,11 +42,11 @@ pub(super) fn of(server: &ServerParts, Schemas { operations, mut named }: Schema
         (WRITE_PATH, "write", "Applies a command, and returns its output.", Vec::from_iter(key)),
         (QUERY_PATH, "query", "Answers a query.", [consistency].into_iter().chain(shard).collect()),
     ];
-    let paths = routes.into_iter().zip(operations).map(|((path, name, summary, headers), (request, response))| {
-        let body = json!({ "required": true, "content": { JSON: { "schema": request } } });
+    let paths = routes.into_iter().zip(operations).map(|((path, name, summary, headers), schemas)| {
+        let body = json!({ "required": true, "content": { JSON: { "schema": schemas.0 } } });
         let operation = json!({
-            "operationId": name, "summary": summary, "tags": ["raft"], "parameters": headers, "requestBody": body,
-            "responses": responses(response),
+            "operationId": name, "summary": summary, "tags": ["raft"], "parameters": headers,
+            "requestBody": body, "responses": responses(schemas.1),
         });
         (path.to_owned(), json!({ "post": operation }))
     });
@@ -71,8 +72,11 @@ fn header(name: &str, description: &str, schema: Value) -> Value {
     json!({ "name": name, "in": "header", "required": false, "description": description, "schema": schema })
 }
 
+fn response(description: String, schema: Value) -> Value {
+    json!({ "description": description, "content": { JSON: { "schema": schema } } })
+}
+
 fn responses(success: Value) -> Map<String, Value> {
-    let response = |description: String, schema: Value| json!({ "description": description, "content": { JSON: { "schema": schema } } });
     let mut kinds = BTreeMap::<u16, Vec<String>>::new();
     for kind in ErrorKind::KINDS {
         kinds
@@ -95,14 +99,14 @@ fn error_schema() -> Value {
         "type": "object",
         "required": ["error", "message", "done"],
         "properties": {
-            "error": { "type": "string", "description": "The kind of the error.", "examples": ErrorKind::KINDS },
+            "error": { "type": "string", "description": "The kind.", "examples": ErrorKind::KINDS },
             "message": { "type": "string", "description": "What has happened, and what to do." },
             "done": {
                 "type": "string",
                 "enum": ["no", "yes", "maybe"],
                 "description": "Whether this attempt was applied.",
             },
-            "leader": { "type": "integer", "description": "The id of the leader, if the node knows another one." },
+            "leader": { "type": "integer", "description": "The leader, if it is another node." },
         },
     })
 }

@@ -35,6 +35,7 @@ impl Schemas {
         // A type can have other required fields in a response than in a request.
         responses.avoid_names(&requests.named);
         requests.named.append(&mut responses.named);
+        name_variants(&mut requests.named);
         Schemas {
             operations: requests.roots.into_iter().zip(responses.roots).collect(),
             named: requests.named,
@@ -55,8 +56,11 @@ impl Side {
         let mut side = Side { roots, named: generator.take_definitions(true) };
         side.visit(&BTreeSet::new(), &mut |schema, _| {
             add_range(schema);
-            name_variants(schema);
+            // A set accepts duplicates.
+            schema.remove("uniqueItems");
         });
+        let named = side.named.clone();
+        side.visit(&BTreeSet::new(), &mut |schema, _| inline_fields(schema, &named));
         side
     }
 
@@ -109,6 +113,10 @@ fn referenced(schema: &Map<String, Value>) -> Option<String> {
 }
 
 fn walk(schema: &mut Value, is_partial: bool, visit: &mut dyn FnMut(&mut Map<String, Value>, bool)) {
+    // Both allow any value, but generators can't read the first.
+    if *schema == true {
+        *schema = json!({});
+    }
     let Value::Object(schema) = schema else { return };
     visit(schema, is_partial);
     let has_fields = is_partial || schema.contains_key("properties");
@@ -117,6 +125,7 @@ fn walk(schema: &mut Value, is_partial: bool, visit: &mut dyn FnMut(&mut Map<Str
         let is_partial = is_combiner && (has_fields || keyword == "allOf");
         match value {
             _ if !is_combiner && !PARTS.contains(&keyword.as_str()) => {}
+            Value::Bool(_) if keyword == "additionalProperties" => {}
             Value::Array(schemas) => schemas.iter_mut().for_each(|it| walk(it, is_partial, visit)),
             Value::Object(fields) if PARTS[..2].contains(&keyword.as_str()) => {
                 fields.values_mut().for_each(|it| walk(it, false, visit));
@@ -139,14 +148,42 @@ fn add_range(schema: &mut Map<String, Value>) {
     schema.entry("maximum").or_insert(maximum);
 }
 
-/// Without titles, generators number the classes for the variants of an enum.
-fn name_variants(schema: &mut Map<String, Value>) {
-    for variant in schema.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten() {
-        let Some(fields) = variant.get("properties").and_then(Value::as_object) else { continue };
-        let tag = fields.values().find_map(|field| field.get("const")?.as_str());
-        let name = tag.or(fields.keys().next().filter(|_| fields.len() == 1).map(String::as_str));
-        if let (Some(name), Value::Object(variant)) = (name.map(Value::from), variant) {
-            variant.entry("title").or_insert(name);
+/// Copies the fields of a struct into a variant that has a tag beside them, so that both can refuse others.
+fn inline_fields(schema: &mut Map<String, Value>, named: &Map<String, Value>) {
+    let target = referenced(schema).and_then(|name| named.get(&name));
+    let is_struct = |it: &&Value| COMBINERS.iter().chain(&["$ref"]).all(|keyword| it.get(keyword).is_none());
+    let Some(target) = target.filter(is_struct) else { return };
+    let (Some(Value::Object(own)), Value::Object(fields)) =
+        (schema.get_mut("properties"), &target["properties"])
+    else {
+        return;
+    };
+    // With an enum inside, the copy could need a copy of itself without end.
+    if !target.to_string().contains("\"oneOf\"") {
+        own.extend(fields.clone());
+        if let Value::Array(required) = schema.entry("required").or_insert(json!([])) {
+            required.extend(target["required"].as_array().into_iter().flatten().cloned());
+        }
+        schema.remove("$ref");
+    }
+}
+
+/// Gives each variant with fields a schema of its own, named after it and its enum. Otherwise, generators
+/// number the classes, or give two the same name.
+fn name_variants(named: &mut Map<String, Value>) {
+    for owner in Vec::from_iter(named.keys().cloned()) {
+        for index in 0..named[&owner]["oneOf"].as_array().map_or(0, Vec::len) {
+            let Some(fields) = named[&owner]["oneOf"][index]["properties"].as_object() else { continue };
+            let tag = fields.values().find_map(|field| field.get("const")?.as_str());
+            let words = tag.or(fields.keys().next().map(String::as_str)).unwrap_or_default();
+            let words = words.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
+            let mut name = words.fold(owner.clone(), |name, it| name + &it[..1].to_uppercase() + &it[1..]);
+            while named.contains_key(&name) {
+                name += "Variant";
+            }
+            let reference = json!({ "$ref": format!("{REFERENCE_PREFIX}{name}") });
+            let variant = std::mem::replace(&mut named[&owner]["oneOf"][index], reference);
+            named.insert(name, variant);
         }
     }
 }

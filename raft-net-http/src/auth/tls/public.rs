@@ -2,7 +2,10 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -23,11 +26,13 @@ pub(super) struct Public {
     /// It asks for no certificate of the caller, so the connection has no role.
     pub(super) server: Arc<ServerConfig>,
     validity: [SystemTime; 2],
+    /// How many reloads in a row have failed.
+    pub(super) failures: AtomicU32,
 }
 
 impl Public {
-    /// Accepts an expired certificate, which must not keep every node from starting. `own` is the chain of the
-    /// node.
+    /// Accepts an expired certificate, which must not keep every node from starting. `own` is the chain of
+    /// the node.
     pub(super) fn new(
         folder: &Path,
         certificates: Certificates,
@@ -55,7 +60,13 @@ impl Public {
         }
         let validity =
             validity(&certificates.chain).ok_or("cannot read the certificate").map_err(at(folder))?;
-        Ok(Public { folder: folder.to_owned(), certificates, server: Arc::new(server), validity })
+        Ok(Public {
+            folder: folder.to_owned(),
+            certificates,
+            server: Arc::new(server),
+            validity,
+            failures: 0.into(),
+        })
     }
 
     /// Callers that trust only the CA of the cluster must keep getting the node's own certificate.
@@ -66,6 +77,12 @@ impl Public {
     /// Public certificates can live for mere days, and their clients renew them after two thirds of that
     /// time. So the warning begins in the last tenth.
     pub(super) fn alarm(&self, now: SystemTime) -> Option<Alarm> {
+        // One reload can fall into a copy.
+        if self.failures.load(Ordering::Relaxed) > 1 {
+            let message =
+                "The files in `public_certs` are unusable, so the node could not restart. See its log.";
+            return Some(Alarm::new(Impact::Warning, "public_certificate_unusable", message));
+        }
         let [start, end] = self.validity;
         let state = match end.duration_since(now) {
             Err(_) => "has expired",

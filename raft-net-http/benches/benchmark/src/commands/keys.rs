@@ -33,7 +33,8 @@ impl Keys {
     fn measure(&self, has_keys: bool) -> Result<Figures> {
         let program = self.groups.map_or(Program::Plain, |groups| Program::Sharded { groups });
         // A fast machine would reach the default limit.
-        let cluster = Cluster::started(&program, "--idempotency-key-lifetime 1h --idempotency-keys-max 9000000")?;
+        let flags = "--idempotency-key-lifetime 1h --idempotency-keys-max 9000000";
+        let cluster = Cluster::started(&program, flags)?;
         let url = cluster.http(cluster.leader()?).url("/raft/v1/write");
         // Both variants send a header, so that wrk does the same work.
         let header = if has_keys { "idempotency-key" } else { "x-ignored-field" };

@@ -56,8 +56,11 @@ fn the_time_without_a_leader_begins_at_the_last_message_of_a_frozen_one() {
     let silent_for = std::time::Duration::from_millis(900);
     events.push((5290, 3, EventKind::LeaderSilent { leader: NodeId(1), silent_for }));
     events.push((5290, 3, EventKind::RoleChanged { role: Role::Follower, term: Term(2), leader: None }));
-    events.extend(election(5300, 3, 3, &[2]));
-    assert!(texts(&story(events))[1].ends_with("There was no leader for 922 ms."));
+    let soon = [events.clone(), election(5300, 3, 3, &[2])].concat();
+    assert!(texts(&story(soon))[1].ends_with("There was no leader for 922 ms."));
+    events.push((85_000, 2, EventKind::PeerDisconnected { peer: NodeId(1) }));
+    events.extend(election(85_300, 3, 3, &[2]));
+    assert_eq!(texts(&story(events))[1], "Node 3 won the election with the vote of node 2.");
 }
 
 #[test]

@@ -1,0 +1,53 @@
+//! Submits the commands of the framework: writes with an idempotency key, and acknowledgements.
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    error::{SessionError, WriteError},
+    node::{FeedEvent, Node},
+    sessions::{KeyedRequest, SessionOutput, Sessions, built_in::BuiltIn, keys::KeyUse},
+    state_machine::{BatchStateMachine, StateMachineError},
+};
+
+impl<S: BatchStateMachine> Node<Sessions<S>> {
+    /// Does the same as [`Node::deliver`] for one of the state's [`OUTBOXES`](crate::StateMachine::OUTBOXES).
+    /// Each has its own order, and delays no other one. The leader records its progress with a command of the
+    /// framework, which no client can submit. That needs release 0.1.4 and this outbox on every member.
+    ///
+    /// # Panics
+    ///
+    /// The state has no outbox with this name, or it has a delivery already.
+    pub fn deliver_outbox<E, F>(
+        &self,
+        name: &'static str,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.deliver_named(name, BuiltIn::acknowledgement, send);
+    }
+
+    /// Applies a command unless its key is known. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub async fn write_keyed(
+        &self,
+        request: KeyedRequest,
+        command: S::Command,
+    ) -> Result<SessionOutput<S::Output>, WriteError> {
+        let write = BuiltIn::Write(KeyUse::new(request, &self.0.config, false));
+        let encoded = S::encode_command(&command).and_then(|it| write.encode_before(&it));
+        let pending = self.submit_encoded(None, S::since(&command), encoded);
+        drop(command);
+        let (_, output) = pending.result().await?;
+        note_refusal(self, &output);
+        Ok(output)
+    }
+}
+
+/// Raises the alarm if the output says that there is no room for a key.
+pub(crate) fn note_refusal<S: BatchStateMachine, O>(node: &Node<S>, output: &SessionOutput<O>) {
+    if let SessionOutput::Refused(SessionError::TooManyKeys) = output {
+        node.0.note_refused_key();
+    }
+}

@@ -1,0 +1,77 @@
+//! The keys of named outboxes, and a receiver that hangs.
+
+use std::{future::pending, sync::mpsc, time::Duration};
+
+use raft_actor::{
+    Config, FeedEvent, FeedView, NamedOutbox, Node, Outbox, Position, Sessions, StateMachine, node::AnyNode,
+    outbox, runtime::SharedRuntime, sessions::SessionCommand,
+};
+use raft_actor_testkit::Cluster;
+
+use crate::support::simulate_on_one_machine;
+
+/// A command is a list of events.
+#[derive(Default)]
+struct Shop {
+    mails: Outbox<u8>,
+    hooks: Outbox<u8>,
+}
+
+impl StateMachine for Shop {
+    type Command = Vec<u8>;
+    type Output = ();
+    const OUTBOXES: &[NamedOutbox<Self>] =
+        &[outbox!("mails" => mails), outbox!("hooks" => hooks, plain_keys)];
+
+    fn apply(&mut self, at: Position, events: Vec<u8>) {
+        for event in events {
+            self.mails.push(at, event).and(self.hooks.push(at, event)).unwrap();
+        }
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        Some(self.mails.view())
+    }
+}
+
+async fn start(runtime: SharedRuntime) -> (Cluster<Sessions<Shop>>, Node<Sessions<Shop>>) {
+    let cluster =
+        Cluster::start(runtime, 1, Config::default(), || Sessions::new(Shop::default())).await.unwrap();
+    let node = cluster.node(cluster.leader().await).clone();
+    (cluster, node)
+}
+
+#[test]
+fn only_the_declaration_decides_the_keys_and_a_hanging_event_is_the_oldest() {
+    simulate_on_one_machine(1, async |runtime| {
+        let ((cluster, node), (sender, received)) = (start(runtime).await, mpsc::channel());
+        for outbox in ["mails", "hooks"] {
+            let sender = sender.clone();
+            node.deliver_outbox(outbox, move |event: FeedEvent<u8>| {
+                sender
+                    .send((event.idempotency_key().replace(&event.number.to_string(), "N"), event.value))
+                    .unwrap();
+                async move { if event.value == 3 { pending().await } else { Ok(()) } }
+            });
+        }
+        node.write(SessionCommand::WithoutSession(vec![1, 2, 3, 4])).await.unwrap();
+        cluster.sleep(Duration::from_secs(3)).await;
+        let waiting = node.waiting_events("mails".to_owned()).await.unwrap();
+        assert_eq!(Vec::from_iter(waiting.iter().map(|(_, text)| text)), ["3", "4"]);
+        assert_eq!(node.skip_event("mails".to_owned(), waiting[0].0.clone()).await, Ok(true));
+        cluster.sleep(Duration::from_secs(1)).await;
+        let all = Vec::from_iter(received.try_iter());
+        let of = |key: &str| Vec::from_iter(all.iter().filter(|it| it.0 == key).map(|it| it.1));
+        assert_eq!((of("mails-N"), of("N")), (vec![1, 2, 3, 4], vec![1, 2, 3]));
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
+#[should_panic(expected = "add `plain_keys`")]
+fn deliver_refuses_an_outbox_whose_keys_would_change() {
+    simulate_on_one_machine(1, async |runtime| {
+        let acknowledgement = |_| SessionCommand::WithoutSession(Vec::new());
+        start(runtime).await.1.deliver("mails", acknowledgement, async |_: FeedEvent<u8>| Ok(()));
+    });
+}
