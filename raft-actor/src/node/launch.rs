@@ -369,8 +369,7 @@ impl Parts {
         });
         let actor: Consensus = actor.with_observers(self.observers).with_snapshot_share(share);
         let actor: Consensus = actor.with_database(database.clone());
-        let has_database = database.is_some();
-        starter.watch_database(database, &applier, &config);
+        starter.watch_database(database.clone(), &applier, &config);
         let actor: Consensus = actor.counting_groups(move || self.groups.as_ref().map_or(1, |it| it.count()));
         let (turns, consensus) = (actor.turn_signals(), starter.start("consensus", consensus, actor));
 
@@ -383,7 +382,7 @@ impl Parts {
             consensus,
             applier,
             log_store,
-            has_database,
+            has_database: database.is_some(),
             write_permits,
             read_permits,
             condition_permits: Permits::new(config.pending_reads_max, u64::MAX),
