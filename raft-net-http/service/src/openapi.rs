@@ -1,6 +1,7 @@
 //! Serves an OpenAPI document for the client API.
 
 mod document;
+mod rewrites;
 mod schemas;
 
 use std::sync::Arc;

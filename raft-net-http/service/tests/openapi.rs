@@ -1,8 +1,10 @@
 //! The OpenAPI document and the application's metrics. The package `docs` runs generators on a document.
 
+use std::{collections::BTreeMap, marker::PhantomData};
+
 use raft_service::{Position, Service, StateMachine};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::support::{Framework, Single, add, connect, exchange, settings};
@@ -14,21 +16,50 @@ struct Order {
     note: String,
 }
 
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "op")]
+enum Tagged {
+    Order(Order),
+    Nested(Plain),
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+enum Plain {
+    Order(Order),
+    Sizes(BTreeMap<u8, Value>),
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+enum Unit {
+    /// A comment makes it a constant.
+    First,
+    Empty {},
+    Tagged(Tagged),
+}
+
 #[derive(Serialize, Deserialize)]
-struct Echo;
+struct Echo<T>(PhantomData<T>);
 
-impl StateMachine for Echo {
-    type Command = Order;
-    type Output = Order;
+impl<T: Serialize + DeserializeOwned + Send + 'static> StateMachine for Echo<T> {
+    type Command = T;
+    type Output = T;
 
-    fn apply(&mut self, _: Position, order: Order) -> Order {
-        order
+    fn apply(&mut self, _: Position, command: T) -> T {
+        command
     }
 }
 
-async fn send(flags: &[(&str, &str)], request: &str, body: &str) -> Value {
+async fn send<T: JsonSchema + Serialize + DeserializeOwned + Send + Sync + 'static>(
+    flags: &[(&str, &str)],
+    request: &str,
+    body: &str,
+) -> Value {
     let directory = tempfile::tempdir().unwrap();
-    let raft = Service::builder(Echo).settings(settings(directory.path(), flags)).start().await.unwrap();
+    let raft = Service::builder(Echo::<T>(PhantomData))
+        .settings(settings(directory.path(), flags))
+        .start()
+        .await
+        .unwrap();
     let server = tokio::spawn(raft.clone().with_openapi_for_writes().serve(|_| {}));
     let response =
         exchange(connect(&raft.settings().address), request, &["content-type: application/json"], body);
@@ -38,12 +69,12 @@ async fn send(flags: &[(&str, &str)], request: &str, body: &str) -> Value {
 }
 
 async fn document(flags: &[(&str, &str)]) -> Value {
-    send(flags, "GET /raft/v1/openapi.json", "").await
+    send::<Order>(flags, "GET /raft/v1/openapi.json", "").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_whole_float_is_an_integer_as_in_json_schema() {
-    let write = |body| send(&[], "POST /raft/v1/write", body);
+    let write = |body| send::<Order>(&[], "POST /raft/v1/write", body);
     let echo = write(r#"{"note": "\"1.0\\", "count": 20.00}"#).await;
     assert_eq!(echo, json!({ "count": 20, "note": "\"1.0\\" }));
     for body in [r#"{"count": 2.01}"#, r#"{"count": 2.}"#, r#"{"count": 2.0e-1}"#] {
@@ -66,6 +97,23 @@ async fn the_document_describes_what_the_node_really_accepts_and_returns() {
     assert_eq!(schemas["OrderResponse"].get("additionalProperties"), None, "a release can add a field");
 
     assert_eq!(document(&[]).await["paths"]["/raft/v1/write"]["post"]["parameters"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_variant_has_a_schema_with_all_its_fields() {
+    let document = send::<Unit>(&[], "GET /raft/v1/openapi.json", "").await;
+    let schemas = &document["components"]["schemas"];
+    let fields = |name: &str| {
+        assert_eq!(schemas[name]["additionalProperties"], false, "{name}: {schemas}");
+        Vec::from_iter(schemas[name]["properties"].as_object().unwrap().keys())
+    };
+    assert_eq!(fields("PlainOrder"), ["Order"]);
+    assert_eq!(fields("TaggedOrder"), ["count", "note", "op"]);
+    assert_eq!(fields("TaggedNested"), ["Order", "op"]);
+    assert_eq!(fields("TaggedNestedVariant"), ["Sizes", "op"]);
+    assert_eq!(schemas["PlainSizes"]["properties"]["Sizes"]["additionalProperties"], json!({}));
+    assert_eq!(schemas["UnitEmpty"]["properties"]["Empty"]["additionalProperties"], false);
+    assert_eq!(schemas["Unit"]["oneOf"][0]["enum"], json!(["First"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

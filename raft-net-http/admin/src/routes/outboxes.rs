@@ -30,14 +30,14 @@ struct Named {
 
 pub(crate) async fn backlogs(target: Target) -> Answer<BTreeMap<String, OutboxBacklog>> {
     let survey = target.shared.survey(target.group).await;
-    survey.check_complete()?;
+    survey.check_complete(target.group)?;
     Ok(web::Json(survey.backlogs()))
 }
 
 pub(crate) async fn events(target: Target, body: Bytes) -> Answer<Vec<WaitingEvent>> {
     let (Named { outbox, .. }, mut events) = (named(&body)?, Vec::new());
     let survey = target.shared.survey(target.group).await;
-    survey.check_complete()?;
+    survey.check_complete(target.group)?;
     for Replica { group, node, address } in replicas(&target, &survey, &outbox)? {
         let question = Question::WaitingEvents(outbox.clone()).about(group);
         events.extend(match node == target.shared.process.id() {
@@ -57,7 +57,8 @@ pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<()> {
          been delivered, or its shard may be moving; see `raftctl outbox list`"
     );
     let survey = target.shared.survey(target.group).await;
-    let mut failure = survey.check_complete().err().unwrap_or(ApiError::new(ErrorKind::Conflict, message));
+    let mut failure =
+        survey.check_complete(target.group).err().unwrap_or(ApiError::new(ErrorKind::Conflict, message));
     for Replica { group, node, address } in replicas(&target, &survey, &outbox)? {
         let question = Question::SkipEvent { outbox: outbox.clone(), key: key.clone() }.about(group);
         let skipped = match node == target.shared.process.id() {
@@ -121,9 +122,9 @@ fn replicas(target: &Target, survey: &Survey, outbox: &str) -> Result<Vec<Replic
 
 impl Survey {
     /// Fails if the events of a group would be missing.
-    fn check_complete(&self) -> Result<(), ApiError> {
+    fn check_complete(&self, only: Option<GroupId>) -> Result<(), ApiError> {
         let statuses = self.newest_statuses();
-        let silent = self.health.groups.keys().find(|group| !statuses.contains_key(group));
+        let silent = self.health.groups.keys().chain(&only).find(|group| !statuses.contains_key(group));
         silent.map_or(Ok(()), |group| {
             let message = format!("no replica of group {group} responds, so its events are unknown");
             Err(ApiError::new(ErrorKind::Unavailable, message))

@@ -9,7 +9,7 @@ use raft_actor_client::{
 };
 use serde_json::{Map, Value, json};
 
-use super::schemas::{REFERENCE_PREFIX, Schemas};
+use super::{rewrites::REFERENCE_PREFIX, schemas::Schemas};
 use crate::server_parts::{Nodes, ServerParts};
 
 const ERROR: &str = "RaftError";

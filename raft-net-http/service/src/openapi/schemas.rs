@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use schemars::{JsonSchema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
-pub(super) const REFERENCE_PREFIX: &str = "#/components/schemas/";
+use super::rewrites::{COMBINERS, REFERENCE_PREFIX, inline_fields, name_variants, referenced, simplify};
 
-/// The keywords whose schemas describe the same value, and those whose schemas describe a part of it.
-const COMBINERS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
+/// A recursive type could need copies of itself without end.
+const COPIES_MAX: u32 = 10_000;
+
+/// The keywords whose schemas describe a part of a value.
 const PARTS: [&str; 5] = ["properties", "patternProperties", "prefixItems", "items", "additionalProperties"];
 
 pub(super) type Describe = fn(&mut SchemaGenerator) -> Value;
@@ -54,13 +56,9 @@ impl Side {
         let mut generator = settings.into_generator();
         let roots = types.map(|describe| describe(&mut generator)).collect();
         let mut side = Side { roots, named: generator.take_definitions(true) };
-        side.visit(&BTreeSet::new(), &mut |schema, _| {
-            add_range(schema);
-            // A set accepts duplicates.
-            schema.remove("uniqueItems");
-        });
-        let named = side.named.clone();
-        side.visit(&BTreeSet::new(), &mut |schema, _| inline_fields(schema, &named));
+        let (named, mut copies) = (side.named.clone(), 0..COPIES_MAX);
+        side.visit(&BTreeSet::new(), &mut |schema, _| inline_fields(schema, &named, &mut copies));
+        side.visit(&BTreeSet::new(), &mut |schema, _| simplify(schema));
         side
     }
 
@@ -85,7 +83,7 @@ impl Side {
         }
         self.visit(&flattened, &mut |schema, is_partial| {
             let has_more = COMBINERS.iter().chain(&["$ref"]).any(|it| schema.contains_key(*it));
-            if schema.contains_key("properties") && !is_partial && !has_more {
+            if schema.get("type").is_some_and(|it| it == "object") && !is_partial && !has_more {
                 schema.entry("additionalProperties").or_insert(false.into());
             }
         });
@@ -108,10 +106,6 @@ impl Side {
     }
 }
 
-fn referenced(schema: &Map<String, Value>) -> Option<String> {
-    Some(schema.get("$ref")?.as_str()?.strip_prefix(REFERENCE_PREFIX)?.to_owned())
-}
-
 fn walk(schema: &mut Value, is_partial: bool, visit: &mut dyn FnMut(&mut Map<String, Value>, bool)) {
     // Both allow any value, but generators can't read the first.
     if *schema == true {
@@ -131,59 +125,6 @@ fn walk(schema: &mut Value, is_partial: bool, visit: &mut dyn FnMut(&mut Map<Str
                 fields.values_mut().for_each(|it| walk(it, false, visit));
             }
             schema => walk(schema, false, visit),
-        }
-    }
-}
-
-/// schemars states the range only for small integers.
-fn add_range(schema: &mut Map<String, Value>) {
-    let (minimum, maximum) = match schema.get("format").and_then(Value::as_str) {
-        Some("int32") => (json!(i32::MIN), json!(i32::MAX)),
-        Some("uint32") => (json!(0), json!(u32::MAX)),
-        Some("int64" | "int") => (json!(i64::MIN), json!(i64::MAX)),
-        Some("uint64" | "uint") => (json!(0), json!(u64::MAX)),
-        _ => return,
-    };
-    schema.entry("minimum").or_insert(minimum);
-    schema.entry("maximum").or_insert(maximum);
-}
-
-/// Copies the fields of a struct into a variant that has a tag beside them, so that both can refuse others.
-fn inline_fields(schema: &mut Map<String, Value>, named: &Map<String, Value>) {
-    let target = referenced(schema).and_then(|name| named.get(&name));
-    let is_struct = |it: &&Value| COMBINERS.iter().chain(&["$ref"]).all(|keyword| it.get(keyword).is_none());
-    let Some(target) = target.filter(is_struct) else { return };
-    let (Some(Value::Object(own)), Value::Object(fields)) =
-        (schema.get_mut("properties"), &target["properties"])
-    else {
-        return;
-    };
-    // With an enum inside, the copy could need a copy of itself without end.
-    if !target.to_string().contains("\"oneOf\"") {
-        own.extend(fields.clone());
-        if let Value::Array(required) = schema.entry("required").or_insert(json!([])) {
-            required.extend(target["required"].as_array().into_iter().flatten().cloned());
-        }
-        schema.remove("$ref");
-    }
-}
-
-/// Gives each variant with fields a schema of its own, named after it and its enum. Otherwise, generators
-/// number the classes, or give two the same name.
-fn name_variants(named: &mut Map<String, Value>) {
-    for owner in Vec::from_iter(named.keys().cloned()) {
-        for index in 0..named[&owner]["oneOf"].as_array().map_or(0, Vec::len) {
-            let Some(fields) = named[&owner]["oneOf"][index]["properties"].as_object() else { continue };
-            let tag = fields.values().find_map(|field| field.get("const")?.as_str());
-            let words = tag.or(fields.keys().next().map(String::as_str)).unwrap_or_default();
-            let words = words.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
-            let mut name = words.fold(owner.clone(), |name, it| name + &it[..1].to_uppercase() + &it[1..]);
-            while named.contains_key(&name) {
-                name += "Variant";
-            }
-            let reference = json!({ "$ref": format!("{REFERENCE_PREFIX}{name}") });
-            let variant = std::mem::replace(&mut named[&owner]["oneOf"][index], reference);
-            named.insert(name, variant);
         }
     }
 }
