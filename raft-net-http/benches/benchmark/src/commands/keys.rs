@@ -20,9 +20,6 @@ pub struct Keys {
     /// Duration of each measurement
     #[arg(long, value_parser = positive(), default_value_t = 10)]
     seconds: u32,
-    /// Use this many data groups
-    #[arg(long, value_parser = positive())]
-    groups: Option<u32>,
 }
 
 impl Keys {
@@ -31,10 +28,9 @@ impl Keys {
     }
 
     fn measure(&self, has_keys: bool) -> Result<Figures> {
-        let program = self.groups.map_or(Program::Plain, |groups| Program::Sharded { groups });
         // A fast machine would reach the default limit.
         let flags = "--idempotency-key-lifetime 1h --idempotency-keys-max 9000000";
-        let cluster = Cluster::started(&program, flags)?;
+        let cluster = Cluster::started(&Program::Plain, flags)?;
         let url = cluster.http(cluster.leader()?).url("/raft/v1/write");
         // Both variants send a header, so that wrk does the same work.
         let header = if has_keys { "idempotency-key" } else { "x-ignored-field" };
