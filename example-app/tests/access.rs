@@ -22,6 +22,8 @@ fn needed(route: &str) -> Role {
         "/raft/v1/skip",
         "/raft/v1/snapshot",
         "/raft/v1/purge",
+        "/raft/v1/outboxes/events",
+        "/raft/v1/outboxes/skip",
         "/raft/v1/compare",
         "/raft/v1/shards",
         "/raft/v1/shards/give-up",

@@ -277,6 +277,8 @@ mod as_root {
         last.read(count).await.unwrap();
         // The node would otherwise restore the snapshot that it has received.
         let rows = last.write(String::new()).await.unwrap() as usize;
+        // A forwarded write can return before this node has applied it.
+        last.read(count).await.unwrap();
         last.node().snapshot().await.unwrap();
         trio.stop_last().await;
         let file = trio.directory.path().join("3/store/state.redb");
