@@ -35,6 +35,7 @@ enum Unit {
     First,
     Empty {},
     Tagged(Tagged),
+    Plain(Plain),
 }
 
 #[derive(Serialize, Deserialize)]

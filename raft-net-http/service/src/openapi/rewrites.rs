@@ -69,7 +69,7 @@ pub(super) fn inline_fields(schema: &mut Schema, named: &Schema, copies: &mut Ra
         merge(schema, target);
     }
     if schema.contains_key("properties")
-        && variants(schema).first().is_some()
+        && !variants(schema).is_empty()
         && variants(schema).iter().all(is_object)
     {
         let shared = ["type", "properties", "required"].into_iter().filter_map(|it| schema.remove_entry(it));
