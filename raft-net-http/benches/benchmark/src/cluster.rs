@@ -35,7 +35,7 @@ pub struct Cluster {
     pub members: String,
     /// The limit of each node's heap, in MiB.
     pub memory_max: Option<u64>,
-    program: Program,
+    pub program: Program,
     voters: usize,
     agent: ureq::Agent,
     status_clients: Vec<HttpClient>,
@@ -155,6 +155,12 @@ impl Cluster {
 
     pub fn operator(&self) -> Operator {
         Operator::new(self.addresses(), Duration::from_secs(10))
+    }
+
+    /// Connects to all nodes of the map, in the worst order: the leader comes last.
+    pub async fn connect(&self) -> Result<Client<Map>> {
+        let leader = self.leader()?;
+        self.client(&[self.others(leader), vec![leader]].concat()).await
     }
 
     /// Connects to these nodes of the map.

@@ -1,4 +1,4 @@
-//! Sends puts to etcd over gRPC.
+//! Sends puts and linearizable reads to etcd over gRPC.
 
 use h2::client::SendRequest;
 use http::{Request, Uri};
@@ -10,9 +10,11 @@ use raft_service::{
 use crate::Result;
 
 /// One HTTP/2 connection, which concurrent calls share.
+#[derive(Clone)]
 pub struct Connection {
     sender: SendRequest<Bytes>,
-    uri: Uri,
+    put: Uri,
+    range: Uri,
 }
 
 impl Connection {
@@ -23,14 +25,24 @@ impl Connection {
         let (sender, connection) =
             h2::client::Builder::new().initial_connection_window_size(1 << 24).handshake(stream).await?;
         tokio::spawn(connection);
-        Ok(Connection { sender, uri: format!("http://{address}/etcdserverpb.KV/Put").parse()? })
+        let uri = |method: &str| format!("http://{address}/etcdserverpb.KV/{method}").parse();
+        Ok(Connection { sender, put: uri("Put")?, range: uri("Range")? })
     }
 
     pub async fn put(&self, key: &str, value: &str) -> Result<()> {
-        let request = Request::post(self.uri.clone()).header("content-type", "application/grpc");
+        self.call(&self.put, encode(key, value)).await
+    }
+
+    /// A `RangeRequest` has the end of the range in place of the value. An empty one selects a single key.
+    pub async fn get(&self, key: &str) -> Result<()> {
+        self.call(&self.range, encode(key, "")).await
+    }
+
+    async fn call(&self, uri: &Uri, message: Bytes) -> Result<()> {
+        let request = Request::post(uri.clone()).header("content-type", "application/grpc");
         let request = request.header("te", "trailers").body(())?;
         let (response, mut stream) = self.sender.clone().ready().await?.send_request(request, false)?;
-        stream.send_data(encode(key, value), true)?;
+        stream.send_data(message, true)?;
         let (head, mut body) = response.await?.into_parts();
         while let Some(chunk) = body.data().await {
             body.flow_control().release_capacity(chunk?.len())?;
@@ -39,7 +51,7 @@ impl Connection {
         let trailers = body.trailers().await?.unwrap_or(head.headers);
         match trailers.get("grpc-status") {
             Some(status) if status == "0" => Ok(()),
-            _ => Err(format!("a put to etcd has failed: {trailers:?}").into()),
+            _ => Err(format!("a request to etcd has failed: {trailers:?}").into()),
         }
     }
 }

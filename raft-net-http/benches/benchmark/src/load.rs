@@ -1,6 +1,7 @@
-//! Generates the same load for the map and for etcd.
+//! Generates the same load for the map, etcd and PostgreSQL.
 
 use std::{
+    fmt::Write,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -9,14 +10,18 @@ use std::{
 };
 
 use raft_service::{
-    Client, ShardClient,
+    Client, ConnectOptions, ShardClient,
     tokio::{task::JoinSet, time},
 };
 
-use crate::{Result, cluster::Cluster, grpc, json_api, map::Map, table::percentile};
+use crate::{
+    Result, cluster::Cluster, grpc, json_api, map::Map, postgres::Session, program::Program,
+    table::percentile,
+};
 
 pub const KEYS: u32 = 10_000;
 pub const VALUE_BYTES: usize = 128;
+const GRPC_CONNECTIONS: u32 = 4;
 const WARM_UP: Duration = Duration::from_millis(200);
 
 /// How long a request may take.
@@ -28,6 +33,10 @@ pub enum Requests {
     Read(Client<Map>),
     Sharded(ShardClient<Map>),
     Etcd(Vec<grpc::Connection>),
+    EtcdRead(Vec<grpc::Connection>),
+    /// One session per caller.
+    Postgres(Arc<[Session]>),
+    PostgresRead(Arc<[Session]>),
 }
 
 pub struct Load {
@@ -46,8 +55,35 @@ impl Load {
         Arc::new(Load { requests, acknowledged: AtomicU64::new(0) })
     }
 
+    /// Prepares writes with the addresses of all nodes. etcd gets its best case, the address of its leader.
+    pub async fn writes(cluster: &Cluster) -> Result<Arc<Load>> {
+        match cluster.program {
+            Program::Etcd => Load::through(cluster, cluster.leader()?, GRPC_CONNECTIONS).await,
+            Program::Sharded { groups } => {
+                cluster.wait_for_groups(groups)?;
+                let client = raft_service::connect_sharded(cluster.addresses(), ConnectOptions::default());
+                Ok(Load::new(Requests::Sharded(client.await?)))
+            }
+            _ => Ok(Load::new(Requests::Write(cluster.connect().await?))),
+        }
+    }
+
+    /// Returns linearizable reads of the same keys, through the same client.
+    pub fn reads(&self) -> Result<Arc<Load>> {
+        Ok(Load::new(match &self.requests {
+            Requests::Write(client) => Requests::Read(client.clone()),
+            Requests::Etcd(all) => Requests::EtcdRead(all.clone()),
+            Requests::Postgres(all) => Requests::PostgresRead(all.clone()),
+            _ => return Err("this load has no reads".into()),
+        }))
+    }
+
+    pub fn acknowledged(&self) -> u64 {
+        self.acknowledged.load(Ordering::Relaxed)
+    }
+
     /// Prepares writes through one node. Only etcd uses `grpc_connections`.
-    pub async fn writes(cluster: &Cluster, node: usize, grpc_connections: u32) -> Result<Arc<Load>> {
+    pub async fn through(cluster: &Cluster, node: usize, grpc_connections: u32) -> Result<Arc<Load>> {
         if !cluster.is_etcd() {
             return Ok(Load::new(Requests::Write(cluster.client(&[node]).await?)));
         }
@@ -59,12 +95,21 @@ impl Load {
     }
 
     pub async fn send(&self, caller: u32) -> Result<()> {
-        let (key, value) = (format!("key-{:09}", fastrand::u32(..KEYS)), "v".repeat(VALUE_BYTES));
+        self.send_with(caller, fastrand::u32(..KEYS), VALUE_BYTES).await
+    }
+
+    pub async fn send_with(&self, caller: u32, number: u32, value_bytes: usize) -> Result<()> {
+        // `format!` would allocate twice, which the counts include.
+        let (mut key, value) = (String::with_capacity(13), "v".repeat(value_bytes));
+        write!(key, "key-{number:09}")?;
         match &self.requests {
             Requests::Write(client) => client.write(vec![(key, value)]).await?,
             Requests::Read(client) => drop(client.query(key).await?),
             Requests::Sharded(client) => client.write(vec![(key, value)]).await?,
             Requests::Etcd(all) => all[caller as usize % all.len()].put(&key, &value).await?,
+            Requests::EtcdRead(all) => all[caller as usize % all.len()].get(&key).await?,
+            Requests::Postgres(all) => all[caller as usize].put(&key, &value).await?,
+            Requests::PostgresRead(all) => all[caller as usize].get(&key).await?,
         }
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -104,8 +149,9 @@ impl Load {
             Requests::Write(client) | Requests::Read(client) => client.query(String::new()).await?.1,
             Requests::Sharded(client) => client.query_all(String::new()).await?.iter().map(|it| it.1).sum(),
             Requests::Etcd(_) => json_api::revision(&cluster.status(cluster.leader()?)?)? - 1,
+            _ => return Err("this load has not written to the cluster".into()),
         };
-        match self.acknowledged.load(Ordering::Relaxed) {
+        match self.acknowledged() {
             count if count == applied => Ok(count),
             count => Err(format!("{count} writes were acknowledged, but {applied} were applied").into()),
         }

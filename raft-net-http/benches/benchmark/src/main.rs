@@ -9,6 +9,7 @@ mod http;
 mod json_api;
 mod load;
 mod map;
+mod postgres;
 mod program;
 mod proxy;
 mod rounds;

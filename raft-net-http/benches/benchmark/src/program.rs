@@ -28,6 +28,11 @@ pub enum Program {
 }
 
 impl Program {
+    /// Returns the map with this number of data groups, or without shards for 0.
+    pub fn with_groups(groups: u32) -> Program {
+        if groups == 0 { Program::Plain } else { Program::Sharded { groups } }
+    }
+
     pub fn executable(&self) -> io::Result<PathBuf> {
         match self {
             Program::Plain | Program::Cloned | Program::Stored | Program::Sharded { .. } => {

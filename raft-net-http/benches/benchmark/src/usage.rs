@@ -1,6 +1,6 @@
 //! Reads the resource usage of a process from Linux.
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use std::{collections::HashMap, fs, os::unix::fs::MetadataExt, path::Path};
 
 use crate::Result;
 
@@ -39,4 +39,25 @@ pub fn disk_space(path: &Path) -> f64 {
     let bytes = fs::symlink_metadata(path).map_or(0, |file| file.blocks() * 512);
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     bytes as f64 / f64::from(1 << 20) + entries.map(|entry| disk_space(&entry.path())).sum::<f64>()
+}
+
+/// Returns the CPU time that the host has withheld from this virtual machine, and all CPU time, in ticks.
+pub fn stolen_and_total() -> Result<(f64, f64)> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let ticks = stat.split_whitespace().skip(1).take(8).map(|field| Ok(field.parse()?));
+    let ticks = ticks.collect::<Result<Vec<f64>>>()?;
+    Ok((*ticks.last().ok_or("/proc/stat is empty")?, ticks.iter().sum()))
+}
+
+/// Returns how often each thread of these processes has slept and been woken.
+pub fn wake_ups(processes: &[u32]) -> Result<HashMap<u32, f64>> {
+    let mut counts = HashMap::new();
+    for process in processes {
+        for thread in fs::read_dir(format!("/proc/{process}/task"))? {
+            let thread = thread?.file_name().to_string_lossy().parse()?;
+            // The thread can end meanwhile.
+            counts.extend(status(thread, "voluntary_ctxt_switches").map(|count| (thread, count)));
+        }
+    }
+    Ok(counts)
 }

@@ -68,8 +68,11 @@ impl Delay {
         cluster.start_voters()?;
 
         let leader = cluster.leader()?;
-        let writes = Load::new(Requests::Write(cluster.client(&[leader]).await?));
-        let reads = async |node: usize| cluster.client(&[node]).await.map(Requests::Read).map(Load::new);
+        let writes = Load::new(Requests::Write(cluster.connect().await?));
+        let reads = async |first: usize| {
+            let client = cluster.client(&[vec![first], cluster.others(first)].concat()).await;
+            client.map(Requests::Read).map(Load::new)
+        };
         let mut figures = Vec::new();
         for (name, load, in_flight) in [
             ("write", &writes, 1),

@@ -36,7 +36,7 @@ async fn time_without_writes(program: &Program) -> Result<Figures> {
     for signal in ["STOP", "KILL"] {
         let (leader, mut survivors) = (cluster.leader()?, Vec::new());
         for node in cluster.others(leader) {
-            survivors.push(Load::writes(&cluster, node, 1).await?);
+            survivors.push(Load::through(&cluster, node, 1).await?);
         }
         // The random duration spreads the failures between two heartbeats.
         survivors[0].run(1, Duration::from_millis(fastrand::u64(500..600))).await?;
@@ -75,8 +75,7 @@ impl Crash {
     pub async fn measure(&self) -> Result<Figures> {
         let cluster = Cluster::started(&Program::Plain, "")?;
         let leader = cluster.leader()?;
-        let client = cluster.client(&[vec![leader], cluster.others(leader)].concat()).await?;
-        let load = Load::new(Requests::Write(client));
+        let load = Load::new(Requests::Write(cluster.connect().await?));
         let kill = async {
             time::sleep(Duration::from_millis(500)).await;
             cluster.processes.send_signal(leader, "KILL");

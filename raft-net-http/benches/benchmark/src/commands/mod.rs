@@ -1,6 +1,7 @@
 //! The subcommands. Each of them prints one table.
 
 mod backup;
+mod counts;
 mod delay;
 mod export;
 mod failover;
@@ -9,6 +10,7 @@ mod json;
 mod keys;
 mod large_state;
 mod leases;
+mod lone;
 mod moves;
 mod panic;
 mod throughput;
@@ -20,8 +22,12 @@ use crate::{Result, rounds::Rounds};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Writes of the Rust client with a session, compared with etcd over gRPC
+    /// Writes and reads of the Rust client, compared with etcd over gRPC and with PostgreSQL
     Writes(throughput::Writes),
+    /// One write at a time, compared with an fsync and two round trips
+    Lone(lone::Lone),
+    /// The instructions and allocations for a write. Needs valgrind
+    Counts(counts::Counts),
     /// One JSON request per write, compared with another build. Needs wrk
     Json(json::Json),
     /// JSON writes with an idempotency key, compared with none, and the memory of a key. Needs wrk
@@ -58,6 +64,8 @@ impl Command {
     pub fn run(&self, rounds: Rounds) -> Result {
         match self {
             Command::Writes(command) => command.run(rounds),
+            Command::Lone(command) => command.run(rounds),
+            Command::Counts(command) => command.run(rounds),
             Command::Json(command) => command.run(rounds),
             Command::Keys(command) => command.run(rounds),
             Command::Tls(command) => command.run(rounds),

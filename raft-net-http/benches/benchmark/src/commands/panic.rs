@@ -30,7 +30,7 @@ impl Panic {
 
     async fn measure(&self, program: &Program) -> Result<Figures> {
         let mut cluster = Cluster::started(program, "")?;
-        let client = cluster.client(&[cluster.leader()?]).await?;
+        let client = cluster.connect().await?;
         let row = |key: u32| vec![(key.to_string(), "v".repeat(128))];
         let mut writes = JoinSet::new();
         for first in 0..IN_FLIGHT {

@@ -1,0 +1,143 @@
+//! `counts`: the work for a write, from the client's call to its result, in the client and all three nodes.
+//!
+//! The command starts itself again under callgrind, which then also runs the nodes.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::{self, Command, Stdio},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use clap::Args;
+use raft_service::tokio::{sync::Barrier, task::JoinSet};
+
+use crate::{
+    Result,
+    cluster::Cluster,
+    load::{Load, VALUE_BYTES},
+    positive,
+    program::Program,
+    rounds::Rounds,
+    table::Figures,
+};
+
+/// Under callgrind, the default timeouts would cause elections, and heartbeats would dominate the counts.
+const TIMEOUTS: &str = "--heartbeat-interval-ms 1000 --election-timeout-min-ms 4000 \
+    --election-timeout-max-ms 6000 --request-timeout-ms 30000";
+
+/// Names the directory for the profiles, in a process under callgrind.
+const PROFILES: &str = "BENCHMARK_PROFILES";
+
+const WAVES: u32 = 32;
+const KEYS: u32 = 2048;
+
+#[derive(Args)]
+pub struct Counts {
+    /// Numbers of data groups. 0 is a cluster without shards
+    #[arg(long, value_delimiter = ',', default_value = "0,1")]
+    groups: Vec<u32>,
+    /// Number of concurrent writes
+    #[arg(long, value_parser = positive(), default_value_t = 256)]
+    in_flight: u32,
+    /// Keep the profiles in this directory, for `callgrind_annotate`
+    #[arg(long)]
+    profiles: Option<PathBuf>,
+}
+
+impl Counts {
+    pub fn run(&self, rounds: Rounds) -> Result {
+        if let Some(profiles) = env::var_os(PROFILES) {
+            return rounds.compare(&self.groups, async |groups| self.count(*groups, profiles.as_ref()).await);
+        }
+        let temporary = tempfile::tempdir()?;
+        let profiles = self.profiles.as_deref().unwrap_or(temporary.path());
+        fs::create_dir_all(profiles)?;
+        let status = Command::new("valgrind")
+            .args(["--quiet", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no"])
+            .args(["--trace-children=yes", "--trace-children-skip=*/vgdb"])
+            .arg(format!("--callgrind-out-file={}/%p", profiles.display()))
+            .arg(env::current_exe()?)
+            .args(env::args_os().skip(1))
+            .env(PROFILES, profiles)
+            .status()
+            .map_err(|error| format!("cannot run valgrind: {error}"))?;
+        if status.success() { Ok(()) } else { Err(format!("valgrind has ended with {status}").into()) }
+    }
+
+    async fn count(&self, groups: u32, profiles: &Path) -> Result<Figures> {
+        let cluster = Cluster::started(&Program::with_groups(groups), TIMEOUTS)?;
+        let load = Load::writes(&cluster).await?;
+        let processes = [vec![process::id()], cluster.process_ids()].concat();
+        // This opens the sessions, creates the keys, and finds the leaders.
+        waves(&load, 256, 2 * KEYS / 256).await?;
+        command(&processes, "instrumentation on")?;
+        // callgrind translates all code again, which can make attempts time out.
+        waves(&load, self.in_flight, 4).await?;
+        command(&processes, "zero")?;
+        waves(&load, self.in_flight, WAVES).await?;
+        command(&processes, "dump")?;
+        command(&processes, "instrumentation off")?;
+        load.check_applied(&cluster).await?;
+
+        let (writes, mut instructions, mut allocations) = (f64::from(WAVES * self.in_flight), 0.0, 0.0);
+        for process in processes {
+            let dumps = (1..).map(|number| profiles.join(format!("{process}.{number}")));
+            let dump = dumps.take_while(|it| it.exists()).last().ok_or("callgrind has written no profile")?;
+            let totals = totals(&fs::read_to_string(dump)?).ok_or("a profile has no counts")?;
+            instructions += totals.0 / writes;
+            allocations += totals.1 / writes;
+        }
+        Ok(vec![("Instructions".into(), instructions), ("Allocations".into(), allocations)])
+    }
+}
+
+/// Starts the writes of each wave together, so that the batches depend little on the speed of the machine.
+async fn waves(load: &Arc<Load>, in_flight: u32, count: u32) -> Result {
+    let barrier = Arc::new(Barrier::new(in_flight as usize));
+    let mut callers = JoinSet::from_iter((0..in_flight).map(|caller| {
+        let (load, barrier) = (load.clone(), barrier.clone());
+        async move {
+            for wave in 0..count {
+                barrier.wait().await;
+                load.send_with(caller, (wave * in_flight + caller) % KEYS, VALUE_BYTES).await?;
+            }
+            Result::Ok(())
+        }
+    }));
+    while let Some(result) = callers.join_next().await {
+        result??;
+    }
+    Ok(())
+}
+
+/// Sends a monitor command to callgrind in each process.
+fn command(processes: &[u32], words: &str) -> Result {
+    for process in processes {
+        let mut vgdb = Command::new("vgdb");
+        vgdb.arg(format!("--pid={process}")).args(words.split(' ')).stderr(Stdio::null());
+        let mut vgdb = vgdb.spawn()?;
+        // This process is a receiver, too, and must keep running.
+        while vgdb.try_wait()?.is_none() {
+            thread::sleep(Duration::from_millis(5));
+        }
+        if !vgdb.wait()?.success() {
+            return Err(format!("vgdb cannot send `{words}` to the process {process}").into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns the instructions and the allocations in a profile.
+fn totals(profile: &str) -> Option<(f64, f64)> {
+    let instructions = profile.lines().find_map(|line| line.strip_prefix("totals: "))?.parse().ok()?;
+    let mut allocations = 0.0;
+    for (function, calls) in profile.lines().zip(profile.lines().skip(1)) {
+        if ["cfn=malloc", "cfn=calloc", "cfn=realloc", "cfn=posix_memalign"].contains(&function) {
+            allocations += calls.strip_prefix("calls=")?.split(' ').next()?.parse::<f64>().ok()?;
+        }
+    }
+    (allocations > 0.0).then_some((instructions, allocations))
+}
