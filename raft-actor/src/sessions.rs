@@ -219,7 +219,7 @@ impl<C> SessionCommand<C> {
     }
 
     /// Splits this into the part that concerns sessions, which is encoded first, and the command.
-    fn parts(&self) -> (SessionCommand<()>, Option<&C>) {
+    pub(crate) fn parts(&self) -> (SessionCommand<()>, Option<&C>) {
         match self {
             SessionCommand::WithoutSession(command) => (SessionCommand::WithoutSession(()), Some(command)),
             &SessionCommand::Open(limits) => (SessionCommand::Open(limits), None),
@@ -385,7 +385,7 @@ impl<S: StateMachine> Sessions<S> {
         let output = match self.table.admit(Position { encoding, ..at }, encoding, command) {
             Admission::Apply { command, write } => {
                 if let Some(is_erased) = <S as StateMachine>::erased_outputs(&command) {
-                    self.table.erase_outputs(encoding, is_erased);
+                    self.table.erase_outputs(at.time, encoding, is_erased);
                 }
                 let output = self.machine.apply(at, command);
                 self.table.applied(write, &output, self.budget());

@@ -133,7 +133,7 @@ impl SessionTable {
         self.change(write.session, |session| {
             session.answer_bytes += answer.len() as u64;
             session.answers.insert(write.sequence, answer);
-            vec![write.sequence]
+            smallvec::smallvec![write.sequence]
         });
     }
 

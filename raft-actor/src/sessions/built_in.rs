@@ -24,6 +24,8 @@ pub(crate) enum BuiltIn {
         outbox: String,
         number: u64,
     },
+    /// Removes the claim of a write that its shard has refused at a limit.
+    Release(KeyUse),
 }
 
 impl BuiltIn {

@@ -67,6 +67,12 @@ impl KeyUse {
             user_keys_max: request.user.map_or(u64::MAX, |_| user_keys_max),
         }
     }
+
+    /// Doubles the limits, so that a shard which its own writes have filled still takes the claims of others.
+    pub(crate) fn for_claim(self) -> KeyUse {
+        let [keys_max, user_keys_max] = [self.keys_max, self.user_keys_max].map(|max| max.saturating_mul(2));
+        KeyUse { keys_max, user_keys_max, ..self }
+    }
 }
 
 /// The expiry, the key, the user, the fingerprint, and then the output. Snapshots and databases contain these
@@ -171,6 +177,13 @@ impl KeyTable {
         self.receipts.remove(receipt);
     }
 
+    /// Removes a claim. A fingerprint covers the shard of its write, so no applied write here has the same.
+    pub(super) fn release(&mut self, key: &KeyUse) {
+        if let Some(claim) = self.get(key.id).filter(|it| it.fingerprint() == key.fingerprint).cloned() {
+            self.remove(&claim);
+        }
+    }
+
     /// Called for each entry.
     #[inline]
     pub(super) fn expire(&mut self, now: ClusterTime) {
@@ -180,7 +193,7 @@ impl KeyTable {
     }
 
     /// Removes one expired key, if there is one.
-    fn remove_expired(&mut self, now: ClusterTime) -> bool {
+    pub(super) fn remove_expired(&mut self, now: ClusterTime) -> bool {
         let first = self.receipts.first().filter(|it| it.expires() < now).cloned();
         first.inspect(|receipt| self.remove(receipt)).is_some()
     }

@@ -56,6 +56,10 @@ impl<'a, 'b, W: BatchStateMachine> NewCommands<'a, 'b, W> {
             BuiltIn::Claim(key) => Admission::Answered(
                 self.table.claim(at, &key).map_or_else(SessionOutput::Refused, |()| done()),
             ),
+            BuiltIn::Release(key) => {
+                self.table.keys.release(&key);
+                Admission::Answered(done())
+            }
             BuiltIn::Acknowledge { outbox, number } => {
                 self.acknowledgement = Some((outbox, number));
                 Admission::Answered(done())
@@ -95,7 +99,7 @@ where
             }
             Admission::Apply { command, write } => {
                 if let Some(is_erased) = S::erased_outputs(&command) {
-                    self.table.erase_outputs(S::ENCODING, is_erased);
+                    self.table.erase_outputs(at.time, S::ENCODING, is_erased);
                 }
                 self.write = write;
                 self.first_layout = at.is_first_layout().then_some(at);

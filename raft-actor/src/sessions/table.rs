@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use smallvec::SmallVec;
 
 use super::{
     ALL_ANSWER_BYTES_MAX, ANSWER_OVERHEAD, SessionCommand, SessionId, SessionLimits, SessionOutput,
@@ -112,6 +113,9 @@ pub(crate) struct Session {
 }
 
 pub(crate) type Answers = BTreeMap<u64, Bytes>;
+
+/// The sequence numbers of the outputs that a command has changed. Usually, there are one or two.
+type Sequences = SmallVec<[u64; 2]>;
 
 /// The client of a named session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -527,7 +531,7 @@ impl SessionTable {
     pub(crate) fn change(
         &mut self,
         id: SessionId,
-        act: impl FnOnce(&mut Session) -> Vec<u64>,
+        act: impl FnOnce(&mut Session) -> Sequences,
     ) -> Option<&Session> {
         let session = self.sessions.get_mut(&id)?;
         self.usage.subtract(session);
@@ -587,12 +591,12 @@ impl Session {
 
     /// Deletes outputs that the client has received. The client of a named session may restart and need them
     /// again, so this session deletes them only if they take too much memory.
-    fn acknowledge(&mut self, lowest_awaited: u64) -> Vec<u64> {
+    fn acknowledge(&mut self, lowest_awaited: u64) -> Sequences {
         let bytes_max = self.limits.answer_bytes_max;
         match self.owner {
             None => self.forget_below(lowest_awaited),
             Some(_) if self.answer_bytes >= bytes_max => self.delete_outputs(lowest_awaited, bytes_max / 2),
-            Some(_) => Vec::new(),
+            Some(_) => Sequences::new(),
         }
     }
 
@@ -613,7 +617,7 @@ impl Session {
 
     /// Stores the output of a write. Like the next three methods, it returns the sequence numbers of all
     /// outputs that it has changed.
-    fn keep(&mut self, write: WriteId, answer: Bytes) -> Vec<u64> {
+    fn keep(&mut self, write: WriteId, answer: Bytes) -> Sequences {
         let is_small = answer.len() as u64 <= self.limits.answer_bytes_max || answer == SKIPPED;
         let answer = if is_small { answer } else { Bytes::new() };
         self.answer_bytes += answer.len() as u64;
@@ -624,9 +628,9 @@ impl Session {
     }
 
     /// Forgets the writes with the lowest numbers, if there are too many that the client no longer waits for.
-    fn forget_surplus(&mut self, lowest_awaited: u64) -> Vec<u64> {
+    fn forget_surplus(&mut self, lowest_awaited: u64) -> Sequences {
         match (self.answers.len() as u64).saturating_sub(self.answers_max()) {
-            0 => Vec::new(),
+            0 => Sequences::new(),
             surplus => {
                 let lowest_kept = self.answers.keys().nth(surplus as usize).copied();
                 self.forget_below(lowest_kept.map_or(lowest_awaited, |lowest| lowest.min(lowest_awaited)))
@@ -635,13 +639,13 @@ impl Session {
     }
 
     /// Forgets all writes with lower sequence numbers.
-    fn forget_below(&mut self, lowest: u64) -> Vec<u64> {
+    fn forget_below(&mut self, lowest: u64) -> Sequences {
         if lowest <= self.forgotten_below {
-            return Vec::new();
+            return Sequences::new();
         }
         self.forgotten_below = lowest;
         // `split_off` would count the remaining answers, for every write.
-        let mut gone = Vec::new();
+        let mut gone = Sequences::new();
         while let Some(first) = self.answers.first_entry().filter(|first| *first.key() < lowest) {
             let (sequence, answer) = first.remove_entry();
             self.answer_bytes -= answer.len() as u64;
@@ -652,8 +656,8 @@ impl Session {
 
     /// Deletes outputs with lower sequence numbers, until the rest is small enough. The session still knows
     /// that their writes were applied.
-    fn delete_outputs(&mut self, below: u64, bytes_max: u64) -> Vec<u64> {
-        let mut changed = Vec::new();
+    fn delete_outputs(&mut self, below: u64, bytes_max: u64) -> Sequences {
+        let mut changed = Sequences::new();
         for (sequence, answer) in self.answers.range_mut(..below) {
             if self.answer_bytes <= bytes_max {
                 break;
@@ -668,7 +672,7 @@ impl Session {
     }
 
     /// Frees the memory of all outputs. Only a named session still knows which writes were applied.
-    fn forget_answers(&mut self) -> Vec<u64> {
+    fn forget_answers(&mut self) -> Sequences {
         let highest = self.answers.last_key_value().map_or(0, |(sequence, _)| *sequence);
         match self.owner {
             None => self.forget_below(highest.saturating_add(1)),

@@ -14,7 +14,10 @@ use super::{
 };
 use crate::{
     client::{WriteAnswer, built_in::note_refusal},
-    error::WriteError,
+    error::{
+        SessionError::{TooManyKeys, TooManyKeysOfUser},
+        WriteError,
+    },
     runtime::BoxFuture,
     sessions::{KeyedRequest, SessionOutput, built_in::BuiltIn, keys::KeyUse},
     state_machine::{StateMachineError, explain_encoding},
@@ -51,11 +54,16 @@ impl Router {
             let key = KeyUse::new(KeyedRequest { fingerprint, ..request }, &self.config, true);
             if home != shard
                 && let refused @ SessionOutput::Refused(_) =
-                    self.send_built_in(home, 1, BuiltIn::Claim(key), &[]).await?
+                    self.send_built_in(home, 1, BuiltIn::Claim(key.for_claim()), &[]).await?
             {
                 return Ok(refused);
             }
-            self.send_built_in(shard, since, BuiltIn::Write(key), &command).await
+            let output = self.send_built_in(shard, since, BuiltIn::Write(key), &command).await?;
+            // The claims for one full shard would fill all others. If this fails, the claim expires.
+            if home != shard && matches!(output, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
+                let _ = self.send_built_in(home, 1, BuiltIn::Release(key), &[]).await;
+            }
+            Ok(output)
         })
     }
 

@@ -38,7 +38,13 @@ impl StateMachine for Sizes {
         self.mails.push(at, self.count).unwrap();
         (self.count, vec![7; bytes as usize].into())
     }
+
+    fn erased_outputs(bytes: &u32) -> Option<impl Fn(&(u64, Bytes)) -> bool> {
+        (*bytes == ERASE).then_some(|_: &(u64, Bytes)| false)
+    }
 }
+
+const ERASE: u32 = 77;
 
 fn count_of(output: Output) -> Result<u64, SessionError> {
     match output {
@@ -69,6 +75,21 @@ fn a_key_stays_for_its_lifetime_and_then_makes_room() {
         cluster.sleep(Duration::from_secs(3)).await;
         // An entry removes only some expired keys, so the last one is still in the table.
         assert_eq!((write(node, 200, 1).await, write(node, 201, 0).await), (Ok(201), Ok(202)));
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
+fn an_erasure_removes_all_expired_keys() {
+    simulate_on_one_machine(1, async |runtime| {
+        let mut config = Config::default();
+        config.idempotency_key_lifetime = Some(Duration::from_secs(5));
+        let cluster = Cluster::start(runtime, 1, config, || Sessions::new(Sizes::default())).await.unwrap();
+        let node = cluster.node(cluster.leader().await);
+        futures_util::future::join_all((1..=250).map(|key| write(node, key, 0))).await;
+        cluster.sleep(Duration::from_secs(6)).await;
+        assert_eq!(write(node, 251, ERASE).await, Ok(251));
+        assert_eq!(node.read(|it| raft_actor::offline::saved_keys(it.table()).len()).await, Ok(1));
         cluster.shutdown().await;
     });
 }
@@ -130,18 +151,30 @@ fn the_first_format_of_the_built_in_commands_keeps_its_meaning() {
     assert_eq!(apply(write(2, 2)), Ok((Err(SessionError::KeyReused), 1)));
     assert_eq!(apply(write(3, 1)), Ok((Err(SessionError::TooManyKeys), 1)));
     assert_eq!(apply(b"\x04\x02\x05mails\x7f".to_vec()), Ok((Ok(0), 0)));
+    let release = |id, fingerprint| [vec![4, 3], key(id, fingerprint)].concat();
+    assert_eq!(apply(release(2, 2)), Ok((Ok(0), 0)));
+    assert_eq!(apply(write(3, 1)), Ok((Err(SessionError::TooManyKeys), 0)));
+    assert_eq!(apply(release(2, 1)), Ok((Ok(0), 0)));
+    assert_eq!(apply(write(3, 1)), Ok((Ok(2), 1)));
     let unknown = apply(b"\x04\x02\x05sails\x7f".to_vec());
     assert_eq!(unknown, Err("this build has no outbox named \"sails\"".to_owned()));
 }
 
 #[test]
-fn a_fingerprint_ignores_only_the_order_of_sets_and_absent_fields() {
+fn a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields() {
     #[derive(Serialize)]
     struct Old {
         items: Vec<u8>,
     }
-    #[derive(Serialize)]
+    #[derive(Default, Serialize)]
     struct New {
+        is_gift: bool,
+        note: String,
+        cents: i64,
+        rate: f32,
+        list: Vec<String>,
+        tags: HashSet<u8>,
+        map: std::collections::BTreeMap<u8, u8>,
         items: Vec<u8>,
         coupon: Option<u8>,
     }
@@ -150,8 +183,9 @@ fn a_fingerprint_ignores_only_the_order_of_sets_and_absent_fields() {
         value: serde_json::Value,
     }
     let old = |items| request_fingerprint(&Old { items }).unwrap();
-    let new = |items, coupon| request_fingerprint(&New { items, coupon }).unwrap();
+    let new = |items, coupon| request_fingerprint(&New { items, coupon, ..New::default() }).unwrap();
     assert_eq!(old(vec![1, 2]), new(vec![1, 2], None));
+    assert_ne!(request_fingerprint(&New { is_gift: true, ..New::default() }).unwrap(), old(vec![]));
     let others = [old(vec![1, 2]), old(vec![2, 1]), old(vec![1, 2, 0]), new(vec![1, 2], Some(0))];
     assert_eq!(BTreeSet::from(others).len(), 4);
     let values = [0.into(), "".into(), false.into(), serde_json::json!([])].map(|value| Any { value });

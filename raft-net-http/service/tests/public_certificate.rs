@@ -62,3 +62,15 @@ async fn the_server_name_selects_a_public_certificate_that_is_reloaded_and_grant
     issue(public.path(), 2001);
     eventually(|| has("public_certificate_expires").then_some(()));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_own_certificate_has_the_public_name_starts_with_an_alarm() {
+    let (own, public) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    certificates::create(own.path(), ClusterId(1), &[(NodeId(1), vec![NAME.to_owned()])].into()).unwrap();
+    issue(public.path(), 4000);
+    let certs = own.path().join("node-1");
+    let flags = [("certs", certs.to_str().unwrap()), ("public_certs", public.path().to_str().unwrap())];
+    let node = Single::serving(Framework::Actix, &flags).await;
+    let client = Certificates::read(&own.path().join("client")).unwrap().client_config().unwrap();
+    eventually(|| send(&node, &client, NAME, "GET /metrics")?.body.find("public_certificate_unused"));
+}

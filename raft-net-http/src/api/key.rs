@@ -143,7 +143,7 @@ fn output_of<O>(result: Result<SessionOutput<O>, WriteError>) -> Result<O, Failu
     let output = result.map_err(|error| match error {
         // An earlier attempt may have been applied while that node was down, so the client must keep trying.
         WriteError::Rejected { reason } if awaits_upgrade(&reason) => {
-            ApiError::new(ErrorKind::Unavailable, format!("{reason}; idempotency keys need release 0.1.4"))
+            ApiError::new(ErrorKind::Unavailable, reason)
         }
         error => error.into(),
     })?;
@@ -157,4 +157,5 @@ fn output_of<O>(result: Result<SessionOutput<O>, WriteError>) -> Result<O, Failu
 fn awaits_upgrade(reason: &str) -> bool {
     let rest = reason.strip_prefix("node ").map(|it| it.trim_start_matches(|it: char| it.is_ascii_digit()));
     rest.is_some_and(|it| it.starts_with(" cannot decode the request ("))
+        || reason.starts_with("too few members confirm ")
 }

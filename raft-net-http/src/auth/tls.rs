@@ -115,8 +115,7 @@ impl Tls {
 
     /// Also presents the certificate in this directory, to callers that ask for one of its names.
     pub(crate) fn load_public(&self, folder: &Path) -> Result<(), CredentialError> {
-        let public =
-            Public::new(folder, Certificates::read_public(folder)?, &self.current().certificates.chain)?;
+        let public = Public::new(folder, Certificates::read_public(folder)?)?;
         *self.0.public.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(public));
         Ok(())
     }
@@ -126,7 +125,7 @@ impl Tls {
     }
 
     pub(crate) fn public_alarm(&self) -> Option<Alarm> {
-        self.public()?.alarm(SystemTime::now())
+        self.public()?.alarm(SystemTime::now(), &self.current().certificates.chain)
     }
 
     fn reload_public(&self) -> Result<bool, CredentialError> {

@@ -2,17 +2,20 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{SKIPPED, SessionId, SessionTable};
-use crate::state_machine::Encoding;
+use super::{SKIPPED, Sequences, SessionId, SessionTable};
+use crate::{state_machine::Encoding, types::ClusterTime};
 
 impl SessionTable {
     /// The sessions still know that the writes were applied. An output that this build can't decode may
     /// contain the data, too.
     pub(crate) fn erase_outputs<O: Serialize + DeserializeOwned>(
         &mut self,
+        now: ClusterTime,
         encoding: Encoding,
         is_erased: impl Fn(&O) -> bool,
     ) {
+        // Other entries remove only a few, and the hashes of an erased user may be among the rest.
+        while self.keys.remove_expired(now) {}
         self.erase_answers(&|answer| encoding.decode(answer).ok().is_none_or(|output| is_erased(&output)));
     }
 
@@ -24,7 +27,7 @@ impl SessionTable {
         }
         for id in Vec::<SessionId>::from_iter(self.sessions.keys().copied()) {
             self.change(id, |session| {
-                let mut changed = Vec::new();
+                let mut changed = Sequences::new();
                 for (sequence, answer) in &mut session.answers {
                     if is_erased(answer) {
                         session.answer_bytes -= std::mem::take(answer).len() as u64;

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::{Session, SessionTable, WriteId};
+use super::{Sequences, Session, SessionTable, WriteId};
 use crate::sessions::{ANSWER_OVERHEAD, SessionId};
 
 impl SessionTable {
@@ -28,7 +28,7 @@ impl SessionTable {
         last_used: SessionId,
         usage: impl Fn(&SessionTable) -> u64,
         max: u64,
-        shrink: fn(&mut Session) -> Vec<u64>,
+        shrink: fn(&mut Session) -> Sequences,
     ) {
         if usage(self) <= max {
             return;
@@ -49,11 +49,11 @@ impl SessionTable {
 
 impl Session {
     /// Stores an output. If it does not fit, drops the oldest ones, even if the client still waits for them.
-    fn cache(&mut self, write: WriteId, answer: Bytes) -> Vec<u64> {
+    fn cache(&mut self, write: WriteId, answer: Bytes) -> Sequences {
         let bytes_max: u64 = self.limits.answer_bytes_max;
-        let mut changed: Vec<u64> = match bytes_max.checked_sub(answer.len() as u64) {
+        let mut changed: Sequences = match bytes_max.checked_sub(answer.len() as u64) {
             Some(rest) if self.answer_bytes > rest => self.delete_outputs(u64::MAX, rest.min(bytes_max / 2)),
-            _ => Vec::new(),
+            _ => Sequences::new(),
         };
         changed.extend(self.keep(write, answer));
         changed
@@ -66,10 +66,10 @@ impl Session {
 
     /// Forgets all writes but the newest, which is the most likely to be retried. A named session promises to
     /// remember more.
-    fn forget_older_writes(&mut self) -> Vec<u64> {
+    fn forget_older_writes(&mut self) -> Sequences {
         match self.answers.last_key_value() {
             Some((&newest, _)) if self.older_writes() > 0 => self.forget_below(newest),
-            _ => Vec::new(),
+            _ => Sequences::new(),
         }
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
 }
 
 /// Hashes a request, so that another node and another build recognize it. The order of a list counts, but not
-/// that of a set. A field that is `None` does not count, so a release can add one. This is public only
+/// that of a set. An empty field does not count, so a release can add one. This is public only
 /// for `raft-service`.
 ///
 /// # Errors
@@ -27,6 +27,19 @@ pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
 /// The value can't be serialized.
 pub fn request_fingerprint<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
     Hasher { depth: 0, is_request: true }.nested(value)
+}
+
+/// Returns whether a field is `None`, or the empty value of a standard type. Another type can have several
+/// empty values that differ, as `serde_json::Value` has.
+fn is_empty(type_name: &str, hash: u64) -> bool {
+    let path = type_name.trim_start_matches('&').split('<').next().unwrap_or_default();
+    let is_standard = !path.contains("::")
+        || ["alloc::string::", "alloc::vec::", "alloc::collections::", "std::collections::"]
+            .iter()
+            .any(|module| path.starts_with(module));
+    let is_zero = [BOOL, FLOAT, SEQUENCE, MAP].iter().any(|seed| hash == mix(*seed, 0))
+        || [hash_of_integer(INTEGER, 0), hash_of_bytes(TEXT, &[])].contains(&hash);
+    hash == mix(NONE, 0) || is_standard && is_zero
 }
 
 /// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.
@@ -298,7 +311,7 @@ parts!(SerializeTupleStruct, SerializeTupleVariant => {
 parts!(SerializeStruct, SerializeStructVariant => {
     fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
         let (name, value) = (hash_of(name)?, self.hasher.nested(value)?);
-        if !(self.hasher.is_request && value == mix(NONE, 0)) {
+        if !(self.hasher.is_request && is_empty(type_name::<T>(), value)) {
             self.sum = self.sum.wrapping_add(mix(name, value));
         }
         Ok(())

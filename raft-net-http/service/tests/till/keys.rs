@@ -107,3 +107,16 @@ fn at_a_limit_new_keys_are_refused_and_all_else_works() {
         assert_eq!(site.post(2, WRITE, &[&session, "raft-sequence: 1"], &pay(1)).body, "4");
     }
 }
+
+#[test]
+fn a_shard_at_its_limit_leaves_room_in_the_others() {
+    let site = Site::start(Form::Shards, |it| it.raft.idempotency_keys_max = Some(20));
+    let is_applied = |account: &str, key: u32| {
+        let command = Command::Erase { account: account.to_owned(), total: 1 };
+        site.post(1, "/pay/anna", &[&format!("idempotency-key: {key}")], &command).status == 200
+    };
+    assert_eq!((0..120).filter(|key| is_applied("tea", *key)).count(), 20);
+    let shard = |account: &str| raft_actor::shards::shard_of(account.as_bytes(), 4);
+    let other = ["a", "b", "c", "d"].into_iter().find(|it| shard(it) != shard("tea")).unwrap();
+    assert!((120..130).all(|key| is_applied(other, key)));
+}

@@ -31,13 +31,8 @@ pub(super) struct Public {
 }
 
 impl Public {
-    /// Accepts an expired certificate, which must not keep every node from starting. `own` is the chain of
-    /// the node.
-    pub(super) fn new(
-        folder: &Path,
-        certificates: Certificates,
-        own: &[CertificateDer<'_>],
-    ) -> Result<Public, CredentialError> {
+    /// Accepts an expired certificate, which must not keep every node from starting.
+    pub(super) fn new(folder: &Path, certificates: Certificates) -> Result<Public, CredentialError> {
         let mut server = ServerConfig::builder_with_provider(Certificates::provider())
             .with_protocol_versions(&Certificates::versions())
             .and_then(|it| {
@@ -50,14 +45,6 @@ impl Public {
             })
             .map_err(at(folder))?;
         server.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let names = Names::of(&certificates.chain);
-        if names.iter().all(|name| is_valid_for(own, name)) {
-            let problem = format!(
-                "no caller would get this certificate: it is for {}, and the node's own one takes precedence",
-                names.describe()
-            );
-            return Err(at(folder)(problem));
-        }
         let validity =
             validity(&certificates.chain).ok_or("cannot read the certificate").map_err(at(folder))?;
         Ok(Public {
@@ -76,12 +63,21 @@ impl Public {
 
     /// Public certificates can live for mere days, and their clients renew them after two thirds of that
     /// time. So the warning begins in the last tenth.
-    pub(super) fn alarm(&self, now: SystemTime) -> Option<Alarm> {
+    pub(super) fn alarm(&self, now: SystemTime, own: &[CertificateDer<'_>]) -> Option<Alarm> {
         // One reload can fall into a copy.
         if self.failures.load(Ordering::Relaxed) > 1 {
             let message =
                 "The files in `public_certs` are unusable, so the node could not restart. See its log.";
             return Some(Alarm::new(Impact::Warning, "public_certificate_unusable", message));
+        }
+        let names = Names::of(&self.certificates.chain);
+        if names.iter().all(|name| is_valid_for(own, name)) {
+            let message = format!(
+                "No caller gets the public certificate for {}, because the node's own one takes precedence. \
+                 Issue the one in `certs` without these names.",
+                names.describe()
+            );
+            return Some(Alarm::new(Impact::Warning, "public_certificate_unused", message));
         }
         let [start, end] = self.validity;
         let state = match end.duration_since(now) {
