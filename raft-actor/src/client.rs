@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 use crate::{
     error::{ClientError, ReadError, SessionError, WriteError},
     node::{Consistency, Node, downcast},
-    runtime::{Backoff, Runtime, SharedRuntime, sleep, timeout},
+    runtime::{Backoff, BoxFuture, Runtime, SharedRuntime, sleep, timeout},
     sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput, Sessions},
     state_machine::{Allowance, BatchStateMachine, Queries, guarded},
     types::{NodeId, Time},
@@ -73,6 +73,18 @@ pub trait Connection<S: BatchStateMachine>: Send + Sync + 'static {
 
     /// Submits a command, and returns its output once it is committed and applied.
     async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S>;
+
+    /// Does the same as `write` with a timeout, after which the outcome is unknown. A connection that encodes
+    /// the command needs no clone of it. The flag says that the write went to another node.
+    /// This is public only for `raft-actor-client`.
+    #[doc(hidden)]
+    fn write_borrowed(
+        &self,
+        _: &SessionCommand<S::Command>,
+        _: Duration,
+    ) -> Option<BoxFuture<'_, (WriteAnswer<S>, bool)>> {
+        None
+    }
 
     /// Sends a query, and returns its answer. Default: rejects all queries.
     async fn query(&self, consistency: Consistency, query: S::Query) -> Result<S::Answer, ReadError>
@@ -284,11 +296,22 @@ impl<S: BatchStateMachine> Client<S> {
     where
         S::Command: Clone,
     {
+        self.write_in_session(&mut unnumbered(command)).await
+    }
+
+    /// Does the same with the result of [`unnumbered`], which the caller keeps.
+    pub(crate) async fn write_in_session(
+        &self,
+        command: &mut SessionCommand<S::Command>,
+    ) -> Result<S::Output, ClientError>
+    where
+        S::Command: Clone,
+    {
         let Shared { config, runtime, window, .. } = &*self.0;
         let attempts = Attempts::new(runtime, config);
         // Only a write that must wait pays for a timer.
         let number = match window.try_next() {
-            None => timeout(runtime, config.deadline, window.next()).await,
+            None => Box::pin(timeout(runtime, config.deadline, window.next())).await,
             number => number,
         };
         match number {
@@ -302,7 +325,7 @@ impl<S: BatchStateMachine> Client<S> {
         &self,
         mut attempts: Attempts<'_>,
         number: InFlight<'_>,
-        command: S::Command,
+        command: &mut SessionCommand<S::Command>,
     ) -> Result<S::Output, ClientError>
     where
         S::Command: Clone,
@@ -311,9 +334,9 @@ impl<S: BatchStateMachine> Client<S> {
         // Only this session recognizes an earlier attempt, even if another write replaces it meanwhile.
         let mut session: SessionId = current.id();
         loop {
-            let (sequence, lowest_awaited) = (number.sequence, window.lowest_in_flight());
-            let command = command.clone();
-            let command = SessionCommand::InSession { session, sequence, lowest_awaited, command };
+            if let SessionCommand::InSession { session: id, sequence, lowest_awaited, .. } = command {
+                (*id, *sequence, *lowest_awaited) = (session, number.sequence, window.lowest_in_flight());
+            }
             let reply = attempts.make(cluster, command).await?;
             if !matches!(reply, None | Some(SessionOutput::Refused(SessionError::SessionExpired))) {
                 current.confirm(runtime.now());
@@ -330,7 +353,7 @@ impl<S: BatchStateMachine> Client<S> {
                 {
                     // Without the backoff, new clients could evict each other forever.
                     attempts.rejected_for_now().await;
-                    session = self.0.replace(session, attempts.deadline).await?;
+                    session = Box::pin(self.0.replace(session, attempts.deadline)).await?;
                 }
                 Some(SessionOutput::Refused(_)) => return Err(attempts.session_expired()),
                 // This output belongs to another kind of command, so the `Connection` has broken its
@@ -340,6 +363,11 @@ impl<S: BatchStateMachine> Client<S> {
             }
         }
     }
+}
+
+/// Returns a write in a session. Each attempt sets its numbers.
+pub(crate) fn unnumbered<C>(command: C) -> SessionCommand<C> {
+    SessionCommand::InSession { session: SessionId(0), sequence: 0, lowest_awaited: 0, command }
 }
 
 impl<S: BatchStateMachine> Clone for Client<S> {
@@ -429,25 +457,33 @@ impl<'a> Attempts<'a> {
     }
 
     /// Makes one attempt. If the attempt fails, but another one could succeed, this method pauses and then
-    /// returns `None`.
-    async fn make<S: BatchStateMachine>(
+    /// returns `None`. The reference to the command is exclusive, because commands need not be `Sync`.
+    async fn make<S: BatchStateMachine<Command: Clone>>(
         &mut self,
         cluster: &Cluster<S>,
-        command: SessionCommand<S::Command>,
+        command: &mut SessionCommand<S::Command>,
     ) -> Result<Option<SessionOutput<S::Output>>, ClientError> {
         let Some((tried, connection, time)) = self.next(cluster) else {
             return Err(self.deadline_exceeded());
         };
-        let leader = match timeout(self.runtime, time, connection.write(command)).await {
-            Some(Ok(output)) => {
+        let (reply, has_bypassed) = match connection.write_borrowed(command, time) {
+            Some(reply) => reply.await,
+            None => {
+                let reply = timeout(self.runtime, time, connection.write(command.clone())).await;
+                // The node may have received the command, but no reply will come.
+                (reply.unwrap_or(Err(WriteError::Unknown)), false)
+            }
+        };
+        let leader = match reply {
+            Ok(output) => {
                 cluster.follow_leader(connection);
                 return Ok(Some(output));
             }
-            Some(Err(error)) => self.failed(error)?,
-            // The node may have received the command, but no reply will come.
-            None => self.failed(WriteError::Unknown)?,
+            Err(error) => self.failed(error)?,
         };
-        cluster.prefer_another(tried, leader);
+        if !has_bypassed {
+            cluster.prefer_another(tried, leader);
+        }
         self.pause().await;
         Ok(None)
     }

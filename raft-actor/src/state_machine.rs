@@ -194,6 +194,10 @@ pub trait StateMachine: Send + 'static {
     #[doc(hidden)]
     const IS_WITNESS: bool = false;
 
+    /// Whether the log has each command as [`Encoding::MessagePack`] encodes and decodes a request.
+    #[doc(hidden)]
+    const LOGS_REQUESTS: bool = false;
+
     /// The encoding of commands, outputs, queries and answers. Default: [`Encoding::Postcard`]. A state
     /// machine that wraps another one must forward it.
     const ENCODING: Encoding = Encoding::Postcard;

@@ -17,7 +17,7 @@ mod shard_write;
 mod shards;
 mod whole_floats;
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, mem, sync::Arc};
 
 use actix_web::{
     HttpRequest, HttpResponse,
@@ -42,7 +42,7 @@ use self::{
     budget::Budget,
     call::{Call, Operation, Replied, Reply, operation},
     format::Format,
-    route::{AllowsBatches, Routes, handler},
+    route::{AllowsBatches, FindsLeader, Routes, handler},
     session::{LimitsMax, header},
 };
 #[doc(hidden)]
@@ -171,7 +171,16 @@ impl<S: BatchStateMachine> Api<S> {
             let write = operation(shared.clone(), write::<S>);
             let nodes = shared.clone();
             let batches: AllowsBatches = Arc::new(move |it| Ok(nodes.select(it)?.config().client_batches));
-            routes.calls(shared.cluster_id, &guard, batches, write, query_route(shared.clone()));
+            let nodes = shared.clone();
+            let leader: FindsLeader = Arc::new(move |it| Ok(nodes.select(it)?.last_known_leader()));
+            routes.calls(
+                shared.cluster_id,
+                &guard,
+                batches,
+                Some(leader),
+                write,
+                query_route(shared.clone()),
+            );
             routes.post(SESSION_PATH, &guard, handler((shared, limits_max), open_session::<S>));
         }
     }
@@ -209,7 +218,7 @@ pub async fn submit<S: BatchStateMachine>(
     command: S::Command,
 ) -> Result<S::Output, Failure> {
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    output_of(request, write_in(node, session, command).await?)
+    output_of(request, write_in(node, session, command, Bytes::new()).await?)
 }
 
 /// Does the same as [`submit`] without a request of actix-web, for example for another web framework.
@@ -222,7 +231,7 @@ pub async fn submit_in<S: BatchStateMachine>(
     session: SessionHeaders,
     command: S::Command,
 ) -> Result<S::Output, Failure> {
-    match write_in(node, session, command).await? {
+    match write_in(node, session, command, Bytes::new()).await? {
         SessionOutput::Output(output) => Ok(output),
         other => Err(unexpected(other)),
     }
@@ -232,8 +241,10 @@ async fn write_in<S: BatchStateMachine>(
     node: &Node<Sessions<S>>,
     session: SessionHeaders,
     command: S::Command,
+    mut received: Bytes,
 ) -> Result<SessionOutput<S::Output>, Failure> {
-    let output = session.write(node, checked::<S>(command)?).await?;
+    let send = |write| node.write_received(write, mem::take(&mut received));
+    let output = session.write_with::<S, _>(checked::<S>(command)?, send).await?;
     Ok(session.explain(node, output).await?)
 }
 
@@ -252,10 +263,11 @@ fn invalid(message: impl Into<String>) -> ApiError {
 
 async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
     let node = shared.select(&call.request)?;
-    let (keyed, command) = (call.keyed(node.config(), &body)?, call.command::<S>(body)?);
+    let keyed = call.keyed(node.config(), &body)?;
+    let (command, received) = call.command::<S>(body)?;
     let output = match keyed {
         Some(request) => Box::pin(submit_keyed(&node, request, command)).await?,
-        None => output_of(&call.request, write_in(&node, call.session()?, command).await?)?,
+        None => output_of(&call.request, write_in(&node, call.session()?, command, received).await?)?,
     };
     Ok(Reply { body: encode_output(call.format, &output)?, leader: None })
 }

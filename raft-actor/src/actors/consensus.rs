@@ -68,6 +68,7 @@ pub(crate) struct Consensus {
     unusable: UnusableData,
     database: Database,
     last_failure: Option<LastFailure>,
+    published_leader: Option<NodeId>,
     reports: Reports,
     shutdown: Shutdown,
     /// When [`Consensus::check_clients`] is due.
@@ -124,6 +125,7 @@ impl Consensus {
             unusable: UnusableData::default(),
             database: Database::default(),
             last_failure: None,
+            published_leader: None,
             shutdown: Shutdown::new(shutdown),
             next_check: Time(0),
             timer_armed_for: None,
@@ -171,6 +173,7 @@ impl Actor for Consensus {
             self.clients.inform_leader_tasks(&self.raft);
             self.reports.events.time_passed(now, &self.raft, self.config.election_timeout_min);
         }
+        self.publish_leader();
         if self.shutdown.is_stopped() {
             self.record_at_stop();
             self.shutdown.state.set_final_status(self.status(now));

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use super::{Attempts, Client, ClientConfig, Connection, Shared};
+use super::{Attempts, Client, ClientConfig, Connection, Shared, unnumbered};
 use crate::{
     error::{ClientError, ReadError},
     node::Node,
@@ -158,7 +158,9 @@ impl<S: BatchStateMachine> Producer<S> {
         S::Command: Clone,
     {
         let Shared { config, runtime, window, .. } = &*self.client.0;
-        self.client.repeat(Attempts::new(runtime, config), window.insert(sequence), command).await
+        self.client
+            .repeat(Attempts::new(runtime, config), window.insert(sequence), &mut unnumbered(command))
+            .await
     }
 
     /// Does the same as [`Client::query`].

@@ -52,12 +52,12 @@ impl CurrentSession {
 pub(super) async fn open<S: BatchStateMachine<Command: Clone>>(
     cluster: &Cluster<S>,
     mut attempts: Attempts<'_>,
-    command: SessionCommand<S::Command>,
+    mut command: SessionCommand<S::Command>,
 ) -> Result<(SessionId, bool), ClientError> {
     loop {
         // If the outcome of an attempt is unknown, it may have opened a session. The client never uses that
         // session, and the cluster ends unused sessions first.
-        match attempts.make(cluster, command.clone()).await? {
+        match attempts.make(cluster, &mut command).await? {
             Some(SessionOutput::Opened(session)) => return Ok((session, false)),
             Some(SessionOutput::Resumed(session)) => return Ok((session, true)),
             // The cluster has too many sessions in use.

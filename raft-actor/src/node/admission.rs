@@ -1,17 +1,30 @@
 //! The checks that a command passes before the consensus actor receives it. They run on the caller's thread.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{Node, Shared};
 use crate::{
     actors::messages::{Pending, Reply, ToConsensus, Waiter},
     error::WriteError,
     runtime::Permit,
-    state_machine::{BatchStateMachine, StateMachineError, explain_decoding, explain_encoding},
-    types::Term,
+    sessions::{SessionCommand, SessionOutput, Sessions},
+    state_machine::{
+        BatchStateMachine, StateMachineError, explain_decoding, explain_encoding, message_pack::reproduces,
+    },
+    types::{NodeId, Term},
 };
 
+/// Fails if the state machine can't decode a command.
+type Check = fn(&Bytes) -> Result<(), StateMachineError>;
+
 impl<S: BatchStateMachine> Node<S> {
+    /// Returns the node to which this one passes its writes. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub fn last_known_leader(&self) -> Option<NodeId> {
+        self.0.turns.leader.get()
+    }
+
     /// Encodes and submits a command. With a `term`, it enters the log only while this node leads that term.
     ///
     /// This drops the command, so that it takes no memory while the caller waits for the result.
@@ -27,7 +40,25 @@ impl<S: BatchStateMachine> Node<S> {
         command: Result<Bytes, StateMachineError>,
     ) -> Pending<S::Output> {
         let (reply, pending) = Reply::new(S::ENCODING);
-        self.0.submit(term, since, command, reply);
+        self.0.submit(term, since, command, self.0.machine_type.check_command, reply);
+        pending
+    }
+
+    /// Submits a write for `Sessions<M>`, which this state machine encodes after `prefix`. See
+    /// [`Node::write_received`] for `request`.
+    pub(crate) fn submit_write<M: BatchStateMachine>(
+        &self,
+        prefix: &[u8],
+        write: &SessionCommand<M::Command>,
+        request: Bytes,
+    ) -> Pending<S::Output> {
+        let (head, command) = write.parts();
+        let (command, check): (_, Check) = match command {
+            Some(command) if M::LOGS_REQUESTS && reproduces(command, &request) => (Ok(request), |_| Ok(())),
+            _ => (command.map_or(Ok(Bytes::new()), M::encode_command), self.0.machine_type.check_command),
+        };
+        let (reply, pending) = Reply::new(S::ENCODING);
+        self.0.submit(None, Sessions::<M>::since(write), join(prefix, &head, command), check, reply);
         pending
     }
 
@@ -42,9 +73,36 @@ impl<S: BatchStateMachine> Node<S> {
             None,
             S::since(command),
             S::encode_command(command),
+            self.0.machine_type.check_command,
             Reply::calling(S::ENCODING, receive),
         );
     }
+}
+
+impl<S: BatchStateMachine> Node<Sessions<S>> {
+    /// Does the same as [`Node::write`]. This is public only for `raft-net-http`.
+    ///
+    /// `request` is empty, or the bytes from which `Encoding::decode_request` has read the command. If the
+    /// log would get the same bytes, the node need not decode them again to check them.
+    #[doc(hidden)]
+    pub fn write_received(
+        &self,
+        write: SessionCommand<S::Command>,
+        request: Bytes,
+    ) -> impl Future<Output = Result<SessionOutput<S::Output>, WriteError>> + use<S> {
+        let pending = self.submit_write::<S>(&[], &write, request);
+        async { Ok(pending.result().await?.1) }
+    }
+}
+
+/// Returns the three parts of a write in one buffer without spare capacity.
+fn join(
+    prefix: &[u8],
+    head: &SessionCommand<()>,
+    command: Result<Bytes, StateMachineError>,
+) -> Result<Bytes, StateMachineError> {
+    let head = postcard::to_extend(head, SmallVec::<[u8; 32]>::new())?;
+    Ok([prefix, &head, &command?].concat().into())
 }
 
 impl Shared {
@@ -53,6 +111,7 @@ impl Shared {
         term: Option<Term>,
         since: u32,
         command: Result<Bytes, StateMachineError>,
+        check: Check,
         reply: Reply,
     ) {
         let (command, permit) = match self.admit(command) {
@@ -60,7 +119,7 @@ impl Shared {
             Err(error) => return reply.answer(Err(error)),
         };
         // In the log, a command that cannot be decoded would block all later ones.
-        let write = match ((self.machine_type.check_command)(&command), term) {
+        let write = match (check(&command), term) {
             (Ok(()), None) => ToConsensus::Write { command, since, waiter: Waiter::local(reply, permit) },
             (Ok(()), Some(term)) => {
                 ToConsensus::WriteInTerm { term, command, since, waiter: Waiter::leader_task(reply, permit) }

@@ -7,7 +7,7 @@ use tokio::sync::RwLock;
 
 use super::{Sharded, ShardedNode, concurrent, shard_of_command, shard_of_query};
 use crate::{
-    client::{Client, ClientConfig, Cluster, Connection, WriteAnswer},
+    client::{Client, ClientConfig, Cluster, Connection, WriteAnswer, unnumbered},
     error::{ClientError, ReadError, WriteError},
     node::Consistency,
     runtime::{Runtime, SharedRuntime, timeout},
@@ -71,10 +71,11 @@ impl<S: Sharded> ShardClient<S> {
     pub async fn write(&self, command: S::Command) -> Result<S::Output, ClientError> {
         let shard = shard_of_command::<S>(&command, self.shard_count()).map_err(ClientError::Refused)?;
         let client = self.session(shard, None).await?;
-        match client.write(command.clone()).await {
+        let mut write = unnumbered(command);
+        match client.write_in_session(&mut write).await {
             // The command was not applied, so it is safe to repeat it in a new session.
             Err(ClientError::SessionExpired) => {
-                self.session(shard, Some(client.session())).await?.write(command).await
+                self.session(shard, Some(client.session())).await?.write_in_session(&mut write).await
             }
             result => result,
         }
@@ -145,7 +146,8 @@ impl<S: Sharded> ShardClient<S> {
             let opened = Client::open_with(runtime.clone(), cluster.connections.clone(), config.clone());
             Ok(client.insert(opened.await?).clone())
         };
-        match timeout(runtime, config.deadline, open).await {
+        // The box keeps the future of the usual call small.
+        match timeout(runtime, config.deadline, Box::pin(open)).await {
             // The command of the caller was never sent, so its outcome is known.
             None | Some(Err(ClientError::Unknown)) => {
                 let reason =

@@ -459,6 +459,11 @@ fn write_in(command: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Returns the bytes before that part.
+pub(super) fn write_prefix(shard: ShardId, buffer: &mut [u8; 6]) -> &[u8] {
+    postcard::to_slice(&GroupCommand::Write(shard, ()), buffer).expect("a variant and a u32 take six bytes")
+}
+
 /// Logs and returns why a shard is unreadable.
 fn log_unreadable(shard: ShardId, cause: &str) -> String {
     let reason: String = format!(

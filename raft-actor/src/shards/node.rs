@@ -2,11 +2,14 @@
 
 use std::{collections::BTreeSet, fmt, marker::PhantomData, path::PathBuf, sync::Arc, time::Duration};
 
+use bytes::Bytes;
+
 use super::{
     MAP_GROUP, Sharded,
     application::{Application, Input, Output, application},
     backup::ShardedBackup,
     balance, concurrent,
+    data_group::{Shards, write_prefix},
     extension::ShardExtension,
     map::{
         FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap,
@@ -124,9 +127,36 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// The same as [`ShardedNode::write`]. A command for another shard is rejected.
     pub async fn write_to(&self, shard: ShardId, write: SessionCommand<S::Command>) -> WriteAnswer<S> {
-        let shards = self.0.shard_count().await?;
+        self.write_received(shard, write, Bytes::new()).await
+    }
+
+    /// Does the same with the `request` of [`Node::write_received`]. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub async fn write_received(
+        &self,
+        shard: ShardId,
+        write: SessionCommand<S::Command>,
+        request: Bytes,
+    ) -> WriteAnswer<S> {
+        let (shards, replica) = match self.0.local_replica(shard) {
+            Some((shards, replica)) => (shards, Some(replica.cast::<Shards<S>>())),
+            None => (self.0.shard_count().await?, None),
+        };
+        let mut pending = None;
         if let SessionCommand::WithoutSession(command) | SessionCommand::InSession { command, .. } = &write {
             check_shard(shard, shard_of_command::<S>(command, shards)?)?;
+            pending =
+                replica.map(|it| it.submit_write::<S>(write_prefix(shard, &mut [0; _]), &write, request));
+        }
+        // The usual write needs no router, which boxes and clones it.
+        if let Some(pending) = pending {
+            match pending.result().await {
+                Ok((_, Reply::Output(output))) => return Ok(output),
+                // These have had no effect, and the router knows where and when to retry.
+                Ok((_, Reply::Redirect(_)))
+                | Err(WriteError::Stopped | WriteError::Unreachable { .. } | WriteError::NotYet { .. }) => {}
+                other => return Err(other.err().unwrap_or(WriteError::Unknown)),
+            }
         }
         match self.0.send(shard, Request::Write(write.map(Input::new))).await? {
             Reply::Output(output) => Ok(output.map(Output::take)),

@@ -143,6 +143,13 @@ impl Router {
         self.map.wait_for(|map| map.revision > known.revision).await;
     }
 
+    /// Returns the number of shards, and the local replica of a shard that neither moves nor awaits a backup.
+    pub(super) fn local_replica(&self, shard: ShardId) -> Option<(u32, Replica)> {
+        let map = self.map.get();
+        let placement = map.placement(shard).ok().filter(|it| !it.awaits_backup && it.moving_to.is_none())?;
+        Some((map.shard_count(), self.routes().replicas.get(&placement.group)?.clone()))
+    }
+
     /// Sends a request to the group that serves the shard. Repeats it only if it certainly had no effect.
     pub(super) async fn send_to_shard(&self, shard: ShardId, request: Request) -> Outcome {
         let runtime = self.runtime();

@@ -92,6 +92,10 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     #[doc(hidden)]
     const RECEIVES_SKIPPED_COMMANDS: bool = false;
 
+    /// Whether the log has each command as [`Encoding::MessagePack`] encodes and decodes a request.
+    #[doc(hidden)]
+    const LOGS_REQUESTS: bool = false;
+
     /// See [`StateMachine::ENCODING`].
     const ENCODING: Encoding = Encoding::Postcard;
 
@@ -315,6 +319,7 @@ impl<M: StateMachine> BatchStateMachine for M {
     type Output = <M as StateMachine>::Output;
 
     const IS_WITNESS: bool = <M as StateMachine>::IS_WITNESS;
+    const LOGS_REQUESTS: bool = <M as StateMachine>::LOGS_REQUESTS;
     const ENCODING: Encoding = <M as StateMachine>::ENCODING;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, M>) -> Result<(), StateMachineError> {

@@ -54,7 +54,7 @@ impl Encoding {
     pub fn encode(self, value: &impl Serialize) -> Result<Bytes, StateMachineError> {
         panic_as_error(|| match self {
             Encoding::Postcard => Ok(postcard::to_allocvec(value)?.into()),
-            Encoding::MessagePack => Ok(message_pack::encode(value)?.into()),
+            Encoding::MessagePack => Ok(message_pack::encode_output(value)?),
         })
     }
 

@@ -10,11 +10,13 @@ mod fault;
 mod fields;
 mod fingerprint;
 mod items;
+mod scratch;
 pub(super) mod snapshot;
 mod stream;
 mod text;
 pub(crate) mod tokens;
 
+use bytes::Bytes;
 use serde::{
     Deserialize, Serialize,
     de::{DeserializeOwned, Error as _, value::Error},
@@ -54,9 +56,22 @@ pub(super) fn is_marked(bytes: &[u8]) -> bool {
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
-    let mut bytes: Vec<u8> = Encoder::new(DEPTH_MAX).encode(value)?.bytes;
-    bytes.extend_from_slice(&MARK);
-    Ok(bytes)
+    Ok(scratch::finish(Encoder::on_scratch(DEPTH_MAX).encode(value)?.bytes, &MARK))
+}
+
+/// Does the same as [`encode`]. Every replica stores each output, and many are `()` or `None`, which need no
+/// allocation.
+pub(super) fn encode_output<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, Error> {
+    Ok(finish_output(Encoder::on_scratch(DEPTH_MAX).encode(value)?.bytes))
+}
+
+fn finish_output(bytes: Vec<u8>) -> Bytes {
+    const MARKED_NULL: &[u8] = b"\xC0\xC1msgpk\xC1\x01";
+    if MARKED_NULL.strip_suffix(&MARK) != Some(&bytes) {
+        return scratch::finish(bytes, &MARK).into();
+    }
+    scratch::give_back(bytes);
+    Bytes::from_static(MARKED_NULL)
 }
 
 /// Ignores the fields that `T` does not have.
@@ -67,26 +82,49 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T,
 /// Encodes a value, followed by the names of its empty fields that decode the same if they are missing. A
 /// build without these fields loses nothing. So requests that don't use a new field work during an upgrade.
 pub(super) fn encode_request<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, Error> {
-    finish_request(Encoder::new(REQUEST_DEPTH_MAX).noting_empty_fields().encode(value)?, round_trip::<T>)
+    finish_request(request_encoder().encode(value)?, round_trip::<T>)
 }
 
-fn finish_request(encoded: Encoder<'_>, round_trip: RoundTrip) -> Result<Vec<u8>, Error> {
-    let Encoder { mut bytes, empty_fields, .. } = encoded;
-    check_round_trip(round_trip, &bytes, &bytes)?;
+/// Returns whether [`encode_request`] would return `request`, from which `value` was decoded. That decoding
+/// is then the round trip.
+pub(crate) fn reproduces<T: Serialize + DeserializeOwned>(value: &T, request: &[u8]) -> bool {
+    let Some(request) = request.strip_suffix(&MARK) else { return false };
+    request_encoder().encode(value).is_ok_and(|encoded| equals_request(encoded, round_trip::<T>, request))
+}
+
+fn equals_request(mut encoded: Encoder<'_>, round_trip: RoundTrip, request: &[u8]) -> bool {
+    let is_equal = request.starts_with(&encoded.bytes)
+        && append_defaults(&mut encoded, round_trip).is_ok()
+        && encoded.bytes == request;
+    scratch::give_back(encoded.bytes);
+    is_equal
+}
+
+fn request_encoder() -> Encoder<'static> {
+    Encoder::on_scratch(REQUEST_DEPTH_MAX).noting_empty_fields()
+}
+
+fn finish_request(mut encoded: Encoder<'_>, round_trip: RoundTrip) -> Result<Vec<u8>, Error> {
+    check_round_trip(round_trip, &encoded.bytes, &encoded.bytes)?;
+    append_defaults(&mut encoded, round_trip)?;
+    Ok(scratch::finish(encoded.bytes, &MARK))
+}
+
+fn append_defaults(encoded: &mut Encoder<'_>, round_trip: RoundTrip) -> Result<(), Error> {
+    let Encoder { bytes, empty_fields, .. } = encoded;
     let mut defaults: Vec<String> = Vec::new();
-    for (name, places) in empty_fields.unwrap_or_default().into_iter().take(TRIALS_MAX) {
+    for (name, places) in empty_fields.take().unwrap_or_default().into_iter().take(TRIALS_MAX) {
         // Under a name that no type has, the field counts as missing.
         let mut hidden: Vec<u8> = bytes.clone();
         places.into_iter().for_each(|place| hidden[place].fill(0));
-        if check_round_trip(round_trip, &hidden, &bytes).is_ok() {
+        if check_round_trip(round_trip, &hidden, bytes).is_ok() {
             defaults.push(name);
         }
     }
     if !defaults.is_empty() {
         bytes.extend(Encoder::new(1).encode(&defaults)?.bytes);
     }
-    // The log cache keeps the result for a while, so it has no spare capacity.
-    Ok([&bytes[..], &MARK].concat())
+    Ok(())
 }
 
 /// Fails if `T` does not have a field that the writer has used.
@@ -129,13 +167,16 @@ type Value<'a> = &'a dyn Fn(Encoder<'_>) -> Result<Encoder<'_>, Error>;
 type RoundTrip = fn(&[u8]) -> Result<Vec<u8>, Error>;
 
 fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, Error> {
-    Ok(Encoder::new(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX).map_err(Error::custom)?.0)?.bytes)
+    Ok(Encoder::on_scratch(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX).map_err(Error::custom)?.0)?.bytes)
 }
 
 /// Fails unless `bytes` decode to a value whose encoding is `expected`, in any order. Different values can
 /// have the same encoding, such as two `untagged` variants.
 fn check_round_trip(round_trip: RoundTrip, bytes: &[u8], expected: &[u8]) -> Result<(), Error> {
-    if items::are_equal(expected, &round_trip(bytes)?) { Ok(()) } else { Err(changed()) }
+    let again = round_trip(bytes)?;
+    let is_equal = items::are_equal(expected, &again);
+    scratch::give_back(again);
+    if is_equal { Ok(()) } else { Err(changed()) }
 }
 
 fn changed() -> Error {
@@ -222,5 +263,37 @@ impl Read<'_> {
                  build has the field, go back to the previous one, and give the field another name"
             )))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Serialize, Deserialize)]
+    struct Order {
+        #[serde(deserialize_with = "even")]
+        count: u8,
+        note: Option<String>,
+    }
+
+    fn even<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
+        Ok(u8::deserialize(deserializer)? & !1)
+    }
+
+    fn is_reproduced(request: &[u8]) -> bool {
+        reproduces(&decode_request::<Order>(request).unwrap(), request)
+    }
+
+    #[test]
+    fn only_the_bytes_that_a_node_would_log_skip_its_check() {
+        let order = |count, note: Option<&str>| Order { count, note: note.map(str::to_owned) };
+        assert!(is_reproduced(&encode_request(&order(2, None)).unwrap()));
+        let plain = encode(&order(2, Some("gift"))).unwrap();
+        assert!(is_reproduced(&plain));
+        assert!(!is_reproduced(&encode(&order(3, Some("gift"))).unwrap()), "decoding changes the count");
+        assert!(!is_reproduced(&encode(&order(2, None)).unwrap()), "the list of defaults is missing");
+        let false_default = [without_mark(&plain).unwrap(), &encode(&["count"]).unwrap()].concat();
+        assert!(!is_reproduced(&false_default));
     }
 }

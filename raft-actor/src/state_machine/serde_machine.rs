@@ -141,6 +141,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     type Output = S::Output;
 
     const ENCODING: Encoding = Encoding::MessagePack;
+    const LOGS_REQUESTS: bool = true;
     const REPLACES_START_FROM_BACKUP: bool = S::REPLACES_START_FROM_BACKUP;
 
     fn apply(&mut self, at: Position, command: S::Command) -> S::Output {

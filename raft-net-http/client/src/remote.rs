@@ -8,6 +8,8 @@
 
 mod batch;
 mod batcher;
+mod connection;
+mod leader;
 mod support;
 
 use std::{
@@ -20,13 +22,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{
-    HeaderMap, Request, Response, StatusCode,
+    HeaderMap, Method, Request, Response, StatusCode,
     body::Incoming,
     header::{CONTENT_TYPE, HeaderValue},
+    http::request::Builder,
 };
 #[cfg(feature = "tls")]
 use hyper_rustls::HttpsConnector;
@@ -35,19 +37,18 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 use raft_actor::{
-    BatchStateMachine, Client, ClientConfig, Consistency, Encoding, Producer, ShardClient, Sharded,
-    TokioRuntime,
-    client::{Connection, WriteAnswer},
+    BatchStateMachine, Client, ClientConfig, Encoding, Producer, ShardClient, Sharded, TokioRuntime,
+    client::Connection,
     error::{ClientError, ReadError, SessionError, WriteError},
     runtime::{SharedRuntime, sleep, timeout},
-    sessions::{SessionCommand, SessionOutput},
-    state_machine::{Queries, StateMachineError},
-    types::{ClusterId, GroupId, NodeId, ShardId},
+    sessions::SessionOutput,
+    state_machine::StateMachineError,
+    types::{ClusterId, GroupId, ShardId},
 };
 use raft_actor_protocol::batch::{QUERIES_MAX, WRITES_MAX};
 use serde::{Serialize, de::DeserializeOwned};
 
-use self::{batch::Delivery, batcher::Batcher};
+use self::{batch::Delivery, batcher::Batcher, connection::RemoteConnection, leader::LeaderSearch};
 #[cfg(feature = "tls")]
 use crate::certificates::{ClientCertificates, CredentialError, at};
 use crate::{
@@ -56,8 +57,8 @@ use crate::{
     error::{ApiError, Done, ErrorKind},
     headers::{Headers, bearer},
     requests::{
-        FROM_HEADER, LEADER_HEADER, MESSAGE_PACK, OpenSession, OpenedSession, POSTCARD, QUERY_PATH,
-        SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH,
+        FORWARDS_TO_HEADER, FROM_HEADER, LEADER_HEADER, MESSAGE_PACK, OpenSession, OpenedSession, POSTCARD,
+        QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH,
     },
 };
 
@@ -65,11 +66,11 @@ use crate::{
 /// the node has not received the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// If the client can't connect to a leader, it lets other nodes forward its requests for this long.
-const AVOID_LEADER_FOR: Duration = Duration::from_secs(10);
-
 /// Opens a session on the cluster whose nodes have these addresses (`host:port`, with or without `http://`).
 /// One node that runs is enough. The nodes must mount `raft_net_http::Api`.
+///
+/// The client sends its writes to the leader if that has one of the addresses. Its queries go to the first
+/// node that responds.
 ///
 /// `options` is a [`ClientConfig`], or [`ConnectOptions`] with certificates or a token.
 ///
@@ -121,10 +122,12 @@ pub async fn connect_sharded<S: Sharded>(
     options: impl Into<ConnectOptions>,
 ) -> Result<ShardClient<S>, ReadError> {
     let (runtime, nodes, config) = options.into().nodes(addresses);
-    // Shards start with different nodes, so the client soon knows the id of each one.
+    let search = LeaderSearch::new(nodes);
+    let nodes = &search.nodes;
+    // Shards start with different nodes, which spreads the forwarding.
     let connect = |shard: ShardId| {
-        let in_turn = nodes.iter().cycle().skip(shard.0 as usize % nodes.len()).take(nodes.len());
-        in_turn.map(|node| Arc::new(node.for_shard(Some(shard))) as Arc<dyn Connection<S>>).collect()
+        let in_turn = (0..nodes.len()).cycle().skip(shard.0 as usize % nodes.len()).take(nodes.len());
+        in_turn.map(|node| Arc::new(RemoteConnection::new(&search, node, Some(shard))) as _).collect()
     };
     let mut last = ReadError::Unreachable { reason: "the list of addresses is empty".to_owned() };
     let start = Instant::now();
@@ -210,7 +213,9 @@ impl ConnectOptions {
         addresses: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> (SharedRuntime, Vec<Arc<dyn Connection<S>>>, ClientConfig) {
         let (runtime, nodes, config) = self.nodes(addresses);
-        (runtime, nodes.into_iter().map(|node| Arc::new(node) as _).collect(), config)
+        let search = LeaderSearch::new(nodes);
+        let connect = |node| Arc::new(RemoteConnection::new(&search, node, None)) as _;
+        (runtime, (0..search.nodes.len()).map(connect).collect(), config)
     }
 
     fn nodes(
@@ -238,6 +243,7 @@ impl ConnectOptions {
             headers: self.headers,
             cluster: OnceLock::new(),
             unreachable: Mutex::default(),
+            forwarded_to: AtomicU64::new(0),
         });
         let connect = |address: String| {
             let (node, leader) = (Arc::default(), AtomicU64::new(0));
@@ -274,6 +280,8 @@ struct Shared {
     cluster: OnceLock<ClusterId>,
     /// When the last attempt to connect to each node has failed.
     unreachable: Mutex<BTreeMap<u64, Instant>>,
+    /// The leader that a follower has named, or 0 once the [`LeaderSearch`] knows of it.
+    forwarded_to: AtomicU64,
 }
 
 impl Shared {
@@ -304,6 +312,15 @@ impl Body {
     fn new<T: Serialize + DeserializeOwned>(encoding: Encoding, value: &T) -> Body {
         Body { encoding, bytes: encoding.encode_request(value) }
     }
+}
+
+fn decode<T: Serialize + DeserializeOwned>(encoding: Encoding, response: &[u8]) -> Result<T, Failure> {
+    let value: Result<T, StateMachineError> = match encoding {
+        // Postcard has no names. Extra bytes are the only sign of another version of the types.
+        Encoding::Postcard => encoding.decode_request(response),
+        _ => encoding.decode(response),
+    };
+    value.map_err(|_| Failure::NoNode(StatusCode::OK))
 }
 
 fn content_type(encoding: Encoding) -> &'static str {
@@ -352,20 +369,9 @@ impl RemoteNode {
         &self,
         path: &str,
         headers: Headers,
-        Body { encoding, bytes }: Body,
+        body: Body,
     ) -> Result<T, Failure> {
-        let body = bytes.map_err(|error| {
-            // Another attempt would fail, too.
-            let message = format!("cannot encode the request: {error}");
-            Failure::Answer(ApiError::new(ErrorKind::Invalid, message))
-        })?;
-        let body = self.call(path, headers, encoding, body).await?;
-        let value: Result<T, StateMachineError> = match encoding {
-            // Postcard has no names. Extra bytes are the only sign of another version of the types.
-            Encoding::Postcard => encoding.decode_request(&body),
-            _ => encoding.decode(&body),
-        };
-        value.map_err(|_| Failure::NoNode(StatusCode::OK))
+        decode(body.encoding, &self.call(path, headers, body).await?)
     }
 
     fn batcher(&self, path: &str) -> Option<&Arc<Batcher>> {
@@ -377,9 +383,13 @@ impl RemoteNode {
         &self,
         path: &str,
         headers: Headers,
-        encoding: Encoding,
-        body: Bytes,
+        Body { encoding, bytes }: Body,
     ) -> Result<Bytes, Failure> {
+        let body = bytes.map_err(|error| {
+            // Another attempt would fail, too.
+            let message = format!("cannot encode the request: {error}");
+            Failure::Answer(ApiError::new(ErrorKind::Invalid, message))
+        })?;
         let batcher = self.batcher(path);
         let _in_flight = batcher.map(|batcher| batcher.count_call());
         if let Some(delivery) = batcher.and_then(|it| it.enqueue(self, encoding, headers.of_item(), &body)) {
@@ -412,10 +422,26 @@ impl RemoteNode {
         content_type: &str,
         body: Bytes,
     ) -> Result<Response<Incoming>, Failure> {
+        self.request(
+            Request::builder().method(Method::POST).header(CONTENT_TYPE, content_type),
+            path,
+            headers,
+            body,
+        )
+        .await
+    }
+
+    async fn request(
+        &self,
+        request: Builder,
+        path: &str,
+        headers: Headers,
+        body: Bytes,
+    ) -> Result<Response<Incoming>, Failure> {
         let not_sent = |reason: String| Failure::NotSent(format!("{}: {reason}", self.address));
         let http = &self.shared.http;
         let url = url(&self.address, !matches!(http, Http::Plain(_)), path).map_err(not_sent)?;
-        let request = Request::post(url).header(CONTENT_TYPE, content_type).body(Full::from(body));
+        let request = request.uri(url).body(Full::from(body));
         let mut request = request.map_err(|error| not_sent(error.to_string()))?;
         headers.add_to(request.headers_mut());
         let answer = http.send(request).await;
@@ -473,6 +499,9 @@ impl RemoteNode {
     fn remember_node(&self, headers: &HeaderMap) {
         let id = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()?.parse().ok());
         self.leader.store(id(LEADER_HEADER).unwrap_or(0), Ordering::Relaxed);
+        if let Some(leader) = id(FORWARDS_TO_HEADER) {
+            self.shared.forwarded_to.store(leader, Ordering::Relaxed);
+        }
         if let Some(node) = id(FROM_HEADER) {
             self.node.store(node, Ordering::Relaxed);
         }
@@ -511,53 +540,6 @@ impl RemoteNode {
             self.address,
             status.as_u16()
         )
-    }
-}
-
-#[async_trait]
-impl<S: BatchStateMachine> Connection<S> for RemoteNode {
-    fn node(&self) -> NodeId {
-        NodeId(self.node.load(Ordering::Relaxed))
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        let leader = Some(self.leader.load(Ordering::Relaxed)).filter(|leader| *leader != 0)?;
-        let failed = self.shared.unreachable().get(&leader).copied();
-        failed.is_none_or(|failed| failed.elapsed() > AVOID_LEADER_FOR).then_some(NodeId(leader))
-    }
-
-    async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S> {
-        let (headers, command) = match command {
-            SessionCommand::Open(limits) => {
-                let request = OpenSession { limits: Some(limits), ..OpenSession::default() };
-                return self.open(request).await;
-            }
-            SessionCommand::OpenNamed { name, client, limits } => {
-                let request = OpenSession { name: Some(name), client, limits: Some(limits) };
-                return self.open(request).await;
-            }
-            SessionCommand::WithoutSession(command) => (self.headers(), command),
-            SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
-                let headers = Headers {
-                    session: Some(session),
-                    sequence: Some(sequence),
-                    lowest_awaited: Some(lowest_awaited),
-                    ..self.headers()
-                };
-                (headers, command)
-            }
-        };
-        let command = Body::new(S::ENCODING, &command);
-        self.send(WRITE_PATH, headers, command).await.map(SessionOutput::Output).or_else(write_failure)
-    }
-
-    async fn query(&self, consistency: Consistency, query: S::Query) -> Result<S::Answer, ReadError>
-    where
-        S: Queries,
-    {
-        let headers = Headers { consistency: Some(consistency), ..self.headers() };
-        let query = Body::new(S::ENCODING, &query);
-        self.read(QUERY_PATH, headers, query).await
     }
 }
 

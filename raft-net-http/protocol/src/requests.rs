@@ -16,6 +16,8 @@ pub const WRITE_PATH: &str = "/raft/v1/write";
 pub const QUERY_PATH: &str = "/raft/v1/query";
 /// The path that opens sessions: [`OpenSession`].
 pub const SESSION_PATH: &str = "/raft/v1/session";
+/// The path that returns whether the node leads, as far as it knows.
+pub const IS_LEADER_PATH: &str = "/raft/v1/is-leader";
 /// The path of the [shard map](raft_actor::shards::ShardMap). `GET` reads it, and `POST` changes it.
 pub const SHARDS_PATH: &str = "/raft/v1/shards";
 /// The path that gives up a lost data group. The body is the id of the group.
@@ -44,6 +46,8 @@ pub const GROUP_HEADER: &str = "raft-group";
 pub const SHARD_HEADER: &str = "raft-shard";
 /// In an answer from a shard: the leader of its group, if the node knows it.
 pub const LEADER_HEADER: &str = "raft-leader";
+/// In a follower's response to a write without shards: its leader.
+pub const FORWARDS_TO_HEADER: &str = "raft-forwards-to";
 /// The node that has answered.
 pub const FROM_HEADER: &str = "raft-from-node";
 /// The session of a write. Without it, a write that is sent twice is applied twice.

@@ -12,6 +12,7 @@ mod handle;
 mod housekeeping;
 mod isolation;
 mod large_results;
+mod leader_search;
 mod migration;
 mod openapi;
 mod panics_and_stops;

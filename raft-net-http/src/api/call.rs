@@ -5,6 +5,7 @@ use std::sync::Arc;
 use actix_web::{
     HttpRequest, HttpResponse,
     http::header::{HeaderName, HeaderValue},
+    web::Bytes,
 };
 use futures_util::future::LocalBoxFuture;
 use raft_actor::{BatchStateMachine, Consistency, NodeId, Queries, ShardId};
@@ -30,10 +31,12 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Decodes the command, and passes it to the check of the application.
-    pub(super) fn command<S: BatchStateMachine>(&self, body: Body) -> Result<S::Command, Failure> {
+    /// Decodes the command, and passes it to the check of the application. Also returns the bytes for
+    /// `write_received`.
+    pub(super) fn command<S: BatchStateMachine>(&self, body: Body) -> Result<(S::Command, Bytes), Failure> {
+        let received = body.as_ref().ok().filter(|_| matches!(self.format, Format::MessagePack)).cloned();
         let command = self.decode::<S, _>(body)?;
-        check::admit(&self.request, &command).map(|()| command)
+        check::admit(&self.request, &command).map(|()| (command, received.unwrap_or_default()))
     }
 
     pub(super) fn query<S: Queries>(&self, body: Body) -> Result<S::Query, Failure> {

@@ -17,13 +17,13 @@ use raft_actor_protocol::{
     ApiError,
     batch::BATCHES_HEADER,
     error::ErrorKind,
-    requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH},
+    requests::{FORWARDS_TO_HEADER, FROM_HEADER, IS_LEADER_PATH, QUERY_PATH, WRITE_PATH},
 };
 
 use super::{
     Answer, Body, Budget, Failure, Format, batch,
     call::{Call, Operation},
-    check_cluster,
+    check_cluster, query_answer,
 };
 use crate::RequestGuard;
 
@@ -40,6 +40,9 @@ pub(super) fn handler<T: Clone + Send + Sync + 'static, F: Future<Output = Answe
 /// Returns the setting `client_batches` of the node that a request is for.
 pub(super) type AllowsBatches = Arc<dyn Fn(&HttpRequest) -> Result<bool, Failure> + Send + Sync>;
 
+/// Returns the leader of the group that a request is for. With shards, each reply names its own leader.
+pub(super) type FindsLeader = Arc<dyn Fn(&HttpRequest) -> Result<Option<NodeId>, Failure> + Send + Sync>;
+
 /// Adds routes whose responses name the node.
 pub(super) struct Routes<'a> {
     pub(super) config: &'a mut web::ServiceConfig,
@@ -53,16 +56,25 @@ impl Routes<'_> {
         cluster: ClusterId,
         callers: &RequestGuard,
         allows_batches: AllowsBatches,
+        leader: Option<FindsLeader>,
         write: Operation,
         query: Operation,
     ) {
         let node = self.node;
-        for (path, limits, operation) in
-            [(WRITE_PATH, batch::WRITES, write), (QUERY_PATH, batch::QUERIES, query)]
+        if let Some(leader) = leader.clone() {
+            let is_leader = move |leader: FindsLeader, request: HttpRequest, _| async move {
+                check_cluster(&request, cluster, node)?;
+                query_answer(Format::Json, Ok(leader(&request)? == Some(node)))
+            };
+            self.get(IS_LEADER_PATH, callers, handler(leader, is_leader));
+        }
+        for (path, limits, operation, leader) in
+            [(WRITE_PATH, batch::WRITES, write, leader), (QUERY_PATH, batch::QUERIES, query, None)]
         {
             let allows_batches = allows_batches.clone();
             let handle = move |request: HttpRequest, body: Body| {
                 let (operation, allows_batches) = (operation.clone(), allows_batches(&request));
+                let leader = leader.as_ref().and_then(|find| find(&request).ok()?).filter(|it| *it != node);
                 async move {
                     let announces = !matches!(allows_batches, Ok(false));
                     let answer = match check_cluster(&request, cluster, node) {
@@ -73,6 +85,10 @@ impl Routes<'_> {
                     if announces {
                         let name = const { HeaderName::from_static(BATCHES_HEADER) };
                         response.headers_mut().insert(name, HeaderValue::from_static("1"));
+                    }
+                    if let Some(NodeId(leader)) = leader {
+                        let name = const { HeaderName::from_static(FORWARDS_TO_HEADER) };
+                        response.headers_mut().insert(name, leader.into());
                     }
                     response
                 }

@@ -159,7 +159,7 @@ impl SessionHeaders {
         let is_gone: bool = matches!(output, SessionOutput::Refused(SessionError::AnswerGone));
         if let Some(Numbers { session, sequence, .. }) = self.0.filter(|_| is_gone) {
             // Only a linearizable read is sure to include the first attempt.
-            let cause = node.read(move |sessions| sessions.output_error(session, sequence)).await;
+            let cause = Box::pin(node.read(move |sessions| sessions.output_error(session, sequence))).await;
             if let Ok(Some(cause)) = cause {
                 let message = format!("the write was applied, but the node {cause}");
                 return Err(ApiError::new(ErrorKind::AnswerGone, message));
@@ -172,7 +172,7 @@ impl SessionHeaders {
     pub(super) async fn write_with<S: BatchStateMachine, F: Future<Output = WriteAnswer<S>>>(
         self,
         command: S::Command,
-        send: impl Fn(SessionCommand<S::Command>) -> F,
+        mut send: impl FnMut(SessionCommand<S::Command>) -> F,
     ) -> WriteAnswer<S> {
         let Some(mut numbers) = self.0.filter(|numbers| numbers.is_assumed) else {
             return send(self.command(command)).await;

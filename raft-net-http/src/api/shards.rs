@@ -1,6 +1,6 @@
 //! The routes of a sharded application.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use actix_web::{HttpMessage, HttpRequest, web};
 use raft_actor::{
@@ -84,7 +84,7 @@ impl<S: Sharded> ShardApi<S> {
             let mut routes = Routes { config, node: shared.node.id() };
             let write = operation(shared.clone(), write::<S>);
             let query = operation(shared.clone(), query::<S>);
-            routes.calls(shared.cluster_id, &clients, Arc::new(move |_| Ok(batches)), write, query);
+            routes.calls(shared.cluster_id, &clients, Arc::new(move |_| Ok(batches)), None, write, query);
             routes.post(SESSION_PATH, &clients, handler((shared, limits_max), open_session::<S>));
             map_routes(config);
         }
@@ -134,7 +134,8 @@ impl<S: Sharded> Shared<S> {
 async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
     let (shard, session) = (call.shard()?, call.session()?);
     let keyed = call.keyed(shared.node.config(), &body)?;
-    let command = checked::<S>(call.command::<S>(body)?)?;
+    let (command, mut received) = call.command::<S>(body)?;
+    let command = checked::<S>(command)?;
     if let Some(request) = keyed {
         let own = shared.shard_of(&command).await?;
         if let Some(named) = shard.filter(|it| *it != own) {
@@ -147,7 +148,8 @@ async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
         None if !session.is_in_session() => shared.shard_of(&command).await?,
         _ => shard.ok_or_else(ApiError::shard_required)?,
     };
-    let output = session.write_with::<S, _>(command, |write| shared.node.write_to(shard, write)).await?;
+    let send = |write| shared.node.write_received(shard, write, mem::take(&mut received));
+    let output = session.write_with::<S, _>(command, send).await?;
     let body = encode_output(call.format, &output_of(&call.request, output)?)?;
     Ok(Reply { body, leader: shared.node.leader_of(shard) })
 }

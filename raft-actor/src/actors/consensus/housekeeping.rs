@@ -33,6 +33,13 @@ impl Consensus {
         self.turns.signals.clone()
     }
 
+    pub(super) fn publish_leader(&mut self) {
+        let leader = self.raft.leader().filter(|_| !self.shutdown.is_stopped());
+        if std::mem::replace(&mut self.published_leader, leader) != leader {
+            self.turns.signals.leader.set(leader);
+        }
+    }
+
     /// Called once per heartbeat interval.
     pub(super) fn check_housekeeping(&mut self, now: Time) {
         let Consensus { raft, turns, peers, reports, clients, inputs, .. } = self;

@@ -15,6 +15,7 @@ use serde::{
 use super::{
     Error, WINDOW_BYTES,
     items::hash,
+    scratch,
     tokens::{I128, SOME_NULL, Token, Tokens, U128},
     too_deep,
 };
@@ -48,6 +49,11 @@ pub(super) struct Encoder<'s> {
 impl<'s> Encoder<'s> {
     pub(super) fn new(depth_max: usize) -> Self {
         Encoder { bytes: Vec::with_capacity(256), depth_max, ..Encoder::default() }
+    }
+
+    /// Writes into a buffer that the caller should return to [`scratch`].
+    pub(super) fn on_scratch(depth_max: usize) -> Self {
+        Encoder { bytes: scratch::take(), depth_max, ..Encoder::default() }
     }
 
     pub(super) fn with_sink(self, sink: Sink<'s>) -> Self {

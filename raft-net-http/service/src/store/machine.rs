@@ -254,6 +254,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     type Output = S::Output;
 
     const ENCODING: Encoding = Encoding::MessagePack;
+    const LOGS_REQUESTS: bool = true;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         let (mut deadline, mut has_new_version) = (self.latest.deadline, false);

@@ -2,8 +2,12 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
+use crate::{runtime::Watch, types::NodeId};
+
 #[derive(Default)]
 pub(crate) struct TurnSignals {
+    /// The leader, as far as this node knows.
+    pub(crate) leader: Watch<Option<NodeId>>,
     /// Whether housekeeping has paused the state machine, or it is still catching up.
     pub(crate) is_behind: AtomicBool,
     /// The application's leader tasks. They may never end, so the leader pauses instead of waiting.

@@ -1,0 +1,140 @@
+//! Which node receives the writes of the remote client. It knows the nodes only through proxies.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use raft_service::{
+    Client, ClientConfig, Service, ShardedService, connect, connect_sharded,
+    raft_actor::{GroupId, NodeId},
+    raft_actor_client::Operator,
+    testing::Cluster,
+};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    time::timeout,
+};
+
+use crate::support::{Counters, TIMEOUT, add, eventually, patient};
+
+struct Site {
+    cluster: Cluster<Service<Counters>>,
+    /// The node that has received the last write from the client.
+    receiver: Arc<AtomicU64>,
+    /// The node whose proxy keeps its connections open, but passes nothing on.
+    frozen: watch::Sender<u64>,
+    client: Client<Counters>,
+    count: u64,
+}
+
+async fn proxy(node: u64, target: String, frozen: watch::Receiver<u64>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let Ok(mut server) = TcpStream::connect(&target).await else { continue };
+            let mut frozen = frozen.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    _ = frozen.wait_for(|it| *it == node) => {}
+                    _ = copy_bidirectional(&mut client, &mut server) => return,
+                }
+                std::future::pending().await
+            });
+        }
+    });
+    address
+}
+
+impl Site {
+    /// The client has the addresses in the order of the ids. No attempt times out before its write.
+    async fn start() -> Site {
+        let (receiver, frozen) = (Arc::<AtomicU64>::default(), watch::Sender::new(0));
+        let shared = receiver.clone();
+        let cluster = Cluster::start(async move |settings| {
+            let (id, receiver) = (settings.node_id.0, shared.clone());
+            let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
+            let raft = raft.with_command_check(move |_, _| {
+                receiver.store(id, Relaxed);
+                Ok(())
+            });
+            tokio::spawn(raft.clone().serve(|_| ()));
+            Ok(raft)
+        });
+        let mut addresses = Vec::new();
+        for node in 1..=3 {
+            addresses.push(proxy(node, cluster.address(node), frozen.subscribe()).await);
+        }
+        let mut config = ClientConfig::default().with_deadline(TIMEOUT);
+        config.attempt_timeout = TIMEOUT;
+        Site { client: connect(addresses, config).await.unwrap(), cluster, receiver, frozen, count: 0 }
+    }
+
+    fn lead(&self, node: u64) {
+        eventually(|| {
+            Operator::new([self.cluster.address(node)], TIMEOUT).move_leader(Some(NodeId(node))).ok()
+        });
+    }
+
+    /// Returns the node that has received the write.
+    async fn write(&mut self) -> u64 {
+        self.count += 1;
+        assert_eq!(self.client.write(add("a", 1)).await.unwrap(), self.count);
+        self.receiver.load(Relaxed)
+    }
+
+    async fn write_until_the_leader_receives(&mut self) {
+        timeout(TIMEOUT, async { while self.write().await != self.cluster.leader().await {} }).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_follow_each_transfer_and_a_failover() {
+    let mut site = Site::start().await;
+    for node in [3, 2, 1, 3] {
+        site.lead(node);
+        site.write_until_the_leader_receives().await;
+    }
+    site.cluster.kill(3);
+    site.write_until_the_leader_receives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_leaves_a_frozen_node_for_the_next_leader_before_its_timeout() {
+    let mut site = Site::start().await;
+    site.lead(3);
+    site.write_until_the_leader_receives().await;
+    site.frozen.send_replace(3);
+    site.lead(2);
+    assert_ne!(site.write().await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sharded_client_finds_the_leader_of_its_only_shard() {
+    let receiver = Arc::<AtomicU64>::default();
+    let shared = receiver.clone();
+    let cluster = Cluster::start(async move |settings| {
+        let (id, receiver) = (settings.node_id.0, shared.clone());
+        let builder = ShardedService::<Counters>::builder().shards(1).initial_groups(1);
+        let raft = builder.settings(patient(settings)).start().await?.with_command_check(move |_, _| {
+            receiver.store(id, Relaxed);
+            Ok(())
+        });
+        tokio::spawn(raft.clone().serve(|_| ()));
+        Ok(raft)
+    });
+    let mut addresses = cluster.addresses();
+    addresses.rotate_left(cluster.leader_of(GroupId(1)).await as usize);
+    let client =
+        connect_sharded::<Counters>(addresses, ClientConfig::default().with_deadline(TIMEOUT)).await.unwrap();
+    let writes = async {
+        while receiver.load(Relaxed) != cluster.leader_of(GroupId(1)).await {
+            client.write(add("a", 1)).await.unwrap();
+        }
+    };
+    timeout(TIMEOUT, writes).await.unwrap();
+}
