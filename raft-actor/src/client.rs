@@ -44,6 +44,7 @@ use crate::{
 pub(crate) mod built_in;
 mod producer;
 mod queries;
+mod received;
 mod session;
 
 pub use producer::Producer;

@@ -1,17 +1,13 @@
 //! The checks that a command passes before the consensus actor receives it. They run on the caller's thread.
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 use super::{Node, Shared};
 use crate::{
     actors::messages::{Pending, Reply, ToConsensus, Waiter},
     error::WriteError,
     runtime::Permit,
-    sessions::{SessionCommand, SessionOutput, Sessions},
-    state_machine::{
-        BatchStateMachine, StateMachineError, explain_decoding, explain_encoding, message_pack::reproduces,
-    },
+    state_machine::{BatchStateMachine, StateMachineError, explain_decoding, explain_encoding},
     types::{NodeId, Term},
 };
 
@@ -44,21 +40,14 @@ impl<S: BatchStateMachine> Node<S> {
         pending
     }
 
-    /// Submits a write for `Sessions<M>`, which this state machine encodes after `prefix`. See
-    /// [`Node::write_received`] for `request`.
-    pub(crate) fn submit_write<M: BatchStateMachine>(
+    /// Submits a command that the caller has decoded from these bytes, so they need no check.
+    pub(crate) fn submit_decodable(
         &self,
-        prefix: &[u8],
-        write: &SessionCommand<M::Command>,
-        request: Bytes,
+        since: u32,
+        command: Result<Bytes, StateMachineError>,
     ) -> Pending<S::Output> {
-        let (head, command) = write.parts();
-        let (command, check): (_, Check) = match command {
-            Some(command) if M::LOGS_REQUESTS && reproduces(command, &request) => (Ok(request), |_| Ok(())),
-            _ => (command.map_or(Ok(Bytes::new()), M::encode_command), self.0.machine_type.check_command),
-        };
         let (reply, pending) = Reply::new(S::ENCODING);
-        self.0.submit(None, Sessions::<M>::since(write), join(prefix, &head, command), check, reply);
+        self.0.submit(None, since, command, |_| Ok(()), reply);
         pending
     }
 
@@ -77,32 +66,6 @@ impl<S: BatchStateMachine> Node<S> {
             Reply::calling(S::ENCODING, receive),
         );
     }
-}
-
-impl<S: BatchStateMachine> Node<Sessions<S>> {
-    /// Does the same as [`Node::write`]. This is public only for `raft-net-http`.
-    ///
-    /// `request` is empty, or the bytes from which `Encoding::decode_request` has read the command. If the
-    /// log would get the same bytes, the node need not decode them again to check them.
-    #[doc(hidden)]
-    pub fn write_received(
-        &self,
-        write: SessionCommand<S::Command>,
-        request: Bytes,
-    ) -> impl Future<Output = Result<SessionOutput<S::Output>, WriteError>> + use<S> {
-        let pending = self.submit_write::<S>(&[], &write, request);
-        async { Ok(pending.result().await?.1) }
-    }
-}
-
-/// Returns the three parts of a write in one buffer without spare capacity.
-fn join(
-    prefix: &[u8],
-    head: &SessionCommand<()>,
-    command: Result<Bytes, StateMachineError>,
-) -> Result<Bytes, StateMachineError> {
-    let head = postcard::to_extend(head, SmallVec::<[u8; 32]>::new())?;
-    Ok([prefix, &head, &command?].concat().into())
 }
 
 impl Shared {

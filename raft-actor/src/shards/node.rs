@@ -150,7 +150,7 @@ impl<S: Sharded> ShardedNode<S> {
         }
         // The usual write needs no router, which boxes and clones it.
         if let Some(pending) = pending {
-            match pending.result().await {
+            match pending.await {
                 Ok((_, Reply::Output(output))) => return Ok(output),
                 // These have had no effect, and the router knows where and when to retry.
                 Ok((_, Reply::Redirect(_)))

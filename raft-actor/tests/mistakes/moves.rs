@@ -67,6 +67,8 @@ fn a_member_that_has_lost_its_disk_and_its_address_heals() {
         site.turn_self_repair_on().await;
         site.stop(&[3]);
         site.assert_any_serves().await;
+        // The writes do not wait for an election in group 0, and unlike a node, this test asks only once.
+        site.sleep(2000).await;
         site.machine(3).address.push('x');
         site.ask_to_join(3, 1).await.unwrap();
         site.await_health().await;

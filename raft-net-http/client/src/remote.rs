@@ -66,6 +66,9 @@ use crate::{
 /// the node has not received the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// If a leader refuses a connection or lets a write time out, other nodes forward the requests for this long.
+const AVOID_LEADER_FOR: Duration = Duration::from_secs(10);
+
 /// Opens a session on the cluster whose nodes have these addresses (`host:port`, with or without `http://`).
 /// One node that runs is enough. The nodes must mount `raft_net_http::Api`.
 ///
@@ -278,13 +281,17 @@ struct Shared {
     headers: Headers,
     /// The cluster that the session belongs to.
     cluster: OnceLock<ClusterId>,
-    /// When the last attempt to connect to each node has failed.
+    /// When the last attempt to connect to each node has failed, or the last write has timed out.
     unreachable: Mutex<BTreeMap<u64, Instant>>,
     /// The leader that a follower has named, or 0 once the [`LeaderSearch`] knows of it.
     forwarded_to: AtomicU64,
 }
 
 impl Shared {
+    fn avoids(&self, leader: u64) -> bool {
+        self.unreachable().get(&leader).is_some_and(|failed| failed.elapsed() <= AVOID_LEADER_FOR)
+    }
+
     fn unreachable(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
         self.unreachable.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -487,12 +494,16 @@ impl RemoteNode {
         let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
         match cause {
             _ if error.is_connect() => {
-                self.shared.unreachable().insert(self.node.load(Ordering::Relaxed), Instant::now());
+                self.avoid();
                 Failure::NotSent(format!("{}: {}", self.address, cause_of(error)))
             }
             Some(cause) if cause.is_parse() => Failure::NoHttp,
             _ => Failure::Broken,
         }
+    }
+
+    fn avoid(&self) {
+        self.shared.unreachable().insert(self.node.load(Ordering::Relaxed), Instant::now());
     }
 
     /// Remembers which node has this address, so that the client finds the leader.

@@ -1,14 +1,17 @@
 //! Which node receives the writes of the remote client. It knows the nodes only through proxies.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use raft_service::{
     Client, ClientConfig, Service, ShardedService, connect, connect_sharded,
     raft_actor::{GroupId, NodeId},
-    raft_actor_client::Operator,
+    raft_actor_client::{
+        Operator,
+        error::{ApiError, ErrorKind},
+    },
     testing::Cluster,
 };
 use tokio::{
@@ -26,6 +29,8 @@ struct Site {
     receiver: Arc<AtomicU64>,
     /// The node whose proxy keeps its connections open, but passes nothing on.
     frozen: watch::Sender<u64>,
+    /// The error with which node 3 refuses the writes of the client.
+    refusal: Arc<OnceLock<ErrorKind>>,
     client: Client<Counters>,
     count: u64,
 }
@@ -51,27 +56,39 @@ async fn proxy(node: u64, target: String, frozen: watch::Receiver<u64>) -> Strin
 }
 
 impl Site {
-    /// The client has the addresses in the order of the ids. No attempt times out before its write.
+    /// No attempt times out before its write.
     async fn start() -> Site {
         let (receiver, frozen) = (Arc::<AtomicU64>::default(), watch::Sender::new(0));
-        let shared = receiver.clone();
+        let refusal = Arc::<OnceLock<ErrorKind>>::default();
+        let shared = (receiver.clone(), refusal.clone());
         let cluster = Cluster::start(async move |settings| {
-            let (id, receiver) = (settings.node_id.0, shared.clone());
+            let (id, (receiver, refusal)) = (settings.node_id.0, shared.clone());
             let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
             let raft = raft.with_command_check(move |_, _| {
                 receiver.store(id, Relaxed);
-                Ok(())
+                match refusal.get().filter(|_| id == 3) {
+                    Some(kind) => Err(ApiError::new(*kind, "not here").into()),
+                    None => Ok(()),
+                }
             });
             tokio::spawn(raft.clone().serve(|_| ()));
             Ok(raft)
         });
         let mut addresses = Vec::new();
-        for node in 1..=3 {
+        // So many addresses precede the last node that an election does not make the client prefer it.
+        for node in [1, 2].repeat(8).into_iter().chain([3]) {
             addresses.push(proxy(node, cluster.address(node), frozen.subscribe()).await);
         }
         let mut config = ClientConfig::default().with_deadline(TIMEOUT);
         config.attempt_timeout = TIMEOUT;
-        Site { client: connect(addresses, config).await.unwrap(), cluster, receiver, frozen, count: 0 }
+        Site {
+            client: connect(addresses, config).await.unwrap(),
+            cluster,
+            receiver,
+            frozen,
+            refusal,
+            count: 0,
+        }
     }
 
     fn lead(&self, node: u64) {
@@ -111,6 +128,17 @@ async fn a_write_leaves_a_frozen_node_for_the_next_leader_before_its_timeout() {
     site.frozen.send_replace(3);
     site.lead(2);
     assert_ne!(site.write().await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_forwards_the_writes_that_the_address_of_the_leader_refuses() {
+    for kind in [ErrorKind::WrongCluster, ErrorKind::Unauthenticated, ErrorKind::Overloaded] {
+        let mut site = Site::start().await;
+        site.lead(3);
+        site.write_until_the_leader_receives().await;
+        site.refusal.set(kind).unwrap();
+        assert_ne!(site.write().await, 3, "{kind:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

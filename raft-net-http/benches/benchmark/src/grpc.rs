@@ -33,7 +33,7 @@ impl Connection {
         self.call(&self.put, encode(key, value)).await
     }
 
-    /// A `RangeRequest` has the end of the range in place of the value. An empty one selects a single key.
+    /// A `RangeRequest` has the end of the range in place of the value. Without it, etcd reads a single key.
     pub async fn get(&self, key: &str) -> Result<()> {
         self.call(&self.range, encode(key, "")).await
     }
@@ -60,7 +60,7 @@ impl Connection {
 fn encode(key: &str, value: &str) -> Bytes {
     let mut frame = Vec::with_capacity(key.len() + value.len() + 16);
     frame.extend([0; 5]);
-    for (tag, field) in [(0x0a, key), (0x12, value)] {
+    for (tag, field) in [(0x0a, key), (0x12, value)].into_iter().filter(|(_, field)| !field.is_empty()) {
         frame.push(tag);
         let mut length = field.len();
         while length >= 0x80 {

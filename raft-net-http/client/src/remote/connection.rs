@@ -21,12 +21,10 @@ use super::{
     write_failure,
 };
 use crate::{
+    error::{ApiError, Done, ErrorKind},
     headers::Headers,
     requests::{OpenSession, QUERY_PATH, WRITE_PATH},
 };
-
-/// If the client can't connect to the leader of a shard, it lets other nodes forward its requests this long.
-const AVOID_LEADER_FOR: Duration = Duration::from_secs(10);
 
 pub(super) struct RemoteConnection {
     node: RemoteNode,
@@ -61,14 +59,26 @@ impl RemoteConnection {
                 break response;
             }
             time_left = time_left.saturating_sub(SILENCE);
-            if time_left.is_zero() || node.shard.is_none() && self.search.is_replaced(position, route) {
+            if time_left.is_zero() {
+                node.avoid();
+                break Err(Failure::Broken);
+            }
+            if node.shard.is_none() && self.search.is_replaced(position, route) {
                 break Err(Failure::Broken);
             }
         };
-        let output = response.and_then(|body| decode(S::ENCODING, &body));
-        let answer = output.map(SessionOutput::Output).or_else(write_failure);
+        let answer = match response.and_then(|body| decode(S::ENCODING, &body)) {
+            // Another process may have taken the address. Only this node's refusal is final.
+            Err(Failure::Answer(ApiError {
+                error: ErrorKind::WrongCluster | ErrorKind::Unauthenticated | ErrorKind::Forbidden,
+                done: Done::No,
+                message,
+                ..
+            })) if position != self.position => Err(WriteError::Unreachable { reason: message }),
+            output => output.map(SessionOutput::Output).or_else(write_failure),
+        };
         match answer {
-            Ok(_) | Err(WriteError::Overloaded | WriteError::Rejected { .. }) => self.search.follow_hint(),
+            Ok(_) | Err(WriteError::Rejected { .. }) => self.search.follow_hint(),
             Err(_) => self.search.forget(position),
         }
         (answer, position != self.position)
@@ -110,8 +120,7 @@ impl<S: BatchStateMachine> Connection<S> for RemoteConnection {
     fn leader(&self) -> Option<NodeId> {
         let leader = Some(self.node.leader.load(Relaxed)).filter(|leader| *leader != 0)?;
         self.search.identify(leader);
-        let failed = self.node.shared.unreachable().get(&leader).copied();
-        failed.is_none_or(|failed| failed.elapsed() > AVOID_LEADER_FOR).then_some(NodeId(leader))
+        (!self.node.shared.avoids(leader)).then_some(NodeId(leader))
     }
 
     async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S> {

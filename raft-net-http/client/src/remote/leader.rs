@@ -1,7 +1,7 @@
 //! Finds the address of the leader, so that writes need no forwarding.
 //!
 //! The addresses of a client can differ from those of the members, and can be proxies. So the client probes
-//! them in the background, and prefers one only after it has responded as the leader. No write waits for that.
+//! them in the background, and prefers one only after it has responded as the leader.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
@@ -119,8 +119,9 @@ impl LeaderSearch {
             let Ok(Some(is_leader)) = timeout(PROBE_TIMEOUT, is_leader(node)).await else { return };
             let mut state = search.lock();
             state.probes[position].iter_mut().for_each(|probe| probe.has_response = true);
-            if is_leader {
-                state.route = Route { leader: node.node.load(Relaxed), position: Some(position) };
+            let leader = node.node.load(Relaxed);
+            if is_leader && !node.shared.avoids(leader) {
+                state.route = Route { leader, position: Some(position) };
             }
         });
     }

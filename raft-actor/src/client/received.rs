@@ -1,0 +1,61 @@
+//! Submits a write that the server has decoded from a request.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::{
+    error::WriteError,
+    node::Node,
+    sessions::{SessionCommand, SessionOutput, Sessions},
+    state_machine::{BatchStateMachine, StateMachineError, message_pack::reproduces},
+    types::LogId,
+};
+
+impl<S: BatchStateMachine> Node<S> {
+    /// Submits a write for `Sessions<M>`, which this state machine encodes after `prefix`. See
+    /// [`Node::write_received`] for `request`.
+    pub(crate) fn submit_write<M: BatchStateMachine>(
+        &self,
+        prefix: &[u8],
+        write: &SessionCommand<M::Command>,
+        request: Bytes,
+    ) -> impl Future<Output = Result<(LogId, S::Output), WriteError>> + use<S, M> {
+        let ((head, command), since) = (write.parts(), Sessions::<M>::since(write));
+        let pending = match command {
+            Some(command) if M::LOGS_REQUESTS && reproduces(command, &request) => {
+                self.submit_decodable(since, join(prefix, &head, Ok(request)))
+            }
+            _ => {
+                let command = command.map_or(Ok(Bytes::new()), M::encode_command);
+                self.submit_encoded(None, since, join(prefix, &head, command))
+            }
+        };
+        pending.result()
+    }
+}
+
+impl<S: BatchStateMachine> Node<Sessions<S>> {
+    /// Does the same as [`Node::write`]. This is public only for `raft-net-http`.
+    ///
+    /// `request` is empty, or the bytes from which `Encoding::decode_request` has read the command. If the
+    /// log would get the same bytes, the node need not decode them again to check them.
+    #[doc(hidden)]
+    pub fn write_received(
+        &self,
+        write: SessionCommand<S::Command>,
+        request: Bytes,
+    ) -> impl Future<Output = Result<SessionOutput<S::Output>, WriteError>> + use<S> {
+        let pending = self.submit_write::<S>(&[], &write, request);
+        async { Ok(pending.await?.1) }
+    }
+}
+
+/// Returns the three parts of a write in one buffer without spare capacity.
+fn join(
+    prefix: &[u8],
+    head: &SessionCommand<()>,
+    command: Result<Bytes, StateMachineError>,
+) -> Result<Bytes, StateMachineError> {
+    let head = postcard::to_extend(head, SmallVec::<[u8; 32]>::new())?;
+    Ok([prefix, &head, &command?].concat().into())
+}
