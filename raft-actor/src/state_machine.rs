@@ -39,6 +39,7 @@ pub use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor
 pub use digest::Digest;
 pub(crate) use digest::executable_id;
 #[doc(hidden)]
+pub(crate) use digest::is_same_request;
 pub use digest::{build_of, request_fingerprint};
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{

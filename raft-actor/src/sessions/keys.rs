@@ -13,7 +13,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{config::Config, error::SessionError, types::ClusterTime};
+use crate::{config::Config, error::SessionError, state_machine::is_same_request, types::ClusterTime};
 
 const LIFETIME_DEFAULT: Duration = Duration::from_secs(3600);
 
@@ -201,7 +201,7 @@ impl KeyTable {
     /// Returns the stored output of a key, or `None` if the key is new, and there is room for it.
     pub(super) fn earlier(&mut self, now: ClusterTime, key: &KeyUse) -> Result<Option<&[u8]>, SessionError> {
         if self.expiries.get(&key.id).is_some_and(|expires| *expires >= now) {
-            let receipt = self.get(key.id).filter(|it| it.fingerprint() == key.fingerprint);
+            let receipt = self.get(key.id).filter(|it| is_same_request(it.fingerprint(), key.fingerprint));
             return receipt.map(|it| Some(it.output())).ok_or(SessionError::KeyReused);
         }
         loop {

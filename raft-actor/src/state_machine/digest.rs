@@ -2,6 +2,7 @@
 
 mod executable;
 mod hasher;
+mod request;
 
 use std::{any::type_name, fmt, io};
 
@@ -10,8 +11,9 @@ use serde::Serialize;
 
 pub(crate) use self::executable::executable_id;
 pub(super) use self::hasher::mix;
-pub use self::hasher::request_fingerprint;
 use self::hasher::{hash_of, hash_of_bytes};
+pub(crate) use self::request::is_same_request;
+pub use self::request::request_fingerprint;
 use super::StateMachineError;
 use crate::status::DigestValue;
 

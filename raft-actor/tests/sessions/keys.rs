@@ -160,8 +160,47 @@ fn the_first_format_of_the_built_in_commands_keeps_its_meaning() {
     assert_eq!(unknown, Err("this build has no outbox named \"sails\"".to_owned()));
 }
 
+/// Returns whether the state takes the second request with a key for a retry of the first.
+fn is_retry(fingerprints: [u64; 2]) -> bool {
+    let mut state = Sessions::new(Sizes::default());
+    let [_, second] = fingerprints.map(|fingerprint| {
+        let bytes = [&[4, 0][..], &[1; 24], &fingerprint.to_be_bytes(), &[60, 0, 2, 9, 3]].concat();
+        let mut entry = Logged(bytes.into(), true, None);
+        state.apply_batch(&mut Batch::new(&mut entry)).unwrap();
+        count_of(entry.2.unwrap())
+    });
+    second == Ok(1)
+}
+
 #[test]
-fn a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields() {
+fn empty_fields_tell_requests_apart_only_within_a_build() {
+    #[derive(Serialize)]
+    #[serde(untagged)]
+    enum Change {
+        Price {
+            cents: u32,
+        },
+        Stock {
+            pieces: u32,
+        },
+        Listing {
+            #[serde(skip_serializing_if = "Clone::clone")]
+            is_public: bool,
+        },
+    }
+    for pair in [
+        [Change::Price { cents: 0 }, Change::Stock { pieces: 0 }],
+        [true, false].map(|is_public| Change::Listing { is_public }),
+    ] {
+        let [one, other] = pair.map(|it| request_fingerprint(&it).unwrap());
+        assert!(is_retry([one, one]) && !is_retry([one, other]));
+        let in_another_build = other ^ (1 << 48);
+        assert!(is_retry([one, in_another_build]) && !is_retry([one, in_another_build ^ 1]));
+    }
+}
+
+#[test]
+fn across_builds_a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields() {
     #[derive(Serialize)]
     struct Old {
         items: Vec<u8>,
@@ -182,14 +221,14 @@ fn a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields() {
     struct Any {
         value: serde_json::Value,
     }
-    let old = |items| request_fingerprint(&Old { items }).unwrap();
-    let new = |items, coupon| request_fingerprint(&New { items, coupon, ..New::default() }).unwrap();
+    let old = |items| request_fingerprint(&Old { items }).unwrap() as u32;
+    let new = |items, coupon| request_fingerprint(&New { items, coupon, ..New::default() }).unwrap() as u32;
     assert_eq!(old(vec![1, 2]), new(vec![1, 2], None));
-    assert_ne!(request_fingerprint(&New { is_gift: true, ..New::default() }).unwrap(), old(vec![]));
+    assert_ne!(request_fingerprint(&New { is_gift: true, ..New::default() }).unwrap() as u32, old(vec![]));
     let others = [old(vec![1, 2]), old(vec![2, 1]), old(vec![1, 2, 0]), new(vec![1, 2], Some(0))];
     assert_eq!(BTreeSet::from(others).len(), 4);
     let values = [0.into(), "".into(), false.into(), serde_json::json!([])].map(|value| Any { value });
-    assert_eq!(BTreeSet::from(values.map(|it| request_fingerprint(&it).unwrap())).len(), 4);
+    assert_eq!(BTreeSet::from(values.map(|it| request_fingerprint(&it).unwrap() as u32)).len(), 4);
     let set = || request_fingerprint(&HashSet::<u32>::from_iter(0..100)).unwrap();
     assert_eq!(set(), set());
 }

@@ -19,8 +19,8 @@ use crate::error::Error;
 #[derive(Clone, Debug)]
 pub struct IdempotencyKey {
     header: KeyHeader,
-    /// The fingerprint of the method, the path and the query.
-    route: u64,
+    /// Identifies the method, the path and the query: the part of their fingerprint that all builds share.
+    route: u32,
     content: Option<u64>,
 }
 
@@ -29,7 +29,7 @@ impl IdempotencyKey {
         let missing =
             "the request needs the header Idempotency-Key; send a new UUID, and repeat it in a retry";
         let header = header.ok_or_else(|| ApiError::new(ErrorKind::Invalid, missing))?;
-        Ok(IdempotencyKey { header, route: fingerprint(&route)?, content: None })
+        Ok(IdempotencyKey { header, route: fingerprint(&route)? as u32, content: None })
     }
 
     /// Returns the key, without quotes.
@@ -49,7 +49,7 @@ impl IdempotencyKey {
 
     pub(crate) fn request(self, user: &[u8], command: &impl Serialize) -> Result<KeyedRequest, Error> {
         let content = self.content.map_or_else(|| fingerprint(command), Ok)?;
-        Ok(self.header.request(Some(user), fingerprint(&(self.route, content))?))
+        Ok(self.header.request(Some(user), content ^ u64::from(self.route)))
     }
 }
 

@@ -15,18 +15,12 @@ use crate::state_machine::budget::spend;
 const VALUE_BYTES: usize = 4;
 
 pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
-    Hasher { depth: 0, is_request: false }.nested(value)
+    Hasher { depth: 0, is_request: false, omits_empty: false }.nested(value)
 }
 
-/// Hashes a request, so that another node and another build recognize it. The order of a list counts, but not
-/// that of a set. An empty field does not count, so a release can add one. This is public only
-/// for `raft-service`.
-///
-/// # Errors
-///
-/// The value can't be serialized.
-pub fn request_fingerprint<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
-    Hasher { depth: 0, is_request: true }.nested(value)
+/// The order of a list counts, but not that of a set.
+pub(super) fn hash_of_request<T: Serialize + ?Sized>(value: &T, omits_empty: bool) -> Result<u64, Error> {
+    Hasher { depth: 0, is_request: true, omits_empty }.nested(value)
 }
 
 /// Returns whether a field is `None`, or the empty value of a standard type. Another type can have several
@@ -89,6 +83,7 @@ const DEPTH_MAX: u32 = 1000;
 struct Hasher {
     depth: u32,
     is_request: bool,
+    omits_empty: bool,
 }
 
 impl Hasher {
@@ -311,7 +306,7 @@ parts!(SerializeTupleStruct, SerializeTupleVariant => {
 parts!(SerializeStruct, SerializeStructVariant => {
     fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
         let (name, value) = (hash_of(name)?, self.hasher.nested(value)?);
-        if !(self.hasher.is_request && is_empty(type_name::<T>(), value)) {
+        if !(self.hasher.omits_empty && is_empty(type_name::<T>(), value)) {
             self.sum = self.sum.wrapping_add(mix(name, value));
         }
         Ok(())
