@@ -17,7 +17,7 @@ use std::{
     error::Error,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -241,19 +241,21 @@ impl ConnectOptions {
         };
         #[cfg(not(feature = "tls"))]
         let http = Http::Plain(builder.build(connector));
+        let addresses = endpoints(addresses);
         let shared = Arc::new(Shared {
+            is_foreign: addresses.iter().map(|_| AtomicBool::new(false)).collect(),
             http,
             headers: self.headers,
             cluster: OnceLock::new(),
             unreachable: Mutex::default(),
             forwarded_to: AtomicU64::new(0),
         });
-        let connect = |address: String| {
+        let connect = |(position, address)| {
             let (node, leader) = (Arc::default(), AtomicU64::new(0));
             let batchers = [Batcher::new(WRITE_PATH, WRITES_MAX), Batcher::new(QUERY_PATH, QUERIES_MAX)];
-            RemoteNode { address, node, shard: None, leader, batchers, shared: shared.clone() }
+            RemoteNode { address, position, node, shard: None, leader, batchers, shared: shared.clone() }
         };
-        let connections = endpoints(addresses).into_iter().map(connect).collect();
+        let connections = addresses.into_iter().enumerate().map(connect).collect();
         (Arc::new(TokioRuntime::current()), connections, self.config)
     }
 }
@@ -277,6 +279,8 @@ impl Http {
 
 /// The data that all connections of a client share.
 struct Shared {
+    /// Whether the last response from each address came from another cluster.
+    is_foreign: Vec<AtomicBool>,
     http: Http,
     headers: Headers,
     /// The cluster that the session belongs to.
@@ -300,6 +304,8 @@ impl Shared {
 /// A node in another process.
 struct RemoteNode {
     address: String,
+    /// The position among the addresses.
+    position: usize,
     /// The id of the node, or 0 until it has answered.
     node: Arc<AtomicU64>,
     shard: Option<ShardId>,
@@ -354,6 +360,7 @@ impl RemoteNode {
         let (address, node, shared) = (self.address.clone(), self.node.clone(), self.shared.clone());
         RemoteNode {
             address,
+            position: self.position,
             node,
             shard,
             leader: AtomicU64::new(0),
@@ -407,7 +414,7 @@ impl RemoteNode {
                 }
                 Delivery::Failure(failure) => {
                     self.leader.store(0, Ordering::Relaxed);
-                    return Err(failure);
+                    return Err(self.pass_over_other_cluster(failure));
                 }
                 Delivery::SendAlone => {}
             }
@@ -417,9 +424,29 @@ impl RemoteNode {
             let response = self.post(path, headers, content_type(encoding), body).await?;
             let (status, is_success) = (response.status(), is_success(&response, content_type(encoding)));
             let body = response.into_body().collect().await.map_err(|_| Failure::Broken)?.to_bytes();
-            if is_success { Ok(body) } else { Err(failure_in(path, status, &body)) }
+            if is_success {
+                Ok(body)
+            } else {
+                Err(self.pass_over_other_cluster(failure_in(path, status, &body)))
+            }
         })
         .await
+    }
+
+    /// If another cluster has taken this address, our node is unreachable. The refusal is final only if that
+    /// has happened to all addresses.
+    fn pass_over_other_cluster(&self, failure: Failure) -> Failure {
+        let Failure::Answer(ApiError { error: ErrorKind::WrongCluster, done: Done::No, message, .. }) =
+            &failure
+        else {
+            return failure;
+        };
+        self.shared.is_foreign[self.position].store(true, Ordering::Relaxed);
+        if self.shared.is_foreign.iter().all(|it| it.load(Ordering::Relaxed)) {
+            return failure;
+        }
+        self.avoid();
+        Failure::NotSent(format!("{}: {message}", self.address))
     }
 
     async fn post(
@@ -456,7 +483,11 @@ impl RemoteNode {
             batcher.support.observe(answer.as_ref().ok());
         }
         let answer = answer.map_err(|error| self.failure(&error))?;
-        self.remember_node(answer.headers());
+        // The ids of another cluster mean other nodes.
+        if answer.status() != StatusCode::MISDIRECTED_REQUEST {
+            self.shared.is_foreign[self.position].store(false, Ordering::Relaxed);
+            self.remember_node(answer.headers());
+        }
         Ok(answer)
     }
 

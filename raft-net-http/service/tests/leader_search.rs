@@ -142,6 +142,23 @@ async fn a_follower_forwards_the_writes_that_the_address_of_the_leader_refuses()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_gives_up_only_if_another_cluster_has_taken_all_its_addresses() {
+    let mut site = Site::start().await;
+    let open = async |nodes: [u64; 3]| {
+        let addresses = nodes.map(|it| site.cluster.address(it));
+        connect::<Counters>(addresses, ClientConfig::default().with_deadline(TIMEOUT)).await.unwrap()
+    };
+    let (lost, client) = (open([3, 3, 3]).await, open([3, 1, 2]).await);
+    site.client = client;
+    site.refusal.set(ErrorKind::WrongCluster).unwrap();
+    for _ in 0..3 {
+        assert_ne!(site.write().await, 3);
+    }
+    let error = lost.write(add("a", 1)).await.unwrap_err();
+    assert!(matches!(error, raft_actor::ClientError::Refused(_)), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_sharded_client_finds_the_leader_of_its_only_shard() {
     let receiver = Arc::<AtomicU64>::default();
     let shared = receiver.clone();

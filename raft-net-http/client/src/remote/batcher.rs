@@ -33,6 +33,9 @@ const INTERVAL: Duration = Duration::from_millis(1);
 /// A batch of this size takes no further item. It is far below the default limits of servers and proxies.
 const BATCH_BYTES: usize = 64 << 10;
 
+/// An estimate of what a frame adds to its item.
+const HEAD_BYTES: usize = 32;
+
 /// After a refusal, calls use single requests until a probe succeeds.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -155,11 +158,14 @@ impl Flush {
         if !self.batcher.support.is_announced().await {
             return self.take().into_iter().for_each(|it| drop(it.caller.send(Delivery::SendAlone)));
         }
-        let mut queue = self.take().into_iter().filter(|it| !it.caller.is_closed()).peekable();
+        let queue = self.take();
+        let bytes: usize = queue.iter().map(|it| HEAD_BYTES + it.body.len()).sum();
+        let mut queue = queue.into_iter().filter(|it| !it.caller.is_closed()).peekable();
         let batcher = &self.batcher;
         let batch_bytes = batcher.lock().batch_bytes;
         while queue.peek().is_some() {
-            let mut batch = Batch { encoding, body: Vec::new(), callers: Vec::new() };
+            let mut batch =
+                Batch { encoding, body: Vec::with_capacity(bytes.min(batch_bytes)), callers: Vec::new() };
             for Queued { head, body, caller } in queue.by_ref().take(batcher.items_max) {
                 write_frame(&mut batch.body, &head, &body);
                 batch.callers.push(Some(caller));
