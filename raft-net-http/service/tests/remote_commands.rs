@@ -296,6 +296,8 @@ async fn a_request_that_would_exhaust_the_stack_or_the_memory_is_refused() {
         (PACK, pack(&[b"\x81\xa5Chain\x01"]), depth),
         (POSTCARD, [&[7][..], &[1; 100_000], &[0]].concat(), depth),
         (POSTCARD, [&[3][..], &[0xff; 9], &[1]].concat(), memory),
+        // A million elements in four bytes.
+        (POSTCARD, vec![3, 0x80, 0x80, 0x40], memory),
         (POSTCARD, [&[4, 0xff, 0x7f][..], &[0; 0x3fff]].concat(), memory),
         (PACK, pack(&[b"\x81\xa5Pages\xdc\x40\x00", &[0xc0; 0x4000]]), memory),
         (JSON, list("Pages", "null", 10_000), memory),

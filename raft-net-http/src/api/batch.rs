@@ -25,7 +25,7 @@ use raft_actor_protocol::{
 use tokio::sync::mpsc;
 
 use super::{
-    Answer, Body, Budget, Failure,
+    Answer, Body, Budget, Failure, KeyHeader,
     call::{Call, Operation, Replied, Reply},
     format::{Format, complete},
     invalid,
@@ -98,10 +98,16 @@ pub(super) async fn serve(
         return Err(invalid(format!("a batch can't have the header {name}; set it in each item")).into());
     }
     let body = complete(body)?;
-    let budget = Budget::for_body(body.len());
+    let (budget, key) = (Budget::for_body(body.len()), KeyHeader::of(&request));
     let start = |(index, item): (usize, Item)| {
         let request = request.clone();
-        let call = |head| Call { request: request.clone(), format, item: Some(head), budget: budget.clone() };
+        let call = |head| Call {
+            request: request.clone(),
+            format,
+            item: Some(head),
+            budget: budget.clone(),
+            key: key.clone(),
+        };
         let running = item.map(|(head, body)| operation(call(head), Ok(body)));
         AssertUnwindSafe(async { running?.await }).catch_unwind().map(move |caught| {
             (index, caught.unwrap_or_else(|it| Err(report_panic(request.method(), request.path(), &*it))))

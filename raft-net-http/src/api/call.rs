@@ -18,7 +18,7 @@ use raft_actor_protocol::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Body, Budget, Failure, Format, SessionHeaders, WholeFloats, check, header, invalid,
+    Body, Budget, Failure, Format, KeyHeader, SessionHeaders, WholeFloats, check, header, invalid,
     whole_floats::as_integers,
 };
 
@@ -28,6 +28,8 @@ pub(super) struct Call {
     /// `None` for a single request, which has these values in its headers.
     pub(super) item: Option<ItemHead>,
     pub(super) budget: Budget,
+    /// The header `Idempotency-Key`. A batch reads it once for all items.
+    pub(super) key: Result<Option<KeyHeader>, ApiError>,
 }
 
 impl Call {

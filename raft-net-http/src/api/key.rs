@@ -89,23 +89,23 @@ pub fn fingerprint(request: &impl Serialize) -> Result<u64, ApiError> {
 impl Call {
     /// Identifies a request to `/raft/v1/write` by its key and its bytes, if the node uses keys there.
     pub(super) fn keyed(&self, config: &Config, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
-        let key = KeyHeader::of(&self.request);
         if config.idempotency_key_lifetime.is_none() {
-            if !matches!(key, Ok(None)) {
+            if !matches!(self.key, Ok(None)) {
                 warn_of_ignored_key();
             }
             return Ok(None);
         }
-        match key? {
+        match self.key.as_ref().map_err(ApiError::clone)?.as_ref() {
             Some(_) if self.item.is_some() => {
                 Err(invalid("a batch can't have the header Idempotency-Key; send single requests"))
             }
             Some(_) if self.session()?.is_in_session() => {
                 Err(invalid("a write can't have both a session and an Idempotency-Key; send one of them"))
             }
-            key => Ok(key
-                .zip(body.as_ref().ok())
-                .map(|(key, body)| key.request(None, u64::from_be_bytes(prefix(&Sha256::digest(body)))))),
+            // The bytes do not depend on the build, so the 16 bits that name it are zero.
+            key => Ok(key.zip(body.as_ref().ok()).map(|(key, body)| {
+                key.request(None, u64::from_be_bytes(prefix(&Sha256::digest(body))) >> 16)
+            })),
         }
     }
 }

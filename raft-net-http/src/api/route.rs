@@ -21,7 +21,7 @@ use raft_actor_protocol::{
 };
 
 use super::{
-    Answer, Body, Budget, Failure, Format, batch,
+    Answer, Body, Budget, Failure, Format, KeyHeader, batch,
     call::{Call, Operation},
     check_cluster, query_answer,
 };
@@ -138,7 +138,8 @@ async fn serve(
         }
     };
     let budget = Budget::for_body(body.as_ref().map_or(0, web::Bytes::len));
-    Ok(operation(Call { request, format, item: None, budget }, body).await?.into_response(format))
+    let key = KeyHeader::of(&request);
+    Ok(operation(Call { request, format, item: None, budget, key }, body).await?.into_response(format))
 }
 
 fn without_body(route: Route, handler: Handler) -> Route {

@@ -451,7 +451,8 @@ pub(crate) fn intact_entries(
 /// Unscrambles a frame, and decodes its descriptors.
 fn open_frame(header: &FrameHeader, frame: &mut [u8]) -> Result<Vec<Descriptor>, String> {
     let body_end = HEADER_BYTES + header.body_bytes() as usize;
-    if frame[body_end..].iter().any(|byte| *byte != PADDING) {
+    // Without an early exit, the compiler vectorizes this. A small frame consists mostly of padding.
+    if frame[body_end..].iter().fold(0, |bits, byte| bits | (byte ^ PADDING)) != 0 {
         return Err("the padding is damaged".to_owned());
     }
     scramble(&mut frame[HEADER_BYTES..body_end], header.scramble_key, 0);

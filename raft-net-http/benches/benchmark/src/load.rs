@@ -82,11 +82,8 @@ impl Load {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Prepares writes through one node. Only etcd uses `grpc_connections`.
+    /// Prepares writes through one node of etcd.
     pub async fn through(cluster: &Cluster, node: usize, grpc_connections: u32) -> Result<Arc<Load>> {
-        if !cluster.is_etcd() {
-            return Ok(Load::new(Requests::Write(cluster.client(&[node]).await?)));
-        }
         let mut connections = Vec::new();
         for _ in 0..grpc_connections {
             connections.push(grpc::Connection::open(&cluster.processes.address(node)).await?);

@@ -17,8 +17,9 @@ const LIST_SLOTS_MIN: usize = 4;
 /// The entries in a node of a `BTreeMap`.
 const MAP_SLOTS_MIN: usize = 11;
 
-/// An element without a size needs no input in postcard, but it takes time.
-const EMPTY_ELEMENT_BYTES: usize = 16;
+/// An element without a size needs no input in postcard, but it takes time. This limits a request of a
+/// few bytes to half a million of them.
+const EMPTY_ELEMENT_BYTES: usize = 128;
 
 /// The input can omit a named field, but the node encodes it with its name.
 const FIELD_BYTES: usize = 64;

@@ -6,13 +6,17 @@ use std::{
     env, fs,
     path::{Path, PathBuf},
     process::{self, Command, Stdio},
-    sync::Arc,
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
 
 use clap::Args;
-use raft_service::tokio::{sync::Barrier, task::JoinSet};
+use tokio::{
+    sync::Barrier,
+    task::{JoinSet, spawn_blocking},
+    time,
+};
 
 use crate::{
     Result,
@@ -24,9 +28,10 @@ use crate::{
     table::Figures,
 };
 
-/// Under callgrind, the default timeouts would cause elections, and heartbeats would dominate the counts.
-const TIMEOUTS: &str = "--heartbeat-interval-ms 1000 --election-timeout-min-ms 4000 \
-    --election-timeout-max-ms 6000 --request-timeout-ms 30000";
+/// Under valgrind, the default timeouts would cause elections. Heartbeats and the scrub follow the clock, so
+/// they would dominate the counts.
+pub const SETTINGS: &str = "--heartbeat-interval-ms 1000 --election-timeout-min-ms 4000 \
+    --election-timeout-max-ms 6000 --request-timeout-ms 30000 --scrub-bytes-per-second 0";
 
 /// Names the directory for the profiles, in a process under callgrind.
 const PROFILES: &str = "BENCHMARK_PROFILES";
@@ -45,6 +50,12 @@ pub struct Counts {
     /// Keep the profiles in this directory, for `callgrind_annotate`
     #[arg(long)]
     profiles: Option<PathBuf>,
+    /// Fail if a write needs more instructions
+    #[arg(long, default_value_t = f64::INFINITY)]
+    instructions_max: f64,
+    /// Fail if a write needs more allocations
+    #[arg(long, default_value_t = f64::INFINITY)]
+    allocations_max: f64,
 }
 
 impl Counts {
@@ -68,16 +79,16 @@ impl Counts {
     }
 
     async fn count(&self, groups: u32, profiles: &Path) -> Result<Figures> {
-        let cluster = Cluster::started(&Program::with_groups(groups), TIMEOUTS)?;
+        let cluster = Cluster::started(&Program::with_groups(groups), SETTINGS)?;
         let load = Load::writes(&cluster).await?;
         let processes = [vec![process::id()], cluster.process_ids()].concat();
         // This opens the sessions, creates the keys, and finds the leaders.
-        waves(&load, 256, 2 * KEYS / 256).await?;
+        waves(&load, 256, 2 * KEYS / 256, VALUE_BYTES).await?;
         command(&processes, "instrumentation on")?;
         // callgrind translates all code again, which can make attempts time out.
-        waves(&load, self.in_flight, 4).await?;
+        waves(&load, self.in_flight, 4, VALUE_BYTES).await?;
         command(&processes, "zero")?;
-        waves(&load, self.in_flight, WAVES).await?;
+        without_timers(waves(&load, self.in_flight, WAVES, VALUE_BYTES)).await?;
         command(&processes, "dump")?;
         command(&processes, "instrumentation off")?;
         load.check_applied(&cluster).await?;
@@ -90,19 +101,34 @@ impl Counts {
             instructions += totals.0 / writes;
             allocations += totals.1 / writes;
         }
+        if instructions > self.instructions_max || allocations > self.allocations_max {
+            let counts = format!("{instructions:.0} instructions and {allocations:.1} allocations");
+            return Err(format!("a write needs {counts}, which exceeds a limit").into());
+        }
         Ok(vec![("Instructions".into(), instructions), ("Allocations".into(), allocations)])
     }
 }
 
+/// Stops the clock of the client, which would take the slow nodes for frozen ones, and probe them.
+async fn without_timers(work: impl Future<Output = Result>) -> Result {
+    // tokio advances a paused clock unless a blocking task runs. The timeout ends a write that hangs.
+    let (_running, ended) = mpsc::channel::<()>();
+    spawn_blocking(move || ended.recv_timeout(Duration::from_secs(300)));
+    time::pause();
+    let result = work.await;
+    time::resume();
+    result
+}
+
 /// Starts the writes of each wave together, so that the batches depend little on the speed of the machine.
-async fn waves(load: &Arc<Load>, in_flight: u32, count: u32) -> Result {
+pub async fn waves(load: &Arc<Load>, in_flight: u32, count: u32, value_bytes: usize) -> Result {
     let barrier = Arc::new(Barrier::new(in_flight as usize));
     let mut callers = JoinSet::from_iter((0..in_flight).map(|caller| {
         let (load, barrier) = (load.clone(), barrier.clone());
         async move {
             for wave in 0..count {
                 barrier.wait().await;
-                load.send_with(caller, (wave * in_flight + caller) % KEYS, VALUE_BYTES).await?;
+                load.send_with(caller, (wave * in_flight + caller) % KEYS, value_bytes).await?;
             }
             Result::Ok(())
         }

@@ -34,18 +34,22 @@ async fn time_without_writes(program: &Program) -> Result<Figures> {
     let cluster = Cluster::started(program, if *program == Program::Etcd { ETCD_TIMEOUTS } else { "" })?;
     let mut figures = Vec::new();
     for signal in ["STOP", "KILL"] {
-        let (leader, mut survivors) = (cluster.leader()?, Vec::new());
-        for node in cluster.others(leader) {
-            survivors.push(Load::through(&cluster, node, 1).await?);
+        let (leader, mut clients) = (cluster.leader()?, Vec::new());
+        // The client for etcd can't change its node, so it gets the survivors.
+        for node in cluster.others(leader).into_iter().filter(|_| cluster.is_etcd()) {
+            clients.push(Load::through(&cluster, node, 1).await?);
+        }
+        if clients.is_empty() {
+            clients.push(Load::writes(&cluster).await?);
         }
         // The random duration spreads the failures between two heartbeats.
-        survivors[0].run(1, Duration::from_millis(fastrand::u64(500..600))).await?;
+        clients[0].run(1, Duration::from_millis(fastrand::u64(500..600))).await?;
         if cluster.leader()? != leader {
             return Err("the leader has changed before its failure".into());
         }
         let start = Instant::now();
         cluster.processes.send_signal(leader, signal);
-        time::timeout(TIMEOUT, first_write(&survivors)).await?;
+        time::timeout(TIMEOUT, first_write(&clients)).await?;
         figures.push((format!("No writes after SIG{signal}, ms"), milliseconds(start.elapsed())));
         if signal == "STOP" {
             cluster.processes.thaw(leader);
@@ -55,10 +59,10 @@ async fn time_without_writes(program: &Program) -> Result<Figures> {
 }
 
 /// Starts a write every 5 ms until one succeeds, so that the result does not depend on a client's backoff.
-async fn first_write(survivors: &[Arc<Load>]) {
+async fn first_write(clients: &[Arc<Load>]) {
     let (success, mut writes) = (Arc::new(Notify::new()), JoinSet::new());
     while writes.is_empty() || time::timeout(Duration::from_millis(5), success.notified()).await.is_err() {
-        let (load, success) = (survivors[writes.len() % survivors.len()].clone(), success.clone());
+        let (load, success) = (clients[writes.len() % clients.len()].clone(), success.clone());
         writes.spawn(async move { load.send(0).await.map(|()| success.notify_one()) });
     }
 }

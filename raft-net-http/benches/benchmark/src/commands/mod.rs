@@ -1,6 +1,7 @@
 //! The subcommands. Each of them prints one table.
 
 mod backup;
+mod copies;
 mod counts;
 mod delay;
 mod export;
@@ -28,6 +29,8 @@ pub enum Command {
     Lone(lone::Lone),
     /// The instructions and allocations for a write. Needs valgrind
     Counts(counts::Counts),
+    /// How often a write copies its value. Needs valgrind
+    Copies(copies::Copies),
     /// One JSON request per write, compared with another build. Needs wrk
     Json(json::Json),
     /// JSON writes with an idempotency key, compared with none, and the memory of a key. Needs wrk
@@ -66,6 +69,7 @@ impl Command {
             Command::Writes(command) => command.run(rounds),
             Command::Lone(command) => command.run(rounds),
             Command::Counts(command) => command.run(rounds),
+            Command::Copies(command) => command.run(rounds),
             Command::Json(command) => command.run(rounds),
             Command::Keys(command) => command.run(rounds),
             Command::Tls(command) => command.run(rounds),
