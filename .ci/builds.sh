@@ -24,6 +24,11 @@ step_versions() {
     python3 .ci/minimum_versions.py
 }
 
+step_licences() {
+    need_deny
+    cargo deny --workspace --locked check --config .ci/deny.toml licenses sources
+}
+
 step_lints() {
     cargo clippy --workspace --all-features --locked --all-targets -- -D warnings
     # `--all-targets` omits the tests with `test = false`, and makes cargo ignore `--test`.

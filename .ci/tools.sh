@@ -93,3 +93,7 @@ need_rclone() {
 need_nextest() {
     need_conda_package cargo-nextest 0.9.132
 }
+
+need_deny() {
+    need_conda_package cargo-deny 0.19.0
+}
